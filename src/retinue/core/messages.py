@@ -13,11 +13,11 @@ from __future__ import annotations
 
 import enum
 import struct
-import zlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Annotated
 
 import msgspec
+from zlib_ng.zlib_ng import crc32
 
 
 class Kind(enum.IntEnum):
@@ -72,8 +72,8 @@ class Change(msgspec.Struct, frozen=True, gc=False):
 
     def fingerprint(self) -> int:
         """CRC-32 of what a client asked for: equal for a retry, different for another request under the same id."""
-        checksum = zlib.crc32(self.value, zlib.crc32(f"{self.kind:d} {self.encoding:d} {self.key}".encode()))
-        return zlib.crc32(b" %d" % self.expires_ms, checksum) if self.expires_ms else checksum
+        checksum = crc32(self.value, crc32(f"{self.kind:d} {self.encoding:d} {self.key}".encode()))
+        return crc32(b" %d" % self.expires_ms, checksum) if self.expires_ms else checksum
 
 
 class Row(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -220,7 +220,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
         key, request_id, value = self.key.encode(), self.request_id, self.value
         raw_id = request_id.encode() if request_id else b""
         head = _pack_head(self.version, self.kind, self.encoding, self.expires_ms, len(key), len(raw_id), len(value))
-        return zlib.crc32(value, zlib.crc32(head + key + raw_id, before))
+        return crc32(value, crc32(head + key + raw_id, before))
 
 
 def _row(version: int, epoch: int, content: Special | None) -> Row:

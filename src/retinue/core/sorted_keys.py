@@ -10,11 +10,12 @@ skipped, and removed when most keys are deleted.
 
 from __future__ import annotations
 
-import zlib
 from bisect import bisect_left
 from collections.abc import Container, Iterable, Iterator, Sized
 from itertools import chain, filterfalse
 from typing import Protocol
+
+from zlib_ng.zlib_ng import crc32
 
 CHUNK = 512
 
@@ -107,7 +108,7 @@ class SortedKeys:
 
 def place_of(key: str) -> int:
     """The number by which scans order this key. It is the same on every node and never changes."""
-    return zlib.crc32(key.encode())
+    return crc32(key.encode())
 
 
 class ScatteredKeys:

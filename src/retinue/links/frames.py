@@ -12,10 +12,10 @@ from __future__ import annotations
 
 import logging
 import struct
-import zlib
 from collections.abc import Generator, Iterator
 
 import msgspec
+from zlib_ng.zlib_ng import crc32
 
 from retinue.core.messages import Configuration, Entry, Kind, Message, Slice, Snapshot, decode_batch
 from retinue.links.network import NetworkPatch
@@ -194,7 +194,7 @@ def snapshot_frames(stream: int, head: Snapshot, state: Slice) -> Generator[byte
     yield encode_frame(SnapshotHead(stream, head))
     for part in state.cut(CHUNK_BYTES):
         encoded = _encoder.encode(part)
-        crc = zlib.crc32(encoded, crc)
+        crc = crc32(encoded, crc)
         count += 1
         yield encode_frame(SnapshotSlice(stream, encoded))
     yield encode_frame(SnapshotEnd(stream, count, crc))
@@ -216,7 +216,7 @@ class SnapshotAssembly:
         if self._head is None or frame.stream != self._head.stream:
             return None
         if isinstance(frame, SnapshotSlice):
-            self._crc = zlib.crc32(frame.slice, self._crc)
+            self._crc = crc32(frame.slice, self._crc)
             try:
                 self._slices.append(_slice_decoder.decode(frame.slice))
             except (msgspec.MsgspecError, UnicodeDecodeError) as error:

@@ -6,7 +6,7 @@ key takes the place of the key that was written longest ago.
 
 from __future__ import annotations
 
-import zlib
+from zlib_ng.zlib_ng import crc32
 
 from retinue.core.leader import Leadership
 from retinue.core.messages import Entry, Row
@@ -18,7 +18,7 @@ PAINTED = {f"canvas/{place % COLUMNS},{place // COLUMNS}": place for place in ra
 
 def shade_of(value: bytes) -> int:
     """The value itself if it is a number from 0 to 3, else two bits of its checksum."""
-    return int(value) if value in (b"0", b"1", b"2", b"3") else zlib.crc32(value) & 3
+    return int(value) if value in (b"0", b"1", b"2", b"3") else crc32(value) & 3
 
 
 def _packed(bits: list[str]) -> str:

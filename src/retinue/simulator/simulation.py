@@ -7,11 +7,11 @@ assert not report.violations
 from __future__ import annotations
 
 import random
-import zlib
 from collections import defaultdict
 from collections.abc import Sequence
 
 import msgspec
+from zlib_ng.zlib_ng import crc32
 
 from retinue.checking.checks import (
     FIXED_LEADER,
@@ -238,5 +238,5 @@ def _final_node(node: SimulatedNode) -> FinalNode:
         if entry.request_id and entry.kind != Kind.NOOP:
             requests[entry.request_id].append(version)
     state = "\n".join(f"{key} {row.version} {row.value!r}" for key, row in replica.scan())
-    digest = f"{zlib.crc32(state.encode()):08x} chain {replica.log.chain:08x}"
+    digest = f"{crc32(state.encode()):08x} chain {replica.log.chain:08x}"
     return FinalNode(node.name, replica.log.trusted, _undecided(replica), digest, replica.log.floor, requests)

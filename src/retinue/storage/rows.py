@@ -10,11 +10,11 @@ Everything can be read by a person with a `sqlite3` shell: `select * from kvstor
 from __future__ import annotations
 
 import struct
-import zlib
 from collections.abc import Iterable, Iterator
 from typing import Any
 
 import msgspec
+from zlib_ng.zlib_ng import crc32
 
 from retinue.core.messages import Entry, Number, Row, Slice, Special, content_of
 
@@ -116,7 +116,7 @@ class DamagedRow(Exception):
 
 def text_checksum(*fields: object) -> int:
     """CRC-32 of a row of a small table."""
-    return zlib.crc32(" ".join(map(str, fields)).encode())
+    return crc32(" ".join(map(str, fields)).encode())
 
 
 # --- entries ---
@@ -127,7 +127,7 @@ def row_of(entry: Entry) -> StoredEntry:
     version, epoch, kind, key, value, encoding, request_id, expires_ms = msgspec.structs.astuple(entry)
     raw_key, raw_id = key.encode(), request_id.encode()
     head = _pack_entry(version, epoch, kind, encoding, expires_ms, len(raw_key), len(raw_id))
-    checksum = zlib.crc32(value, zlib.crc32(head + raw_key + raw_id))
+    checksum = crc32(value, crc32(head + raw_key + raw_id))
     # Text where that is exact; the shell cuts text at a NUL, so such a value stays a BLOB.
     try:
         readable = value if b"\0" in value else value.decode()
@@ -141,7 +141,7 @@ def entries_of(rows: Iterable[Any]) -> Iterator[Entry]:
     for version, epoch, kind, raw_key, value, encoding, expires_ms, raw_id, checksum in rows:
         try:
             head = _pack_entry(version, epoch, kind, encoding, expires_ms, len(raw_key), len(raw_id))
-            right = zlib.crc32(value, zlib.crc32(head + raw_key + raw_id)) == checksum
+            right = crc32(value, crc32(head + raw_key + raw_id)) == checksum
             entry = Entry(version, epoch, kind, raw_key.decode(), value, encoding, raw_id.decode(), expires_ms)
         except (AttributeError, TypeError, ValueError, struct.error):
             right = False
@@ -170,7 +170,7 @@ def encode_state(part: Slice) -> bytes:
 
 def slice_checksum(state: bytes, *numbers: int) -> int:
     """CRC-32 of a row of `slices`; `numbers` are the columns before the text."""
-    return zlib.crc32(state, zlib.crc32(_pack_slice(*numbers)))
+    return crc32(state, crc32(_pack_slice(*numbers)))
 
 
 def slices_of(rows: Iterable[Any], floor: int) -> tuple[int, dict[int, Slice]]:
