@@ -163,28 +163,20 @@ class Follower:
         if not self._follows(sender, message.start):
             return
         replica, log = self.replica, self.replica.log
-        above, trusted, epoch = log.above, log.trusted, message.epoch
+        horizon = self.contiguous + 2 * replica.limits.window
         accepted: list[int] = []
         fresh: list[Entry] = []
-        horizon = self.contiguous + 2 * replica.limits.window
         for entry in message.entries:
-            version = entry.version
-            if version > horizon:
-                continue
-            if version > trusted:
-                renewed = entry if entry.epoch == epoch else self.as_accepted(entry, epoch)
-                have = above.get(version)
-                if have is None or have != renewed:
+            if log.trusted < entry.version <= horizon:
+                accepted.append(entry.version)
+                renewed = entry if entry.epoch == message.epoch else self.as_accepted(entry, message.epoch)
+                if log.above.get(entry.version) != renewed:
                     log.accept(renewed)
                     fresh.append(renewed)
-            accepted.append(version)
-        replica.save_entries(fresh, [], epoch, message.start)
+        replica.save_entries(fresh, [], message.epoch, message.start)
         self._extend_contiguous()
-        if message.commit > self.commit:
-            self.commit = message.commit
-        self._advance(sender)
-        if not replica.quarantined:
-            self._acknowledge(sender, accepted)
+        self._advance(sender, message.commit)
+        self._acknowledge(sender, accepted)
 
     def as_accepted(self, entry: Entry, epoch: int) -> Entry:
         """An entry of an earlier epoch as this node keeps it: accepted in the epoch of the leader that sent it."""
@@ -192,28 +184,26 @@ class Follower:
 
     def _extend_contiguous(self) -> None:
         above, promised = self.replica.log.above, self.replica.promised
-        version = self.contiguous
-        while (entry := above.get(version + 1)) is not None and entry.epoch == promised:
-            version += 1
-        self.contiguous = version
+        while (entry := above.get(self.contiguous + 1)) is not None and entry.epoch == promised:
+            self.contiguous += 1
 
     def _acknowledge(self, sender: str, accepted: list[int]) -> None:
         """Tell the leader what is durable here: everything up to `contiguous`, and the accepted versions above it."""
         replica, contiguous = self.replica, self.contiguous
         beyond = [version for version in accepted if version > contiguous]
-        replica.out.append(Send(sender, Ack(replica.promised, beyond, contiguous, replica.log.trusted)))
+        if not replica.quarantined:
+            replica.out.append(Send(sender, Ack(replica.promised, beyond, contiguous, replica.log.trusted)))
 
-    def _advance(self, sender: str) -> None:
+    def _advance(self, sender: str, commit: int) -> None:
         """Extend the trusted prefix towards the commit point, and compare histories on the way."""
         replica, log, before = self.replica, self.replica.log, self.replica.log.trusted
-        above, commit, checkpoint = log.above, self.commit, self.checkpoint[0]
-        while log.trusted < commit and not replica.quarantined:
-            entry = above.get(log.trusted + 1)
+        self.commit = max(self.commit, commit)
+        while log.trusted < self.commit and not replica.quarantined:
+            entry = log.above.get(log.trusted + 1)
             if entry is None or not self.may_trust(entry):
                 break
             log.settle()
-            if log.trusted == checkpoint:
-                self._compare(sender)
+            self._compare(sender)
         if log.trusted > before:
             self.contiguous = max(self.contiguous, log.trusted)
             replica.update_vote()
@@ -227,21 +217,16 @@ class Follower:
             self.replica.election.hear()
         if not self._follows(sender, message.start):
             return
-        trusted = self.replica.log.trusted
-        self.commit = max(self.commit, message.commit)
-        if message.commit >= trusted:
+        if message.commit >= self.replica.log.trusted:
             self.checkpoint = (message.commit, message.chain)
-            if message.commit == trusted:
-                self._compare(sender)
-        if not self.replica.quarantined:
-            self._advance(sender)
-        if not self.replica.quarantined:
-            self._acknowledge(sender, [])
+            self._compare(sender)
+        self._advance(sender, message.commit)
+        self._acknowledge(sender, [])
 
     def _compare(self, sender: str) -> None:
         """Go into quarantine if the checksum chain differs from the leader's at the same version."""
         replica = self.replica
-        if replica.log.chain != self.checkpoint[1]:
+        if replica.log.trusted == self.checkpoint[0] and replica.log.chain != self.checkpoint[1]:
             self._quarantine()
             replica.out.append(Send(sender, Diverged(replica.promised, replica.log.trusted)))
 

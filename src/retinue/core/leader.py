@@ -5,7 +5,7 @@ The way of a write, in the order in which the methods stand:
 1. `propose` refuses it, lets it wait for its condition, or gives it the next version.
 2. `_send_out` saves the new entries here and sends them to all live followers at once.
 3. `acknowledged` hears from a follower which versions are durable there.
-4. `_count` compares the acknowledgements of one version with the write quorum. Nothing commits without it.
+4. `_count` compares the acknowledgements of each version with the write quorum. Nothing commits without it.
 5. `commit` answers the clients that wait and extends the trusted prefix.
 
 A new leader first does this with the entries that its take-over has found. Until all of them are committed again (the
@@ -67,14 +67,12 @@ if TYPE_CHECKING:
 # Weight of one message of acknowledgements, by the oldest write in it, in a follower's moving average.
 ACK_WEIGHT = 0.1
 
-_CONFIG = int(Kind.CONFIG)
-
 
 class Leadership:
     """One epoch of leadership, from the end of the take-over until the node is deposed.
 
     `start`: the first version of this epoch. `recovered`: the recovery barrier has passed. `committed`: the committed
-    versions above the trusted prefix. `held`: versions that have their acknowledgements and wait for the barrier.
+    versions above the trusted prefix.
     `token`, `promotion_deadline`, `accept_loss`: the request of a person who promoted this node; `token` is `None` once
     it is answered.
     """
@@ -88,7 +86,6 @@ class Leadership:
         self.start = (merged[-1].version if merged else self.log.trusted) + 1
         self.recovered = False
         self.committed: set[int] = set()
-        self.held: list[Pending] = []
         self.token = takeover.token
         self.promotion_deadline = takeover.deadline
         self.accept_loss = takeover.accept_loss
@@ -104,7 +101,6 @@ class Leadership:
         """Propose again what the take-over found; `Supply` brings it to the followers as they promise."""
         replica, log = self.replica, self.log
         for entry in merged:
-            log.accept(entry)
             self.pending.expect(entry)
         stray = sorted(version for version in log.above if version >= self.start)
         log.drop(stray)
@@ -126,7 +122,9 @@ class Leadership:
             if refusal is not None:
                 self.refuse(write, refusal)
             elif (write.condition is None and not write.unchanged) or self.conditional_writes.may_proceed(write):
-                entries.append(self._assign(write))
+                entry = write.change.at(self.log.last + 1, self.epoch, write.request_id)
+                self.pending.join(self.pending.expect(entry), Waiter(write.token, write.acks, write.deadline))
+                entries.append(entry)
         if entries:
             self._send_out(entries)
 
@@ -163,16 +161,8 @@ class Leadership:
         reach = self.reach if reason is Reason.NO_QUORUM else None
         return Result(Outcome.NOT_WRITTEN, reason, required=required, reach=reach)
 
-    def _assign(self, write: Write) -> Entry:
-        entry = write.change.at(self.log.last + 1, self.epoch, write.request_id)
-        self.log.accept(entry)
-        pending = self.pending.expect(entry)
-        self.pending.join(pending, Waiter(write.token, write.acks, write.deadline))
-        return entry
-
     def append(self, entry: Entry) -> None:
         """Give a version to an entry that is no client's write."""
-        self.log.accept(entry)
         self.pending.expect(entry)
         self._send_out([entry])
 
@@ -180,11 +170,7 @@ class Leadership:
         self.replica.save_entries(entries, [], self.epoch, self.start)
         message = Append(self.epoch, self.start, self.log.trusted, entries)
         self.replica.out.append(Replicate(self.supply.live_for(entries[-1].version), message))
-        for entry in entries:
-            pending = self.pending.versions[entry.version]
-            if pending.counted or self.acks_needed <= 0:
-                self._count(pending)
-        self.conditional_writes.unblock()
+        self._count([self.pending.versions[entry.version] for entry in entries])
 
     def reply(self, token: int, result: Result) -> None:
         """Answer the request that waits under `token`."""
@@ -236,27 +222,22 @@ class Leadership:
             pending.acked.append((name, now - pending.assigned_ms))
         if found:
             progress.ack_ms += (found[0].acked[-1][1] - progress.ack_ms) * ACK_WEIGHT
-        for pending in found:
-            if len(pending.acked) >= needed or pending.counted:
-                self._count(pending)
+        self._count(found)
         if self.acks_needed < needed:
             self._count_all()
-        self.conditional_writes.unblock()
 
-    def _count(self, pending: Pending) -> None:
+    def _count(self, versions: list[Pending]) -> None:
         """The write quorum: commit a version once enough followers have acknowledged it, unless the barrier forbids."""
-        if not pending.committed and len(pending.acked) >= self.acks_needed:
-            if self.recovered or pending.version < self.start:
+        for pending in versions:
+            may_commit = not pending.committed and (self.recovered or pending.version < self.start)
+            if may_commit and len(pending.acked) >= self.acks_needed:
                 self.commit(pending)
-            else:
-                self.held.append(pending)
-        if pending.counted:
-            self.pending.serve(pending)
+            elif pending.waiters:
+                self.pending.serve(pending)
+        self.conditional_writes.unblock()
 
     def _count_all(self) -> None:
-        for pending in list(self.pending.versions.values()):
-            self._count(pending)
-        self.conditional_writes.unblock()
+        self._count(list(self.pending.versions.values()))
 
     def commit(self, pending: Pending) -> None:
         """Enough nodes hold this version: answer its clients, and trust all versions that follow without a gap."""
@@ -268,27 +249,21 @@ class Leadership:
             entry = log.settle()
             committed.remove(entry.version)
             self.pending.tail_bytes -= len(entry.key) + len(entry.value)
-            if entry.kind == _CONFIG:
+            if entry.kind == Kind.CONFIG:
                 self.reconfiguration.in_force(entry)
                 self.replica.update_vote()
                 self._discount_learners()
                 for progress in self.reconfiguration.admitted():
                     self.admit(progress)
                 self._count_all()
-        if not self.recovered:
-            self._pass_barrier()
+        self._pass_barrier()
 
     def _pass_barrier(self) -> None:
         if self.recovered or self.log.trusted < self.start - 1:
             return
         self.recovered = True
         self._answer_promotion()
-        held, self.held = self.held, []
-        for pending in held:
-            if not pending.committed:
-                self._count(pending)
-        for pending in list(self.pending.versions.values()):
-            self.pending.serve(pending)
+        self._count_all()
         self.conditional_writes.recover()
 
     # --- committed state ---
@@ -430,11 +405,10 @@ class Leadership:
 
     def credit(self, progress: Progress) -> None:
         """Count what a follower acknowledged before its acknowledgements counted."""
-        for pending in list(self.pending.versions.values()):
+        for pending in self.pending.versions.values():
             if progress.holds(pending.version) and all(name != progress.name for name, _ in pending.acked):
                 pending.acked.append((progress.name, self.replica.now - pending.assigned_ms))
-                self._count(pending)
-        self.conditional_writes.unblock()
+        self._count_all()
 
     # --- the person who promoted this node ---
 

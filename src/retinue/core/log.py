@@ -51,19 +51,20 @@ class Log:
         hard = image.hard
         self.floor, self.covered = hard.floor, image.covered
         trusted = [entry for entry in image.entries if entry.version <= hard.trusted]
-        self._reset(image.slices)
+        self._reset(hard.trusted, hard.chain, image.slices)
         for entry in trusted:
             if entry.version > image.covered:
                 self._apply(entry)
         self.written_bytes = sum([entry.size_bytes for entry in trusted])
-        self._trust(hard.trusted, hard.chain)
         for entry in image.entries:
             if entry.version > hard.trusted:
                 self.accept(entry)
         self.configuration, self.configuration_version = hard.configuration, hard.configuration_version
 
-    def _reset(self, slices: Iterable[Slice]) -> None:
+    def _reset(self, trusted: int, chain: int, slices: Iterable[Slice]) -> None:
         """Make the state anew from these slices."""
+        self.trusted = self.last = trusted
+        self.chain = chain
         self.written_bytes = 0
         self.rows: dict[str, Row] = {}
         self.requests: dict[str, tuple[int, int]] = {}
@@ -77,10 +78,6 @@ class Log:
             self.requests.update(part.requests)
         self._request_order = deque(sorted((version, name) for name, (version, _) in self.requests.items()))
         self._order = SortedKeys(self.rows)
-
-    def _trust(self, version: int, chain: int) -> None:
-        self.trusted = self.last = version
-        self.chain = chain
 
     # --- writing ---
 
@@ -155,8 +152,7 @@ class Log:
     def install(self, trusted: int, chain: int, slices: list[Slice]) -> None:
         """Replace everything up to `trusted` by this state; entries above it stay."""
         kept = [entry for version, entry in sorted(self.above.items()) if version > trusted]
-        self._reset(slices)
-        self._trust(trusted, chain)
+        self._reset(trusted, chain, slices)
         self.floor = self.covered = trusted
         for entry in kept:
             self.accept(entry)

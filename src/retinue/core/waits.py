@@ -49,13 +49,6 @@ if TYPE_CHECKING:
     from retinue.core.leader import Leadership
 
 
-# Deadlines are grouped into buckets of this width, because almost none is ever reached.
-DEADLINE_STEP_MS = 50.0
-
-# A member of an enumeration costs a lookup each time, and every answer has these.
-_COMMITTED, _OK = Outcome.COMMITTED, Reason.OK
-
-
 # --- writes that have a version ---
 
 
@@ -71,8 +64,7 @@ class Waiter(msgspec.Struct, gc=False):
 class Pending(msgspec.Struct):
     """A version that is not committed yet, or for which a client still waits.
 
-    `acked`: the followers that have acknowledged it, each with the milliseconds since `assigned_ms`. `counted`: a
-    client waits for a number of acknowledgements of its own.
+    `acked`: the followers that have acknowledged it, each with the milliseconds since `assigned_ms`.
     """
 
     version: int
@@ -80,7 +72,6 @@ class Pending(msgspec.Struct):
     waiters: list[Waiter]
     acked: list[tuple[str, float]]
     committed: bool = False
-    counted: bool = False
 
 
 class PendingVersions:
@@ -88,7 +79,7 @@ class PendingVersions:
 
     `versions`: all of them, in the order of assignment. `awaited`: those among them that are committed, and kept
     because a client waits for more acknowledgements than a commit needs. `tail_bytes`: the size of all entries above
-    the trusted prefix, which a take-over would have to collect.
+    the trusted prefix, which a take-over would have to collect. `_deadlines`: a heap, each with its version.
     """
 
     def __init__(self, leadership: Leadership) -> None:
@@ -97,8 +88,7 @@ class PendingVersions:
         self.awaited: set[int] = set()
         self.tail_bytes = 0
         self._awaited_order: list[int] = []
-        self._buckets: dict[int, list[int]] = {}
-        self._looked_at = 0
+        self._deadlines: list[tuple[float, int]] = []
 
     @property
     def undecided(self) -> int:
@@ -106,7 +96,8 @@ class PendingVersions:
         return len(self.versions) - len(self.awaited)
 
     def expect(self, entry: Entry) -> Pending:
-        """A version has been assigned."""
+        """Put an entry into the log; its version is pending from now on."""
+        self.leadership.log.accept(entry)
         self.tail_bytes += len(entry.key) + len(entry.value)
         pending = Pending(entry.version, self.leadership.replica.now, [], [])
         self.versions[entry.version] = pending
@@ -125,18 +116,8 @@ class PendingVersions:
     def join(self, pending: Pending, waiter: Waiter) -> None:
         """Wait for a version."""
         pending.waiters.append(waiter)
-        if waiter.acks is not None:
-            pending.counted = True
-        if waiter.deadline == math.inf:
-            return
-        bucket = int(waiter.deadline // DEADLINE_STEP_MS)
-        if bucket < self._looked_at:
-            bucket = self._looked_at
-        due = self._buckets.get(bucket)
-        if due is None:
-            self._buckets[bucket] = [pending.version]
-        else:
-            due.append(pending.version)
+        if waiter.deadline < math.inf:
+            heapq.heappush(self._deadlines, (waiter.deadline, pending.version))
 
     def commit(self, pending: Pending) -> None:
         """A version has committed: answer, and forget it unless a client waits for more acknowledgements."""
@@ -162,12 +143,10 @@ class PendingVersions:
         """Answer the clients that have what they wait for. Before the recovery barrier none of them has."""
         if not self.leadership.recovered:
             return
-        acks, waiting = len(pending.acked), pending.waiters
-        if waiting:
-            pending.waiters = []
+        waiting, pending.waiters = pending.waiters, []
         for waiter in waiting:
-            if pending.committed if waiter.acks is None else acks >= waiter.acks:
-                self._answer(pending, waiter, _COMMITTED if pending.committed else Outcome.ACCEPTED, _OK)
+            if pending.committed if waiter.acks is None else len(pending.acked) >= waiter.acks:
+                self._answer(pending, waiter, Outcome.COMMITTED if pending.committed else Outcome.ACCEPTED, Reason.OK)
             else:
                 pending.waiters.append(waiter)
         if pending.committed and not pending.waiters:
@@ -175,53 +154,32 @@ class PendingVersions:
             self.awaited.discard(pending.version)
 
     def _answer(self, pending: Pending, waiter: Waiter, outcome: Outcome, reason: Reason) -> None:
-        leadership, acked_by = self.leadership, tuple(pending.acked)
+        leadership, acked = self.leadership, tuple(pending.acked)
+        required = leadership.quorum if waiter.acks is None else waiter.acks
         result = Result(
-            outcome,
-            reason,
-            pending.version,
-            leadership.epoch,
-            len(acked_by),
-            leadership.quorum if waiter.acks is None else waiter.acks,
-            acked_by,
-            replayed=waiter.replayed,
+            outcome, reason, pending.version, leadership.epoch, len(acked), required, acked, replayed=waiter.replayed
         )
         leadership.reply(waiter.token, result)
 
-    def _answer_early(self, pending: Pending, waiter: Waiter, reason: Reason) -> None:
-        """Answer a client that does not have what it waited for: as committed if that is certain, else as unknown."""
+    def _answer_early(self, pending: Pending, until: float, reason: Reason) -> None:
+        """Answer the clients with a deadline up to `until`: as committed if that is certain, else as unknown."""
         certain = pending.committed and self.leadership.recovered
-        self._answer(pending, waiter, Outcome.COMMITTED if certain else Outcome.UNKNOWN, reason)
+        for waiter in [waiter for waiter in pending.waiters if waiter.deadline <= until]:
+            pending.waiters.remove(waiter)
+            self._answer(pending, waiter, Outcome.COMMITTED if certain else Outcome.UNKNOWN, reason)
+        self.serve(pending)
 
     def tick(self) -> None:
-        """Answer the clients whose deadline has passed."""
-        now = self.leadership.replica.now
-        self._looked_at = int(now // DEADLINE_STEP_MS)
-        for bucket in sorted([bucket for bucket in self._buckets if bucket <= self._looked_at]):
-            later = [version for version in self._buckets.pop(bucket) if self._expire(version, now, bucket)]
-            if later:
-                self._buckets[bucket] = later
-
-    def _expire(self, version: int, now: float, bucket: int) -> bool:
-        """Answer the clients of a version whose deadline has passed; whether another one ends later in the bucket."""
-        pending = self.versions.get(version)
-        if pending is None:
-            return False
-        late = [waiter for waiter in pending.waiters if waiter.deadline <= now]
-        for waiter in late:
-            pending.waiters.remove(waiter)
-            self._answer_early(pending, waiter, Reason.TIMEOUT)
-        if late:
-            self.serve(pending)
-        return any(waiter.deadline < (bucket + 1) * DEADLINE_STEP_MS for waiter in pending.waiters)
+        """Answer the clients whose deadline has passed, and forget the deadlines of versions that are gone."""
+        now, deadlines = self.leadership.replica.now, self._deadlines
+        while deadlines and (deadlines[0][0] <= now or deadlines[0][1] not in self.versions):
+            if (pending := self.versions.get(heapq.heappop(deadlines)[1])) is not None:
+                self._answer_early(pending, now, Reason.TIMEOUT)
 
     def answer_all(self, reason: Reason) -> None:
         """Let no client wait any longer. What was assigned may still commit, perhaps under another leader."""
         for pending in list(self.versions.values()):
-            waiting, pending.waiters = pending.waiters, []
-            for waiter in waiting:
-                self._answer_early(pending, waiter, reason)
-            self.serve(pending)
+            self._answer_early(pending, math.inf, reason)
 
 
 # --- writes that wait for their conditions ---
