@@ -165,6 +165,7 @@ class Peers:
         client_tls: ssl.SSLContext | None = None,
     ) -> None:
         self.port = port
+        self.will_flush = False
         self.redis_port = 0
         self.told_redis_ports: dict[str, int] = {}
         self.identity = identity
@@ -315,7 +316,11 @@ class Peers:
         return peer.dialed
 
     def flush(self) -> None:
-        """Write what was queued in this turn of the loop. The loop does it in the next turn, if not asked before."""
+        """Write what was queued in this turn of the loop. The loop does it in the next turn, if not asked before.
+
+        A caller that is going to flush sets `will_flush` before it sends, and so saves the loop that turn.
+        """
+        self.will_flush = False
         dirty, self._dirty = self._dirty, []
         for link in dirty:
             link.flush()
@@ -372,7 +377,8 @@ class Peers:
 
     def mark_dirty(self, link: Link) -> None:
         """A link has something to write; see `flush`."""
-        if not self._dirty:
+        if not self.will_flush:
+            self.will_flush = True
             self._loop.call_soon(self.flush)
         self._dirty.append(link)
 

@@ -117,7 +117,7 @@ class Driver:
         self.started = False
         self.drawn: dict[int, DrawnDelays] = {}
         self.traces: Traces | None = None
-        # Called soon after each step of the core, for doors whose clients wait for what the core knows.
+        # Called after each step of the core, for doors whose clients wait for what the core knows.
         self.after_step: set[Callable[[], None]] = set()
         self._decided = 0
         self._inbox: list[Event] = []
@@ -257,6 +257,7 @@ class Driver:
             self._writes = []
         saves: list[Save] = []
         others: list[Effect] = []
+        self.peers.will_flush = True
         try:
             for event in events:
                 # Each event has a time of its own: those before a write do not count for the time that it takes.
@@ -277,12 +278,12 @@ class Driver:
             self.fail(RetinueError(f"The node stops, an invariant is broken: {error!r}. Keep its data and report it."))
             return
         self.peers.flush()
-        for call in self.after_step:
-            self._loop.call_soon(call)
         if saves:
             self._commits.commit(saves, lambda: self._committed(others))
         elif others:
             self._perform(others)
+        for call in tuple(self.after_step):
+            call()
 
     def _committed(self, others: list[Effect]) -> None:
         self._perform(others)
@@ -293,6 +294,7 @@ class Driver:
 
     def _perform(self, effects: list[Effect]) -> None:
         peers = self.peers
+        peers.will_flush = True
         for effect in effects:
             if type(effect) is Reply:
                 clients = self.waiting.answer(effect.token, effect.result)
