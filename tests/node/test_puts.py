@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from retinue.core.messages import Change, Kind, Reason, Result
-from retinue.node.puts import FULL_BYTES, Puts
+from retinue.node.puts import FULL_BYTES, LARGE_BYTES, Puts
 from retinue.node.requests import new_answer, resolve
 from tests.serving import Host, lone_leader
 
@@ -28,10 +28,10 @@ async def results(puts: Puts, *writes: tuple[str, int, bool]) -> list[Result]:
         (("untold", 0, False), True),
         (("untold", 0, True), False),
         (("told", 0, False), False),
-        (("other", FULL_BYTES, False), False),
+        (("other", LARGE_BYTES, False), False),
     ],
 )
-def test_a_write_shares_no_version_that_could_mislead_and_no_entry_that_is_full(
+def test_a_write_shares_no_version_that_could_mislead_and_no_entry_if_it_is_large(
     host: Host, write: tuple[str, int, bool], shares: bool
 ) -> None:
     puts = lone_leader(host).node.driver.puts
@@ -39,10 +39,17 @@ def test_a_write_shares_no_version_that_could_mislead_and_no_entry_that_is_full(
     assert first.version == second.version == third.version - (not shares)
 
 
-def test_writes_that_wait_for_each_other_count_as_pending(host: Host) -> None:
+def test_an_entry_that_is_full_takes_no_more_writes(host: Host) -> None:
+    puts = lone_leader(host).node.driver.puts
+    first, *_, ninth, tenth = host.run(results(puts, *[(key, FULL_BYTES // 10, False) for key in "0123456789"]))
+    assert first.version == ninth.version == tenth.version - 1
+
+
+@pytest.mark.parametrize("size_bytes", [1, LARGE_BYTES])
+def test_writes_that_wait_for_each_other_count_as_pending(host: Host, size_bytes: int) -> None:
     puts = lone_leader(host, max_pending_writes=3).node.driver.puts
     for _ in range(2):
-        found = host.run(results(puts, *[(key, 1, False) for key in "abcde"]))
+        found = host.run(results(puts, *[(key, size_bytes, False) for key in "abcde"]))
         assert [result.reason for result in found] == [Reason.OK] * 3 + [Reason.OVERLOADED] * 2
 
 

@@ -293,6 +293,25 @@ def test_too_many_pending_writes_are_refused(start_leader: StartLeader, connect:
     assert talk("SET", "busy", "x") == b"+OK"
 
 
+@pytest.mark.parametrize("name", ["SET", "Set"], ids=["short way", "parser"])
+def test_writes_of_one_entry_share_a_slot_and_each_gets_its_own_outcome(
+    host: Host, start_leader: StartLeader, connect: Connect, name: str
+) -> None:
+    served = start_leader(max_pending_writes=40)
+    talk = connect(served)
+    talk("PING")
+    (connection,) = open_connections(served)
+
+    async def under_way() -> tuple[int, int]:
+        connection.data_received(b"".join([encoded(name, "shared", n) for n in range(42)]))
+        return len(connection.slots), connection.sharing
+
+    assert host.run(under_way()) == (3, 39)
+    assert [talk.reply().split()[0] for _ in range(42)] == [b"+OK"] * 40 + [b"-BUSY"] * 2
+    assert talk("GET", "shared") == b"$2\r\n39"
+    assert connection.sharing == 0
+
+
 def test_a_stop_answers_what_is_under_way_and_ends(host: Host, start_leader: StartLeader) -> None:
     served = start_leader()
     raw = Raw(served.resp.port)

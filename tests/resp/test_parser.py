@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from retinue.core.messages import content_of
-from retinue.resp.parser import RequestParser, lone_set, split_line
+from retinue.resp.parser import RequestParser, lone_set, only_sets, split_line
 from tests.resp.serving import encoded
 
 PING = b"*1\r\n$4\r\nPING\r\n"
@@ -193,5 +193,16 @@ def test_a_write_that_comes_alone_is_read_in_the_same_way(
         ((command, read_key, read_value),) = reading.feed(data)
         assert (command.upper(), read_key.decode(), content_of(read_value)) == (b"SET", *found)
         assert reading.held_bytes == 0
-    elif name != b"GET" and key == b"k" and len(value) < 1000:
+    elif name != b"GET" and key == b"k" and len(value) < 1000 and b"\r\n" not in value:
         assert data != whole
+
+
+@given(
+    st.lists(words | st.just(encoded("SET", "inner", "x")), min_size=2, max_size=4),
+    st.sampled_from([b"", b"*", PING, encoded("SET", "k", "v")[:-1], encoded("SET", "", "v")]),
+)
+def test_a_pipeline_of_writes_is_taken_as_a_whole_or_left_to_the_parser(values: list[bytes], more: bytes) -> None:
+    data = b"".join([encoded("SET", "k", value) for value in values]) + more
+    is_usual = not more and all(b"\r\n" not in value for value in values)
+    expected = [("k", content_of(value), len(encoded("SET", "k", value))) for value in values]
+    assert only_sets(data) == (expected if is_usual else [])

@@ -19,7 +19,10 @@ if TYPE_CHECKING:
     from retinue.node.driver import Driver
 
 FULL_BYTES = 128 << 10
-"""How much plain writes may have together. A larger write is an entry of its own, so its value is stored as it is."""
+"""How much plain writes may have together."""
+
+LARGE_BYTES = 16 << 10
+"""A value of this size is an entry of its own: encoding and decoding it in a batch would cost more than the entry."""
 
 TOGETHER_S = 0.005
 """How long a plain write waits at most for the answer to the entry before it."""
@@ -51,6 +54,10 @@ class Puts:
         be in the entry: the client could take the other value for its own.
         """
         key, value = change.key, change.value
+        if len(value) >= LARGE_BYTES:
+            if self._make_room(client):
+                self._enter(change, [client], self._driver.now_ms)
+            return
         if told and key in self._contents:
             self.close()
         self.add(key, content_of(value, change.encoding, change.expires_ms), ROW_BYTES + len(key) + len(value), client)
@@ -59,9 +66,7 @@ class Puts:
 
     def add(self, key: str, content: str | Special, size_bytes: int, client: Answered) -> None:
         """The same for a client that is not told its version, with the value as it stands in a batch."""
-        is_full = len(self.clients) >= self._most or self._bytes + size_bytes > FULL_BYTES
-        if (is_full or key in self._told) and not self._begin_entry():
-            client(Result(Outcome.NOT_WRITTEN, Reason.OVERLOADED))
+        if not self._fits(key, size_bytes) and not self._begin_entry(client):
             return
         self._contents[key] = content
         self._bytes += size_bytes
@@ -69,16 +74,30 @@ class Puts:
         if len(self.clients) == self._enough:
             self._release(self.behind)
 
-    def _begin_entry(self) -> bool:
-        """Close the present entry and begin the next one; false if too many writes are pending."""
+    def would_follow(self, client: Answered, key: str, size_bytes: int) -> bool:
+        """Whether `add` would put this write into an entry whose last write is of `client`."""
+        return self._fits(key, size_bytes) and self.clients[-1] is client
+
+    def _fits(self, key: str, size_bytes: int) -> bool:
+        return len(self.clients) < self._most and self._bytes + size_bytes <= FULL_BYTES and key not in self._told
+
+    def _make_room(self, client: Answered) -> int:
+        """Close the present entry. Returns how many more writes may be pending; if none, `client` is refused."""
         self.close()
+        driver = self._driver
+        room = max(0, driver.settings.max_pending_writes - driver.waiting.count)
+        if not room:
+            if driver.traces is not None:
+                driver.traces.tally.refused += 1
+            client(Result(Outcome.NOT_WRITTEN, Reason.OVERLOADED))
+        return room
+
+    def _begin_entry(self, client: Answered) -> bool:
+        """Begin the next entry for a write of `client`; false if that write is refused."""
         driver, traces = self._driver, self._driver.traces
-        room = driver.settings.max_pending_writes - driver.waiting.count
-        if room <= 0:
-            if traces is not None:
-                traces.tally.refused += 1
+        self._most, self._since_ms = self._make_room(client), driver.now_ms
+        if not self._most:
             return False
-        self._most, self._since_ms = room, driver.now_ms
         # Each write has its own simulated delays, and the live page follows only writes that are an entry.
         if not driver.network.quiet or (traces is not None and traces.lacks_writes()):
             self._most, self.behind = 1, 0
@@ -92,12 +111,17 @@ class Puts:
         """Make one entry of the writes that wait, and give it to the driver."""
         if not self.clients:
             return
-        driver = self._driver
-        deadline = self._since_ms + driver.settings.write_timeout_ms
-        self.behind = driver.waiting.enter(*self.clients, deadline=deadline)
-        driver.enqueue(Write(self.behind, put_all(self._contents), deadline), self._since_ms)
+        self.behind = self._enter(put_all(self._contents), self.clients, self._since_ms)
         self.clients, self._contents, self._told = [], {}, set()
         self._bytes = self._most = self._enough = 0
+
+    def _enter(self, change: Change, clients: list[Answered], since_ms: float) -> int:
+        """Give the driver one entry for these clients, who wait since `since_ms`; returns its token."""
+        driver = self._driver
+        deadline = since_ms + driver.settings.write_timeout_ms
+        token = driver.waiting.enter(*clients, deadline=deadline)
+        driver.enqueue(Write(token, change, deadline), since_ms)
+        return token
 
     def answered(self, clients: int) -> None:
         """The entry `behind` is answered: let the next one go when most of its clients have written again, or soon."""

@@ -18,12 +18,13 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, cast
 
-from retinue.core.messages import Outcome, Result, Write, together
+from retinue.core.messages import ROW_BYTES, Outcome, Result, Special, Write, content_of, together
+from retinue.node.puts import LARGE_BYTES
 from retinue.resp.changes import Changes, Held, KeyStep, Queued, Steps, Transaction, watch_expiry
 from retinue.resp.commands import NOT_INSIDE, NOT_QUEUED, Command, find
 from retinue.resp.keys import Pattern, Work
 from retinue.resp.outside import OutsideReplica
-from retinue.resp.parser import STRANGER_BULK_MAX, RequestParser, lone_set
+from retinue.resp.parser import STRANGER_BULK_MAX, RequestParser, lone_set, only_sets
 from retinue.resp.replies import LOADING, OK, OVERLOADED, UNBLOCKED, CommandError, error, integer, read_only, refusal
 from retinue.settings import KEY_LIMIT_BYTES, join_address
 from retinue.tokens import Role
@@ -77,8 +78,30 @@ class Slot:
         connection.mark()
 
 
+class SetsSlot(Slot):
+    """The replies to `count` plain `SET`s that follow each other and share an entry, and so have the same result."""
+
+    __slots__ = ("count",)
+
+    def __init__(self, connection: RespConnection) -> None:
+        self.connection = connection
+        self.reply = None
+        self.count = 1
+
+    def __call__(self, result: Answer) -> None:
+        """The node calls this for each of them; the first call answers all."""
+        if self.reply is not None:
+            return
+        assert isinstance(result, Result)
+        self.connection.sharing -= self.count - 1
+        if result.outcome is _COMMITTED:
+            self.fill(OK * self.count, result.version)
+        else:
+            self.fill(refusal(self.connection.node, result) * self.count)
+
+
 class WriteSlot(Slot):
-    """The reply to a plain write. The node calls `written` with the result: no future, no closure."""
+    """The reply to a write of several keys, of a large value, or of one that expires."""
 
     __slots__ = ("changes",)
 
@@ -176,15 +199,16 @@ class RespConnection(asyncio.Protocol):
 
     `subscriptions` are those of the client, by kind and name, see `sentinel.py`.
 
-    `slots` are the replies to come, `backlog` the commands that wait for them.
+    `slots` are the replies to come, `backlog` the commands that wait for them. `sharing`: how many unanswered
+    `SET`s use the slot of the one before them.
     """
 
     # Without this each connection has a dictionary of its own, and a few hundred of them crowd the processor's cache.
     __slots__ = (
-        "_puts", "_refusal", "_set_is_alone", "_turn_ends_s", "address", "backlog", "begun_s", "closed", "dirty",
-        "door", "ended_input", "ending", "last_command", "library", "local_address", "name", "node", "number", "out",
-        "out_bytes", "outside_replica", "parser", "paused", "reads_to_mark", "reset_at_s", "role", "slots",
-        "stopped_at_s", "subscriptions", "taken_bytes", "token", "transaction", "transport", "under_way",
+        "_on_set", "_puts", "_refusal", "_set_is_alone", "_turn_ends_s", "address", "backlog", "begun_s", "closed",
+        "dirty", "door", "ended_input", "ending", "last_command", "library", "local_address", "name", "node", "number",
+        "out", "out_bytes", "outside_replica", "parser", "paused", "reads_to_mark", "reset_at_s", "role", "sharing",
+        "slots", "stopped_at_s", "subscriptions", "taken_bytes", "token", "transaction", "transport", "under_way",
         "unread_bytes", "value_limit", "version", "view", "waiting", "written",
     )  # fmt: skip
 
@@ -204,6 +228,7 @@ class RespConnection(asyncio.Protocol):
         self.value_limit = door.settings.value_limit_bytes
         self.slots: deque[Slot] = deque()
         self.backlog: deque[list[bytes]] = deque()
+        self.sharing = 0
         self.under_way = 0
         self.out: list[bytes] = []
         self.out_bytes = 0
@@ -219,6 +244,7 @@ class RespConnection(asyncio.Protocol):
         self._refusal = b""
         self._puts = door.node.driver.puts
         self._set_is_alone = False
+        self._on_set = self._answer_set  # Bound once, not for each write.
         limit = max(self.value_limit, KEY_LIMIT_BYTES)
         self.parser = RequestParser(limit, limit + door.settings.batch_limit_bytes)
         self.reset()
@@ -270,6 +296,7 @@ class RespConnection(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         """Forget the connection; what it has proposed goes on."""
         self.closed = True
+        del self._on_set  # It refers to this connection, which would stay until cycles are collected.
         if self.waiting is not None:
             self.waiting.end()
         if self.outside_replica is not None:
@@ -280,16 +307,40 @@ class RespConnection(asyncio.Protocol):
         self.door.forget(self)
 
     def data_received(self, data: bytes) -> None:
-        """Take what has come."""
-        if self.ending or self.closed or (not self.taken_bytes and self._take_set(data)):
+        """Take what has come. `SET key value` is the most frequent command, and has a short way.
+
+        It is open if nothing is under way on this connection, and nothing could refuse the command or make it wait.
+        """
+        if self.ending or self.closed:
             return
+        door, size_bytes = self.door, len(data)
+        is_held_up = self.taken_bytes or self.paused or self.dirty or self.transaction.begun or door.queues.active
+        if is_held_up or self.role < _WRITE or size_bytes > self.value_limit:
+            self._take(data, [])
+        elif (found := lone_set(data)) is None:
+            self._take(data, only_sets(data))
+        else:
+            self.taken_bytes = size_bytes
+            self.last_command = "set"
+            door.calls["set"] += 1
+            self._set_is_alone = True
+            self._puts.add(found[0], found[1], size_bytes, self._on_set)
+
+    def _take(self, data: bytes, sets: list[tuple[str, str | Special, int]]) -> None:
+        """Begin the commands in `data`. If there are `sets`, they are all of these commands."""
         if self._set_is_alone:
             self._give_set_a_slot()
         self.taken_bytes += len(data)
-        are_waiting = bool(self.backlog)
-        self.backlog += self.parser.feed(data)
-        if not are_waiting:
-            self._go_on()
+        if sets:
+            self.last_command = "set"
+            self.door.calls["set"] += len(sets)
+            for key, content, size_bytes in sets:
+                self._set(key, content, size_bytes)
+        else:
+            are_waiting = bool(self.backlog)
+            self.backlog += self.parser.feed(data)
+            if not are_waiting:
+                self._go_on()
         if self.parser.foreign:
             # A browser that a page has sent here, or a client that expects TLS: nothing of it is a command.
             log.warning("a client at %s speaks %s on the Redis port: closed", self.address, self.parser.foreign)
@@ -299,7 +350,7 @@ class RespConnection(asyncio.Protocol):
             # Say so after the replies to what came before, and close.
             self._refusal = error(f"ERR {self.parser.error}")
             self.mark()
-        under_way = len(self.slots) + len(self.backlog)
+        under_way = len(self.slots) + self.sharing + len(self.backlog)
         if under_way > QUEUE_LIMIT or (under_way and self.taken_bytes > INPUT_LIMIT_BYTES):
             self._stop_reading()
         if self.taken_bytes > OUTPUT_LIMIT_BYTES:
@@ -307,27 +358,8 @@ class RespConnection(asyncio.Protocol):
                 self.taken_bytes = self.parser.held_bytes
             self.door.holds_more(len(data))
 
-    def _take_set(self, data: bytes) -> bool:
-        """Begin a `SET key value` that has come alone, while nothing is under way. It is the most frequent command.
-
-        False, and nothing done, if there is more to it: then the command goes the way of all others.
-        """
-        found = lone_set(data)
-        if found is None or self.role < _WRITE or self.transaction.begun or self.paused or self.dirty:
-            return False
-        size_bytes = len(data)
-        if size_bytes > self.value_limit or self.door.queues.active:
-            return False
-        self.taken_bytes = size_bytes
-        self.last_command = "set"
-        self.door.calls["set"] += 1
-        self._set_is_alone = True
-        key, content = found
-        self._puts.add(key, content, size_bytes, self._answer_set)
-        return True
-
     def _give_set_a_slot(self) -> None:
-        """Something else happens before that `SET` is answered: its reply needs a place, which is the first one."""
+        """Something else happens before a `SET` that came alone is answered: its reply needs the first place."""
         assert not self.slots
         self._set_is_alone = False
         self.under_way = _PLAIN
@@ -339,7 +371,9 @@ class RespConnection(asyncio.Protocol):
         if self.transport.is_closing():
             return
         if result.outcome is _COMMITTED:
-            reply, self.written = OK, max(self.written, result.version)
+            reply = OK
+            if result.version > self.written:
+                self.written = result.version
         else:
             reply = refusal(self.node, result)
         if self._set_is_alone:
@@ -489,10 +523,26 @@ class RespConnection(asyncio.Protocol):
 
     def _put(self, changes: Changes) -> None:
         """Begin a write of one key that nothing is asked about. It gets its deadline with others, in `Puts`."""
+        key, value = changes[0].key, changes[0].value
+        if len(value) < LARGE_BYTES and not changes[0].expires_ms:
+            self._set(key, content_of(value, changes[0].encoding), ROW_BYTES + len(key) + len(value))
+            return
         self.under_way = _PLAIN
         slot = WriteSlot(self, changes)
         self.slots.append(slot)
         self._puts.put(changes[0], slot.written)
+
+    def _set(self, key: str, content: str | Special, size_bytes: int) -> None:
+        """Begin a plain `SET`. It has no slot of its own if it gets into the entry of the `SET` before it."""
+        slot = self.slots[-1] if self.slots else None
+        if type(slot) is SetsSlot and self._puts.would_follow(slot, key, size_bytes):
+            slot.count += 1
+            self.sharing += 1
+        else:
+            self.under_way = _PLAIN
+            slot = SetsSlot(self)
+            self.slots.append(slot)
+        self._puts.add(key, content, size_bytes, slot)
 
     def _begin_steps(self, keys: list[str], step: KeyStep) -> bool:
         if self.slots and self.under_way != _CHANGING:
@@ -585,7 +635,7 @@ class RespConnection(asyncio.Protocol):
 
     def _read_on(self) -> None:
         """Read from the client again, if it has read its replies and little is under way."""
-        under_way = len(self.slots) + len(self.backlog)
+        under_way = len(self.slots) + self.sharing + len(self.backlog)
         little = under_way <= QUEUE_LIMIT // 2 and self.taken_bytes <= INPUT_LIMIT_BYTES
         if not self.paused and (little or not under_way):
             self.stopped_at_s = None

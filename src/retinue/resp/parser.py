@@ -23,9 +23,13 @@ _ARRAY, _ZERO = b"*0"
 # The sizes of nearly all arguments, by the lines that announce them: a look-up is faster than reading a number.
 _SIZES = {b"$%d" % size: size for size in range(1000)}
 _COUNTS = {b"*%d" % count: count for count in range(1, STRANGER_ARGUMENTS_MAX + 1)}
-_NUMBERS = {str(size): size for size in _SIZES.values()}
 
-_LONE_SET = re.compile(r"\*3\r\n\$3\r\n(?:SET|set)\r\n\$([0-9]++)\r\n([ -~]++)\r\n\$([0-9]++)\r\n(.*)\r\n", re.DOTALL)
+# The same for a `SET key value` as text: the size of the key by all lines before it, and the size of the value.
+_SET_STARTS = (b"*3\r\n$3\r\nSET\r\n", b"*3\r\n$3\r\nset\r\n")
+_KEY_SIZES = {(start + line).decode(): size for start in _SET_STARTS for line, size in _SIZES.items() if size}
+_VALUE_SIZES = {line.decode(): size for line, size in _SIZES.items()}
+_SET_START_BYTES = len(_SET_STARTS[0])
+_SET_LIMIT_BYTES = 2048
 
 # The first line of an HTTP request. Its method may be the name of a command.
 _HTTP = re.compile(rb"\S+ \S+ HTTP/[0-9.]+\r?")
@@ -172,14 +176,33 @@ class RequestParser:
 
 
 def lone_set(data: bytes) -> tuple[str, str | Special] | None:
-    """Key and value, if `data` is one whole `SET key value` of usual size with an ASCII key, and nothing else."""
-    found = _LONE_SET.fullmatch(data.decode("latin-1"))  # One character for each byte.
-    if found is None:
+    """Key and value, if `data` is one whole `SET key value` and nothing else.
+
+    This is a short cut for the usual case: an ASCII key, sizes below 1,000 bytes, and no line ends in key or value.
+    """
+    if len(data) > _SET_LIMIT_BYTES:
         return None
-    key_size, key, value_size, value = found.groups()
-    if _NUMBERS.get(key_size) != len(key) or _NUMBERS.get(value_size) != len(value):
+    lines = data.decode("latin-1").rsplit("\r\n", 4)  # One character for each byte.
+    if len(lines) < 5:
+        return None
+    head, key, size, value, rest = lines
+    if _KEY_SIZES.get(head) != len(key) or _VALUE_SIZES.get(size) != len(value) or rest or not key.isascii():
         return None
     return key, value if value.isascii() else content_of(value.encode("latin-1"))
+
+
+def only_sets(data: bytes) -> list[tuple[str, str | Special, int]]:
+    """Key, value and bytes of each request, if `data` is a pipeline of such `SET`s and nothing else; else empty."""
+    start, sets = data[:_SET_START_BYTES], []
+    if start not in _SET_STARTS or data.find(start, 1, _SET_LIMIT_BYTES) < 0:
+        return []
+    for rest in data.split(start)[1:]:
+        request = start + rest
+        found = lone_set(request)
+        if found is None:
+            return []
+        sets.append((found[0], found[1], len(request)))
+    return sets
 
 
 def _number(text: bytes) -> int:
