@@ -66,6 +66,9 @@ def _arguments(words: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--goals", default=f"1-{LAST_GOAL}", help="which goals, such as 1,2,4 or 1-9 (all)")
     parser.add_argument("--rounds", type=at_least(1), default=5, help="interleaved rounds of each pair (5)")
     parser.add_argument("--seconds", type=at_least(0.2), default=3.0, help="seconds of each measurement (3)")
+    parser.add_argument(
+        "--value-bytes", type=at_least(8), default=100, help="of each value written in goals 1 to 9 (100)"
+    )
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write every measurement to this file")
     parser.add_argument("--markdown", type=Path, metavar="FILE", help="also write the table to this file, for a page")
     parser.add_argument("--plot", type=Path, metavar="FILE", help="also draw both systems of each comparison, as PNG")
@@ -88,7 +91,7 @@ def _numbers(text: str) -> list[int]:
 
 
 def _measure(arguments: argparse.Namespace, tools: Tools) -> list[Outcome]:
-    plan = Plan(arguments.rounds, arguments.seconds)
+    plan = Plan(arguments.rounds, arguments.seconds, arguments.value_bytes)
     goals = [goal for goal in all_goals() if goal.number in arguments.chosen]
     alone = [number for number in _ALONE if number in arguments.chosen]
     columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn(), TimeElapsedColumn())

@@ -19,10 +19,11 @@ _BUSY = 0.9
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """How long to measure: `rounds` times each side, `seconds` each."""
+    """How long to measure: `rounds` times each side, `seconds` each, with values of `value_bytes`."""
 
     rounds: int
     seconds: float
+    value_bytes: int = 100
 
 
 class Outcome(msgspec.Struct, kw_only=True):
@@ -107,7 +108,13 @@ def _run_pair(
 
 
 def _work(side: Side, plan: Plan) -> Work:
-    return Work(what=side.what, connections=side.connections, seconds=plan.seconds, pipeline=side.pipeline)
+    return Work(
+        what=side.what,
+        connections=side.connections,
+        seconds=plan.seconds,
+        pipeline=side.pipeline,
+        value_bytes=plan.value_bytes,
+    )
 
 
 def _judge(goal: Goal, ours: list[LoadResult], peer: list[LoadResult]) -> Outcome:

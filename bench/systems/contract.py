@@ -25,6 +25,7 @@ from retinue.lab.targets.servers import Servers
 HOST = "127.0.0.1"
 START_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 15.0
+KEYS, STATE_BYTES = 10_000, 100_000_000  # Large values get fewer keys: a dozen processes hold them all.
 _POLL_S = 0.05
 _numbers = itertools.count(1)
 
@@ -167,6 +168,7 @@ class System(ABC):
                 seconds=work.seconds,
                 pipeline=work.pipeline,
                 value_bytes=work.value_bytes,
+                keys=min(KEYS, max(1, STATE_BYTES // work.value_bytes)),
                 warm_up=work.warm_up,
             ),
         )
