@@ -338,3 +338,23 @@ def test_a_deposed_leader_answers_no_strong_read() -> None:
     assert cluster.read(3) == cluster.read(4) == ReadResult(Reason.LEADERSHIP_LOST)
     ask(cluster, 5)
     assert cluster.read(5) == ReadResult(Reason.NOT_LEADER)
+
+
+# --- retries during a recovery ---
+
+
+def test_a_retry_that_gave_up_before_the_recovery_barrier_leaves_nothing_pending() -> None:
+    cluster = Cluster()
+    cluster.propose(write(1, request_id="x"))
+    cluster.hold_appends(F1, F3, F4, F5)
+    cluster.propose(write(2))
+    cluster.lose()
+    cluster.stop(L)
+    cluster.hold_appends(F1, F3, F4, F5)
+    cluster.promote(F2)
+    cluster.propose(write(3, request_id="x", deadline=cluster.now + 10), to=F2)
+    cluster.advance(20)
+    assert cluster.result(3).reason is Reason.TIMEOUT
+    cluster.release()
+    assert cluster[F2].serving
+    assert not cluster.leading(F2).pending.versions

@@ -227,12 +227,15 @@ class Leadership:
             self._count_all()
 
     def _count(self, versions: list[Pending]) -> None:
-        """The write quorum: commit a version once enough followers have acknowledged it, unless the barrier forbids."""
+        """The write quorum: commit a version once enough followers have acknowledged it, unless the barrier forbids.
+
+        Conditional writes that waited for these versions are proposed at the end.
+        """
         for pending in versions:
             may_commit = not pending.committed and (self.recovered or pending.version < self.start)
             if may_commit and len(pending.acked) >= self.acks_needed:
                 self.commit(pending)
-            elif pending.waiters:
+            else:
                 self.pending.serve(pending)
         self.conditional_writes.unblock()
 

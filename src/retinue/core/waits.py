@@ -149,8 +149,8 @@ class PendingVersions:
                 self._answer(pending, waiter, Outcome.COMMITTED if pending.committed else Outcome.ACCEPTED, Reason.OK)
             else:
                 pending.waiters.append(waiter)
-        if pending.committed and not pending.waiters:
-            self.versions.pop(pending.version, None)
+        if pending.committed and not pending.waiters and self.versions.get(pending.version) is pending:
+            del self.versions[pending.version]
             self.awaited.discard(pending.version)
 
     def _answer(self, pending: Pending, waiter: Waiter, outcome: Outcome, reason: Reason) -> None:
