@@ -283,7 +283,11 @@ class Driver:
         elif others:
             self._perform(others)
         for call in tuple(self.after_step):
-            call()
+            try:
+                call()
+            except Exception:
+                # A fault in a door must not close the link that brought this step.
+                log.exception("a door could not follow a step of the core")
 
     def _committed(self, others: list[Effect]) -> None:
         self._perform(others)

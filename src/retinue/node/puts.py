@@ -5,6 +5,8 @@ An entry costs the cluster about as much as 25 writes in it. So plain writes wai
 1. A write that finds no entry under way leaves at the end of this turn of the event loop. One client notices nothing.
 2. Other writes wait for the answer to that entry, and then until most of its clients have written again. Without the
    second wait, clients that write all the time fall into small groups that take turns.
+
+A large value does not wait: it leaves as an entry of its own, right behind the writes that came before it.
 """
 
 from __future__ import annotations
