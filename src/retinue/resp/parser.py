@@ -25,10 +25,10 @@ _SIZES = {b"$%d" % size: size for size in range(1000)}
 _COUNTS = {b"*%d" % count: count for count in range(1, STRANGER_ARGUMENTS_MAX + 1)}
 
 # The same for a `SET key value` as text: the size of the key by all lines before it, and the size of the value.
-_SET_STARTS = (b"*3\r\n$3\r\nSET\r\n", b"*3\r\n$3\r\nset\r\n")
-_KEY_SIZES = {(start + line).decode(): size for start in _SET_STARTS for line, size in _SIZES.items() if size}
+SET_STARTS = (b"*3\r\n$3\r\nSET\r\n", b"*3\r\n$3\r\nset\r\n")
+_KEY_SIZES = {(start + line).decode(): size for start in SET_STARTS for line, size in _SIZES.items() if size}
 _VALUE_SIZES = {line.decode(): size for line, size in _SIZES.items()}
-_SET_START_BYTES = len(_SET_STARTS[0])
+_SET_START_BYTES = len(SET_STARTS[0])
 _SET_LIMIT_BYTES = 2048
 
 # The first line of an HTTP request. Its method may be the name of a command.
@@ -178,7 +178,7 @@ class RequestParser:
 def lone_set(data: bytes) -> tuple[str, str | Special] | None:
     """Key and value, if `data` is one whole `SET key value` and nothing else.
 
-    This is a short cut for the usual case: an ASCII key, sizes below 1,000 bytes, and no line ends in key or value.
+    This is a short cut for the usual case: an ASCII key, sizes below 1,000 bytes, and no CRLF in key or value.
     """
     if len(data) > _SET_LIMIT_BYTES:
         return None
@@ -194,7 +194,7 @@ def lone_set(data: bytes) -> tuple[str, str | Special] | None:
 def only_sets(data: bytes) -> list[tuple[str, str | Special, int]]:
     """Key, value and bytes of each request, if `data` is a pipeline of such `SET`s and nothing else; else empty."""
     start, sets = data[:_SET_START_BYTES], []
-    if start not in _SET_STARTS or data.find(start, 1, _SET_LIMIT_BYTES) < 0:
+    if start not in SET_STARTS or data.find(start, 1, _SET_LIMIT_BYTES) < 0:
         return []
     for rest in data.split(start)[1:]:
         request = start + rest
