@@ -101,7 +101,7 @@ class SetsSlot(Slot):
 
 
 class WriteSlot(Slot):
-    """The reply to a write of several keys, of a large value, or of one that expires."""
+    """The reply to a write of several keys, of a large value, or of a value that expires."""
 
     __slots__ = ("changes",)
 
