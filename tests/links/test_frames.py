@@ -62,6 +62,7 @@ NONSENSE = [
     Append(7, 3, 2, [Entry(1 << 53, 7, Kind.PUT, "key")]),
     Append(7, 3, 2, [Entry(3, 7, Kind.BATCH, value=b"no list")]),
     Append(7, 3, 2, [Entry(3, 7, Kind.BATCH, value=b'{"k":1}')]),
+    Append(7, 3, 2, [Entry(3, 7, Kind.BATCH, value=b'{"":"v"}')]),
     Append(7, 3, 2, [Entry(3, 7, Kind.BATCH, value=b'{"k":{"text":"v","expires_ms":-1}}')]),
     Append(7, 3, 2, [Entry(3, 7, Kind.BATCH, value=b'{"k":{"text":"v","encoding":2}}')]),
     Append(7, 3, 2, [Entry(3, 7, Kind.BATCH, value=b'{"k":{"words":"v"}}')]),

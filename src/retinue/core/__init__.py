@@ -58,7 +58,7 @@ In which order to read
 ----------------------
 1. `quorum`: the two counting rules, and who owns an epoch.
 2. `messages`: everything that goes in, comes out, or travels.
-3. `log`: versions with holes, the newest row of each key, what is trusted. `sorted_keys` is its index for lists.
+3. `log`: versions with holes, and what is trusted. `table` has the row of each key, `sorted_keys` their order.
 4. `follower`: how a node answers a leader. `Follower._acknowledge` is where it acknowledges writes.
 5. `leader`: the way of a write. `Leadership._count` is where the write quorum is counted. `progress` is what the leader
    knows of one follower.

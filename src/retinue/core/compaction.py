@@ -80,7 +80,7 @@ class Compaction:
         written_bytes = self._log.written_bytes
         if written_bytes <= self._measure_at_bytes:
             return False
-        state_bytes = self._log.state_bytes()
+        state_bytes = self._log.rows.size_bytes()
         self._measure_at_bytes = written_bytes + max(self._log_bytes, state_bytes // 2)
         return written_bytes - self._begun_bytes > 2 * state_bytes
 

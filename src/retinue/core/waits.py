@@ -227,7 +227,7 @@ class ConditionalWrites:
     def decided(self, entry: Entry) -> None:
         """An entry has committed, so its keys may have nothing pending any more."""
         if self.blocked:
-            self._freed += entry.touched()
+            self._freed += entry.contents()
 
     def unblock(self) -> None:
         """Propose again what waited for keys that have nothing pending any more, until something is pending again.

@@ -57,7 +57,7 @@ class Canvas:
         written, self._written = self._written, []
         recent, keys = self._recent, dict[str, None]()
         for entry in reversed(written):
-            keys |= dict.fromkeys(reversed([*entry.touched()]))
+            keys |= dict.fromkeys(reversed([*entry.contents()]))
             if len(keys) >= CELLS:
                 break
         for key in reversed([*keys][:CELLS]):

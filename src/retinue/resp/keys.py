@@ -83,7 +83,7 @@ class View:
         """All keys with `prefix`, in pages; a key may come twice."""
         yield [key for key in self._untrusted() if key.startswith(prefix) and self._exists(key)]
         after: str | None = None
-        while page := list(islice(self._replica.log.keys(prefix, after), KEYS_AT_ONCE)):
+        while page := list(islice(self._replica.log.rows.order.among(prefix, after), KEYS_AT_ONCE)):
             after = page[-1]
             yield list(filter(self._exists, page))
 
@@ -94,7 +94,7 @@ class View:
         valid while others scan, after a restart, and on another node.
         """
         untrusted = self._untrusted()
-        following, found = self._replica.log.scan(cursor, count)
+        following, found = self._replica.log.rows.order.scattered().page(cursor, count)
         end = following or 1 << PLACE_BITS
         known = set(found)
         found += [key for key in untrusted if key not in known and cursor <= place_of(key) < end]

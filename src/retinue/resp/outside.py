@@ -13,6 +13,7 @@ import logging
 import secrets
 from typing import TYPE_CHECKING
 
+from retinue.core.table import Table
 from retinue.errors import RetinueError
 from retinue.resp.replies import array, bulk
 
@@ -49,7 +50,7 @@ class OutsideReplica:
         self.may_send.set()
         replica_log = client.node.replica.log
         # A copy of the table: what is written later does not change it.
-        self._rows, self._version = dict(replica_log.rows), replica_log.trusted
+        self._rows, self._version = replica_log.rows.copy(), replica_log.trusted
         if with_offset:
             # A history of its own: no other server, and not this one later, can go on in the middle of it.
             client.answer(b"+FULLRESYNC %b 0\r\n" % secrets.token_hex(20).encode())
@@ -83,7 +84,7 @@ class OutsideReplica:
         await self._send(b"$EOF:%b\r\n%b" % (mark, _HEAD))
         for piece in _in_pieces(self._rows):
             await self._send(piece)
-        self._rows.clear()
+        self._rows = Table({})
         await self._send(_END + mark)
 
     async def _send_changes(self) -> None:
@@ -102,7 +103,7 @@ class OutsideReplica:
         await self.may_send.wait()
 
 
-def _in_pieces(rows: dict[str, Row]) -> Iterator[bytes]:
+def _in_pieces(rows: Table) -> Iterator[bytes]:
     """The keys with their values as they stand in the file."""
     parts: list[bytes] = []
     size_bytes = 0

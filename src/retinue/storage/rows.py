@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 from zlib_ng.zlib_ng import crc32
 
-from retinue.core.messages import Entry, Number, Row, Slice, Special, content_of
+from retinue.core.messages import Entry, Number, Slice, Special, content_of, make_row
 
 FORMAT = 4
 """Version of the layout; a file of another one is refused."""
@@ -187,15 +187,9 @@ def slices_of(rows: Iterable[Any], floor: int) -> tuple[int, dict[int, Slice]]:
             contents, requests = _decode_state(state)
         except (TypeError, ValueError, struct.error):
             raise DamagedRow(f"slice {number} of the state", "its checksum is wrong") from None
-        found[number] = Slice({key: _row(*row) for key, row in contents.items()}, requests)
+        found[number] = Slice({key: make_row(at, 0, content) for key, (at, content) in contents.items()}, requests)
         if is_last and all(before in found for before in range(number - place, number)):
             first, covered = number - place, version
     if covered < floor:
         raise DamagedRow(f"the state at version {floor}", "a part of it is missing")
     return covered, {number: part for number, part in found.items() if number >= first}
-
-
-def _row(version: int, content: str | Special) -> Row:
-    if isinstance(content, str):
-        return Row(version, 0, content.encode())
-    return Row(version, 0, content.value, content.encoding, content.expires_ms)

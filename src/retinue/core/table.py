@@ -1,0 +1,61 @@
+"""The table: the row of each key, as the trusted entries have left it.
+
+Under load most of a follower's time goes into replacing rows, and most of that into waiting for memory. So a plain text
+from a batch is kept as one object instead of two: version, epoch and value in one `bytes`. A read makes a `Row` of it.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator, Mapping
+
+from retinue.core.messages import Entry, Row, make_row
+from retinue.core.sorted_keys import SortedKeys
+
+_HEAD = struct.Struct("<qq")
+
+
+class Table(Mapping[str, Row]):
+    """The keys that exist, each with its row. `order` has them for lists and scans."""
+
+    def __init__(self, rows: dict[str, Row | bytes]) -> None:
+        self._rows = rows
+        self.order = SortedKeys(rows)
+
+    def __getitem__(self, key: str) -> Row:
+        """The row of a key. Raises `KeyError`."""
+        row = self._rows[key]
+        if not isinstance(row, bytes):
+            return row
+        version, epoch = _HEAD.unpack_from(row)
+        return Row(version, epoch, row[_HEAD.size :])
+
+    def __iter__(self) -> Iterator[str]:
+        """The keys, in no order."""
+        return iter(self._rows)
+
+    def __len__(self) -> int:
+        """How many keys there are."""
+        return len(self._rows)
+
+    def copy(self) -> Table:
+        """The table now; what is written later does not change it."""
+        return Table(self._rows.copy())
+
+    def size_bytes(self) -> int:
+        """The size of all keys and values. It takes a pass over them."""
+        values = [len(row) - _HEAD.size if isinstance(row, bytes) else len(row.value) for row in self._rows.values()]
+        return sum(map(len, self._rows)) + sum(values)
+
+    def apply(self, entry: Entry) -> None:
+        """Put and delete the keys of an entry."""
+        rows, contents, head = self._rows, entry.contents(), _HEAD.pack(entry.version, entry.epoch)
+        self.order.add(contents)
+        for key, content in contents.items():
+            if type(content) is str:
+                rows[key] = head + content.encode()
+            elif content is None:
+                rows.pop(key, None)
+                self.order.discard(key)
+            else:
+                rows[key] = make_row(entry.version, entry.epoch, content)
