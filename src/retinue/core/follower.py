@@ -62,10 +62,6 @@ class Follower:
 
     def __init__(self, replica: Replica) -> None:
         self.replica = replica
-        self.start: int | None = None
-        self.contiguous = 0
-        self.commit = 0
-        self.checkpoint = (0, 0)
         self.heard_ms = 0.0
         self.new_epoch()
         if replica.promised:  # A blank node has provisional entries at most.
@@ -73,7 +69,7 @@ class Follower:
 
     def new_epoch(self) -> None:
         """Start afresh under a new promise: only the trusted prefix counts as accepted."""
-        self.start = None
+        self.start: int | None = None
         self.contiguous = self.replica.log.trusted
         self.commit = self.replica.log.trusted
         self.checkpoint = (0, 0)

@@ -69,23 +69,16 @@ class Progress:
 
     def acknowledge(self, versions: list[int], contiguous: int, decided: int) -> list[int]:
         """Note an acknowledgement; the versions above `decided` that it newly covers, in ascending order."""
-        acked = self.acked
-        news: list[int] = []
-        if contiguous > self.contiguous:
-            news = list(range(max(self.contiguous, decided) + 1, contiguous + 1))
-            if acked:
-                news = [version for version in news if version not in acked]
-                acked.difference_update(range(self.contiguous + 1, contiguous + 1))
-            self.contiguous = contiguous
-        if versions:
-            beyond = {version for version in versions if version > self.contiguous and version not in acked}
-            acked |= beyond
-            news += [version for version in sorted(beyond) if version > decided]
-        while acked and self.contiguous + 1 in acked:
+        covered = {*range(max(self.contiguous, decided) + 1, contiguous + 1), *versions}
+        news = [version for version in sorted(covered) if version > decided and not self.holds(version)]
+        if self.acked:
+            self.acked.difference_update(range(self.contiguous + 1, contiguous + 1))
+        self.contiguous = max(self.contiguous, contiguous)
+        self.acked.update([version for version in versions if version > self.contiguous])
+        while self.contiguous + 1 in self.acked:
             self.contiguous += 1
-            acked.remove(self.contiguous)
-        if self.contiguous > self.sent:
-            self.sent = self.contiguous
+            self.acked.remove(self.contiguous)
+        self.sent = max(self.sent, self.contiguous)
         return news
 
     def restart(self, node_id: str) -> None:

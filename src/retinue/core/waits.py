@@ -95,42 +95,21 @@ class PendingVersions:
         """How many versions are not committed yet."""
         return len(self.versions) - len(self.awaited)
 
-    def expect(self, entry: Entry) -> Pending:
+    def append(self, entry: Entry) -> None:
         """Put an entry into the log; its version is pending from now on."""
         self.leadership.log.accept(entry)
         self.tail_bytes += len(entry.key) + len(entry.value)
-        pending = Pending(entry.version, self.leadership.replica.now, [], [])
-        self.versions[entry.version] = pending
-        return pending
+        self.versions[entry.version] = Pending(entry.version, self.leadership.replica.now, [], [])
 
-    def expect_again(self, version: int) -> Pending:
-        """A client asks again for a version, which may be committed and forgotten already."""
-        pending = self.versions.get(version)
-        if pending is None:
-            leadership = self.leadership
-            pending = Pending(version, leadership.replica.now, [], leadership.holders(version), committed=True)
-            self.versions[version] = pending
-            self._keep_awaited(version)
-        return pending
-
-    def join(self, pending: Pending, waiter: Waiter) -> None:
-        """Wait for a version."""
-        pending.waiters.append(waiter)
-        if waiter.deadline < math.inf:
-            heapq.heappush(self._deadlines, (waiter.deadline, pending.version))
-
-    def commit(self, pending: Pending) -> None:
-        """A version has committed: answer, and forget it unless a client waits for more acknowledgements."""
-        pending.committed = True
-        self.serve(pending)
-        if pending.waiters:
-            self._keep_awaited(pending.version)
-        else:
-            self.versions.pop(pending.version, None)
-
-    def _keep_awaited(self, version: int) -> None:
-        self.awaited.add(version)
-        heapq.heappush(self._awaited_order, version)
+    def join(self, version: int, write: Write, *, replayed: bool = False) -> Pending:
+        """Let a write wait for a version. That of a `replayed` write may be committed and forgotten already."""
+        if version not in self.versions:
+            holders = self.leadership.holders(version)
+            self.versions[version] = Pending(version, self.leadership.replica.now, [], holders, committed=True)
+        self.versions[version].waiters.append(Waiter(write.token, write.acks, write.deadline, replayed))
+        if write.deadline < math.inf:
+            heapq.heappush(self._deadlines, (write.deadline, version))
+        return self.versions[version]
 
     def decided(self) -> int:
         """Up to this version it does not matter any more who acknowledges."""
@@ -140,18 +119,21 @@ class PendingVersions:
         return min(order[0] - 1, trusted) if order else trusted
 
     def serve(self, pending: Pending) -> None:
-        """Answer the clients that have what they wait for. Before the recovery barrier none of them has."""
-        if not self.leadership.recovered:
-            return
+        """Answer the clients that have what they wait for, and forget a committed version for which none waits."""
         waiting, pending.waiters = pending.waiters, []
         for waiter in waiting:
-            if pending.committed if waiter.acks is None else len(pending.acked) >= waiter.acks:
+            has_enough = pending.committed if waiter.acks is None else len(pending.acked) >= waiter.acks
+            if has_enough and self.leadership.recovered:
                 self._answer(pending, waiter, Outcome.COMMITTED if pending.committed else Outcome.ACCEPTED, Reason.OK)
             else:
                 pending.waiters.append(waiter)
-        if pending.committed and not pending.waiters and self.versions.get(pending.version) is pending:
-            del self.versions[pending.version]
-            self.awaited.discard(pending.version)
+        if pending.committed and self.versions.get(pending.version) is pending:
+            if not pending.waiters:
+                del self.versions[pending.version]
+                self.awaited.discard(pending.version)
+            elif pending.version not in self.awaited:
+                self.awaited.add(pending.version)
+                heapq.heappush(self._awaited_order, pending.version)
 
     def _answer(self, pending: Pending, waiter: Waiter, outcome: Outcome, reason: Reason) -> None:
         leadership, acked = self.leadership, tuple(pending.acked)
