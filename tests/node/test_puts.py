@@ -53,7 +53,7 @@ def test_writes_that_wait_for_each_other_count_as_pending(host: Host, size_bytes
         assert [result.reason for result in found] == [Reason.OK] * 3 + [Reason.OVERLOADED] * 2
 
 
-def test_writes_wait_until_most_clients_of_the_entry_before_have_written_again(host: Host) -> None:
+def test_writes_wait_until_all_but_one_client_of_the_entry_before_have_written_again(host: Host) -> None:
     puts = lone_leader(host).node.driver.puts
 
     def waits(key: str) -> bool:
@@ -62,10 +62,10 @@ def test_writes_wait_until_most_clients_of_the_entry_before_have_written_again(h
 
     async def in_one_turn() -> None:
         """No timer can end a wait here, however busy the machine is."""
-        assert [waits(key) for key in "abcd"] == [False] * 4
+        assert [waits(key) for key in "abcdefgh"] == [False] * 8
         puts.close()
-        assert [waits(key) for key in "efgh"] == [True] * 4
-        puts.answered(4)
-        assert [waits(key) for key in "abc"] == [True, True, False]
+        assert [waits(key) for key in "wxyz"] == [True] * 4
+        puts.answered(8)
+        assert [waits(key) for key in "abcdefg"] == [True] * 6 + [False]
 
     host.run(in_one_turn())

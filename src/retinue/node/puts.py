@@ -3,8 +3,8 @@
 An entry costs the cluster about as much as 25 writes in it. So plain writes wait for each other, by two rules:
 
 1. A write that finds no entry under way leaves at the end of this turn of the event loop. One client notices nothing.
-2. Other writes wait for the answer to that entry, and then until most of its clients have written again. Without the
-   second wait, clients that write all the time fall into small groups that take turns.
+2. Other writes wait for the answer to that entry, and then until its clients have written again, all but one.
+   Without the second wait, clients that write all the time fall into small groups that take turns.
 
 A large value does not wait: it leaves as an entry of its own, right behind the writes that came before it.
 """
@@ -30,7 +30,7 @@ TOGETHER_S = 0.005
 """How long a plain write waits at most for the answer to the entry before it."""
 
 AGAIN_S = 0.001
-"""How long it waits after that answer, until three quarters of the clients answered have written again."""
+"""How long it waits after that answer, for the clients answered to write again."""
 
 
 class Puts:
@@ -46,7 +46,8 @@ class Puts:
         self._driver = driver
         self._contents: dict[str, str | Special] = {}
         self._told: set[str] = set()
-        self._bytes = self._most = self._enough = 0
+        self._most = self._enough = 0
+        self._free_bytes = FULL_BYTES
         self._since_ms = 0.0
 
     def put(self, change: Change, client: Answered, *, told: bool = False) -> None:
@@ -68,20 +69,19 @@ class Puts:
 
     def add(self, key: str, content: str | Special, size_bytes: int, client: Answered) -> None:
         """The same for a client that is not told its version, with the value as it stands in a batch."""
-        if not self._fits(key, size_bytes) and not self._begin_entry(client):
+        fits = len(self.clients) < self._most and size_bytes <= self._free_bytes and key not in self._told
+        if not fits and not self._begin_entry(client):
             return
         self._contents[key] = content
-        self._bytes += size_bytes
+        self._free_bytes -= size_bytes
         self.clients.append(client)
         if len(self.clients) == self._enough:
             self._release(self.behind)
 
     def would_follow(self, client: Answered, key: str, size_bytes: int) -> bool:
         """Whether `add` would put this write into an entry whose last write is of `client`."""
-        return self._fits(key, size_bytes) and self.clients[-1] is client
-
-    def _fits(self, key: str, size_bytes: int) -> bool:
-        return len(self.clients) < self._most and self._bytes + size_bytes <= FULL_BYTES and key not in self._told
+        fits = len(self.clients) < self._most and size_bytes <= self._free_bytes and key not in self._told
+        return fits and self.clients[-1] is client
 
     def _make_room(self, client: Answered) -> int:
         """Close the present entry. Returns how many more writes may be pending; if none, `client` is refused."""
@@ -115,7 +115,8 @@ class Puts:
             return
         self.behind = self._enter(put_all(self._contents), self.clients, self._since_ms)
         self.clients, self._contents, self._told = [], {}, set()
-        self._bytes = self._most = self._enough = 0
+        self._most = self._enough = 0
+        self._free_bytes = FULL_BYTES
 
     def _enter(self, change: Change, clients: list[Answered], since_ms: float) -> int:
         """Give the driver one entry for these clients, who wait since `since_ms`; returns its token."""
@@ -126,10 +127,9 @@ class Puts:
         return token
 
     def answered(self, clients: int) -> None:
-        """The entry `behind` is answered: let the next one go when most of its clients have written again, or soon."""
-        most = clients * 3 // 4
-        if most:
-            self._enough = len(self.clients) + most
+        """The entry `behind` is answered: let the next one go when its clients have written again, or soon."""
+        if clients > 1:
+            self._enough = len(self.clients) + clients - 1
             asyncio.get_running_loop().call_later(AGAIN_S, self._release, self.behind)
         else:
             self._release(self.behind)
