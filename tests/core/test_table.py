@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from retinue.core.messages import Change, Kind, Row, together
+from retinue.core.messages import Change, Kind, Row, encode_batch, together
 from retinue.core.table import Table
 
 keys, numbers = st.sampled_from("abc"), st.integers(0, 2**53 - 1)
@@ -27,5 +27,13 @@ def test_a_table_has_what_was_written_and_a_copy_stays_as_it_was(entries: list[t
             if change.kind == Kind.DELETE:
                 del expected[change.key]
         assert (table, len(table)) == (expected, len(expected))
+        assert [key in table for key in "abc"] == [key in expected for key in "abc"]
         assert [*table.order.among("", None)] == sorted(expected)
         assert table.size_bytes() == sum(len(key) + len(row.value) for key, row in expected.items())
+
+
+def test_reading_a_long_text_does_not_copy_it() -> None:
+    """One small request can read a key many thousand times."""
+    table = Table({})
+    table.apply(encode_batch({"long": "x" * 1000}).at(1, 1))
+    assert table["long"].value is table["long"].value

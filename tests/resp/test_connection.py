@@ -230,6 +230,12 @@ def test_all_unread_replies_together_have_a_limit(start_leader: StartLeader, con
     assert 100_000_000 < held <= HELD_LIMIT_BYTES
 
 
+def test_values_that_are_too_large_together_are_refused_before_the_rest_is_read(talk: Raw) -> None:
+    assert talk("MSET", "large", "x" * 1_000_000, "other", "") == b"+OK"
+    no_key = ""
+    assert talk("MGET", *["large"] * 100, no_key).endswith(b"ask for fewer keys at once")
+
+
 def open_connections(served: Served) -> list[RespConnection]:
     return list(served.resp.connections.values())
 

@@ -1,6 +1,6 @@
 """The table: the row of each key, as the trusted entries have left it.
 
-Under load most of a follower's time goes into replacing rows, and most of that into waiting for memory. So a plain text
+Under load most of a follower's time goes into replacing rows, and most of that into waiting for memory. So a short text
 from a batch is kept as one object instead of two: version, epoch and value in one `bytes`. A read makes a `Row` of it.
 """
 
@@ -13,6 +13,7 @@ from retinue.core.messages import Entry, Row, make_row
 from retinue.core.sorted_keys import SortedKeys
 
 _HEAD = struct.Struct("<qq")
+_SHORT_CHARACTERS = 256  # Each read copies such a text, even to ask whether it exists.
 
 
 class Table(Mapping[str, Row]):
@@ -22,13 +23,19 @@ class Table(Mapping[str, Row]):
         self._rows = rows
         self.order = SortedKeys(rows)
 
-    def __getitem__(self, key: str) -> Row:
-        """The row of a key. Raises `KeyError`."""
-        row = self._rows[key]
+    def find(self, key: str) -> Row | None:
+        """The row of a key, or `None`."""
+        row = self._rows.get(key)
         if not isinstance(row, bytes):
             return row
         version, epoch = _HEAD.unpack_from(row)
         return Row(version, epoch, row[_HEAD.size :])
+
+    def __getitem__(self, key: str) -> Row:
+        """The row of a key. Raises `KeyError`."""
+        if (row := self.find(key)) is None:
+            raise KeyError(key)
+        return row
 
     def __iter__(self) -> Iterator[str]:
         """The keys, in no order."""
@@ -52,7 +59,7 @@ class Table(Mapping[str, Row]):
         rows, contents, head = self._rows, entry.contents(), _HEAD.pack(entry.version, entry.epoch)
         self.order.add(contents)
         for key, content in contents.items():
-            if type(content) is str:
+            if type(content) is str and len(content) <= _SHORT_CHARACTERS:
                 rows[key] = head + content.encode()
             elif content is None:
                 rows.pop(key, None)

@@ -17,7 +17,8 @@ from collections.abc import Generator, Iterator
 import msgspec
 from zlib_ng.zlib_ng import crc32
 
-from retinue.core.messages import Configuration, Entry, Kind, Message, Slice, Snapshot, decode_batch
+from retinue.core.log import decode_configuration
+from retinue.core.messages import Entry, Kind, Message, Slice, Snapshot, decode_batch
 from retinue.links.network import NetworkPatch
 
 # The largest frame has all writes that the leader takes at one go (64 MiB) and what goes around them.
@@ -94,7 +95,6 @@ Frame = Message | Ping | Pong | SnapshotHead | SnapshotSlice | SnapshotEnd
 _encoder = msgspec.msgpack.Encoder()
 _decoder: msgspec.msgpack.Decoder[Frame] = msgspec.msgpack.Decoder(Frame)
 _slice_decoder = msgspec.msgpack.Decoder(Slice)
-_configuration_decoder = msgspec.json.Decoder(Configuration)
 
 
 def encode_frame(content: msgspec.Struct) -> bytes:
@@ -119,7 +119,7 @@ def _check_content(entry: Entry) -> None:
     if entry.kind == _BATCH:
         decode_batch(entry.value)
     elif entry.kind == _CONFIG:
-        _configuration_decoder.decode(entry.value)
+        decode_configuration(entry)
 
 
 def encode_entry(entry: Entry) -> msgspec.Raw:

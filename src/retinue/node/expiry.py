@@ -100,7 +100,7 @@ class Expiry:
             self._epoch = replica.epoch
             self._unseen = iter(list(replica.log.rows))
         for key in islice(self._unseen, KEYS_PER_LOOK):
-            row = replica.log.rows.get(key)
+            row = replica.log.rows.find(key)
             if row is not None and row.expires_ms:
                 self.watch(key, row.expires_ms)
         self._delete_due()

@@ -186,9 +186,12 @@ def get(client: RespConnection, arguments: list[bytes]) -> bytes:
 @command("mget", -2, READ, ALL_KEYS)
 def mget(client: RespConnection, arguments: list[bytes]) -> bytes:
     """MGET key [key ...]: the values of keys."""
-    rows = [client.view.row(raw) for raw in arguments[1:]]
-    if sum([len(row.value) for row in rows if row is not None]) > REPLY_LIMIT_BYTES:
-        raise CommandError(f"ERR the values have more than {REPLY_LIMIT_BYTES} bytes: ask for fewer keys at once")
+    rows, size_bytes = [], 0
+    for row in map(client.view.row, arguments[1:]):
+        rows.append(row)
+        size_bytes += 0 if row is None else len(row.value)
+        if size_bytes > REPLY_LIMIT_BYTES:
+            raise CommandError(f"ERR the values have more than {REPLY_LIMIT_BYTES} bytes: ask for fewer keys at once")
     return array([NULLS[client.version] if row is None else bulk(row.value) for row in rows])
 
 
