@@ -173,7 +173,7 @@ class System(ABC):
             ),
         )
 
-    def fill(self, mode: str, port: int, keys: int = 10_000) -> None:
+    def fill(self, mode: str, port: int, keys: int = KEYS) -> None:
         """Write each key once, so that reads find them; only the first call does anything."""
         if keys == self._filled:
             return

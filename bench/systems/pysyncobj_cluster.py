@@ -15,14 +15,13 @@ from pathlib import Path
 import msgspec
 
 from bench.generator import LoadResult
-from bench.systems.contract import HOST, STOP_TIMEOUT_S, System, Tools, Work, result_of
+from bench.systems.contract import HOST, KEYS, STOP_TIMEOUT_S, System, Tools, Work, result_of
 from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError
 from retinue.lab.targets.programs import ProgramMissing
 
 REQUIREMENT = "pysyncobj==0.3.17"
 NODES = 5
-KEYS = 10_000
 _PROGRAM = Path(__file__).with_name("pysyncobj_node.py")
 
 

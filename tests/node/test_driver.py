@@ -11,6 +11,8 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 
+import pytest
+
 from retinue.core.messages import Change, Kind, Outcome, Reason, Result, Write
 from retinue.node.driver import Driver
 from retinue.node.requests import Answer, new_answer, resolve
@@ -27,6 +29,19 @@ def test_a_node_whose_data_was_taken_away_stops(tmp_path: Path) -> None:
     assert failure.detail.startswith(f"The data in {directory} is out of reach")
     host.failures.clear()
     host.close()
+
+
+def test_a_fault_in_a_door_does_not_stop_replication(host: Host, caplog: pytest.LogCaptureFixture) -> None:
+    def fail() -> None:
+        raise RuntimeError
+
+    cluster = Cluster(host)
+    for follower in cluster.followers:
+        follower.node.driver.after_step.add(fail)
+    assert [cluster.leader("PUT", "/kv/a", {"value": number}).status for number in range(5)] == [200] * 5
+    cluster.stop()
+    errors = {record.getMessage() for record in caplog.records if record.levelname == "ERROR"}
+    assert errors == {"a door could not follow a step of the core"}
 
 
 def test_drawn_delays_are_forgotten_also_where_no_receipt_asks_for_them(host: Host) -> None:
