@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from retinue.core.messages import content_of
-from retinue.resp.parser import RequestParser, lone_set, only_sets, split_line
+from retinue.resp.parser import RequestParser, lone_get, lone_set, only_sets, split_line
 from tests.resp.serving import encoded
 
 PING = b"*1\r\n$4\r\nPING\r\n"
@@ -206,3 +206,19 @@ def test_a_pipeline_of_writes_is_taken_as_a_whole_or_left_to_the_parser(values: 
     is_usual = not more and all(b"\r\n" not in value for value in values)
     expected = [("k", content_of(value), len(encoded("SET", "k", value))) for value in values]
     assert only_sets(data) == (expected if is_usual else [])
+
+
+@given(
+    st.sampled_from([b"GET", b"get", b"DEL"]),
+    words | st.sampled_from([bytes(999), bytes(3000)]),
+    st.integers(0, 3),
+    st.sampled_from([b"", b"*", b"\r\n", PING]),
+)
+def test_a_read_that_comes_alone_is_read_in_the_same_way(name: bytes, key: bytes, cut: int, more: bytes) -> None:
+    whole = encoded(name, key)
+    data = whole[: len(whole) - cut] + more
+    found = lone_get(data)
+    if found is not None:
+        assert data in (encoded("GET", found), encoded("get", found))
+    elif name != b"DEL" and len(key) < 1000 and b"\r\n" not in key:
+        assert data != whole
