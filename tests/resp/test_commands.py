@@ -288,6 +288,7 @@ def test_both_doors_show_the_same_values(talk: Raw, alone: Served) -> None:
 
 
 def test_info_has_what_tools_look_at(talk: Raw) -> None:
+    talk("PING")  # This test may be the first on its node, and INFO does not count itself.
     shown = talk("INFO").decode()
     fields = dict(line.split(":", 1) for line in shown.split("\r\n") if ":" in line)
     assert fields["redis_version"].startswith("7.")
