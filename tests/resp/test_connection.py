@@ -236,6 +236,22 @@ def test_values_that_are_too_large_together_are_refused_before_the_rest_is_read(
     assert talk("MGET", *["large"] * 100, no_key).endswith(b"ask for fewer keys at once")
 
 
+@pytest.mark.parametrize("value", [encoded("GET", "k"), encoded("SET", "k", "v")])
+def test_a_value_that_comes_alone_is_not_taken_for_a_command(
+    start_leader: StartLeader, connect: Connect, value: bytes
+) -> None:
+    served = start_leader()
+    talk = connect(served)
+    head = encoded("SET", "k", value)[: -len(value) - 2]
+    talk.send(head)
+    wait_until(lambda: any(each.parser.held_bytes for each in open_connections(served)))
+    talk.send(value)
+    wait_until(lambda: any(each.taken_bytes == len(head + value) for each in open_connections(served)))
+    talk.send(b"\r\n")
+    assert talk.reply() == b"+OK\r\n"
+    assert talk("GET", "k") == b"$%d\r\n%b" % (len(value), value)
+
+
 def open_connections(served: Served) -> list[RespConnection]:
     return list(served.resp.connections.values())
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import tracemalloc
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from retinue.core.messages import content_of
@@ -214,7 +214,8 @@ def test_a_pipeline_of_writes_is_taken_as_a_whole_or_left_to_the_parser(values: 
     st.integers(0, 3),
     st.sampled_from([b"", b"*", b"\r\n", PING]),
 )
-def test_a_read_that_comes_alone_is_read_in_the_same_way(name: bytes, key: bytes, cut: int, more: bytes) -> None:
+@example(b"GET", b"k", 0, b"*")
+def test_only_one_whole_read_is_taken_as_coming_alone(name: bytes, key: bytes, cut: int, more: bytes) -> None:
     whole = encoded(name, key)
     data = whole[: len(whole) - cut] + more
     found = lone_get(data)
