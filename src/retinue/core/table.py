@@ -1,6 +1,6 @@
 """The table: the row of each key, as the trusted entries have left it.
 
-Under load most of a follower's time goes into replacing rows, and most of that into waiting for memory. So a short text
+Under load a follower spends about a third of its time replacing rows, mostly waiting for memory. So a short text
 from a batch is kept as one object instead of two: version, epoch and value in one `bytes`. A read makes a `Row` of it.
 """
 

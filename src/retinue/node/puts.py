@@ -69,7 +69,7 @@ class Puts:
 
     def add(self, key: str, content: str | Special, size_bytes: int, client: Answered) -> None:
         """The same for a client that is not told its version, with the value as it stands in a batch."""
-        # `would_follow` must have the same condition. It is no method, because every write would pay for the call.
+        # `would_follow` must have the same condition. A shared method would cost every write a call.
         fits = len(self.clients) < self._most and size_bytes <= self._free_bytes and key not in self._told
         if not fits and not self._begin_entry(client):
             return
