@@ -334,6 +334,103 @@ def test_writes_of_one_entry_share_a_slot_and_each_gets_its_own_outcome(
     assert connection.sharing == 0
 
 
+@pytest.mark.parametrize(
+    ("before", "is_short"),
+    [
+        ([], True),
+        (["SET k v"], True),
+        (["GET k"], True),
+        (["INCR n", "SET k v EX 100"], True),
+        (["MULTI", "SET k v", "EXEC"], True),
+        (["MULTI"], False),
+    ],
+    ids=str,
+)
+def test_a_set_takes_the_short_way_whenever_its_connection_is_idle(
+    host: Host, start_leader: StartLeader, connect: Connect, before: list[str], is_short: bool
+) -> None:
+    served = start_leader()
+    talk = connect(served)
+    wait_until(lambda: bool(served.resp.connections))
+    for command in before:
+        talk(*command.split())
+    (connection,) = open_connections(served)
+
+    async def goes_short() -> bool:
+        connection.data_received(encoded("SET", "k", "new"))
+        return not (connection.slots or connection.out)
+
+    assert host.run(goes_short()) is is_short
+    assert talk.reply() == (b"+OK\r\n" if is_short else b"+QUEUED\r\n")
+
+
+def test_the_rest_of_a_request_is_never_taken_for_a_set(talk: Raw) -> None:
+    inner = encoded("SET", "rest:inner", "x")
+    talk.send(encoded("PING") + encoded("SET", "rest:outer", inner).removesuffix(inner + b"\r\n"))
+    assert talk.reply() == b"+PONG\r\n"
+    talk.send(inner)
+    time.sleep(0.05)  # So that it is likely to be read by itself.
+    talk.send(b"\r\n")
+    assert talk.reply() == b"+OK\r\n"
+    assert [talk("EXISTS", "rest:inner"), talk("STRLEN", "rest:outer")] == [b":0", b":%d" % len(inner)]
+
+
+@pytest.mark.parametrize("flushes", [False, True])
+def test_a_set_waits_while_its_client_does_not_read(
+    host: Host, start_leader: StartLeader, connect: Connect, flushes: bool
+) -> None:
+    served = start_leader()
+    talk = connect(served)
+    talk("PING")
+    (connection,) = open_connections(served)
+
+    async def held_back() -> int:
+        connection.pause_writing()
+        if flushes:
+            connection.flush()
+        connection.data_received(encoded("SET", "k", "v"))
+        count = len(connection.backlog)
+        connection.resume_writing()
+        return count
+
+    assert host.run(held_back()) == 1
+    assert talk.reply() == b"+OK\r\n"
+
+
+@pytest.mark.parametrize("behind", [[], [encoded("PING")]], ids=["stays alone", "another command follows"])
+def test_wait_knows_the_version_of_a_set_that_came_alone(
+    host: Host, start_leader: StartLeader, connect: Connect, behind: list[bytes]
+) -> None:
+    served = start_leader()
+    talk = connect(served)
+    talk("PING")
+    (connection,) = open_connections(served)
+
+    async def write() -> None:
+        for request in (encoded("SET", "k", "v"), *behind):
+            connection.data_received(request)
+
+    host.run(write())
+    assert talk.reply() == b"+OK\r\n"
+    assert connection.written == served.node.replica.log.rows["k"].version
+
+
+def test_a_set_that_came_alone_is_told_its_refusal_and_the_connection_goes_on(
+    host: Host, start_leader: StartLeader, connect: Connect
+) -> None:
+    served = start_leader(max_pending_writes=1)
+    talks = [connect(served) for _ in range(2)]
+    assert [talk("PING") for talk in talks] == [b"+PONG"] * 2
+
+    async def write_on_both() -> None:
+        for connection in served.resp.connections.values():
+            connection.data_received(encoded("SET", "k", connection.number))
+
+    host.run(write_on_both())
+    assert [talk.reply().split()[0] for talk in talks] == [b"+OK", b"-BUSY"]
+    assert [talks[1]("GET", "k"), talks[1]("SET", "k", "v")] == [b"$1\r\n1", b"+OK"]
+
+
 def test_a_stop_answers_what_is_under_way_and_ends(host: Host, start_leader: StartLeader) -> None:
     served = start_leader()
     raw = Raw(served.resp.port)
