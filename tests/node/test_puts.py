@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from retinue.core.messages import Change, Kind, Reason, Result
-from retinue.node.puts import FULL_BYTES, LARGE_BYTES, Puts
+from retinue.node.puts import AGAIN_MOST_S, FULL_BYTES, LARGE_BYTES, Puts
 from retinue.node.requests import new_answer, resolve
 from tests.serving import Host, lone_leader
 
@@ -64,8 +64,29 @@ def test_writes_wait_until_all_but_one_client_of_the_entry_before_have_written_a
         """No timer can end a wait here, however busy the machine is."""
         assert [waits(key) for key in "abcdefgh"] == [False] * 8
         puts.close()
+        assert waits("v")
+        puts.close()
+        assert puts._timer is None  # It would end the wait of the next entry early.
         assert [waits(key) for key in "wxyz"] == [True] * 4
         puts.answered(8)
         assert [waits(key) for key in "abcdefg"] == [True] * 6 + [False]
 
     host.run(in_one_turn())
+
+
+def test_the_answer_to_an_entry_begins_a_new_wait_that_ends_although_its_clients_stay_away(host: Host) -> None:
+    puts = lone_leader(host).node.driver.puts
+
+    async def write() -> object:
+        answer = new_answer()
+        puts.behind = 10**9  # No entry has this token, so only a timer can end the wait.
+        puts.put(Change(Kind.PUT, "key"), partial(resolve, answer))
+        for_answer = puts._timer
+        puts.answered(1_000_000)
+        assert for_answer is not None
+        assert for_answer.cancelled()
+        assert puts._timer is not None
+        assert puts._timer.when() - asyncio.get_running_loop().time() < 2 * AGAIN_MOST_S
+        return await answer
+
+    assert isinstance(host.run(write()), Result)

@@ -32,12 +32,16 @@ TOGETHER_S = 0.005
 AGAIN_S = 0.001
 """How long it waits after that answer, for the clients answered to write again."""
 
+AGAIN_EACH_S, AGAIN_MOST_S = 20e-6, 0.005
+"""What each of these clients adds to that time, and the limit of the sum."""
+
 
 class Puts:
     """The plain writes that wait: each of one key, without a condition or a request id.
 
-    `clients` get the answer. `behind`: the token of the entry that they wait for, 0 if they may leave. `_enough`: this
-    number of writes waits no longer. `_most`: this number fills the entry. `_since_ms`: when the first write came.
+    `clients` get the answer. `behind`: the token of the entry that they wait for, 0 if they may leave; `_timer` ends
+    that wait. `_enough`: this number of writes waits no longer. `_most`: this number fills the entry. `_free_bytes`:
+    the room in the entry; 0 if it has no write yet, or `_most`. `_since_ms`: when its first write came.
     """
 
     def __init__(self, driver: Driver) -> None:
@@ -46,9 +50,9 @@ class Puts:
         self._driver = driver
         self._contents: dict[str, str | Special] = {}
         self._told: set[str] = set()
-        self._most = self._enough = 0
-        self._free_bytes = FULL_BYTES
+        self._most = self._enough = self._free_bytes = 0
         self._since_ms = 0.0
+        self._timer: asyncio.TimerHandle | None = None
 
     def put(self, change: Change, client: Answered, *, told: bool = False) -> None:
         """Write a key, and call `client` with the result. Of two writes to one key the later counts.
@@ -69,20 +73,21 @@ class Puts:
 
     def add(self, key: str, content: str | Special, size_bytes: int, client: Answered) -> None:
         """The same for a client that is not told its version, with the value as it stands in a batch."""
-        # `would_follow` must have the same condition. A shared method would cost every write a call.
-        fits = len(self.clients) < self._most and size_bytes <= self._free_bytes and key not in self._told
-        if not fits and not self._begin_entry(client):
+        if (size_bytes > self._free_bytes or key in self._told) and not self._begin_entry(client):
             return
         self._contents[key] = content
         self._free_bytes -= size_bytes
         self.clients.append(client)
-        if len(self.clients) == self._enough:
-            self._release(self.behind)
+        count = len(self.clients)
+        if count == self._most:
+            self._free_bytes = 0
+        if count == self._enough:
+            self._release()
 
     def would_follow(self, client: Answered, key: str, size_bytes: int) -> bool:
-        """Whether `add` would put this write into an entry whose last write is of `client`."""
-        fits = len(self.clients) < self._most and size_bytes <= self._free_bytes and key not in self._told
-        return fits and self.clients[-1] is client
+        """Whether `add` would put this write into an entry that ends with a write of `client`."""
+        # An empty entry has no free bytes, so `clients` has a last one.
+        return size_bytes <= self._free_bytes and key not in self._told and self.clients[-1] is client
 
     def _make_room(self, client: Answered) -> int:
         """Close the present entry. Returns how many more writes may be pending; if none, `client` is refused."""
@@ -104,20 +109,21 @@ class Puts:
         # Each write has its own simulated delays, and the live page follows only writes that are an entry.
         if not driver.network.quiet or (traces is not None and traces.lacks_writes()):
             self._most, self.behind = 1, 0
-        if self.behind:
-            asyncio.get_running_loop().call_later(TOGETHER_S, self._release, self.behind)
-        else:
+        self._free_bytes = FULL_BYTES
+        if not self.behind:
             driver.schedule()
+        elif self._timer is None:
+            self._wait(TOGETHER_S)
         return True
 
     def close(self) -> None:
         """Make one entry of the writes that wait, and give it to the driver."""
         if not self.clients:
             return
+        self._stop_timer()
         self.behind = self._enter(put_all(self._contents), self.clients, self._since_ms)
         self.clients, self._contents, self._told = [], {}, set()
-        self._most = self._enough = 0
-        self._free_bytes = FULL_BYTES
+        self._most = self._enough = self._free_bytes = 0
 
     def _enter(self, change: Change, clients: list[Answered], since_ms: float) -> int:
         """Give the driver one entry for these clients, who wait since `since_ms`; returns its token."""
@@ -131,13 +137,22 @@ class Puts:
         """The entry `behind` is answered: let the next one go when its clients have written again, or soon."""
         if clients > 1:
             self._enough = len(self.clients) + clients - 1
-            asyncio.get_running_loop().call_later(AGAIN_S, self._release, self.behind)
+            self._wait(min(AGAIN_S + clients * AGAIN_EACH_S, AGAIN_MOST_S))
         else:
-            self._release(self.behind)
+            self._release()
 
-    def _release(self, token: int) -> None:
-        """Wait no longer for the entry with this token."""
-        if token == self.behind:
-            self.behind = 0
-            if self.clients:
-                self._driver.schedule()
+    def _wait(self, seconds: float) -> None:
+        self._stop_timer()
+        self._timer = asyncio.get_running_loop().call_later(seconds, self._release)
+
+    def _stop_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _release(self) -> None:
+        """Wait no longer."""
+        self._stop_timer()
+        self.behind = 0
+        if self.clients:
+            self._driver.schedule()
