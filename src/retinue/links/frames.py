@@ -18,10 +18,10 @@ import msgspec
 from zlib_ng.zlib_ng import crc32
 
 from retinue.core.log import decode_configuration
-from retinue.core.messages import Entry, Kind, Message, Slice, Snapshot, decode_batch
+from retinue.core.messages import Entry, Kind, Message, Slice, Snapshot, check_batch
 from retinue.links.network import NetworkPatch
 
-# The largest frame has all writes that the leader takes at one go (64 MiB) and what goes around them.
+# The largest frame has all writes that a leader with a slow disk takes at one go (64 MiB), and what goes around them.
 FRAME_LIMIT_BYTES = 80 * 2**20
 
 # Appends and snapshot chunks are cut at this size: a ping behind one waits 10 ms on a link of 1 Gbit/s.
@@ -117,7 +117,7 @@ def decode_frame(payload: bytes | memoryview) -> Frame:
 def _check_content(entry: Entry) -> None:
     """Decode what is encoded in an entry. What passes here is accepted, saved and sent on."""
     if entry.kind == _BATCH:
-        decode_batch(entry.value)
+        check_batch(entry.value)
     elif entry.kind == _CONFIG:
         decode_configuration(entry)
 
