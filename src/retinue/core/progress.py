@@ -69,15 +69,17 @@ class Progress:
 
     def acknowledge(self, versions: list[int], contiguous: int, decided: int) -> list[int]:
         """Note an acknowledgement; the versions above `decided` that it newly covers, in ascending order."""
-        covered = {*range(max(self.contiguous, decided) + 1, contiguous + 1), *versions}
-        news = [version for version in sorted(covered) if version > decided and not self.holds(version)]
-        if self.acked:
-            self.acked.difference_update(range(self.contiguous + 1, contiguous + 1))
-        self.contiguous = max(self.contiguous, contiguous)
-        self.acked.update([version for version in versions if version > self.contiguous])
-        while self.contiguous + 1 in self.acked:
-            self.contiguous += 1
-            self.acked.remove(self.contiguous)
+        before, acked = self.contiguous, self.acked
+        self.contiguous = max(before, contiguous)
+        news = list(range(max(before, decided) + 1, contiguous + 1))
+        if versions or acked:  # Some versions are acknowledged above a hole.
+            beyond = sorted({version for version in versions if version > self.contiguous})
+            news = [version for version in news + beyond if version > decided and version not in acked]
+            acked.difference_update(range(before + 1, contiguous + 1))
+            acked.update(beyond)
+            while self.contiguous + 1 in acked:
+                self.contiguous += 1
+                acked.remove(self.contiguous)
         self.sent = max(self.sent, self.contiguous)
         return news
 
