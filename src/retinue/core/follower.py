@@ -80,8 +80,7 @@ class Follower:
         """A message from a leader or candidate."""
         replica = self.replica
         if type(message) is Seal:
-            foreign = replica.cluster_id not in ("", message.cluster_id)
-            if foreign:
+            if replica.cluster_id not in ("", message.cluster_id):
                 replica.out.append(Send(sender, Rejected(message.epoch, replica.promised, foreign=True)))
                 return
             self._join_cluster(message)

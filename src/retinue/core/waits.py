@@ -38,7 +38,6 @@ from retinue.core.messages import (
     Outcome,
     ReadResult,
     Reason,
-    Reply,
     Result,
     Send,
     StrongRead,
@@ -287,17 +286,14 @@ class StrongReads:
         """Take the value now; answer after a round that begins now or later."""
         leadership = self.leadership
         if not leadership.recovered:
-            self._answer(read, ReadResult(Reason.RECOVERING))
+            leadership.reply(read.token, ReadResult(Reason.RECOVERING))
         elif leadership.reachable < leadership.quorum:
-            self._answer(read, ReadResult(Reason.NO_QUORUM))
+            leadership.reply(read.token, ReadResult(Reason.NO_QUORUM))
         else:
             session = leadership.replica.session(read.key)
             self.waiting.append((read, ReadResult(Reason.OK, leadership.committed_row(read.key), session)))
             if not self.confirming:
                 self._begin_round()
-
-    def _answer(self, read: StrongRead, result: ReadResult) -> None:
-        self.leadership.replica.out.append(Reply(read.token, result))
 
     def _begin_round(self) -> None:
         self.round += 1
@@ -323,7 +319,7 @@ class StrongReads:
     def _finish_if_confirmed(self) -> None:
         if self.confirming and len(self.confirmed_by) >= self.leadership.acks_needed:
             for read, result in self.confirming:
-                self._answer(read, result)
+                self.leadership.reply(read.token, result)
             self.confirming = []
             if self.waiting:
                 self._begin_round()
@@ -333,7 +329,7 @@ class StrongReads:
         now = self.leadership.replica.now
         for read, _ in [*self.confirming, *self.waiting]:
             if read.deadline <= now:
-                self._answer(read, ReadResult(Reason.TIMEOUT))
+                self.leadership.reply(read.token, ReadResult(Reason.TIMEOUT))
         self.confirming = [item for item in self.confirming if item[0].deadline > now]
         self.waiting = [item for item in self.waiting if item[0].deadline > now]
         if not self.confirming and self.waiting:
@@ -344,4 +340,4 @@ class StrongReads:
     def end(self, reason: Reason) -> None:
         """The leadership is over, so no read can be confirmed."""
         for read, _ in [*self.confirming, *self.waiting]:
-            self._answer(read, ReadResult(reason))
+            self.leadership.reply(read.token, ReadResult(reason))
