@@ -50,10 +50,10 @@ async def test_what_is_sent_in_one_tick_keeps_its_order() -> None:
     async with linked("leader", "follower1") as (leader, follower):
         beats = [Heartbeat(1, 1, number, 0) for number in range(2000)]
         for beat in beats[:1000]:
-            leader.peers.send("follower1", beat)
+            leader.peers.send("follower1", beat, more=True)
         leader.peers.flush()
         for beat in beats[1000:]:
-            leader.peers.send("follower1", beat)
+            leader.peers.send("follower1", beat, more=beat.commit % 3 > 0)
         await until(lambda: len(follower.messages) == 2000)
         assert follower.messages == beats
 

@@ -9,12 +9,13 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import partial
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
 
 from retinue.core.messages import Change, Kind, Outcome, Reason, Result, Write
-from retinue.node.driver import Driver
+from retinue.node.driver import STEP_BYTES, Driver
 from retinue.node.requests import Answer, new_answer, resolve
 from tests.serving import Cluster, Host, lone_leader, wait_until
 
@@ -84,6 +85,60 @@ def test_plain_writes_that_come_together_are_one_entry(host: Host) -> None:
     assert cluster.leader("PATCH", "/config", {"max_delay_ms": 1}).status == 200
     assert len(set(host.run(versions(driver, "abca")))) == 4
     cluster.stop()
+
+
+async def write_large(driver: Driver, count: int) -> tuple[list[Result], list[int]]:
+    """Write `count` values at once, of which two fill a step. Their results, and how many versions each step gave."""
+    answers, lasts = [new_answer() for _ in range(count)], [driver.replica.log.last]
+    driver.after_step.add(lambda: lasts.append(driver.replica.log.last))
+    for answer in answers:
+        driver.puts.put(Change(Kind.PUT, "key", bytes(STEP_BYTES // 2 + 1)), partial(resolve, answer))
+    results = [result for result in await asyncio.gather(*answers) if isinstance(result, Result)]
+    return results, [after - before for before, after in pairwise(lasts) if after > before]
+
+
+def test_large_writes_get_their_versions_in_several_steps_and_keep_their_order(host: Host) -> None:
+    cluster = Cluster(host)
+    results, steps = host.run(write_large(cluster.leader.node.driver, 7))
+    assert steps == [2, 2, 2, 1]
+    assert [(result.reason, result.version - results[0].version) for result in results] == [
+        (Reason.OK, number) for number in range(7)
+    ]
+    cluster.stop()
+
+
+def test_a_burst_above_the_limit_of_pending_bytes_is_refused_and_not_queued(host: Host) -> None:
+    driver = lone_leader(host, max_pending_bytes=2 * STEP_BYTES).node.driver
+    results, _ = host.run(write_large(driver, 7))
+    assert [result.reason for result in results] == [Reason.OK] * 4 + [Reason.OVERLOADED] * 3
+
+
+def test_a_step_that_saves_nothing_is_followed_by_the_next(host: Host) -> None:
+    cluster = Cluster(host)
+    driver = cluster.followers[0].node.driver
+
+    async def refused_after_three_turns() -> int:
+        refusals: list[Answer] = []
+        for _ in range(5):
+            driver.puts.put(Change(Kind.PUT, "key", bytes(STEP_BYTES // 2 + 1)), refusals.append)
+        for _ in range(3):
+            await asyncio.sleep(0)
+        return len(refusals)
+
+    assert host.run(refused_after_three_turns()) == 5
+    cluster.stop()
+
+
+def test_on_a_slow_disk_large_writes_share_one_sync(host: Host, tmp_path: Path) -> None:
+    """The disk is slow because a shell has a transaction open."""
+    served = lone_leader(host, memory=False, data_dir=tmp_path)
+    with closing(sqlite3.connect(tmp_path / "retinue.db", isolation_level=None)) as shell, ThreadPoolExecutor() as pool:
+        shell.execute("BEGIN IMMEDIATE")
+        first = pool.submit(served, "PUT", "/kv/a", {"value": 1})
+        time.sleep(0.5)
+        shell.execute("ROLLBACK")
+        assert first.result().status == 200
+    assert host.run(write_large(served.node.driver, 7))[1] == [7]
 
 
 def put(driver: Driver, key: str) -> asyncio.Future[Answer]:

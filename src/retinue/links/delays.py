@@ -145,7 +145,7 @@ class DelayedEntries:
         if plain:
             frame = encode_frame(message)
             for link in plain:
-                link.enqueue(frame)
+                link.send_now(frame)
         if len(plain) == len(links):
             return {link.peer: [0.0] * len(message.entries) for link in plain} if network.delayed else None
         head = msgspec.structs.replace(message, entries=[])
@@ -207,7 +207,7 @@ class DelayedEntries:
             arriving = [copy for copy in arriving if not network.lost(peer)]
         if arriving and not conditions.delayed:
             for frame in _frames([entry for _, entry in arriving]):
-                link.enqueue(frame)
+                link.send_now(frame)
         elif arriving and link.reserve([entry.size_bytes for _, entry in arriving]):
             held = [(since_s + delay_ms / 1000, (link, entry)) for delay_ms, entry in arriving]
             copies += _in_order(link, held) if in_order else held

@@ -3,10 +3,10 @@
 The dialing side and the accepting side each have a `Link`, and both work the same once the handshake is over. A link
 decides nothing about nodes: it tells its `Peers` what happened, and gives received messages straight to the driver.
 
-Writing: frames wait in the link until the end of the turn of the loop, and leave in one write. What `send_now` is
-given, such as a delayed copy that is due, leaves at once, with all that waits before it. When the transport's buffer is
-full, frames go on waiting; the queue, with the entries that a simulated delay holds back, is bounded. A snapshot is
-read chunk by chunk, the next one only when the last has left, so that other frames pass between.
+Writing: what `send_now` is given leaves at once, with all that waits before it. What `enqueue` is given waits until the
+end of the turn of the loop, and leaves in one write. When the transport's buffer is full, frames go on waiting; the
+queue, with the entries that a simulated delay holds back, is bounded. A snapshot is read chunk by chunk, the next one
+only when the last has left, so that other frames pass between.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from collections import deque
 from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, cast, get_args
 
-from retinue.core.messages import Message, Received, SnapshotArriving
+from retinue.core.messages import Received, SnapshotArriving
 from retinue.links.frames import (
     CHUNK_BYTES,
     FRAME_LIMIT_BYTES,
@@ -296,8 +296,14 @@ class Link(asyncio.Protocol):
             for payload in self._reader.feed(data):
                 if self.is_closed:
                     return
-                if not cut:
-                    self._take(payload, received)
+                if cut:
+                    continue
+                if not self.is_open:
+                    self._peers.take_handshake(self, decode_handshake(payload))
+                elif type(frame := decode_frame(payload)) in _OWN_FRAMES:
+                    self._take_own(frame, received)  # type: ignore[arg-type]  # which mypy cannot know by a set
+                else:
+                    received.append(Received(self.peer, frame))  # type: ignore[arg-type]
         except FrameError as error:
             problem = str(error)
         if received:
@@ -321,16 +327,6 @@ class Link(asyncio.Protocol):
         self._peers.lost(self)
         if not self.lost.done():
             self.lost.set_result(None)
-
-    def _take(self, payload: bytes | memoryview, received: list[Received]) -> None:
-        if not self.is_open:
-            self._peers.take_handshake(self, decode_handshake(payload))
-            return
-        frame = decode_frame(payload)
-        if type(frame) in _OWN_FRAMES:
-            self._take_own(cast(OwnFrame, frame), received)
-        else:
-            received.append(Received(self.peer, cast(Message, frame)))
 
     def _take_own(self, frame: OwnFrame, received: list[Received]) -> None:
         if isinstance(frame, Ping):

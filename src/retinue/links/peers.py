@@ -165,7 +165,6 @@ class Peers:
         client_tls: ssl.SSLContext | None = None,
     ) -> None:
         self.port = port
-        self.will_flush = False
         self.redis_port = 0
         self.told_redis_ports: dict[str, int] = {}
         self.identity = identity
@@ -269,11 +268,14 @@ class Peers:
 
     # --- sending ---
 
-    def send(self, to: str, message: Message) -> None:
-        """Send without a simulated delay; dropped silently where there is no link."""
+    def send(self, to: str, message: Message, *, more: bool = False) -> None:
+        """Send without a simulated delay; dropped silently where there is no link.
+
+        With `more`, the message waits for `flush`, so that all for one link leave in one write.
+        """
         link = self._route(to, message)
         if link is not None and not self.network.lost(to):
-            link.enqueue(encode_frame(message))
+            (link.enqueue if more else link.send_now)(encode_frame(message))
 
     def replicate(self, to: list[str], message: Append, since_s: float | None = None) -> dict[str, list[float]] | None:
         """Send new entries, each copy with its own delay since `since_s` (`time.monotonic`), or from now on.
@@ -316,11 +318,7 @@ class Peers:
         return peer.dialed
 
     def flush(self) -> None:
-        """Write what was queued in this turn of the loop. The loop does it in the next turn, if not asked before.
-
-        A caller that is going to flush sets `will_flush` before it sends, and so saves the loop that turn.
-        """
-        self.will_flush = False
+        """Write what was queued in this turn of the loop. The loop does it in the next turn, if not asked before."""
         dirty, self._dirty = self._dirty, []
         for link in dirty:
             link.flush()
@@ -377,8 +375,7 @@ class Peers:
 
     def mark_dirty(self, link: Link) -> None:
         """A link has something to write; see `flush`."""
-        if not self.will_flush:
-            self.will_flush = True
+        if not self._dirty:
             self._loop.call_soon(self.flush)
         self._dirty.append(link)
 

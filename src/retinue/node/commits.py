@@ -50,6 +50,11 @@ class GroupCommit:
         """Whether a transaction is under way; another must not begin."""
         return self._under_way is not None
 
+    @property
+    def is_slow(self) -> bool:
+        """Whether the last commits took longer than `SLOW_MS`."""
+        return self._average_ms > SLOW_MS
+
     def start(self) -> None:
         """Called in the event loop, before any `commit`."""
         self._loop = asyncio.get_running_loop()
@@ -70,7 +75,7 @@ class GroupCommit:
 
     def commit(self, saves: Sequence[Save], then: Callable[[], None]) -> None:
         """Make these durable in one transaction, then call `then`: at once, or when the thread is done."""
-        if self._average_ms <= SLOW_MS and Install not in map(type, saves):
+        if not self.is_slow and Install not in map(type, saves):
             self._ended(self._save(saves), saves, then)
             return
         self._under_way = self._loop.create_future()

@@ -3,7 +3,8 @@
 Everything that happens to a node goes through one inbox. In each turn of the event loop, all events that wait there are
 stepped through the core together. What the core wants saved becomes one transaction with one sync (group commit), and
 the other effects are performed, in order, only when that is durable. While a transaction is under way the inbox waits:
-what arrives meanwhile is the next group. A follower steps in the very call that brings it entries.
+what arrives meanwhile is the next group. A follower steps in the very call that brings it entries. A leader takes
+about `STEP_BYTES` of writes a turn, unless its disk is slow.
 
 New entries are the exception: they leave for the followers before this node's own sync, so that all disks work at the
 same time. That is safe because the acknowledgements go through the inbox: nothing counts as committed before this node
@@ -17,8 +18,10 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from bisect import bisect
 from collections.abc import Callable
-from itertools import takewhile
+from functools import partial
+from itertools import accumulate, takewhile
 from typing import get_args
 
 import msgspec
@@ -72,6 +75,9 @@ TICK_S = 0.05
 DISK_CHECK_S = 1.0
 PATIENCE_S = 0.5
 """How long after its deadline a request waits for a slow disk before the driver answers that its outcome is unknown."""
+
+STEP_BYTES = 1 << 20
+"""A step gives versions to about this many bytes of writes, so that followers can begin while the rest waits."""
 
 RANGE_LIMIT_BYTES = 4 << 20
 CONFIGURE_PATIENCE_MS = 30_000.0
@@ -200,7 +206,7 @@ class Driver:
         self.enqueue(write, self.now_ms, traced=traced)
 
     def enqueue(self, write: Write, since_ms: float, *, traced: bool = False) -> None:
-        """Put a write that came at `since_ms` into the inbox; all that wait there get their versions in one step."""
+        """Put a write that came at `since_ms` into the inbox. It gets its version in one of the next steps."""
         if self.traces is not None:
             self.traces.begin(write, since_ms, mine=traced)
         self._writes.append(write)
@@ -253,11 +259,9 @@ class Driver:
         events, self._inbox = self._inbox, []
         self.started = True
         if self._writes:
-            events.append(Proposed(self._writes))
-            self._writes = []
+            events.append(Proposed(self._take_writes()))
         saves: list[Save] = []
         others: list[Effect] = []
-        self.peers.will_flush = True
         try:
             for event in events:
                 # Each event has a time of its own: those before a write do not count for the time that it takes.
@@ -277,9 +281,8 @@ class Driver:
             log.exception("an invariant of the replication protocol is broken")
             self.fail(RetinueError(f"The node stops, an invariant is broken: {error!r}. Keep its data and report it."))
             return
-        self.peers.flush()
         if saves:
-            self._commits.commit(saves, lambda: self._committed(others))
+            self._commits.commit(saves, partial(self._committed, others))
         elif others:
             self._perform(others)
         for call in tuple(self.after_step):
@@ -289,6 +292,21 @@ class Driver:
                 # A fault in a door must not close the link that brought this step.
                 log.exception("a door could not follow a step of the core")
 
+    def _take_writes(self) -> list[Write]:
+        """The writes of this step: up to the first that passes `STEP_BYTES`. The others get the next step.
+
+        The core gets them all on a slow disk, because each step costs a sync. It also gets them all if more than
+        `max_pending_bytes` wait, so that it refuses the excess.
+        """
+        writes = self._writes
+        totals_bytes = list(accumulate([len(write.change.value) for write in writes]))
+        takes_all = self._commits.is_slow or totals_bytes[-1] > self.settings.max_pending_bytes
+        count = len(writes) if takes_all else bisect(totals_bytes, STEP_BYTES) + 1
+        self._writes = writes[count:]
+        if self._writes:
+            self.schedule()
+        return writes[:count]
+
     def _committed(self, others: list[Effect]) -> None:
         self._perform(others)
         if self._inbox or self._writes or self.puts.clients:
@@ -297,18 +315,18 @@ class Driver:
     # --- performing ---
 
     def _perform(self, effects: list[Effect]) -> None:
-        peers = self.peers
-        peers.will_flush = True
+        peers, several = self.peers, len(effects) > 1
         for effect in effects:
             if type(effect) is Reply:
                 clients = self.waiting.answer(effect.token, effect.result)
                 if effect.token == self.puts.behind:
                     self.puts.answered(clients)
             elif type(effect) is Send:
-                peers.send(effect.to, effect.message)
+                peers.send(effect.to, effect.message, more=several)
             else:
                 self._perform_rare(effect)
-        peers.flush()
+        if several:
+            peers.flush()
 
     def _perform_rare(self, effect: Effect) -> None:
         if isinstance(effect, SendRange):
