@@ -15,6 +15,7 @@ import pytest
 
 from retinue.core.messages import (
     Change,
+    DropLog,
     Encoding,
     Entry,
     HardState,
@@ -221,6 +222,19 @@ def test_a_full_disk_undoes_the_commit_which_can_be_tried_again(tmp_path: Path) 
         connections[0].execute("PRAGMA max_page_count=3000")
         store.commit([SaveEntries(large)])
     assert load(tmp_path).entries == [*numbers(10), *large]
+
+
+def test_dropping_the_log_does_not_write_it_again(tmp_path: Path) -> None:
+    def connect(path: str) -> Database:
+        db = connect_sqlite(path)
+        db.execute("PRAGMA secure_delete=ON")  # The default of Debian's SQLite.
+        return db
+
+    write(tmp_path, SaveEntries(puts(1, 100, b"v" * 100_000)))
+    with closing(Store(tmp_path, connect=connect)) as store:
+        store.load()
+        store.commit([DropLog(100)])
+        assert (tmp_path / "retinue.db-wal").stat().st_size < 1_000_000
 
 
 @pytest.mark.parametrize("group", [1, 10])

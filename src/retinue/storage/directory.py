@@ -338,6 +338,9 @@ def configure(db: Database, where: str, synchronous: str) -> None:
         )
     # The store copies the log itself: SQLite's own automatic checkpoint hides failed syncs.
     db.execute("PRAGMA wal_autocheckpoint=0").close()
+    # Some builds, such as Debian's, write zeros over every page that the log gives up, which doubles what is written.
+    # FAST writes zeros only within pages that are written anyway.
+    db.execute("PRAGMA secure_delete=FAST").close()
     db.execute(f"PRAGMA journal_size_limit={WAL_KEPT_BYTES}").close()
 
 
