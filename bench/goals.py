@@ -116,4 +116,6 @@ def all_goals() -> Sequence[Goal]:
     ]
     goals += _against(9, "p50 in memory / Redis WAIT 3", OURS_MEMORY, "Redis memory", {1: 1.5}, P50)
     goals += _against(9, "p50 synced / Redis always", OURS_SYNCED, "Redis always", {1: 1.2}, P50)
+    goals += _against(9, "p99 in memory / Redis WAIT 3", OURS_MEMORY, "Redis memory", {1: 2.0}, P99)
+    goals += _against(9, "p99 synced / Redis always", OURS_SYNCED, "Redis always", {1: 2.0}, P99)
     return sorted(goals, key=lambda goal: goal.number)
