@@ -16,8 +16,7 @@ from retinue.core.messages import Outcome
 from retinue.errors import ClusterError
 from retinue.lab.loss import Heir
 from retinue.lab.options import ENGINES, PROMOTING, Delivery, ExperimentSettings
-from retinue.lab.targets import etcd, valkey
-from retinue.lab.targets.postgres import cluster
+from retinue.lab.targets import etcd, postgres, valkey
 from retinue.lab.theory import delay_law, latency_law
 from tests.lab.engines import started
 from tests.waiting import in_loop, until, wait_until
@@ -171,12 +170,21 @@ async def test_all_replicas_of_valkey_follow_from_the_beginning(tmp_path: Path) 
 
 
 @in_loop
+async def test_all_standbys_of_postgresql_can_be_read_from_the_beginning(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(postgres.OPTIONS, "recovery_min_apply_delay", "500ms")
+    async with started(postgres.cluster(ExperimentSettings(followers=2, memory=True), tmp_path)) as target:
+        assert [await target.dump(node) for node in target.nodes] == [{}, {}, {}]
+
+
+@in_loop
 async def test_writes_of_postgresql_wait_for_as_many_standbys_as_the_quorum_says(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PGOPTIONS", "-c synchronous_commit=off")  # for the user's own servers
     settings = ExperimentSettings(followers=2, memory=True, distances_ms=(0, 400), delivery=Delivery.IN_ORDER)
-    async with started(cluster(settings, tmp_path)) as target:
+    async with started(postgres.cluster(settings, tmp_path)) as target:
         await target.simulate(settings.conditions)
         for quorum, least_ms, most_ms in ((1, 0, 400), (2, 400, 5000), (1, 0, 400)):
             await target.set_quorum(quorum)

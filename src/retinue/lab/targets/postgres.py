@@ -169,6 +169,20 @@ class PostgresTarget(PromotingTarget):
         self.quorums = range(1, len(self.nodes))
         self._idle: defaultdict[str, list[Any]] = defaultdict(list)
 
+    async def create_table(self) -> None:
+        """Make the table, and wait until every standby shows it. The commit itself waits for one standby only."""
+
+        async def shown() -> bool:
+            try:
+                for node in self.nodes:
+                    await self.dump(node)
+            except ClusterError:
+                return False
+            return True
+
+        await self.ask(self.nodes[0], _TABLE)
+        await self._servers.until(shown, "The copy of the table to the standbys")
+
     async def leader(self) -> str | None:
         """The primary, if it answers."""
         try:
@@ -241,10 +255,10 @@ async def cluster(settings: ExperimentSettings, parent: Path) -> AsyncIterator[P
     options = {"fsync": "off"} if settings.memory else {}
     async with PostgresServers(settings.followers, options=options, network=network, parent=parent) as servers:
         async with await connect(servers.address()) as connection:
-            await ask(connection, _TABLE)
             version = connection.info.server_version // 10000
         target = PostgresTarget(servers, f"PostgreSQL {version}")
         try:
+            await target.create_table()
             yield target
         finally:
             await target.close()
