@@ -8,11 +8,11 @@ from itertools import pairwise
 
 import pytest
 
-from retinue.errors import SettingsError
+from retinue.errors import ClusterError, SettingsError
 from retinue.lab.loads import closed_loop, open_loop
 from retinue.lab.options import NetworkConditions
 from retinue.lab.settling import PATIENCE_MS, Snapshot, replicas_after
-from retinue.lab.targets.contract import Target, Written
+from retinue.lab.targets.contract import Action, Target, Written
 from retinue.lab.targets.simulated import SimulatedTarget
 from retinue.simulator.virtual_time import run_virtually
 from tests.lab.simulating import on_target
@@ -128,3 +128,15 @@ def test_replicas_that_still_differ_at_the_last_moment_get_more_time() -> None:
     assert (late.moment_ms, late.equal) == (10 + PATIENCE_MS, True)
     assert late.leading.keys() == {"key"}
     assert all(answered_ms >= late.asked_ms for _, answered_ms in late.followers.values())
+
+
+def test_a_look_at_the_replicas_that_fails_leaves_nothing_running() -> None:
+    async def look(target: SimulatedTarget) -> None:
+        await target.do(Action.KILL, target.nodes[1])
+        await target.do(Action.PAUSE, target.nodes[2])
+        before = asyncio.all_tasks()
+        with pytest.raises(ClusterError, match=target.nodes[1]):
+            await anext(replicas_after(target, {"key"}, target.now_ms(), (0,)))
+        assert asyncio.all_tasks() == before
+
+    on_target(look)

@@ -11,6 +11,7 @@ from retinue.checking.checks import Judgement
 from retinue.checking.history import Operation
 from retinue.checking.replicas import Cell, Dump, Settled, compare
 from retinue.errors import RetinueError
+from retinue.lab.loads import tasks
 from retinue.lab.targets.contract import Target
 from retinue.lab.vocabulary import NO, UNDECIDED, YES, answer_to
 
@@ -55,9 +56,10 @@ async def _snapshot(target: Target, keys: Collection[str], ended_ms: float, mome
     await asyncio.sleep(max(0.0, ended_ms + moment_ms - target.now_ms()) / 1000)
     asked_ms = target.now_ms()
     # The leader is asked for at the same time, because asking first would delay the comparison.
-    dumping = asyncio.gather(*(dump(node) for node in target.nodes))
-    leader, dumps = await asyncio.gather(target.leader(), dumping)
-    followers = dict(zip(target.nodes, dumps, strict=True))
+    async with tasks() as group:
+        dumps = {node: group.create_task(dump(node)) for node in target.nodes}
+        leader = await target.leader()
+    followers = {node: dumped.result() for node, dumped in dumps.items()}
     leading, _ = followers.pop(leader or target.nodes[0])
     return Snapshot(moment_ms, asked_ms, leading, followers)
 

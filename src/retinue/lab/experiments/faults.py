@@ -20,8 +20,8 @@ import re
 import uuid
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Awaitable, Collection, Iterable, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Collection, Coroutine, Iterable, Iterator, Sequence
+from contextlib import closing, suppress
 from itertools import pairwise
 from statistics import median
 from typing import Annotated, NamedTuple
@@ -36,7 +36,7 @@ from retinue.core.messages import Outcome
 from retinue.errors import ClusterError, NoQuorum, RetinueError, SettingsError
 from retinue.lab.experiments.contract import Experiment, Report, Run, check_target, choose_quorum, simulate_network
 from retinue.lab.experiments.faults_report import BIN_MS, NO_FAULTS, Bin, Complaint, Course, Ending, draw, summarize
-from retinue.lab.loads import closed_loop
+from retinue.lab.loads import closed_loop, tasks
 from retinue.lab.options import Count, ExperimentSettings
 from retinue.lab.schedules import (
     NAMED,
@@ -510,14 +510,12 @@ class _Probes(_Trial):
                 await closed_loop(self._names("gone"), PROBES_AT_ONCE, self._put_and_delete)
             run.at(0.6, "clients at random")
             ends_ms = target.now_ms() + settings.duration_s * 1000
-            await asyncio.gather(
-                *(
-                    keep_busy(
-                        self._client(), self._keys, target.nodes, observed.mix(n, 0), lambda: target.now_ms() >= ends_ms
+            async with tasks() as clients:
+                for number in range(settings.clients):
+                    client, mix = self._client(), observed.mix(number, 0)
+                    clients.create_task(
+                        keep_busy(client, self._keys, target.nodes, mix, lambda: target.now_ms() >= ends_ms)
                     )
-                    for n in range(settings.clients)
-                )
-            )
             self._watched = True
             await watching
         finally:
@@ -570,8 +568,10 @@ class _Probes(_Trial):
         return issued
 
 
-async def _soon_after(first: Awaitable[object], second: Awaitable[object]) -> None:
+async def _soon_after(first: Coroutine[None, None, object], second: Coroutine[None, None, object]) -> None:
     """Start the second when the first is under way, not when it has ended."""
-    started = asyncio.ensure_future(first)
-    await asyncio.sleep(GAP_S)
-    await asyncio.gather(started, second)
+    with closing(second):  # It may never be started.
+        async with tasks() as group:
+            group.create_task(first)
+            await asyncio.sleep(GAP_S)
+            await second

@@ -492,5 +492,5 @@ async def _run(lanes: Sequence[Request], duration_s: float, most: float) -> list
             if isinstance(found[-1], str):
                 await asyncio.sleep(FAILURE_PAUSE_S)
 
-    await asyncio.gather(*(client(request) for request in lanes))
+    await closed_loop(lanes, len(lanes), client)
     return found
