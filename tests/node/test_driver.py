@@ -92,7 +92,7 @@ async def write_large(driver: Driver, count: int) -> tuple[list[Result], list[in
     answers, lasts = [new_answer() for _ in range(count)], [driver.replica.log.last]
     driver.after_step.add(lambda: lasts.append(driver.replica.log.last))
     for answer in answers:
-        driver.puts.put(Change(Kind.PUT, "key", bytes(STEP_BYTES // 2 + 1)), partial(resolve, answer))
+        driver.puts.put(Change(Kind.PUT, "key", bytes(STEP_BYTES // 2)), partial(resolve, answer))
     results = [result for result in await asyncio.gather(*answers) if isinstance(result, Result)]
     return results, [after - before for before, after in pairwise(lasts) if after > before]
 

@@ -4,7 +4,7 @@ Everything that happens to a node goes through one inbox. In each turn of the ev
 stepped through the core together. What the core wants saved becomes one transaction with one sync (group commit), and
 the other effects are performed, in order, only when that is durable. While a transaction is under way the inbox waits:
 what arrives meanwhile is the next group. A follower steps in the very call that brings it entries. A leader takes
-about `STEP_BYTES` of writes a turn, unless its disk is slow.
+about `STEP_BYTES` of writes a turn, unless its commits are slow.
 
 New entries are the exception: they leave for the followers before this node's own sync, so that all disks work at the
 same time. That is safe because the acknowledgements go through the inbox: nothing counts as committed before this node
@@ -18,7 +18,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from bisect import bisect
+from bisect import bisect_left
 from collections.abc import Callable
 from functools import partial
 from itertools import accumulate, takewhile
@@ -293,15 +293,15 @@ class Driver:
                 log.exception("a door could not follow a step of the core")
 
     def _take_writes(self) -> list[Write]:
-        """The writes of this step: up to the first that passes `STEP_BYTES`. The others get the next step.
+        """The writes of this step: as few as have `STEP_BYTES` together. The others get the next step.
 
-        The core gets them all on a slow disk, because each step costs a sync. It also gets them all if more than
-        `max_pending_bytes` wait, so that it refuses the excess.
+        The core gets them all while commits are slow, because each step costs a sync. It also gets them all if more
+        than `max_pending_bytes` wait, so that it refuses the excess.
         """
         writes = self._writes
         totals_bytes = list(accumulate([len(write.change.value) for write in writes]))
         takes_all = self._commits.is_slow or totals_bytes[-1] > self.settings.max_pending_bytes
-        count = len(writes) if takes_all else bisect(totals_bytes, STEP_BYTES) + 1
+        count = len(writes) if takes_all else bisect_left(totals_bytes, STEP_BYTES) + 1
         self._writes = writes[count:]
         if self._writes:
             self.schedule()
