@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import signal
 import subprocess
@@ -167,6 +168,20 @@ async def test_all_replicas_of_valkey_follow_from_the_beginning(tmp_path: Path) 
     async with started(valkey.cluster(ExperimentSettings(followers=5, memory=True), tmp_path)) as target:
         written = await target.write("key", "value", 5, timeout_ms=400)
         assert written.outcome is Outcome.COMMITTED, written.detail
+
+
+@in_loop
+async def test_a_write_to_valkey_that_is_given_up_closes_its_connection(tmp_path: Path) -> None:
+    async with started(valkey.ValkeyServers(1, parent=tmp_path)) as servers:
+        target = valkey.ValkeyTarget(servers, "Valkey")
+
+        async def waiting_clients(count: int) -> bool:
+            return (await servers.told())["blocked_clients"] == str(count)
+
+        writing = asyncio.create_task(target.write("key", "value", 2, timeout_ms=600_000))
+        await until(lambda: waiting_clients(1), "the write waits for a second replica")
+        writing.cancel()
+        await until(lambda: waiting_clients(0), "its connection is closed")
 
 
 @in_loop

@@ -208,3 +208,16 @@ def test_an_outage_lies_between_two_commits() -> None:
 def test_the_usual_time_is_that_of_commits() -> None:
     assert usual_ms([attempt(0, 10), attempt(0, 30), attempt(0, 5000, Outcome.UNKNOWN)]) == 20
     assert usual_ms([]) == 0
+
+
+@pytest.mark.parametrize("after_s", [0.001, 0.05, 0.3, 0.6, 1.0])
+def test_probes_that_are_cancelled_leave_nothing_running(after_s: float) -> None:
+    async def cancel(target: SimulatedTarget) -> None:
+        target.faults = None
+        before = asyncio.all_tasks()
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(after_s):
+                await Faults().measure(target, QUICK, Run())
+        assert asyncio.all_tasks() == before
+
+    on_target(cancel)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -17,6 +18,7 @@ from retinue.lab.targets.redis import RedisConnection
 from retinue.lab.vocabulary import NO, YES
 from tests.lab.serving import rude_server
 from tests.lab.simulating import rows_of, run_simulated
+from tests.waiting import in_loop
 
 SETTINGS = ThroughputSettings(seed=1)
 
@@ -144,6 +146,23 @@ def test_a_broken_connection_of_the_redis_protocol_answers_everything_that_waits
             return [*lost, *await asyncio.gather(connection.ask("GET", "k"), return_exceptions=True)]
 
     assert [type(reply) for reply in asyncio.run(main())] == [ClusterError] * 4
+
+
+@in_loop
+async def test_a_connection_whose_token_is_refused_is_closed() -> None:
+    closed = asyncio.Event()
+
+    async def refuse(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer):
+            await reader.readuntil(b"secret\r\n")
+            writer.write(b"-WRONGPASS\r\n")
+            await reader.read()
+        closed.set()
+
+    async with await asyncio.start_server(refuse, "127.0.0.1", 0) as server:
+        with pytest.raises(ClusterError, match="WRONGPASS"):
+            await RedisConnection.dial("127.0.0.1", server.sockets[0].getsockname()[1], "secret")
+        await asyncio.wait_for(closed.wait(), 20)
 
 
 def test_the_simulator_does_not_speak_the_redis_protocol() -> None:

@@ -33,7 +33,10 @@ async def tasks() -> AsyncIterator[asyncio.TaskGroup]:
         async with asyncio.TaskGroup() as group:
             yield group
     except ExceptionGroup as errors:
-        raise errors.exceptions[0] from None
+        first = errors.exceptions[0]
+    else:
+        return
+    raise first  # Outside the handler it keeps its own cause.
 
 
 async def closed_loop(requests: Iterable[T], clients: int, send: Callable[[T], Awaitable[object]]) -> None:

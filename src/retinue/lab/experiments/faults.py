@@ -499,8 +499,8 @@ class _Probes(_Trial):
     async def play(self, run: Run[Course]) -> None:
         """Write while all nodes are watched, wait until nothing changes, and compare."""
         target, settings, observed = self._target, self._settings, self.observed
-        watching = asyncio.create_task(self._keep_watching())
-        try:
+        async with tasks() as watcher:
+            watcher.create_task(self._keep_watching())
             run.at(0.0, "keys that are written once")
             await closed_loop(self._names("once"), PROBES_AT_ONCE, lambda key: self._client().put(key))
             run.at(0.2, "keys that are overwritten at once")
@@ -517,9 +517,6 @@ class _Probes(_Trial):
                         keep_busy(client, self._keys, target.nodes, mix, lambda: target.now_ms() >= ends_ms)
                     )
             self._watched = True
-            await watching
-        finally:
-            watching.cancel()
         self._load_ended_ms = target.now_ms()
         run.at(0.8, "waiting until nothing changes")
         settled = await settle(

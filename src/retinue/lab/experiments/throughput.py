@@ -13,6 +13,7 @@ import itertools
 import math
 import time
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing
 from typing import Annotated, Any, Final, Literal
 
 import msgspec
@@ -387,13 +388,11 @@ class _Meter:
 
     async def closed(self, case: Case, clients: int) -> LoadSample:
         """Let this many clients send, each its next request when the last is answered."""
-        connections: list[RedisConnection] = []
-        try:
+        with ExitStack() as opened:
+            lanes = [self._http(case)] * clients
             if case.door == RESP:
                 assert self._target.redis is not None
-                connections = [await self._target.redis() for _ in range(clients)]
-            lanes = [self._http(case)] * clients
-            if connections:
+                connections = [opened.enter_context(closing(await self._target.redis())) for _ in range(clients)]
                 lanes = [self._resp(case, connection) for connection in connections for _ in range(case.pipeline)]
             most = math.inf
             if self._target.virtual:
@@ -402,9 +401,6 @@ class _Meter:
                 await _run(lanes, WARM_UP_S, math.inf)
             begun_ms, cpu_s = self._target.now_ms(), time.process_time()
             found = await _run(lanes, self._duration_s, most)
-        finally:
-            for connection in connections:
-                connection.close()
         return self._sample(case, found, begun_ms, cpu_s, mode=CLOSED, clients=clients)
 
     async def open(self, case: Case, rate_per_s: float) -> LoadSample:

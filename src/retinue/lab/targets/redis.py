@@ -33,7 +33,11 @@ class RedisConnection(asyncio.Protocol):
                 "address."
             ) from None
         if token:
-            await connection.ask("AUTH", token)
+            try:
+                await connection.ask("AUTH", token)
+            except BaseException:
+                connection.close()
+                raise
         return connection
 
     async def ask(self, *words: str) -> object:

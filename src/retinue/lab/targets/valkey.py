@@ -111,7 +111,11 @@ class ValkeyTarget(PromotingTarget):
         """Send both commands at once."""
         connection = self._idle.pop() if self._idle else await RedisConnection.dial(HOST, self._servers.ports[0])
         words = ("DEL", key) if value is None else ("SET", key, value)
-        _, confirmed = await connection.ask_at_once(words, ("WAIT", str(quorum), str(max(1, round(timeout_ms)))))
+        try:
+            _, confirmed = await connection.ask_at_once(words, ("WAIT", str(quorum), str(max(1, round(timeout_ms)))))
+        except BaseException:
+            connection.close()
+            raise
         self._idle.append(connection)
         if not isinstance(confirmed, int) or confirmed < quorum:
             raise ClusterError(f"{confirmed} of {quorum} replicas confirmed the write in time; the primary keeps it.")
