@@ -10,11 +10,11 @@ import asyncio
 import itertools
 import random
 import uuid
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
-from contextlib import asynccontextmanager
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from typing import TypeVar
 
 from retinue.lab.targets.contract import Target
+from retinue.lab.tasks import tasks
 
 IN_FLIGHT_LIMIT = 800
 
@@ -24,19 +24,6 @@ T = TypeVar("T")
 def new_keys(target: Target) -> str:
     """What the names of keys begin with that no earlier run wrote. On virtual time equal seeds give equal names."""
     return f"lab-{'simulated' if target.virtual else uuid.uuid4().hex[:8]}-"
-
-
-@asynccontextmanager
-async def tasks() -> AsyncIterator[asyncio.TaskGroup]:
-    """Tasks that end with the block. The first error of any of them is raised, and ends the others."""
-    try:
-        async with asyncio.TaskGroup() as group:
-            yield group
-    except ExceptionGroup as errors:
-        first = errors.exceptions[0]
-    else:
-        return
-    raise first  # Outside the handler it keeps its own cause.
 
 
 async def closed_loop(requests: Iterable[T], clients: int, send: Callable[[T], Awaitable[object]]) -> None:

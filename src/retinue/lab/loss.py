@@ -17,11 +17,11 @@ import msgspec
 from retinue.core.messages import Outcome
 from retinue.errors import ClusterError, NoQuorum, SettingsError
 from retinue.lab.experiments.contract import simulate_network
-from retinue.lab.loads import tasks
 from retinue.lab.options import ENGINES, PROMOTING, Delivery, ExperimentSettings
 from retinue.lab.targets.contract import Action, Target
 from retinue.lab.targets.retinue import local_cluster
 from retinue.lab.targets.servers import PromotingTarget
+from retinue.lab.tasks import tasks
 from retinue.lab.vocabulary import Table, table
 
 DISTANCES_MS = (0.0, 2000.0, 4000.0)

@@ -11,8 +11,8 @@ from retinue.checking.checks import Judgement
 from retinue.checking.history import Operation
 from retinue.checking.replicas import Cell, Dump, Settled, compare
 from retinue.errors import RetinueError
-from retinue.lab.loads import tasks
 from retinue.lab.targets.contract import Target
+from retinue.lab.tasks import tasks
 from retinue.lab.vocabulary import NO, UNDECIDED, YES, answer_to
 
 POLL_S = 0.1

@@ -36,7 +36,7 @@ from retinue.core.messages import Outcome
 from retinue.errors import ClusterError, NoQuorum, RetinueError, SettingsError
 from retinue.lab.experiments.contract import Experiment, Report, Run, check_target, choose_quorum, simulate_network
 from retinue.lab.experiments.faults_report import BIN_MS, NO_FAULTS, Bin, Complaint, Course, Ending, draw, summarize
-from retinue.lab.loads import closed_loop, tasks
+from retinue.lab.loads import closed_loop
 from retinue.lab.options import Count, ExperimentSettings
 from retinue.lab.schedules import (
     NAMED,
@@ -50,6 +50,7 @@ from retinue.lab.schedules import (
 )
 from retinue.lab.settling import POLL_S, Watch, answers_on, leader_of, settle
 from retinue.lab.targets.contract import Action, Target, Unsuitable
+from retinue.lab.tasks import tasks
 from retinue.lab.vocabulary import Attachment
 
 RETRY_MS = 3000.0

@@ -1,0 +1,20 @@
+"""Requests side by side, of which none outlives a failure. `asyncio.gather` would let the others run on."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+
+@asynccontextmanager
+async def tasks() -> AsyncIterator[asyncio.TaskGroup]:
+    """Tasks that end with the block. The first error of any of them is raised, and ends the others."""
+    try:
+        async with asyncio.TaskGroup() as group:
+            yield group
+    except ExceptionGroup as errors:
+        first = errors.exceptions[0]
+    else:
+        return
+    raise first  # Outside the handler it keeps its own cause.
