@@ -511,12 +511,12 @@ class _Probes(_Trial):
                 await closed_loop(self._names("gone"), PROBES_AT_ONCE, self._put_and_delete)
             run.at(0.6, "clients at random")
             ends_ms = target.now_ms() + settings.duration_s * 1000
-            async with tasks() as clients:
-                for number in range(settings.clients):
-                    client, mix = self._client(), observed.mix(number, 0)
-                    clients.create_task(
-                        keep_busy(client, self._keys, target.nodes, mix, lambda: target.now_ms() >= ends_ms)
-                    )
+
+            async def client(number: int) -> None:
+                mix = observed.mix(number, 0)
+                await keep_busy(self._client(), self._keys, target.nodes, mix, lambda: target.now_ms() >= ends_ms)
+
+            await closed_loop(range(settings.clients), settings.clients, client)
             self._watched = True
         self._load_ended_ms = target.now_ms()
         run.at(0.8, "waiting until nothing changes")
