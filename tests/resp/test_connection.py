@@ -320,9 +320,7 @@ def test_writes_of_one_entry_share_a_slot_and_each_gets_its_own_outcome(
     host: Host, start_leader: StartLeader, connect: Connect, name: str
 ) -> None:
     served = start_leader(max_pending_writes=40)
-    talk = connect(served)
-    talk("PING")
-    (connection,) = open_connections(served)
+    talk, connection = both_ends(served, connect)
 
     async def under_way() -> tuple[int, int]:
         connection.data_received(b"".join([encoded(name, "shared", n) for n in range(42)]))
@@ -375,14 +373,20 @@ def test_the_rest_of_a_request_is_never_taken_for_a_set(talk: Raw) -> None:
     assert [talk("EXISTS", "rest:inner"), talk("STRLEN", "rest:outer")] == [b":0", b":%d" % len(inner)]
 
 
+def both_ends(served: Served, connect: Connect) -> tuple[Raw, RespConnection]:
+    """A new client, and the node's end of its connection."""
+    talk = connect(served)
+    talk("PING")
+    (connection,) = open_connections(served)
+    return talk, connection
+
+
 @pytest.mark.parametrize("flushes", [False, True])
 def test_a_set_waits_while_its_client_does_not_read(
     host: Host, start_leader: StartLeader, connect: Connect, flushes: bool
 ) -> None:
     served = start_leader()
-    talk = connect(served)
-    talk("PING")
-    (connection,) = open_connections(served)
+    talk, connection = both_ends(served, connect)
 
     async def held_back() -> int:
         connection.pause_writing()
@@ -402,9 +406,7 @@ def test_wait_knows_the_version_of_a_set_that_came_alone(
     host: Host, start_leader: StartLeader, connect: Connect, behind: list[bytes]
 ) -> None:
     served = start_leader()
-    talk = connect(served)
-    talk("PING")
-    (connection,) = open_connections(served)
+    talk, connection = both_ends(served, connect)
 
     async def write() -> None:
         for request in (encoded("SET", "k", "v"), *behind):
