@@ -1,4 +1,4 @@
-"""Requests side by side, of which none outlives a failure. `asyncio.gather` would let the others run on."""
+"""A task group that cancels all its tasks when a task fails. `asyncio.gather` would let them run on."""
 
 from __future__ import annotations
 
@@ -17,4 +17,4 @@ async def tasks() -> AsyncIterator[asyncio.TaskGroup]:
         first = errors.exceptions[0]
     else:
         return
-    raise first  # Outside the handler it keeps its own cause.
+    raise first  # Raised outside the handler, the error keeps its own cause.

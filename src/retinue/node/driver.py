@@ -293,7 +293,7 @@ class Driver:
                 log.exception("a door could not follow a step of the core")
 
     def _take_writes(self) -> list[Write]:
-        """The writes of this step: as few as have `STEP_BYTES` together. The others get the next step.
+        """Take the oldest writes until they reach `STEP_BYTES`. The other writes wait for the next step.
 
         The core gets them all while commits are slow, because each step costs a sync. It also gets them all if more
         than `max_pending_bytes` wait, so that it refuses the excess.

@@ -41,7 +41,8 @@ class Puts:
 
     `clients` get the answer. `behind`: the token of the entry that they wait for, 0 if they may leave; `_timer` ends
     that wait. `_enough`: this number of writes waits no longer. `_most`: this number fills the entry. `_free_bytes`:
-    the room in the entry; 0 if it has no write yet, or `_most`. `_since_ms`: when its first write came.
+    the room in the entry; 0 before its first write, and once it has `_most` writes. `_since_ms`: when its first write
+    came.
     """
 
     def __init__(self, driver: Driver) -> None:

@@ -568,7 +568,7 @@ class _Probes(_Trial):
 
 async def _soon_after(first: Coroutine[None, None, object], second: Coroutine[None, None, object]) -> None:
     """Start the second when the first is under way, not when it has ended."""
-    with closing(second):  # It may never be started.
+    with closing(second):  # After a cancellation it is never awaited, and Python would warn.
         async with tasks() as group:
             group.create_task(first)
             await asyncio.sleep(GAP_S)
