@@ -34,10 +34,12 @@ from retinue.core.messages import (
     together,
 )
 from retinue.errors import (
+    ConditionFailed,
     InvalidValue,
     KeyNotFound,
     NotFound,
     Overloaded,
+    RetinueError,
     SettingsConflict,
 )
 from retinue.links.handshake import Member
@@ -175,9 +177,17 @@ class Node:
         result = await answer
         assert isinstance(result, Result)
         if result.reason is not _OK:
-            raise write_error(result, "" if batch else changes[0].key, self.leader_url())
+            raise self._write_error(result, "" if batch else changes[0].key)
         drawn = driver.drawn.get(result.version)
         return Receipt(result, driver.now_ms - begun_ms, None if drawn is None else drawn.delays_ms or None)
+
+    def _write_error(self, result: Result, key: str) -> RetinueError:
+        """The error of a failed write. A failed condition reveals the state of `key`, so it has a session token."""
+        error = write_error(result, key, self.leader_url())
+        if key and isinstance(error, ConditionFailed | KeyNotFound):
+            epoch, version = self.replica.session(key)
+            error.fields["session"] = f"{epoch}.{version}"
+        return error
 
     def write_state(self, version: int) -> dict[str, object]:
         """What this node knows of a version: `committed`, `pending`, or `unknown` on a follower that cannot tell.
