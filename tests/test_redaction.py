@@ -1,0 +1,99 @@
+"""What is hidden in arguments and in text, and what stays readable."""
+
+import argparse
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from retinue.errors import SettingsError
+from retinue.redaction import RedactingParser, redact, redact_arguments, redact_command, redacted_errors
+
+PLACES = [
+    "postgresql://me:{}@db:5432/shop",
+    "postgresql+psycopg://me:{}@one:5432,two:5432/shop?sslmode=require",
+    "jdbc:postgresql://db/shop?user=me&password={}",
+    "redis://:{}@[::1]:6379/0",
+    "https://{}@node",
+    "http://node/?anything={}",
+    "http://a:8000,http://me:{}@b:8000",
+    "me:{}@node:8000",
+    "http:/me:{}@node",
+    "host=db password={} user=me",
+    "cache:6379,password={}",
+]
+
+
+@given(st.sampled_from(PLACES), st.text(" @:/?#%&=,;'\"\\[]\n1x\u00e9", max_size=6))
+def test_no_part_of_a_password_is_left_whatever_characters_it_has(place, middle):
+    argument = place.format(f"HEAD{middle}TAIL")
+    shown = [
+        *redact_arguments(["--url", argument, f"--url={argument}"]),
+        redact(f"--url={argument} is not allowed, nor is {argument!r}.", ["--url", argument]),
+    ]
+    assert not [text for text in shown if "HEAD" in text or "TAIL" in text]
+
+
+@pytest.mark.parametrize(
+    ("command", "redacted"),
+    [
+        ("lab --url http://me:pw@node:8000/kv --seed 1", "lab --url 'http://***@node:8000/kv' --seed 1"),
+        ("lab --url=redis://me:pw", "lab '--url=redis://***'"),
+        ("lab --restart 'db -ppw {quorum}' --token pw --rest=pw", "lab --restart '***' --token '***' '--rest=***'"),
+        ("lab --url 'http://me:pw@node", "***@node"),
+    ],
+)
+def test_a_command_line_keeps_everything_else(command, redacted):
+    assert redact_command(command) == redacted
+    assert "pw" not in redact_command(redacted)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "lab --followers http://a:1,http://b:2 --url 'http://[::1]:8000/kv' --out results/a --quorums 1,2",
+        "lab --url postgresql://one:5432,two:5432/shop --url 127.0.0.1:6379 --url redis://",
+        "lab --dialect 'POST /set, GET /get?key={key}, GET /all'",
+    ],
+)
+def test_a_command_line_without_secrets_is_unchanged(text):
+    assert redact_command(text) == redact(text) == text
+
+
+def test_a_password_that_is_a_common_word_is_not_given_away_by_gaps():
+    url = "postgresql://postgres:postgres@db/postgres"
+    assert redact(f"{url}: no role postgres", [url]) == "postgresql://***@db/postgres: no role postgres"
+
+
+def test_text_of_a_server_loses_urls_and_the_secrets_that_it_was_sent(monkeypatch):
+    monkeypatch.setenv("RETINUE_TOKEN", "t0ken")
+    text = "Bearer t0ken and hunter2 refused, see http://me:pw@node/a?b=c. Use http://USER:PASSWORD@HOST:PORT."
+    redacted = "Bearer *** and *** refused, see http://***@node/a?***. Use http://USER:PASSWORD@HOST:PORT."
+    assert redact(text, secrets=["hunter2"]) == redacted
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        SettingsError("me:a SECRET@node is wrong", url="me:a SECRET@node"),
+        ValueError("me:a SECRET@node"),
+        UnicodeEncodeError("utf-8", "SECRET\udcff", 6, 7, "surrogates not allowed"),
+    ],
+)
+def test_errors_are_redacted_whether_they_are_expected_or_not(error):
+    with pytest.raises(type(error)), redacted_errors(argparse.Namespace(url="me:a SECRET@node")):
+        raise error
+    assert "SECRET" not in f"{error!r} {vars(error)}"
+
+
+@pytest.mark.parametrize(
+    "words", [["me:a SECRET@node"], ["go", "--n", "me:SECRET@node"], ["go", "--password", "SECRET"]]
+)
+def test_usage_errors_are_redacted(words, capsys):
+    parser = RedactingParser()
+    parser.add_subparsers().add_parser("go").add_argument("--n", type=int)
+    with pytest.raises(SystemExit):
+        parser.parse_args(words)
+    printed = capsys.readouterr().err
+    assert "***" in printed
+    assert "SECRET" not in printed
