@@ -17,6 +17,7 @@ from retinue import __version__
 from retinue.cli import dashboard, info, keys, local, output, up
 from retinue.cluster.processes import heed_signals
 from retinue.errors import EXIT_DONE, EXIT_FAILED, RetinueError
+from retinue.redaction import RedactingParser
 
 EXIT_INTERRUPTED = 130
 SHELLS = ("bash", "zsh", "fish")
@@ -33,7 +34,7 @@ LABORATORY = {
 
 def build_parser(laboratory: Collection[str] = ()) -> argparse.ArgumentParser:
     """All verbs; those of the laboratory with their options only if they are in `laboratory`: loading takes time."""
-    parser = argparse.ArgumentParser(
+    parser = RedactingParser(
         prog="retinue",
         description="A replicated key-value store with a write quorum you choose.",
         epilog="Exit codes: 0 done, 1 failed, 2 bad usage or settings, 3 not found, 4 no leader or no quorum (nothing "
