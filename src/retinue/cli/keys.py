@@ -187,6 +187,8 @@ def _status_lines(status: Mapping[str, Any]) -> Iterator[str]:
         yield f"new or damaged disks, copying or waiting for a vote: {', '.join(status['without_vote'])}"
     if status.get("lost_commits"):
         yield "has no vote: its disk has lost some of the newest writes, and it has not copied them all yet"
+    if status.get("cluster_conflict") and status["cluster_conflict"] != status.get("why_not_serving"):
+        yield text("cluster_conflict")
     if status.get("why_not_serving"):
         yield text("why_not_serving")
     if status.get("disk_low"):

@@ -333,7 +333,9 @@ class Link(asyncio.Protocol):
             self._peers.told_redis_ports = frame.redis_ports
             if frame.delays is not None:
                 self._peers.on_delays(self.peer, frame.delays)
-            self._urgent = encode_frame(Pong(frame.sent_ns, self._peers.redis_port))
+            peers = self._peers
+            port = peers.redis_port if peers.is_offered(peers.identity().name) else 0
+            self._urgent = encode_frame(Pong(frame.sent_ns, port))
             self._mark()
         elif isinstance(frame, Pong):
             self.round_trip_ms = (time.monotonic_ns() - frame.sent_ns) / 1e6

@@ -79,6 +79,9 @@ STRANGERS_LIMIT = 64
 # A lost link is dialed again after this pause, doubled up to the longest; jitter keeps nodes from dialing in step.
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.05, 1.0
 
+# A refused caller dials again every second, so an older refusal is out of date.
+REFUSAL_SHOWN_S = 5.0
+
 # Looked up by type: `isinstance` asks the metaclass of every class that it is not.
 _ANSWERS = frozenset((Promise, Ack, Confirmed, Fetched, Rejected, Diverged, PreVoteAnswer, HandedOver))
 
@@ -105,7 +108,7 @@ class PeerStatus(msgspec.Struct, frozen=True):
 class Peer:
     """What is known of one other node. The byte counts are those of links that are gone.
 
-    `refused` is why this node refused the peer's last call.
+    `refused` is why this node refused the peer's last call, at `refused_s`.
     """
 
     def __init__(self) -> None:
@@ -113,12 +116,14 @@ class Peer:
         self.accepted: Link | None = None
         self.dialer: Dialer | None = None
         self.refused = ""
+        self.refused_s = 0.0
         self.sent_bytes = self.received_bytes = 0
 
     def status(self, now_s: float) -> PeerStatus:
         """As this node sees the peer now; `now_s` on the clock of `time.monotonic`."""
         links = [link for link in (self.dialed, self.accepted) if link is not None]
         round_trips = [link.round_trip_ms for link in links if link.round_trip_ms is not None]
+        recent = self.refused if now_s - self.refused_s < REFUSAL_SHOWN_S else ""
         return PeerStatus(
             connected=bool(links),
             last_heard_ms=(now_s - max(link.heard_s for link in links)) * 1000 if links else None,
@@ -126,7 +131,7 @@ class Peer:
             queued_bytes=sum(link.queued_bytes for link in links),
             sent_bytes=self.sent_bytes + sum(link.sent_bytes for link in links),
             received_bytes=self.received_bytes + sum(link.received_bytes for link in links),
-            refused=self.refused if self.dialer is None else self.dialer.refused,
+            refused=recent if self.dialer is None else self.dialer.refused,
             unreachable="" if self.dialer is None else self.dialer.unreachable,
         )
 
@@ -167,6 +172,8 @@ class Peers:
         self.port = port
         self.redis_port = 0
         self.told_redis_ports: dict[str, int] = {}
+        # Whether a member, which may be this node, is fit for reads. If not, its Redis port is not passed on.
+        self.is_offered: Callable[[str], bool] = lambda name: True
         self.identity = identity
         self.network = network
         self.secret = secret
@@ -351,6 +358,7 @@ class Peers:
         known = self.told_redis_ports
         if self._dialing:
             known = {name: peer.dialed.redis_port for name, peer in self._peers.items() if peer.dialed is not None}
+            known = {name: port for name, port in known.items() if self.is_offered(name)}
         return {name: port for name, port in (known | {self.identity().name: self.redis_port}).items() if port}
 
     # --- what links tell ---
@@ -453,7 +461,8 @@ class Peers:
             _logger.warning("A caller from %s was refused: %s", link.remote, sentence)
         self._last_refusal = sentence
         if caller in self._members:
-            self._peer(caller).refused = sentence
+            peer = self._peer(caller)
+            peer.refused, peer.refused_s = sentence, time.monotonic()
         link.refuse(sentence)
 
     # --- liveness ---
