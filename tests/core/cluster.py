@@ -174,6 +174,15 @@ class Cluster:
         self.under_way.extend(held)
         self.run()
 
+    def deliver_only(self, version: int) -> None:
+        """Of the entries that are held back, deliver those of this version and lose the rest; go on holding."""
+        held, self.held = self.held, []
+        for sender, to, message in held:
+            if isinstance(message, Append) and to in self.nodes:
+                entries = [entry for entry in message.entries if entry.version == version]
+                self.step(to, Received(sender, msgspec.structs.replace(message, entries=entries)))
+        self.run()
+
     def lose(self) -> None:
         """Lose what was held back, and hold no more."""
         self._holds.clear()

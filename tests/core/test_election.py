@@ -13,6 +13,8 @@ from retinue.core.messages import (
     Effect,
     Event,
     Fetch,
+    HandedOver,
+    HandOverRequest,
     Heartbeat,
     Image,
     LinkDown,
@@ -277,7 +279,8 @@ def test_a_node_asks_before_it_changes_anything_and_takes_over_with_enough_suppo
     "fields",
     [
         pytest.param({"willing": False}, id="it hears a leader"),
-        pytest.param({"voter": False}, id="it has no vote"),
+        pytest.param({"voter": False, "configured": 5}, id="it has no vote"),
+        pytest.param({"voter": False, "node_id": "follower4.2"}, id="its new disk was not admitted"),
         pytest.param({"asked": 0}, id="it answers an earlier question"),
         pytest.param({"node_id": "follower4.0"}, id="its disk was replaced"),
     ],
@@ -389,6 +392,57 @@ def test_a_replaced_disk_that_comes_back_does_not_keep_others_from_leading() -> 
     nodes.advance(TICK_MS, 40)
     assert have_asked(nodes) == {F1, F2}
     assert (leaders(nodes), epochs(nodes)) == ([F2], {9})
+
+
+def test_a_disk_that_has_not_heard_of_its_admission_takes_part_in_an_election() -> None:
+    nodes = Cluster(2, 1, LIMITS)
+    nodes.propose(write(1))
+    nodes.hold(lambda sender, to, message: to == F1 and isinstance(message, Heartbeat))
+    nodes.replace(F1)
+    nodes.advance(TICK_MS, 2)
+    assert (nodes.leading().reach.able, nodes[F1].may_vote) == ((F1, F2), False)
+    nodes.lose()
+    nodes.stop(L)
+    nodes.advance(TICK_MS, 10)
+    nodes.propose(write(2), to=F2)
+    nodes.assert_committed(2)
+
+
+def test_a_node_in_quarantine_supports_nobody() -> None:
+    node = member(member_image("follower2.1", quarantined=True))
+    wait(node, 2000)
+    ((_, answer),) = sent(node.hear(F1, PreVote(1, "follower1.1", 0)), PreVoteAnswer)
+    assert not answer.willing
+
+
+def lowered_on(*holders: str) -> Cluster:
+    """The change of the write quorum from 3 to 1 has reached only these followers; the leader and follower5 die."""
+    nodes = cluster()
+    nodes.propose(write(1))
+    nodes.advance(TICK_MS, 3)
+    nodes.hold_appends(*(name for name in FOLLOWERS if name not in holders))
+    nodes.configure(2, 1)
+    nodes.lose()
+    nodes.stop(L, F5)
+    nodes.advance(TICK_MS, 50)
+    return nodes
+
+
+@pytest.mark.parametrize("holder", [F1, F2, F3, F4])
+def test_a_lower_quorum_that_cannot_have_committed_does_not_block_the_election(holder: str) -> None:
+    nodes = lowered_on(holder)
+    (leader,) = leaders(nodes)
+    assert nodes.leading(leader).quorum == 3
+    nodes.propose(write(3), to=leader)
+    nodes.assert_committed(3)
+    nodes.advance(TICK_MS, 3)
+    nodes.assert_converged()
+
+
+def test_a_lower_quorum_that_may_have_committed_is_not_bypassed() -> None:
+    nodes = lowered_on(F1, F2, F5)
+    assert nodes.result(2).outcome is Outcome.COMMITTED
+    assert leaders(nodes) == []
 
 
 # --- turns ---
@@ -556,6 +610,45 @@ def test_the_configured_leader_takes_the_leadership_back_once_after_a_start() ->
     assert leaders(nodes) == [L]
     nodes.promote(F2)
     nodes.advance(TICK_MS, 50)
+    assert leaders(nodes) == [F2]
+
+
+@pytest.mark.parametrize("kind", [HandOverRequest, HandedOver])
+def test_the_configured_leader_returns_although_a_message_is_lost(kind: type) -> None:
+    nodes = returning()
+    nodes.hold(lambda sender, to, message: isinstance(message, kind))
+    while not nodes.held:
+        nodes.advance(TICK_MS)
+    nodes.lose()
+    nodes.advance(TICK_MS)
+    assert leaders(nodes) == [L]
+
+
+def failed_to_return() -> Cluster:
+    """All requests of the configured leader's first attempt were lost."""
+    nodes = returning()
+    nodes.hold(lambda sender, to, message: isinstance(message, HandOverRequest))
+    nodes.advance(TICK_MS, 40)
+    assert nodes.held
+    assert (leaders(nodes), nodes[L].role) == ([F1], "follower")
+    return nodes
+
+
+def test_the_configured_leader_tries_again_with_growing_pauses() -> None:
+    nodes = failed_to_return()
+    nodes.advance(TICK_MS, 560)
+    attempts = [effect for name, effect in nodes.effects if name == L and isinstance(effect, OpenLinks)]
+    assert len(attempts) == 2 + 4, "the bootstrap, the restart, and attempts after 2, 6, 14 and 30 seconds"
+    nodes.lose()
+    nodes.advance(TICK_MS, 30)
+    assert leaders(nodes) == [L]
+
+
+def test_a_promotion_ends_the_attempts_of_the_configured_leader() -> None:
+    nodes = failed_to_return()
+    nodes.lose()
+    nodes.promote(F2)
+    nodes.advance(TICK_MS, 200)
     assert leaders(nodes) == [F2]
 
 

@@ -30,8 +30,12 @@ def handing_over(limits: Limits = LIMITS) -> Cluster:
     return nodes
 
 
-def test_the_leader_finishes_what_it_has_begun_and_begins_nothing_new() -> None:
-    nodes = handing_over()
+with_and_without_elections = pytest.mark.parametrize("limits", [LIMITS, Limits(failover_ms=0)])
+
+
+@with_and_without_elections
+def test_the_leader_finishes_what_it_has_begun_and_begins_nothing_new(limits: Limits) -> None:
+    nodes = handing_over(limits)
     assert (nodes[F1].role, nodes[F1].promised) == ("candidate", 1)
     assert not nodes.replies
     nodes.release()
@@ -68,15 +72,26 @@ def test_an_answer_to_an_earlier_attempt_does_not_count() -> None:
     assert nodes[F1].promised == 1
 
 
-def test_an_heir_does_not_wait_for_a_leader_that_is_gone() -> None:
-    nodes = cluster()
+@with_and_without_elections
+def test_a_promotion_with_a_short_timeout_does_not_spend_it_all_on_the_leader(limits: Limits) -> None:
+    nodes = cluster(limits)
+    nodes.cut(L)
+    nodes.promote(F2, within=300)
+    nodes.advance(100, 3)
+    nodes.assert_committed(70)
+
+
+@with_and_without_elections
+def test_an_heir_does_not_wait_for_a_leader_that_is_gone(limits: Limits) -> None:
+    nodes = cluster(limits)
     nodes.stop(L)
     nodes.promote(F2)
     assert nodes[F2].role == "leader"
 
 
-def test_a_leader_that_does_not_finish_in_time_is_deposed() -> None:
-    nodes = handing_over()
+@with_and_without_elections
+def test_a_leader_that_does_not_finish_in_time_is_deposed(limits: Limits) -> None:
+    nodes = handing_over(limits)
     nodes.advance(100, 9)
     assert nodes[L].role == "leader"
     nodes.advance(100)

@@ -283,6 +283,28 @@ def test_a_leader_that_knows_less_counts_a_follower_by_what_that_follower_trusts
     cluster.assert_converged()
 
 
+def test_a_lower_quorum_that_a_follower_trusts_commits_the_next_version_once() -> None:
+    cluster = Cluster()
+    cluster.configure(1, 1)
+    cluster.propose(write(2))
+    cluster.advance(2000, times=2)
+    cluster.stop(L, F1, F2, F3, F4)
+    forget_what_is_trusted(cluster, L, F1, F2, F3, F4)
+    for name in (L, F1, F2, F3, F4):
+        hard = cluster.disks[name].hard
+        cluster.disks[name].hard = msgspec.structs.replace(
+            hard, configuration=Configuration(3), configuration_version=0
+        )
+    cluster.hold_appends(F2, F3, F4)
+    cluster.cut(F5)
+    cluster.start(F1, F2, F3, F4, L)
+    cluster.run()
+    assert cluster[L].log.trusted == 0
+    cluster.heal()
+    cluster.relink(L, F5)
+    assert (cluster[L].log.trusted, cluster.leading().quorum, cluster.leading().committed) == (2, 1, set())
+
+
 def test_what_a_follower_trusts_beyond_the_leader_is_committed() -> None:
     cluster = Cluster()
     cluster.propose(write(1), write(2, "j", request_id="x"))
@@ -293,10 +315,10 @@ def test_what_a_follower_trusts_beyond_the_leader_is_committed() -> None:
     cluster.hold_appends(*cluster.names)
     cluster.cut(F5)
     cluster.run()
-    cluster.ack(QUORUM, 2)
+    cluster.ack(QUORUM, contiguous=1)
     cluster.propose(write(3, "j", request_id="x"))
     assert not cluster[L].serving
-    assert cluster.leading().committed == {2}
+    assert cluster[L].log.trusted == 1
     assert 3 not in cluster.replies
     cluster.heal()
     cluster.relink(L, F5)
@@ -434,7 +456,7 @@ def test_a_disk_is_not_admitted_when_an_undecided_entry_replaces_it_again() -> N
     cluster.hold_appends(F2, F3, F4)
     cluster.start(L)
     cluster.run()
-    cluster.ack((F2, F3), 2)
+    cluster.ack((F2, F3), contiguous=2)
     assert cluster[L].log.configuration == Configuration(3, {F5: "follower5.2"})
     assert not cluster.leading().progress[F5].voter
     cluster.ack(F2, 3)

@@ -20,6 +20,7 @@ from retinue.core.messages import (
     Image,
     Kind,
     LinkDown,
+    LinkUp,
     OpenLinks,
     Outcome,
     Promise,
@@ -179,7 +180,8 @@ def test_a_disk_that_was_replaced_does_not_lead() -> None:
     assert only(effects, CloseLinks)
     node = promoted(F1)
     node.hear(L, append(config(1, 1, 3, {F2: "follower2.2"}), commit=1))
-    assert outcome(node.link(F3, F4)) == (Outcome.NOT_WRITTEN, Reason.NOT_VOTER), "it heard of it while it waited"
+    node.link(F3, F4)
+    assert outcome(node.tick(1000)) == (Outcome.NOT_WRITTEN, Reason.NOT_VOTER), "it heard of it while it waited"
     assert node.node.promised == 1, "no node was sealed"
 
 
@@ -638,18 +640,81 @@ def test_what_waits_for_the_barrier_may_time_out() -> None:
 def test_a_leader_deposed_before_its_barrier_calls_nothing_committed() -> None:
     cluster = Cluster()
     cluster.hold_appends(F1, F3, F4, F5)
-    cluster.propose(write(1), write(2, "j", request_id="x"))
+    cluster.propose(write(1, "j", request_id="x"), write(2))
     cluster.lose()
     cluster.stop(L)
     cluster.hold_appends(F1, F3, F4, F5)
     cluster.promote(F2)
     cluster.propose(write(3, "j", request_id="x"), write(4, "i"), write(5, condition=Condition(absent=True)), to=F2)
-    cluster.ack((F1, F3, F4), 2, to=F2)
-    assert cluster[F2].is_committed(2)
+    cluster.ack((F1, F3, F4), contiguous=1, to=F2)
+    assert cluster[F2].is_committed(1)
     assert 3 not in cluster.replies
     cluster.step(F2, Received(F1, Rejected(9, 14)))
     assert cluster.outcomes(3, 4, 70) == {Outcome.UNKNOWN}
     cluster.assert_refused(5, Reason.NOT_LEADER)
+
+
+def test_a_raised_quorum_that_comes_back_hides_nothing_that_was_committed() -> None:
+    """Version 2 raises the quorum from 2 to 4, version 3 is a write. Each is found by another take-over."""
+    cluster = Cluster(5, 2)
+    cluster.propose(write(1, value=b"old"))
+    cluster.advance(100, 4)
+    cluster.hold_appends(F2, F3, F4, F5)
+    cluster.configure(2, 4)
+    cluster.lose()
+    cluster.hold_appends(F1, F3, F4, F5)
+    cluster.propose(write(3, value=b"new"))
+    cluster.lose()
+    cluster.stop(L, F1)
+    cluster.hold_appends(*cluster.names)
+    cluster.promote(F2, 71)
+    cluster.held = [item for item in cluster.held if item[1] != F5]
+    cluster.deliver_only(3)
+    was_committed = cluster[F2].is_committed(3)
+    cluster.stop(F2)
+    cluster.start(F1)
+    cluster.promote(F3, 72)
+    cluster.start(L)
+    cluster.run()
+    cluster.deliver_only(2)
+    cluster.advance(100, 3)
+    cluster.lose()
+    cluster.stop(L, F3, F4)
+    cluster.promote(F1, 73)
+    assert cluster[F1].serving
+    assert cluster.value(F1) == b"old", "two promises were enough, and neither node has version 3"
+    assert not was_committed
+
+
+def missed_epochs(followers: int, write_quorum: int, *stale: str) -> Cluster:
+    """These nodes were down while the leadership moved many times; now the leader is down."""
+    cluster = Cluster(followers, write_quorum)
+    cluster.stop(*stale)
+    for token in range(10, 16):
+        cluster.promote(L if token % 2 else F1, token)
+        cluster.advance(100, 3)
+    assert cluster[L].role == "leader"
+    cluster.stop(L)
+    cluster.start(*stale)
+    return cluster
+
+
+def test_a_node_that_needs_no_other_promise_learns_the_latest_epoch_before_it_leads() -> None:
+    cluster = missed_epochs(2, 2, F2)
+    cluster.promote(F2)
+    cluster.advance(100, 5)
+    cluster.assert_committed(70)
+    assert (cluster[F2].role, cluster[F1].leader) == ("leader", F2)
+
+
+def test_a_node_that_was_rejected_goes_above_that_epoch_the_next_time() -> None:
+    cluster = missed_epochs(4, 3, F2, F3)
+    for token in (70, 71):
+        cluster.hold(lambda sender, to, message: isinstance(message, LinkUp) and sender != F3)
+        cluster.promote(F2, token)
+        cluster.release()
+    cluster.advance(100)
+    assert (cluster[F2].role, cluster[F1].leader) == ("leader", F2)
 
 
 # --- founding a cluster ---

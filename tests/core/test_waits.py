@@ -329,6 +329,7 @@ def test_a_deposed_leader_answers_no_strong_read() -> None:
     cluster.propose(write(1, value=b"old"))
     cluster.cut(L)
     cluster.promote(F2)
+    cluster.advance(1000)
     cluster.propose(write(2, value=b"new"), to=F2)
     ask(cluster, 3)
     ask(cluster, 4)

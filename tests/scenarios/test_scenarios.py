@@ -9,6 +9,7 @@ the nodes elect a leader when theirs has been silent for so long.
     read ID KEY [at=NODE]                                              a strong read
     hold KIND|all [from NODE ..] [to NODE ..] [with VERSION ..]        keep messages back: append, ack, seal, ...
     release | lose                                                     deliver what is held back, or lose it
+    deliver VERSION                                                    of the entries that are held back, only this one
     cut NODE .. | heal | stop NODE .. | start NODE .. | restart NODE | promote NODE [accept_loss]
     wipe NODE .. | put_back NODE                                       empty disks; the disk before that
     advance MS                                                         in ticks of 100 ms
@@ -17,6 +18,7 @@ the nodes elect a leader when theirs has been silent for so long.
     expect row NODE VERSION: put KEY=VALUE | delete KEY | noop | none  what is on its disk
     expect role NODE: leader serving | leader | candidate | follower
     expect promised NODE: EPOCH
+    expect committed NODE VERSION: yes | no
     expect voter NODE: yes | no
     expect converged
 """
@@ -100,6 +102,9 @@ class Stage(Cluster):
         token = self.token(f"promote {node} {self.now}")
         self.promote(node, token, accept_loss=bool(accept_loss), within=1000 if accept_loss else FOREVER)
 
+    def do_deliver(self, version: str) -> None:
+        self.deliver_only(int(version))
+
     def do_advance(self, ms: str) -> None:
         self.advance(TICK_MS, int(ms) // TICK_MS)
 
@@ -127,6 +132,9 @@ class Stage(Cluster):
 
     def expect_promised(self, node: str) -> str:
         return str(self.disks[node].hard.promised)
+
+    def expect_committed(self, node: str, version: str) -> str:
+        return "yes" if self[node].is_committed(int(version)) else "no"
 
     def expect_voter(self, node: str) -> str:
         return "yes" if self[node].may_vote else "no"

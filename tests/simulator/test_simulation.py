@@ -56,6 +56,8 @@ KILLED_BY = {
 
 ONLY_SCENARIOS = frozenset(
     {
+        "admitted-disks-must-know",
+        "any-learner-is-admitted",
         "leader-defends-itself",
         "learners-count",
         "no-ghost-rule",
@@ -63,6 +65,7 @@ ONLY_SCENARIOS = frozenset(
         "no-witnesses",
         "old-answers-count",
         "replaced-disks-campaign",
+        "reproposals-count-in-any-order",
         "two-copies-of-one-request",
     }
 )

@@ -57,6 +57,9 @@ TURN_MS = 150.0
 RETURN_MS = 2000.0
 """How long the configured leader runs after a start before it takes the leadership back."""
 
+LONGEST_RETURN_PAUSE_MS = 60_000.0
+"""After an attempt to return has failed, the pause doubles up to this: each attempt may hold writes back."""
+
 
 class Election:
     """Whether this node misses a leader, and its question to the others.
@@ -77,6 +80,8 @@ class Election:
         self.led_last = False
         self.failed = False
         self.returns = False
+        self._return_ms = self._return_pause_ms = RETURN_MS
+        self._return_epoch = 0
         self.round = 0
         self.asked_ms: float | None = None
         self.links: dict[str, LinkUp] = {}
@@ -151,8 +156,18 @@ class Election:
             replica.out.append(OpenLinks())
             self._ask()
         elif self._may_return:
+            self._return()
+
+    def _return(self) -> None:
+        """Try to take the leadership back, unless an operator has promoted another node since the last attempt."""
+        replica = self.replica
+        if 0 < self._return_epoch < replica.promised and replica.led_by == Mode.PROMOTE.value:
             self.returns = False
-            replica.take_over(Mode.RETURN)
+            return
+        self._return_epoch = replica.promised
+        self._return_pause_ms = min(2 * self._return_pause_ms, LONGEST_RETURN_PAUSE_MS)
+        self._return_ms = self.ran_ms + self._return_pause_ms
+        replica.take_over(Mode.RETURN)
 
     def _is_stuck(self, takeover: Takeover) -> bool:
         """Whether a candidate that no person chose has had its time. To go on would depose the next leader."""
@@ -192,9 +207,9 @@ class Election:
 
     @property
     def _may_return(self) -> bool:
-        """Whether the configured leader takes the leadership back now: once after a start, from a leader it hears."""
+        """Whether the configured leader tries to take the leadership back now, from a leader that it hears."""
         in_step = self.replica.leader is not None and not self.doubts_leader and not self._is_behind
-        return self.returns and in_step and self.ran_ms >= RETURN_MS
+        return self.returns and in_step and self.ran_ms >= self._return_ms
 
     def attempt_failed(self) -> None:
         """This node has tried to lead in vain: let all others have their turn first."""
@@ -257,7 +272,7 @@ class Election:
             willing = (self.misses_leader and not goes_first) or self.is_last_leader(sender)
         answer = PreVoteAnswer(
             question.round,
-            willing and not self.is_replaced(sender, question.node_id, question.configured),
+            willing and not replica.quarantined and not self.is_replaced(sender, question.node_id, question.configured),
             replica.may_vote,
             replica.node_id,
             replica.promised,
@@ -279,9 +294,16 @@ class Election:
         if self.asked_ms is None or answer.round != self.round or sender not in self.links:
             return
         self.links[sender] = msgspec.structs.replace(self.links[sender], promised=answer.promised)
-        if answer.willing and answer.voter and not self.is_replaced(sender, answer.node_id, answer.configured):
+        is_voter = answer.voter or self._is_admitted(sender, answer)
+        if answer.willing and is_voter and not self.is_replaced(sender, answer.node_id, answer.configured):
             self.supporters.add(sender)
             self._take_over_if_enough()
+
+    def _is_admitted(self, name: str, answer: PreVoteAnswer) -> bool:
+        """Whether this node trusts a configuration that admits a learner which has not heard of it yet."""
+        log = self.replica.log
+        known = {} if log.configuration is None else log.configuration.members
+        return log.configuration_version > answer.configured and known.get(name) == answer.node_id
 
     def _take_over_if_enough(self) -> None:
         if len(self.supporters) + 1 >= self.needed:

@@ -30,11 +30,16 @@ class HandOver:
         self._told = False
 
     def begin(self, heir: str) -> None:
-        """A follower wants to lead. It gets no answer if it could not take over at once."""
+        """A follower wants to lead. It gets no answer if it could not take over at once.
+
+        A repeated request gets the response again, which may have been lost. It does not extend the time limit.
+        """
         leadership, progress = self.leadership, self.leadership.progress[heir]
         if leadership.recovered and not self.heir and progress.live and progress.voter:
-            self.heir, self._told = heir, False
+            self.heir = heir
             self.until_ms = leadership.replica.now + 2 * leadership.replica.retransmit_ms
+        if heir == self.heir:
+            self._told = False
             self.advance()
 
     def advance(self) -> None:

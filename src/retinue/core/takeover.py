@@ -57,6 +57,9 @@ if TYPE_CHECKING:
 # A node without a vote may have led in epochs that it forgot with its disk. It must never lead in one of them again.
 FORGOTTEN_ROUNDS = 1000
 
+# How long a promoted node waits for links where it could take over without any.
+LINK_GRACE_MS = 200.0
+
 
 def began_below(epochs: Mapping[int, int], entry: Entry) -> bool:
     """Whether an epoch later than the entry's began at or below its version.
@@ -169,8 +172,8 @@ class Takeover:
 
     `links`: members that can be asked now. `answers`: complete promises, by member; `parts`: promises of which more
     will come. `donor`: the member that is asked for missing entries. `forced`: a person has accepted that what the
-    silent members hold is lost. `asked_leader`: the present leader was asked to hand over. `moved_ms`: when the
-    take-over last came a step further.
+    silent members hold is lost. `asked_leader_ms`: when the present leader was last asked to hand over, if it was.
+    `moved_ms`: when the take-over last came a step further.
     """
 
     merge_class = Merge
@@ -192,7 +195,7 @@ class Takeover:
         self.base = 0
         self.donor = ""
         self.asked_ms = replica.now
-        self.asked_leader = False
+        self.asked_leader_ms: float | None = None
         replica.out.append(OpenLinks())
 
     def request(self, request: PromoteRequested) -> None:
@@ -251,13 +254,25 @@ class Takeover:
         return self.mode is Mode.RESUME and later
 
     def _seal_if_enough(self) -> None:
-        """Go on when enough nodes can be asked. A founder gives the others time, unless a person told it to lead."""
-        replica = self.replica
-        patient = self.founding and self.token is None
-        waiting = patient and replica.now < self.begun_ms + replica.limits.founding_wait_ms
-        enough = not self.absent or (len(self.links) + 1 >= self.needed and not waiting)
+        """Go on when enough nodes can be asked."""
+        enough = not self.absent or (len(self.links) + 1 >= self.needed and not self._waits_for_links())
         if enough and not self.leader_is_finishing():
             self._begin_sealing()
+
+    def _waits_for_links(self) -> bool:
+        """Whether to give absent members more time, although enough are linked.
+
+        A founder does, unless an operator told it to lead. So does a promoted node that needs no promise but its own:
+        the links tell it the latest epoch, and in a lower one it would be deposed at once.
+        """
+        if self.founding:
+            return self.token is None and self._is_within(self.replica.limits.founding_wait_ms)
+        return self.mode is Mode.PROMOTE and self.needed == 1 and self._is_within(LINK_GRACE_MS)
+
+    def _is_within(self, timeout_ms: float) -> bool:
+        """Whether an optional wait goes on. It takes at most half of the time that a promotion has."""
+        limit_ms = timeout_ms if self.token is None else min(timeout_ms, (self.deadline - self.begun_ms) / 2)
+        return self.replica.now < self.begun_ms + limit_ms
 
     def leader_is_finishing(self) -> bool:
         """Whether to wait until the present leader hands over: at most as long as an acknowledgement may take.
@@ -265,18 +280,20 @@ class Takeover:
         The configured leader never goes on without that. It has no reason to depose a leader that cannot finish.
         """
         replica, leader = self.replica, self.replica.leader
-        planned = self.mode in (Mode.PROMOTE, Mode.RETURN) and replica.election.enabled
-        if not planned or leader is None:
+        if self.mode not in (Mode.PROMOTE, Mode.RETURN) or leader is None:
             return False
-        if not self.asked_leader and leader in self.links:
-            self.asked_leader = True
+        in_time, asked_ms = self._is_within(replica.retransmit_ms), self.asked_leader_ms
+        is_due = asked_ms is None or (in_time and replica.now >= asked_ms + replica.limits.heartbeat_ms)
+        if is_due and leader in self.links:
+            self.asked_leader_ms = replica.now
             replica.out.append(Send(leader, HandOverRequest(replica.promised)))
-        late = replica.election.doubts_leader or replica.now >= self.begun_ms + replica.retransmit_ms
-        return self.mode is Mode.RETURN or not late
+        is_gone = replica.election.link_lost or replica.election.doubts_leader
+        return self.mode is Mode.RETURN or (in_time and not is_gone)
 
     def handed_over(self) -> None:
         """The leader has finished, and begins nothing new for a while. It may mean an earlier attempt: ignore that."""
-        if self.asked_leader:
+        if self.asked_leader_ms is not None:
+            self.moved_ms = self.replica.now
             self._begin_sealing()
 
     # --- sealing ---
@@ -288,7 +305,7 @@ class Takeover:
         if not replica.may_vote and not self.accept_loss:
             replica.step_down(Reason.NOT_VOTER)  # while it waited, it heard that another disk votes under its name
             return
-        seen = max([replica.promised, *(link.promised for link in self.links.values())])
+        seen = max([replica.promised, replica.rejected_for, *(link.promised for link in self.links.values())])
         if not replica.may_vote:
             seen += FORGOTTEN_ROUNDS * replica.nodes
         self.epoch = next_epoch(seen, replica.index, replica.nodes)
@@ -350,20 +367,35 @@ class Takeover:
 
         If a person has accepted a loss, learners are heard too: they may have the only copy that is left.
         """
-        configurations = self._configurations()
+        voters, configurations = self._voters(), self._configurations()
         return [
             answer
             for name, answer in sorted(self.answers.items())
-            if (answer.voter and all(c.members.get(name, answer.node_id) == answer.node_id for c in configurations))
+            if (name in voters and all(c.members.get(name, answer.node_id) == answer.node_id for c in configurations))
             or (self.forced and answer.is_learner)
         ]
+
+    def _voters(self) -> dict[str, Promise]:
+        """The answers of voters, and of learners that were admitted and have not heard of it yet."""
+        voters = [answer for answer in self.answers.values() if answer.voter]
+        best = max(voters, key=lambda answer: answer.trusted, default=None)
+        return {
+            name: answer
+            for name, answer in self.answers.items()
+            if answer.voter or (best is not None and self.is_admitted(name, answer, best))
+        }
+
+    def is_admitted(self, name: str, answer: Promise, voter: Promise) -> bool:
+        """Whether a voter trusts a configuration that names this learner's disk, and the learner knows no later one."""
+        members = {} if voter.configuration is None else voter.configuration.members
+        return answer.is_learner and answer.trusted < voter.trusted and members.get(name) == answer.node_id
 
     def _configurations(self) -> list[Configuration]:
         """The configuration in force at the highest trusted prefix, and all that may have followed it.
 
         Only voters are believed: a node in quarantine may have another history.
         """
-        voters = {name: answer for name, answer in self.answers.items() if answer.voter} or self.answers
+        voters = self._voters() or self.answers
         best = max(voters.values(), key=lambda answer: answer.trusted)
         later = [
             decode_configuration(entry)
@@ -404,6 +436,29 @@ class Takeover:
         self.base = max(vote.trusted for vote in votes)
         self.stage = Stage.FETCHING
         self._fetch_or_lead()
+
+    def _bypass_lowered_quorum(self) -> None:
+        """Go on without the members that hold an undecided, lower write quorum, if the other answers are enough.
+
+        Such an entry asks for a larger `P`, which may be more nodes than are left. Any `P` answers will do, so this is
+        as safe as if those members had been slow. If the entry was committed, too few nodes lack it.
+        """
+        replica, answers = self.replica, self.answers
+        available, base = len(self.votes()), max(answer.trusted for answer in answers.values())
+        self.answers = {
+            name: answer
+            for name, answer in answers.items()
+            if name == replica.name or not self._demands_more(answer, base, available)
+        }
+        if len(self.votes()) >= self._promises_needed():
+            self._fetch_if_enough()
+        else:
+            self.answers = answers
+
+    def _demands_more(self, answer: Promise, base: int, available: int) -> bool:
+        """Whether a member holds a configuration above `base` whose `P` is larger than `available`."""
+        undecided = [entry for entry in answer.entries if entry.kind == Kind.CONFIG and entry.version > base]
+        return any(self.replica.promises_needed(decode_configuration(e).write_quorum) > available for e in undecided)
 
     # --- fetching, merging ---
 
@@ -503,6 +558,7 @@ class Takeover:
                 self._fetch_or_lead()
         elif overdue:
             self._seal_the_silent()
+            self._bypass_lowered_quorum()
 
     def _has_waited_enough(self) -> bool:
         """Whether the donor is gone, or silent for too long. A snapshot gets longer: asking again would restart it."""

@@ -152,6 +152,24 @@ class _AnyDiskVotes(Takeover):
         return [answer for _, answer in sorted(self.answers.items()) if answer.voter]
 
 
+@_mutant("a learner's promise counts only if a trusted configuration names its disk", draw_replaced)
+class _AnyLearnerIsAdmitted(Takeover):
+    def is_admitted(self, name: str, answer: Promise, voter: Promise) -> bool:
+        return answer.is_learner
+
+
+@_mutant("the promise of an admitted disk counts before that disk knows of its admission", draw_replaced)
+class _AdmittedDisksMustKnow(Takeover):
+    def is_admitted(self, name: str, answer: Promise, voter: Promise) -> bool:
+        return False
+
+
+@_mutant("acknowledgements of re-proposed entries count in order", draw_scattered)
+class _ReproposalsCountInAnyOrder(Leadership):
+    def countable(self, versions: list[int]) -> list[int]:
+        return versions
+
+
 @_mutant("a person can give new disks a vote when too few old ones are left", draw_disaster)
 class _NoLossAccepted(Reconfiguration):
     def vouch(self, token: int) -> None:
