@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
+import psutil
 import pytest
 import redis
 from redis.backoff import NoBackoff
@@ -19,9 +20,15 @@ from retinue.cluster.ports import free_ports
 from retinue.settings import PEER_PORT_OFFSET
 from tests.resp.outside import VALKEY, everything, path_of
 from tests.resp.serving import Connect, Raw
-from tests.serving import Cluster, Served, StartLeader
+from tests.serving import Cluster, Served, StartLeader, wait_until
 
 ROOT = Path(__file__).parents[2]
+
+
+def is_running(process):
+    with suppress(psutil.NoSuchProcess):
+        return process.status() != psutil.STATUS_ZOMBIE
+    return False
 
 
 class Page:
@@ -41,10 +48,26 @@ class Page:
         self._blocks = iter(re.findall(r"```sh\n(.*?)```", text, re.DOTALL))
         self._environment = {**os.environ, "PATH": f"{path_of(VALKEY).parent}:{os.environ['PATH']}"}
         self._folder = folder
+        self._ran = []
 
     def run_next(self) -> str:
         """Run the next block; what it printed."""
-        command = ["bash", "-euo", "pipefail", "-c", next(self._blocks)]
+        self._ran.append(next(self._blocks))
+        return self._run(self._ran[-1])
+
+    def restart(self, port):
+        """Shut a server down, and start it by the line that last started it."""
+        own = self.ports[port]
+        starts = [line for line in "".join(self._ran).splitlines() if "valkey-server" in line]
+        line = [line for line in starts if f"--port {own}" in line or "--port $port" in line][-1]
+        with redis.Redis(port=own, retry=Retry(NoBackoff(), 0)) as client:
+            process = psutil.Process(client.info()["process_id"])
+            client.shutdown(nosave=True, now=True)
+        wait_until(lambda: not is_running(process))
+        self._run(f'port={own}; {line}; until [ "$(valkey-cli -p $port ping)" = PONG ]; do sleep 0.1; done')
+
+    def _run(self, script):
+        command = ["bash", "-euo", "pipefail", "-c", script]
         done = subprocess.run(
             command, cwd=self._folder, env=self._environment, capture_output=True, text=True, timeout=60, check=False
         )
@@ -55,6 +78,10 @@ class Page:
         """What the server has that is on this port in the page."""
         with redis.Redis(port=self.ports[port]) as client:
             return everything(client)
+
+    def is_ready(self, port):
+        """Whether this server of a cluster serves keys."""
+        return "cluster_state:ok" in self._run(f"valkey-cli -p {self.ports[port]} cluster info")
 
     def stop(self) -> None:
         """End all servers that the page has started."""
@@ -98,6 +125,7 @@ def test_an_application_moves_with_its_data(new_cluster: Cluster, connect: Conne
     talk = connect(new_cluster.leader)
     fill(talk)
     page.run_next()
+    page.run_next()
     talk("DEL", "moving:1", "moving:2")
     talk("SET", "moving:3", "changed meanwhile", "PX", 8_000_000)
     page.run_next()
@@ -106,12 +134,26 @@ def test_an_application_moves_with_its_data(new_cluster: Cluster, connect: Conne
     assert page.everything_at("6379") == ours
     assert page.everything_at("6380") == ours
 
+    # retinue still runs, so a restarted server could copy it again.
+    with redis.Redis(port=page.ports["6379"]) as client:
+        client.set("after the move", "kept")
+    page.restart("6379")
+    with redis.Redis(port=page.ports["6379"]) as client:
+        assert client.info()["role"] == "master"
+    assert page.everything_at("6379") == ours | {b"after the move": (b"kept", -1)}
+
     page.run_next()
     page.run_next()
     shares = [page.everything_at(port) for port in ("7001", "7002", "7003")]
     assert all(len(share) > 100 for share in shares)
     assert sum(map(len, shares)) == len(ours)
     assert {key: value for share in shares for key, value in share.items()} == ours
+    changed = next(iter(shares[0]))
+    with redis.Redis(port=page.ports["7001"]) as client:
+        client.set(changed, "kept")
+    page.restart("7001")
+    wait_until(lambda: page.is_ready("7001"))
+    assert page.everything_at("7001") == shares[0] | {changed: (b"kept", -1)}
     # The last block is the application, at the old address and at both new ones.
     assert page.run_next().count("passed") == 3 * 4
 
