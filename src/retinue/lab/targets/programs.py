@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import fcntl
 import os
+import re
 import shutil
 import sys
 from pathlib import Path
@@ -17,11 +18,11 @@ from retinue.errors import EXIT_USAGE, RetinueError
 
 PACKAGES: Final = {
     "valkey-server": "valkey-server 9.1.*",
-    "redis-server": "redis-server",
+    "redis-server": "redis-server 8.8.*",
     "postgres": "postgresql 18.*",
-    "etcd": "etcd",
+    "etcd": "etcd 3.4.*",
 }
-"""The package with each program."""
+"""The package with each program, in the release series that the tests run against."""
 
 DEBIAN: Final = "usr/lib/postgresql/*/bin"
 """Where Debian keeps programs that are not on the path."""
@@ -56,7 +57,12 @@ def installed(name: str) -> Path | None:
     if found := shutil.which(name):
         return Path(found)
     versions = [path for path in Path("/").glob(f"{DEBIAN}/{name}") if os.access(path, os.X_OK)]
-    return max(versions, key=lambda path: int(path.parts[-3]), default=None)
+    return max(versions, key=_version, default=None)
+
+
+def _version(path: Path) -> list[int]:
+    """The version in a path such as .../9.6/bin/postgres."""
+    return [int(number) for number in re.findall(r"\d+", path.parts[-3])]
 
 
 async def _fetched(name: str, home: Path) -> Path:
