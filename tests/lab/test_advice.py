@@ -8,12 +8,13 @@ import socket
 import threading
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from retinue import cli
 from retinue.lab import probes
-from retinue.lab.advice import advice_from, picture_of, table_of
-from retinue.lab.probes import NEVER_MS, Probed, every_quorum
+from retinue.lab.advice import advice_from, picture_of, summary_of, table_of, write_report
+from retinue.lab.probes import NEVER_MS, Probed, every_quorum, literal
 from retinue.lab.reports.text import lines_of
 
 PROBED = Probed(
@@ -30,14 +31,42 @@ def test_a_quorum_that_replicas_did_not_confirm_in_time_has_no_figure() -> None:
     advice = advice_from(PROBED, 2)
     assert [(row.p50_ms, row.p95_ms) for row in advice.quorums] == [(1, 1), (11, 20), (39, None)]
     assert [(row.survives_losses, row.goes_on_without) for row in advice.quorums] == [(0, 2), (1, 1), (2, 0)]
-    assert [(setting.purpose, setting.line) for setting in advice.settings] == [("Wait for 2:", "quorum = 2")]
+    assert not advice.settings
+    assert "No line to copy: Probes with quorum 2 timed out after 2 s, so writes would stall too." in summary_of(advice)
     lines = lines_of(table_of(advice))
     assert "1 (now)" in lines[3]
     assert "-" in lines[4]
 
 
 def test_without_a_wish_the_setting_is_for_a_majority_of_the_nodes() -> None:
-    assert advice_from(PROBED).quorum == 1  # two of three nodes have the write
+    advice = advice_from(PROBED)
+    assert advice.quorum == 1  # two of three nodes have the write
+    assert [(setting.purpose, setting.line) for setting in advice.settings] == [("Wait for 1:", "quorum = 1")]
+
+
+def test_the_configured_quorum_is_lowered_only_on_request_and_with_a_warning():
+    probed = msgspec.structs.replace(PROBED, choices=every_quorum([[1.0], [2.0], [3.0]]), configured=2)
+    assert advice_from(probed).settings[0].line == "quorum = 2"
+    assert advice_from(probed).warnings == ["With quorum 2, writes stop as soon as one more replica is down."]
+    assert advice_from(probed, 1).warnings == ["As you asked, this lowers the quorum from 2 to 1."]
+    too_few = advice_from(msgspec.structs.replace(probed, configured=3))
+    assert not too_few.settings
+    assert "configured quorum is 3, with only 2 replicas" in too_few.withheld
+
+
+def test_a_replica_that_confirms_nothing_is_no_spare_one():
+    probed = msgspec.structs.replace(PROBED, choices=every_quorum([[1.0], [2.0], [NEVER_MS]]))
+    assert [row.goes_on_without for row in advice_from(probed).quorums] == [1, 0, 0]
+
+
+def test_names_stay_text_in_lines_pictures_and_pages(tmp_path):
+    names = ["$POD_NAME_$ZONE", "<b>{quorum}\x1b"]
+    settings = (("Wait:", f"{{quorum}} of {literal(names[1])}"),)
+    advice = advice_from(msgspec.structs.replace(PROBED, replicas=names, settings=settings, warnings=names))
+    assert advice.settings[0].line == f"1 of {names[1]}"
+    page = write_report(tmp_path, advice).read_text()
+    assert "Warning: $POD_NAME_$ZONE" in page
+    assert "<b>{quorum}" not in page
 
 
 def test_the_picture_names_what_each_quorum_survives_and_takes() -> None:

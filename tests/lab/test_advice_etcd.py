@@ -47,6 +47,13 @@ async def content(leader: Gateway) -> list[object]:
     return [everything["header"]["revision"], everything.get("kvs"), status["dbSize"], members["members"]]
 
 
+async def enable_users(leader):
+    await leader.ask("/v3/auth/user/add", {"name": "root", "password": "secret word"})
+    await leader.ask("/v3/auth/role/add", {"name": "root"})
+    await leader.ask("/v3/auth/user/grant", {"user": "root", "role": "root"})
+    await leader.ask("/v3/auth/enable", {})
+
+
 def connections(url: str) -> int:
     """How many clients the member at this address has."""
     here = ("127.0.0.1", parse_address(url).port)
@@ -113,10 +120,10 @@ async def test_a_member_that_wants_a_certificate_gets_that_of_etcdctl(
     file, key = str(certificate[0]), str(certificate[0].with_name("key.pem"))
     async with started(EtcdServers(0)) as servers:
         client, peer = free_ports(2)
-        url, peer_url = f"https://127.0.0.1:{client}", f"http://127.0.0.1:{peer}"
+        url, peer_url = f"https://127.0.0.1:{client}", f"https://127.0.0.1:{peer}"
         options = {"listen-client-urls": url, "advertise-client-urls": url, "data-dir": str(servers.folder / "tls")}
         options |= {"listen-peer-urls": peer_url, "initial-advertise-peer-urls": peer_url}
-        options |= {"initial-cluster": f"default={peer_url}", "client-cert-auth": "true"}
+        options |= {"initial-cluster": f"default={peer_url}", "client-cert-auth": "true", "peer-auto-tls": "true"}
         options |= {"cert-file": file, "key-file": key, "trusted-ca-file": file}
         servers.launch("tls", [await program("etcd"), *(f"--{name}={value}" for name, value in options.items())])
         await until(lambda: taken_port("127.0.0.1", [client]), "the member listens")
@@ -129,7 +136,14 @@ async def test_a_member_that_wants_a_certificate_gets_that_of_etcdctl(
         with pytest.raises(SettingsError, match="ETCDCTL_KEY cannot be used"):
             await advise(url, 1)
         monkeypatch.setenv("ETCDCTL_KEY", key)
-        assert (await advise(url, 1)).quorums[0].p50_ms is not None
+        advice = await advise(url, 1)
+        assert advice.quorums[0].p50_ms is not None
+        assert advice.settings[0].line.endswith("--peer-urls=https://HOST:2380")
+
+        with closing(Gateway(url)) as leader:
+            await enable_users(leader)
+        with pytest.raises(Unauthorized, match=r"refuses client certificates that have a common name \(CN\)"):
+            await advise(url.replace("//", "//root:secret%20word@"), 1)
         tls_context.cache_clear()
 
 
@@ -138,10 +152,10 @@ async def test_a_single_member_with_users_is_asked_as_one_of_them() -> None:
     async with started(EtcdServers(0)) as servers:
         url = servers.url("primary")
         with closing(Gateway(url)) as leader:
-            await leader.ask("/v3/auth/user/add", {"name": "root", "password": "secret word"})
-            await leader.ask("/v3/auth/role/add", {"name": "root"})
-            await leader.ask("/v3/auth/user/grant", {"user": "root", "role": "root"})
-            await leader.ask("/v3/auth/enable", {})
+            await leader.ask("/v3/auth/user/add", {"name": "app", "password": "pw"})
+            await enable_users(leader)
+        with pytest.raises(Unauthorized, match=r"permission denied.* --prefix=true write retinue-lab-advice-$"):
+            await advise(url.replace("//", "//app:pw@"), 1)
         with pytest.raises(Unauthorized, match="give it as http://USER:PASSWORD@HOST:PORT"):
             await advise(url, 1)
         with pytest.raises(ClusterError, match="authentication failed"):
@@ -154,3 +168,27 @@ async def test_a_single_member_with_users_is_asked_as_one_of_them() -> None:
             (7, True),
         ]
         assert table_of(advice).rows[1][-1] == "a new member"
+
+
+@in_loop
+async def test_a_dead_member_and_an_alarm_are_not_overlooked():
+    async with started(EtcdServers(2)) as servers:
+        url = servers.url("primary")
+        await servers.kill("replica1")
+
+        async def noticed():
+            return not (await advise(url, 1)).settings
+
+        await until(noticed, "the leader has lost its connection")
+        advice = await advise(url, 1)
+        assert "no connection to replica1" in advice.withheld
+        assert [(row.nodes, row.goes_on_without) for row in advice.quorums] == [(3, 0), (5, 1), (7, 2)]
+        assert advice.replicas == ["replica2", "replica1"]
+
+        with closing(Gateway(url)) as leader:
+            member = (await leader.status())["leader"]
+            await leader.ask("/v3/maintenance/alarm", {"action": "ACTIVATE", "memberID": member, "alarm": "NOSPACE"})
+            with pytest.raises(ClusterError, match="database space exceeded"):
+                await writes_ms(leader, 1)
+        with pytest.raises(ClusterError, match="refuses writes because of the alarm NOSPACE"):
+            await advise(url, 1)

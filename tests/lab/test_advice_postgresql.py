@@ -62,7 +62,7 @@ async def test_the_prediction_comes_true_and_nothing_is_left(tmp_path: Path) -> 
 
         await sql(primary, "CREATE TABLE probe (number int)")
         for row in advice.quorums[1:]:
-            change, reload = advice.settings[0].line.replace("ANY 1", f"ANY {row.quorum}").split("; ")
+            change, reload = (setting.line for setting in (await advise(primary, 1, row.quorum)).settings)
             await sql(primary, change)
             await sql(primary, reload)
 
@@ -75,9 +75,14 @@ async def test_the_prediction_comes_true_and_nothing_is_left(tmp_path: Path) -> 
         assert (await advise(primary, 1)).write_quorum == 2
         with pytest.raises(ClusterError, match="is a standby: give the address of its primary"):
             await advise(standby, 1)
-        await sql(primary, "CREATE ROLE guest LOGIN PASSWORD 'guest'")
-        with pytest.raises(ClusterError, match="run GRANT pg_monitor TO guest"):
-            await advise(re.sub("//.*@", "//guest:guest@", primary), 1)
+        await sql(primary, """CREATE ROLE "app-ro" LOGIN PASSWORD 'a@b'""")
+        guest = re.sub("//.*@", "//app-ro:a@b@", primary)
+        with pytest.raises(ClusterError, match="run GRANT pg_monitor TO") as refused:
+            await advise(guest, 1)
+        await sql(primary, refused.value.detail.partition("or run ")[2].removesuffix("."))
+        assert (await advise(guest, 1)).write_quorum == 2
+        several = primary.replace("@", f"@127.0.0.1:{servers.ports[1]},").replace("postgresql:", "postgresql+psycopg:")
+        assert (await advise(several, 1)).cluster.endswith(f":{servers.ports[0]}")
         with pytest.raises(ClusterError, match='password authentication failed for user "stranger"'):
             await advise(re.sub("//.*@", "//stranger:guest@", primary), 1)
         await sql(standby, "SELECT pg_promote()")

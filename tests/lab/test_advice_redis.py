@@ -11,14 +11,15 @@ import pytest
 
 from retinue import cli
 from retinue.client.exchange import tls_context
-from retinue.cluster.ports import free_ports
+from retinue.cluster.ports import free_ports, taken_port
 from retinue.errors import ClusterError, SettingsError, Unauthorized
-from retinue.lab.advice import advise
+from retinue.lab.advice import advise, summary_of
+from retinue.lab.targets.programs import program
 from retinue.lab.targets.redis import RedisConnection
 from retinue.lab.targets.redis import info as told
 from retinue.lab.targets.valkey import ValkeyServers
 from tests.lab.engines import at_distances, errors_ms, started
-from tests.waiting import in_loop
+from tests.waiting import in_loop, until
 
 DISTANCES_MS = [(70, 80), (0, 2), (30, 40)]
 """The nearest replica is not the first, so that a mix-up of names and times would show."""
@@ -146,3 +147,51 @@ async def test_replicas_behind_one_address_all_count() -> None:
     async with started(ValkeyServers(2, options={"replica-announce-port": "6379"})) as servers:
         advice = await advise(f"redis://127.0.0.1:{servers.ports[0]}", 1)
     assert [row.goes_on_without for row in advice.quorums] == [2, 1, 0]
+
+
+@pytest.mark.parametrize("server", ["redis-server", "valkey-server"])
+@in_loop
+async def test_the_disk_limits_rights_and_sentinels_are_explained(server):
+    async with started(ValkeyServers(2, server=server)) as servers:
+        port = servers.ports[0]
+        url, as_app = f"redis://127.0.0.1:{port}", f"redis://app:pw@127.0.0.1:{port}"
+        assert not (await advise(url, 1)).cautions
+
+        await asked(port, "CONFIG", "SET", "appendonly", "yes", "appendfsync", "always")
+        printed = summary_of(await advise(url, 1))
+        assert printed[0].startswith("What a write would take at least")
+        assert any("With appendfsync always, every real write also waits for an fsync" in line for line in printed)
+
+        await asked(port, "CONFIG", "SET", "min-replicas-to-write", "2")
+        advice = await advise(url, 1)
+        assert advice.settings[1].line == "CONFIG SET min-replicas-to-write 2"
+        assert [row.goes_on_without for row in advice.quorums] == [0, 0, 0]
+
+        await asked(port, "ACL", "SETUSER", "app", "on", ">pw", "resetchannels", "+info", "+publish", "+wait")
+        with pytest.raises(Unauthorized, match=r"needs the ACL rules \+info \+publish \+wait &retinue-lab-advice:"):
+            await advise(as_app, 1)
+        await asked(port, "ACL", "SETUSER", "app", "&retinue-lab-advice")
+        advice = await advise(as_app, 1)
+        assert [setting.line for setting in advice.settings] == ["WAIT 1 1000"]
+        assert "cannot read it with CONFIG GET" in advice.withheld
+        assert "If appendfsync is always" in advice.warnings[0]
+
+        (sentinel,) = free_ports(1)
+        configuration = servers.folder / "sentinel.conf"
+        configuration.write_text(f"bind 127.0.0.1\nport {sentinel}\nsentinel monitor main 127.0.0.1 {port} 1\n")
+        servers.launch("sentinel", [await program(server), configuration, "--sentinel"])
+        await until(lambda: taken_port("127.0.0.1", [sentinel]), "the Sentinel listens")
+        with pytest.raises(ClusterError, match=f"is a Sentinel: give the address of a primary, {url}"):
+            await advise(f"redis://127.0.0.1:{sentinel}", 1)
+
+
+@in_loop
+async def test_a_password_that_the_server_echoes_is_not_shown():
+    async with started(ValkeyServers(0)) as servers:
+        (port,) = free_ports(1)
+        options = ["--bind", "127.0.0.1", "--port", port, "--rename-command", "AUTH", "LOGIN"]
+        servers.launch("renamed", [await program("valkey-server"), *options, "--dir", servers.folder])
+        await until(lambda: taken_port("127.0.0.1", [port]), "the server listens")
+        with pytest.raises(Unauthorized, match="unknown command") as refused:
+            await advise(f"redis://:{'SECRET' * 40}@127.0.0.1:{port}", 1)
+    assert "SECRET" not in refused.value.detail

@@ -9,6 +9,8 @@ import pytest
 
 from retinue import Client, cli
 from retinue.cluster.local import Cluster
+from retinue.lab.advice import advise
+from tests.waiting import in_loop, until
 
 
 def test_each_quorum_waits_for_its_followers_and_no_key_is_left(
@@ -41,3 +43,14 @@ def test_each_quorum_waits_for_its_followers_and_no_key_is_left(
 
     assert cli.main(["lab", "advice", "--url", follower]) == 1
     assert f"give the address of the leader, {leader}" in capsys.readouterr().err
+
+
+@in_loop
+async def test_no_quorum_is_suggested_while_a_follower_is_down(cluster):
+    leader, absent = cluster.url(cluster.names[0]), cluster.names[2]
+
+    async def withheld():
+        return f"leaves out {absent}" in (advice := await advise(leader, 1)).withheld and not advice.settings
+
+    cluster.kill(absent)
+    await until(withheld, "the leader has noticed")

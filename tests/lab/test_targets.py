@@ -300,7 +300,7 @@ async def test_a_server_is_measured_at_every_quorum_by_restarting_it(tmp_path: P
             for quorum in (1, 2):
                 assert quorum in target.quorums
                 await target.settings.set_quorum(quorum)
-            with pytest.raises(ClusterError, match=r"`test 3 -lt 3 .* ended with exit code 1"):
+            with pytest.raises(ClusterError, match="the command for quorum 3 ended with exit code 1"):
                 await target.settings.set_quorum(3)
     assert (tmp_path / "started").read_text() == "1\n2\n"
 

@@ -8,18 +8,20 @@ from __future__ import annotations
 
 import importlib
 import math
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlsplit
+from urllib.parse import SplitResult
 
 import msgspec
 
 from retinue.checking.diagnosis import counted
 from retinue.errors import SettingsError
-from retinue.lab.probes import PATIENCE_MS, Probed
+from retinue.lab.probes import PATIENCE_MS, Choice, Probed
 from retinue.lab.reports.figures import COLOURS, INK, QUIET, new_axes, new_figure
 from retinue.lab.reports.page import REPORT, write_page
+from retinue.lab.reports.text import lines_of, safe
+from retinue.lab.urls import database_url, refusal
 from retinue.lab.vocabulary import Picture, Table, table
 
 KINDS = (
@@ -59,6 +61,7 @@ class Advice(msgspec.Struct, frozen=True, kw_only=True):
     """The answer to "what would a quorum cost here?". `settings` are for `quorum`.
 
     `replicas`: the nearest first. `distances_ms`: how long a message to each and back takes, where the cluster tells.
+    `withheld`: why `settings` lacks a line. `lower_bound`: whether real writes take longer; `warnings` says why.
     """
 
     cluster: str
@@ -70,6 +73,9 @@ class Advice(msgspec.Struct, frozen=True, kw_only=True):
     quorum: int
     settings: list[Setting]
     note: str
+    withheld: str = ""
+    warnings: list[str] = []
+    lower_bound: bool = False
 
     @property
     def nodes(self) -> int:
@@ -81,65 +87,103 @@ class Advice(msgspec.Struct, frozen=True, kw_only=True):
         """Whether the quorum can be chosen without changing the number of nodes."""
         return len({row.nodes for row in self.quorums}) == 1
 
+    @property
+    def cautions(self) -> list[str]:
+        """What to read before changing anything."""
+        withheld = [f"{'A line is left out' if self.settings else 'No line to copy'}: {self.withheld}"]
+        return [f"Warning: {warning}" for warning in self.warnings] + (withheld if self.withheld else [])
+
     def is_now(self, row: QuorumAdvice) -> bool:
         """Whether this quorum is in force."""
         return row.quorum == self.write_quorum and row.nodes == self.nodes
 
 
 async def advise(url: str, probes: int, quorum: int | None = None) -> Advice:
-    """Probe the cluster at `url`. `quorum`: the one whose setting is wanted; `None` for a majority of the nodes.
+    """Probe the cluster at `url`. Raises `SettingsError`, `ClusterError`, and `Unauthorized`.
 
-    Raises `SettingsError`, `ClusterError`, and `Unauthorized`.
+    `quorum`: the one whose setting is wanted; `None` for a majority of the nodes, or the configured one if higher.
     """
-    try:
-        parts = urlsplit(url)
-        kind = KINDS.get(parts.scheme)
-        # Without a host, PostgreSQL is reached at its socket.
-        known = kind and (parts.hostname or kind == "postgresql") and parts.port != 0
-    except ValueError:
-        known = False
-    if not known:
-        raise SettingsError(
-            f"--url={url} is not allowed: give an address that begins with http://, redis:// or postgresql://."
-        )
+    parts = database_url("--url", url.strip())
+    kind = _kind(parts)
+    if kind is None:
+        raise refusal("--url", url, "give a host and a port after http://, redis:// or postgresql://.")
     module = importlib.import_module(f"retinue.lab.probes.{kind}")
     return advice_from(await module.probe(parts, probes), quorum)
+
+
+def _kind(url: SplitResult) -> str | None:
+    """The module that probes the cluster at this URL; `None` if the URL is of no use."""
+    if KINDS.get(url.scheme.partition("+")[0]) == "postgresql":
+        return "postgresql"  # SQLAlchemy adds a driver to the scheme. libpq takes no host, or several.
+    try:
+        return KINDS.get(url.scheme) if url.hostname and url.port != 0 else None
+    except ValueError:
+        return None
 
 
 def advice_from(probed: Probed, quorum: int | None = None) -> Advice:
     """What the probes say about every quorum."""
     nodes = len(probed.replicas) + 1
     possible = [choice.quorum for choice in probed.choices if choice.nodes == nodes and choice.quorum]
-    chosen = nodes // 2 if quorum is None else quorum
+    chosen = max(nodes // 2, probed.configured) if quorum is None else quorum
     if quorum is not None and quorum not in possible:
         raise SettingsError(
             f"--quorum={quorum} is not allowed: this cluster has {counted(nodes - 1, 'replica')}, and can have "
             f"{', '.join(map(str, possible)) or 'no quorum'}."
         )
+    rows = _rows(probed.choices)
+    row = next((row for row in rows if (row.quorum, row.nodes) == (chosen, nodes)), None)
+    stalls = _why_writes_would_stall(row, chosen, nodes - 1)
+    settings = [
+        Setting(purpose=purpose.format(quorum=chosen), line=line.format(quorum=chosen))
+        for purpose, line in (() if stalls else probed.settings)
+    ]
+    warnings = [*probed.warnings]
+    if settings and chosen < probed.configured:
+        warnings.append(f"As you asked, this lowers the quorum from {probed.configured} to {chosen}.")
+    elif settings and row and not row.goes_on_without and all(each.nodes == nodes for each in rows):
+        warnings.append(f"With quorum {chosen}, writes stop as soon as one more replica is down.")
     return Advice(
         cluster=probed.cluster,
         probes=max(len(choice.latencies_ms) for choice in probed.choices),
         write_quorum=probed.write_quorum,
-        quorums=[
-            QuorumAdvice(
-                quorum=choice.quorum,
-                nodes=choice.nodes,
-                p50_ms=_quantile(choice.latencies_ms, 0.5),
-                p95_ms=_quantile(choice.latencies_ms, 0.95),
-                survives_losses=choice.quorum,
-                goes_on_without=choice.nodes - 1 - choice.quorum,
-            )
-            for choice in probed.choices
-        ],
+        quorums=rows,
         replicas=probed.replicas,
         distances_ms=probed.distances_ms,
         quorum=chosen,
-        settings=[
-            Setting(purpose=purpose.replace("{quorum}", str(chosen)), line=line.replace("{quorum}", str(chosen)))
-            for purpose, line in probed.settings
-        ],
+        settings=settings,
         note=probed.note,
+        withheld=" ".join(filter(None, (probed.withheld, stalls))),
+        warnings=warnings,
+        lower_bound=probed.lower_bound,
     )
+
+
+def _rows(choices: Sequence[Choice]) -> list[QuorumAdvice]:
+    """The figures of each choice. A replica that is connected but does not confirm is no spare one."""
+    silent = sum(bool(choice.latencies_ms) and _quantile(choice.latencies_ms, 0.5) is None for choice in choices)
+    return [
+        QuorumAdvice(
+            quorum=choice.quorum,
+            nodes=choice.nodes,
+            p50_ms=_quantile(choice.latencies_ms, 0.5),
+            p95_ms=_quantile(choice.latencies_ms, 0.95),
+            survives_losses=choice.quorum,
+            goes_on_without=max(
+                0, (choice.nodes - 1 - choice.quorum if choice.spare is None else choice.spare) - silent
+            ),
+        )
+        for choice in choices
+    ]
+
+
+def _why_writes_would_stall(row: QuorumAdvice | None, quorum: int, replicas: int) -> str:
+    """Why the quorum of this row must not be set now; empty if the probes reached it."""
+    if row is None:
+        return f"The configured quorum is {quorum}, with only {counted(replicas, 'replica')} to confirm writes."
+    if row.p95_ms is None:
+        return f"Probes with quorum {quorum} timed out after {PATIENCE_MS / 1000:g} s, so writes would stall too."
+    return ""
 
 
 def _quantile(times_ms: Iterable[float], share: float) -> float | None:
@@ -169,7 +213,15 @@ def table_of(advice: Advice) -> Table:
             }
         )
     each = " each" if advice.is_chosen else ""
-    return table(f"What a write would take on {advice.cluster}, by {advice.probes} probes{each}", rows)
+    take = "take at least" if advice.lower_bound else "take"
+    return table(f"What a write would {take} on {advice.cluster}, by {advice.probes} probes{each}", rows)
+
+
+def summary_of(advice: Advice) -> list[str]:
+    """What the command prints."""
+    width = max((len(setting.purpose) for setting in advice.settings), default=0)
+    settings = [f"{setting.purpose.ljust(width)}  {setting.line}" for setting in advice.settings]
+    return [*lines_of(table_of(advice)), *advice.cautions, *settings, advice.note]
 
 
 def _last_to_confirm(advice: Advice, row: QuorumAdvice) -> str | None:
@@ -207,7 +259,8 @@ def write_report(folder: Path, advice: Advice) -> Path:
         title="Write quorums of a running cluster",
         question="What would a write take if it waited for more replicas?",
         reading=[advice.note],
-        tables=[settings, table_of(advice)],
+        alerts=[("partial", caution) for caution in advice.cautions],
+        tables=[*([settings] if advice.settings else []), table_of(advice)],
     )
     return folder / REPORT
 
@@ -229,7 +282,8 @@ def picture_of(advice: Advice) -> Picture:
     above: dict[str, Any] = {"xycoords": "axes fraction", "textcoords": "offset points", "color": INK}
     axes.annotate(QUESTION, (0, 1), xytext=(0, 24), fontsize=15, fontweight="bold", **above)
     probes = f"{counted(advice.probes, 'probe')}{' each' if advice.is_chosen else ''}"
-    axes.annotate(f"{advice.cluster}, {probes}", (0, 1), xytext=(0, 7), fontsize=11, **above)
+    probes += "; real writes take longer" if advice.lower_bound else ""
+    axes.annotate(safe(f"{advice.cluster}, {probes}"), (0, 1), xytext=(0, 7), fontsize=11, **above)
     return Picture("advice", "Bars: half of all writes are answered by then. Lines: 95 % of them.", figure)
 
 
@@ -242,7 +296,7 @@ def _draw_heading(axes: Any, advice: Advice, row: QuorumAdvice, place: int) -> N
         survives += " (now)"
     heading = axes.text(0, place - ABOVE_BAR, survives, color=INK, fontsize=11, fontweight="bold", va="center")
     if last := _last_to_confirm(advice, row):
-        waits = f"waits for {last}{' too' if row.quorum > 1 else ''}"
+        waits = f"waits for {safe(last)}{' too' if row.quorum > 1 else ''}"
         beside: dict[str, Any] = {"xycoords": heading, "xytext": (8, 0), "textcoords": "offset points", "va": "center"}
         axes.annotate(waits, (1, 0.5), color=QUIET, fontsize=10, **beside)
 

@@ -34,7 +34,9 @@ from retinue.lab.options import (
 )
 from retinue.lab.reports import folder as folders
 from retinue.lab.reports.text import brief, lines_of, print_lines, print_table, told
+from retinue.lab.urls import http_url, http_urls, refusal
 from retinue.lab.vocabulary import Summary, Table
+from retinue.redaction import redacted_errors
 
 if TYPE_CHECKING:
     from retinue.lab.measuring import Measured, Plan
@@ -89,9 +91,16 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--url", required=True, help="its leader, as http://... (also of etcd), redis://... or postgresql://..."
     )
     verb.add_argument(
-        "--probes", default="100", metavar="N", help="how many for each quorum (default 100), in at most a minute"
+        "--probes",
+        default="100",
+        metavar="N",
+        help="how many for each quorum (default 100); probing ends after a minute",
     )
-    verb.add_argument("--quorum", metavar="K", help="the quorum whose setting to print (default: a majority)")
+    verb.add_argument(
+        "--quorum",
+        metavar="K",
+        help="the quorum whose setting to print (default: a majority, or the present one if higher)",
+    )
     verb.add_argument("--out", type=Path, default=RUNS, metavar="DIR", help="where to write it (default results)")
     verb.set_defaults(lab_run=_advice)
     verb = verbs.add_parser("loss", help="what becomes of an acknowledged write when the primary dies")
@@ -107,7 +116,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(arguments: argparse.Namespace) -> int:
     """Run the verb; returns the exit code."""
     try:
-        return int(arguments.lab_run(arguments))
+        with redacted_errors(arguments):
+            return int(arguments.lab_run(arguments))
     except ModuleNotFoundError as error:
         raise packages_missing(error) from None
 
@@ -209,7 +219,7 @@ def _plan(arguments: argparse.Namespace) -> Plan:
         experiment=experiment,
         settings=settings,
         where=Where(
-            url=arguments.url,
+            url=None if arguments.url is None else http_url("--url", arguments.url),
             engine=arguments.on,
             followers=urls,
             dialect=arguments.dialect,
@@ -230,13 +240,13 @@ def _followers(text: str | None) -> tuple[int | None, tuple[str, ...]]:
     """What `--followers` says: how many there are, and their addresses, if addresses were given."""
     if text is None:
         return None, ()
-    parts = tuple(part.strip() for part in text.split(",") if part.strip())
+    parts = http_urls("--followers", text)
     if len(parts) == 1 and parts[0].isdecimal():
         return parse("--followers", parts[0], Followers), ()
     if parts and all("://" in part for part in parts):
         return len(parts), parts
-    raise SettingsError(
-        f"--followers={text} is not allowed: give a number, or addresses such as http://127.0.0.1:8001,http://127.0.0.1:8002."
+    raise refusal(
+        "--followers", text, "give a number, or addresses such as http://127.0.0.1:8001,http://127.0.0.1:8002."
     )
 
 
@@ -296,25 +306,24 @@ def _compare(arguments: argparse.Namespace) -> int:
 
 
 def _advice(arguments: argparse.Namespace) -> int:
-    from retinue.lab.advice import advise, table_of, write_report
+    from retinue.lab.advice import advise, summary_of, write_report
 
     probes = parse("--probes", arguments.probes, Count)
     quorum = None if arguments.quorum is None else parse("--quorum", arguments.quorum, Count)
     folder = folders.create(arguments.out, "advice")
     if not arguments.json:
-        print(f"Probing {counted(probes, 'time')}, in at most a minute ...", file=sys.stderr)
+        print(f"Probing {counted(probes, 'time')}, for about a minute at most ...", file=sys.stderr)
     try:
         advice = asyncio.run(advise(arguments.url, probes, quorum))
     except BaseException:
         folder.rmdir()
         raise
-    page = write_report(folder, advice)
     if arguments.json:
+        write_report(folder, advice)
         print(msgspec.json.encode({"folder": str(folder), **msgspec.to_builtins(advice)}).decode())
     else:
-        width = max(len(setting.purpose) for setting in advice.settings)
-        settings = [f"{setting.purpose.ljust(width)}  {setting.line}" for setting in advice.settings]
-        print_lines(*lines_of(table_of(advice)), *settings, advice.note, f"Report: {page}")
+        print_lines(*summary_of(advice))  # first, so that the result is not lost if the report cannot be written
+        print_lines(f"Report: {write_report(folder, advice)}")
     return EXIT_DONE
 
 

@@ -30,7 +30,9 @@ from retinue.lab.options import ExperimentSettings
 from retinue.lab.reports.text import print_lines, print_table
 from retinue.lab.settling import EQUAL, KEPT, Watch, answers_on, settle
 from retinue.lab.targets.opening import Where, open_target
+from retinue.lab.urls import http_urls
 from retinue.lab.vocabulary import UNDECIDED, YES, Table
+from retinue.redaction import redact, redacted_errors
 
 SHOWN_DIFFERENCES = 20
 SHOWN_SENTENCES = 20
@@ -93,11 +95,17 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> int:
     """Compare, say what differs, and return the exit code. Raises `ClusterError` when a node does not answer."""
+    with redacted_errors(arguments):
+        return _run(arguments)
+
+
+def _run(arguments: argparse.Namespace) -> int:
     history = [operation for file in arguments.history for operation in _load(file)]
     if arguments.history and not history:
         raise SettingsError("--history names no operation at all: give a file that `retinue lab faults` recorded.")
-    followers = tuple(url.strip() for url in arguments.followers.split(",") if url.strip())
-    named = addresses(arguments.url, os.environ)
+    followers = http_urls("--followers", arguments.followers)
+    given = http_urls("--url" if arguments.url else "RETINUE_URL", arguments.url or os.environ.get("RETINUE_URL", ""))
+    named = addresses(",".join(given), os.environ)
     where = Where(url=named[0], followers=followers, named=named, dialect=arguments.dialect)
     status = Console(stderr=True).status("waiting until all nodes agree")
     with status if sys.stderr.isatty() else nullcontext():
@@ -127,7 +135,7 @@ async def verify(where: Where, history: Sequence[Operation], timeout_s: float, q
             # The leader may have changed meanwhile, so only strong reads must have returned the newest value.
             levels = STRONG_ONLY if any(op.version for op in history) else FIXED_LEADER
             judgement = check_outcome(history, settled.dumps.get(settled.leader), ended_ms, levels)
-        return Findings(target.description, settled, history, judgement)
+        return Findings(redact(target.description), settled, history, judgement)
 
 
 def _load(file: Path) -> list[Operation]:

@@ -39,20 +39,25 @@ class Choice(NamedTuple):
     """A write quorum that a cluster can have, and the number of its nodes then.
 
     `latencies_ms`: how long the probes took. Empty where the cluster would need another number of nodes.
+    `spare`: how many more replicas can stop while writes go on; `None` for all that the quorum does not need.
     """
 
     quorum: int
     nodes: int
     latencies_ms: list[float]
+    spare: int | None = None
 
 
 class Probed(msgspec.Struct, frozen=True, kw_only=True):
     """What the probes of a cluster saw.
 
     `replicas`: those that confirm soonest come first. `distances_ms`: how long a message to each replica and back
-    takes, where the cluster tells. `write_quorum`: the one in force, `None` where each write chooses. `settings`: ways
-    to set another one; each is what it does, and a line to copy, with `{quorum}` in both. `note`: what the figures
-    leave out.
+    takes, where the cluster tells. `write_quorum`: the one in force; `None` where each write chooses, or where no
+    choice describes the configuration. `configured`: the number in the setting that `settings` would replace.
+    `settings`: ways to set another quorum; each is what it does, and a line to copy. Both are format strings with the
+    field `quorum`, so names in them go through `literal`. `withheld`: why a line is missing that might not be safe.
+    `warnings`: what is wrong or special in this cluster. `lower_bound`: whether real writes take longer than the
+    probes. `note`: what the figures always leave out.
     """
 
     cluster: str
@@ -62,6 +67,15 @@ class Probed(msgspec.Struct, frozen=True, kw_only=True):
     note: str
     distances_ms: list[float | None] = []
     write_quorum: int | None = None
+    configured: int = 0
+    withheld: str = ""
+    warnings: list[str] = []
+    lower_bound: bool = False
+
+
+def literal(text: str) -> str:
+    """Text as part of a format string."""
+    return text.replace("{", "{{").replace("}", "}}")
 
 
 def every_quorum(latencies_ms: Sequence[list[float]]) -> list[Choice]:

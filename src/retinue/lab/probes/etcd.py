@@ -13,27 +13,26 @@ from __future__ import annotations
 import asyncio
 import math
 import os
+import re
 import secrets
+import shlex
 import time
-from collections.abc import Mapping, Sequence
-from contextlib import closing
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
 from typing import Any
 from urllib.parse import SplitResult, unquote
 
 from retinue.client.exchange import tls_context
-from retinue.errors import ClusterError, QuorumTimeout, SettingsError
-from retinue.lab.probes import NEVER_MS, PATIENCE_MS, PAUSE_S, Choice, Probed, rounds
+from retinue.errors import ClusterError, QuorumTimeout, SettingsError, Unauthorized
+from retinue.lab.probes import NEVER_MS, PATIENCE_MS, PAUSE_S, Choice, Probed, literal, rounds
 from retinue.lab.targets.etcd import Gateway, in_base64
+from retinue.lab.urls import http_url
 
 USUAL_MEMBERS = (3, 5, 7)
 
-SETTINGS = (
-    ("Add a member:", "etcdctl --endpoints={url} member add NAME --learner --peer-urls=http://HOST:2380"),
-    ("When it runs, let it vote:", "etcdctl --endpoints={url} member promote ID"),
-)
-"""A member that votes before it runs could cost the cluster its majority."""
+KEY_PREFIX = "retinue-lab-advice-"
 
-NOTE = "For light load. Other members, or another leader, have other distances."
+NOTE = "For light load. Other members, or another leader, have other distances. Keep the number of members odd."
 
 
 def present_certificate() -> None:
@@ -51,35 +50,87 @@ def present_certificate() -> None:
 
 
 async def probe(url: SplitResult, probes: int) -> Probed:
-    """Probe the cluster whose leader is at `url`. Raises `ClusterError`, and `Unauthorized` without a user."""
-    with closing(Gateway(url.geturl())) as leader:
+    """Probe the cluster whose leader is at `url`. Raises `ClusterError`, and `Unauthorized` for missing rights."""
+    with closing(Gateway(http_url("--url", url.geturl()))) as leader:
         if url.username:
             await leader.log_in(unquote(url.username), unquote(url.password or ""))
-        status = await leader.status()
-        told = await leader.ask("/v3/cluster/member/list", {})
-        voters = [member for member in told["members"] if not member.get("isLearner")]
+        with _needing("the role root, without which this version does not show its status."):
+            status = await leader.status()
+            members = (await leader.ask("/v3/cluster/member/list", {}))["members"]
+        voters = [member for member in members if not member.get("isLearner")]
         _check(leader.url, status, voters)
-        latencies_ms = await _probe(leader, probes)
-        distances_ms = await leader.round_trips_ms()
+        with _needing(f"this permission: etcdctl role grant-permission ROLE --prefix=true write {KEY_PREFIX}"):
+            latencies_ms = await _probe(leader, probes)
+        distances_ms, active = await leader.round_trips_ms(), await leader.active_peers()
     followers = [member for member in voters if member["ID"] != status["leader"]]
-    followers.sort(key=lambda member: distances_ms.get(member["ID"], math.inf))
+    down = [member for member in followers if active is not None and member["ID"] not in active]
+    for member in down:
+        distances_ms.pop(member["ID"], None)
+    followers.sort(key=lambda member: (member in down, distances_ms.get(member["ID"], math.inf)))
     now = len(voters)
+    withheld = _why_no_new_member(members, down, known=active is not None)
     return Probed(
         cluster=f"etcd {status['version']} at {leader.url}",
         choices=[
-            Choice(members // 2, members, latencies_ms if members == now else [])
-            for members in sorted({*USUAL_MEMBERS, now})
+            Choice(size // 2, size, latencies_ms if size == now else [], spare=(size - 1) // 2 - len(down))
+            for size in sorted({*USUAL_MEMBERS, now})
         ],
-        replicas=[member.get("name") or member["ID"] for member in followers],
+        replicas=[_name(member) for member in followers],
         distances_ms=[distances_ms.get(member["ID"]) for member in followers],
-        settings=tuple((purpose, line.replace("{url}", leader.url)) for purpose, line in SETTINGS),
+        settings=() if withheld else _lines(leader.url, members, needs_user=bool(url.username)),
+        withheld=withheld,
         write_quorum=now // 2,
         note=NOTE,
     )
 
 
+def _name(member: Mapping[str, Any]) -> str:
+    return str(member.get("name") or f"{int(member['ID']):x}")
+
+
+@contextmanager
+def _needing(right: str) -> Iterator[None]:
+    """Say which right is missing when etcd denies a request of the block."""
+    try:
+        yield
+    except ClusterError as error:
+        if "permission denied" not in error.detail:
+            raise
+        raise Unauthorized(f"{error.detail} The user needs {right}") from None
+
+
+def _why_no_new_member(members: Sequence[Mapping[str, Any]], down: Sequence[Mapping[str, Any]], *, known: bool) -> str:
+    """Why adding a member might not be safe now; empty if it is."""
+    if down:
+        return (
+            f"The leader has no connection to {', '.join(map(_name, down))}, and the table allows for that. Repair or "
+            "remove what is down first: a new member can raise the majority."
+        )
+    if not known:
+        return "The leader does not serve /metrics, so it is unknown whether all members run. The table assumes so."
+    if learners := [_name(member) for member in members if member.get("isLearner")]:
+        return f"The cluster has a learner already, {', '.join(learners)}: promote or remove it first."
+    return ""
+
+
+def _lines(url: str, members: Sequence[Mapping[str, Any]], *, needs_user: bool) -> tuple[tuple[str, str], ...]:
+    """How to add a member. It begins as a learner: one that votes before it runs could cost the majority."""
+    tls = any(address.startswith("https:") for member in members for address in member.get("peerURLs", ()))
+    etcdctl = f"etcdctl --endpoints={literal(shlex.quote(url))}{' --user=root' if needs_user else ''}"
+    return (
+        ("Add a member:", f"{etcdctl} member add NAME --learner --peer-urls={'https' if tls else 'http'}://HOST:2380"),
+        ("When it runs, let it vote:", f"{etcdctl} member promote ID"),
+    )
+
+
 def _check(url: str, status: Mapping[str, Any], voters: Sequence[Mapping[str, Any]]) -> None:
-    """Raise `ClusterError` for a member that does not lead."""
+    """Raise `ClusterError` for a member that does not lead, and for a cluster that takes no writes."""
+    if alarms := re.findall(r"alarm:(\w+)", " ".join(status.get("errors", ()))):
+        # With NOSPACE, deletions still work, so the probes would look normal.
+        raise ClusterError(
+            f"The etcd at {url} refuses writes because of the alarm {', '.join(sorted({*alarms}))}: remove its cause, "
+            "then run etcdctl alarm disarm."
+        )
     leader = status.get("leader", "0")
     if leader == status["header"]["member_id"]:
         return
@@ -91,7 +142,7 @@ def _check(url: str, status: Mapping[str, Any], voters: Sequence[Mapping[str, An
 async def _probe(leader: Gateway, probes: int) -> list[float]:
     """How long each probe took."""
     latencies_ms = []
-    nothing = {"key": in_base64(f"retinue-lab-advice-{secrets.token_hex(8)}")}
+    nothing = {"key": in_base64(f"{KEY_PREFIX}{secrets.token_hex(8)}")}
     for _ in rounds(probes):
         begun_s = time.perf_counter()
         try:

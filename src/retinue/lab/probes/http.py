@@ -10,6 +10,7 @@ from retinue.errors import ClusterError
 from retinue.lab.probes import Probed, etcd, retinue
 from retinue.lab.targets.http import ask
 from retinue.lab.targets.retinue import is_retinue
+from retinue.lab.urls import http_url
 
 
 async def probe(url: SplitResult, probes: int) -> Probed:
@@ -17,7 +18,7 @@ async def probe(url: SplitResult, probes: int) -> Probed:
     if url.scheme == "https":
         etcd.present_certificate()
     with closing(Servers()) as servers:
-        server = servers.at(url.geturl())
+        server = servers.at(http_url("--url", url.geturl()))
         if "etcdserver" in (await ask(server, "/version")).told:
             return await etcd.probe(url, probes)
         if is_retinue(await ask(server, "/health")):

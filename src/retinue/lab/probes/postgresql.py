@@ -2,18 +2,26 @@
 
 The message is committed locally. Then `pg_stat_replication` is asked again and again which standbys have flushed it: a
 commit that waits for standbys waits for the same. Each probe serves all quorums, because it sees every standby.
+
+No statement changes the session. Behind a pooler such as PgBouncer, the application's next transaction inherits it.
 """
 
 from __future__ import annotations
 
 import asyncio
+import os
 import re
+import socket
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 from urllib.parse import SplitResult
 
-from retinue.errors import ClusterError
+import psycopg
+from psycopg.conninfo import conninfo_to_dict
+
+from retinue.errors import ClusterError, SettingsError
 from retinue.lab.probes import (
     LIGHT_LOAD_AND_PROMOTION,
     NEVER_MS,
@@ -24,32 +32,87 @@ from retinue.lab.probes import (
     every_quorum,
     rounds,
 )
+from retinue.lab.probes.standby_names import Receiver, Replication, Role
 from retinue.lab.targets.postgres import ask, connect
 
 LOOK_LEAST_S = 0.0005
 LOOK_SHARE = 0.05
 """The pause between two looks is this share of the time since the probe began, so that the error stays small."""
 
-_STANDBYS = """
-SELECT pid, application_name, state IS NOT NULL FROM pg_stat_replication AS standby
-WHERE state IS NULL OR state = 'streaming' AND flush_lsn IS NOT NULL AND NOT EXISTS
-  (SELECT FROM pg_replication_slots WHERE active_pid = standby.pid AND slot_type = 'logical')
-ORDER BY application_name
+_RECEIVERS = """
+SELECT pid, application_name, state, flush_lsn IS NOT NULL, replay_lsn IS NOT NULL,
+  EXISTS (SELECT FROM pg_replication_slots WHERE active_pid = receiver.pid AND slot_type = 'logical')
+FROM pg_stat_replication AS receiver ORDER BY application_name
 """
+
+_SETTINGS = """
+SELECT setting, current_setting('synchronous_commit'),
+  source = 'command line' OR current_setting('allow_alter_system', true) IS NOT DISTINCT FROM 'off',
+  ARRAY(SELECT DISTINCT split_part(item, '=', 2) FROM pg_db_role_setting, unnest(setconfig) AS item
+        WHERE split_part(item, '=', 1) = 'synchronous_commit')
+FROM pg_settings WHERE name = 'synchronous_standby_names'
+"""
+
+_MESSAGE = (
+    "SELECT set_config('synchronous_commit', 'local', true), pg_logical_emit_message(true, 'retinue-lab-advice', '')"
+)
+"""The setting ends with this statement's own transaction."""
 
 
 async def probe(url: SplitResult, probes: int) -> Probed:
-    """Probe the primary at `url`. Raises `ClusterError`."""
-    patience = {} if "connect_timeout" in url.query else {"connect_timeout": SILENT_AFTER_S}
-    address = f"{url.scheme}://{url.netloc}{url.path}?{url.query}"  # `geturl` drops the slashes before an empty host
-    async with await connect(address, **patience) as connection:
+    """Probe the primary at `url`. Raises `ClusterError`, and `SettingsError` for a URL that libpq cannot read."""
+    address = f"postgresql://{url.netloc}{url.path}?{url.query}"  # `geturl` drops the slashes before an empty host
+    given = _parameters(address)
+    defaults: dict[str, object] = {"connect_timeout": SILENT_AFTER_S}
+    if "," in str(given.get("host", "")):
+        defaults["target_session_attrs"] = "primary"
+    options = {name: value for name, value in defaults.items() if name not in given}
+    # psycopg would prepare repeated statements, which stay on a pooled server connection.
+    async with await connect(address, prepare_threshold=None, **options) as connection:
         return await _probe_all(connection, probes)
 
 
+def _parameters(address: str) -> Mapping[str, object]:
+    """What libpq reads in a URL. Its complaints are not passed on: they quote parts of passwords."""
+    with suppress(psycopg.Error, UnicodeError):
+        given: Mapping[str, object] = conninfo_to_dict(address)
+        if re.fullmatch(r"[\d,]*", str(given.get("port", ""))) and "@" not in str(given.get("host", "")):
+            return given
+    raise SettingsError(
+        "--url is not a PostgreSQL URL that libpq can read: check its port and the names of its parameters, and "
+        "percent-encode special characters in the password, such as %25 for % and %26 for &."
+    )
+
+
+async def _query(connection: Any, query: str, *values: object) -> list[Any]:
+    """The rows of a statement. Raises `ClusterError`, also when the server does not respond in time.
+
+    The timeout shuts the socket down. Cancelling the task would not do: psycopg then waits for the server to confirm.
+    """
+    expired = False
+
+    def expire() -> None:
+        nonlocal expired
+        expired = True
+        with suppress(OSError, psycopg.Error), socket.socket(fileno=os.dup(connection.fileno())) as copy:
+            copy.shutdown(socket.SHUT_RDWR)
+
+    timer = asyncio.get_running_loop().call_later(SILENT_AFTER_S, expire)
+    try:
+        return await ask(connection, query, *values)
+    except ClusterError:
+        if expired:
+            raise ClusterError(
+                f"PostgreSQL did not respond within {SILENT_AFTER_S:g} s: check its load and the network."
+            ) from None
+        raise
+    finally:
+        timer.cancel()
+
+
 async def _probe_all(connection: Any, probes: int) -> Probed:
-    standbys = await _standbys(connection)
-    write_quorum = await _write_quorum(connection)
-    await ask(connection, "SET synchronous_commit = local")  # of this connection alone
+    before = await _replication(connection)
+    standbys = {standby.pid: standby.name for standby in before.standbys}
     latencies_ms: list[list[float]] = [[] for _ in range(len(standbys) + 1)]
     total_ms = dict.fromkeys(standbys, 0.0)
     for _ in rounds(probes):
@@ -59,48 +122,47 @@ async def _probe_all(connection: Any, probes: int) -> Probed:
         for pid, latency_ms in flushed_ms.items():
             total_ms[pid] += latency_ms
         await asyncio.sleep(PAUSE_S)
-    server = connection.info
+    after = await _replication(connection)
+    if (after.standbys, after.setting) != (before.standbys, before.setting):
+        raise ClusterError("The standbys or synchronous_standby_names changed during the probes: try again.")
+    server, withheld = connection.info, after.why_no_line()
     return Probed(
         cluster=f"PostgreSQL {server.server_version // 10000} at {server.host}:{server.port}",
         choices=every_quorum(latencies_ms),
         replicas=[standbys[pid] for pid in sorted(standbys, key=total_ms.__getitem__)],
-        settings=(("Wait for {quorum}:", _setting([*standbys.values()])),),
-        write_quorum=write_quorum,
+        settings=() if withheld else after.lines(),
+        withheld=withheld,
+        warnings=after.warnings(),
+        write_quorum=after.write_quorum,
+        configured=after.wanted.needed,
+        lower_bound=after.level == "remote_apply",
         note=LIGHT_LOAD_AND_PROMOTION,
     )
 
 
-async def _standbys(connection: Any) -> dict[int, str]:
-    """The names of the standbys, by the process that sends to each. Raises `ClusterError` if there is none to see."""
-    if (await ask(connection, "SELECT pg_is_in_recovery()"))[0][0]:
+async def _replication(connection: Any) -> Replication:
+    """How the primary replicates. Raises `ClusterError` if there is no standby to see."""
+    ((in_recovery, user),) = await _query(connection, "SELECT pg_is_in_recovery(), quote_ident(current_user)")
+    if in_recovery:
         raise ClusterError("This PostgreSQL server is a standby: give the address of its primary.")
-    found = await ask(connection, _STANDBYS)
-    if not all(visible for _, _, visible in found):
-        user = connection.info.user
+    rows = await _query(connection, _RECEIVERS)
+    if any(state is None for _, _, state, *_ in rows):
         raise ClusterError(f"{user} may not see the standbys: use another user, or run GRANT pg_monitor TO {user}.")
-    if not found:
-        raise ClusterError("This PostgreSQL server has no connected standby: there is nothing to wait for.")
-    return {pid: name for pid, name, _ in found}
+    ((setting, level, fixed, overrides),) = await _query(connection, _SETTINGS)
+    receivers = [Receiver(pid, name, _role(*facts)) for pid, name, *facts in rows if facts[0] != "backup"]
+    replication = Replication(receivers=receivers, setting=setting, level=level, overrides=overrides, fixed=fixed)
+    if not replication.standbys:
+        others = f" It sends WAL only to {', '.join(map(str, receivers))}." if receivers else ""
+        raise ClusterError(f"This PostgreSQL server has no connected standby: there is nothing to wait for.{others}")
+    return replication
 
 
-async def _write_quorum(connection: Any) -> int | None:
-    """For how many standbys a commit waits; `None` where it waits for certain ones, and not for any."""
-    level, names = (
-        await ask(
-            connection, "SELECT current_setting('synchronous_commit'), current_setting('synchronous_standby_names')"
-        )
-    )[0]
-    if level in ("off", "local") or not names.strip():
-        return 0
-    any_of = re.match(r"\s*ANY\s+(\d+)", names, re.IGNORECASE)
-    return int(any_of[1]) if any_of else None
-
-
-def _setting(names: list[str]) -> str:
-    """The command that makes commits wait for any `{quorum}` of these standbys."""
-    quoted = ", ".join('"{}"'.format(name.replace('"', '""')) for name in names)
-    chosen = "*" if len({*names}) < len(names) else quoted.replace("'", "''")
-    return f"ALTER SYSTEM SET synchronous_standby_names = 'ANY {{quorum}} ({chosen})'; SELECT pg_reload_conf();"
+def _role(state: str, flushes: bool, replays: bool, logical: bool) -> Role:
+    if logical:
+        return Role.LOGICAL
+    if state != "streaming":
+        return Role.STARTING
+    return Role.STANDBY if flushes and replays else Role.ARCHIVER
 
 
 async def _probe(connection: Any, standbys: Mapping[int, str]) -> tuple[float, dict[int, float]]:
@@ -110,13 +172,13 @@ async def _probe(connection: Any, standbys: Mapping[int, str]) -> tuple[float, d
     def passed_ms() -> float:
         return (time.perf_counter() - begun_s) * 1000
 
-    await ask(connection, "SELECT pg_logical_emit_message(true, 'retinue-lab-advice', '')")
+    await _query(connection, _MESSAGE)
     alone_ms = passed_ms()
     flushed_ms = dict.fromkeys(standbys, NEVER_MS)
-    lsn = (await ask(connection, "SELECT pg_current_wal_flush_lsn()::text"))[0][0]
+    lsn = (await _query(connection, "SELECT pg_current_wal_flush_lsn()::text"))[0][0]
     earlier_ms = alone_ms
     while NEVER_MS in flushed_ms.values() and earlier_ms < PATIENCE_MS:
-        looked = await ask(connection, "SELECT pid FROM pg_stat_replication WHERE flush_lsn >= %s::pg_lsn", lsn)
+        looked = await _query(connection, "SELECT pid FROM pg_stat_replication WHERE flush_lsn >= %s::pg_lsn", lsn)
         looked_ms = passed_ms()
         for (pid,) in looked:
             if flushed_ms.get(pid) == NEVER_MS:

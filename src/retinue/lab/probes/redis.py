@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import time
-from collections.abc import Awaitable, Sequence
-from contextlib import closing
+from collections.abc import Awaitable, Iterator, Sequence
+from contextlib import closing, contextmanager
 from typing import TypeVar
 from urllib.parse import SplitResult, unquote
 
@@ -24,34 +25,94 @@ from retinue.lab.probes import (
     probe_each,
 )
 from retinue.lab.targets.redis import RedisConnection, info
+from retinue.redaction import redact
 
 T = TypeVar("T")
 
 CHANNEL = "retinue-lab-advice"
 DEFAULT_PORT = 6379
 
-SETTINGS = (
-    ("Wait for {quorum}, sent after each write:", "WAIT {quorum} 1000"),
-    ("Refuse writes while fewer are connected:", "CONFIG SET min-replicas-to-write {quorum}"),
+WAIT_LINE = ("Wait for {quorum}, sent after each write:", "WAIT {quorum} 1000")
+MINIMUM_LINE = ("Refuse writes while fewer are connected:", "CONFIG SET min-replicas-to-write {quorum}")
+SETTINGS = (WAIT_LINE, MINIMUM_LINE)
+
+MINIMUM_UNKNOWN = (
+    "min-replicas-to-write is set, and this user cannot read it with CONFIG GET. A new value might lower it, and "
+    "writes may stop sooner than the table says."
 )
 
 
 async def probe(url: SplitResult, probes: int) -> Probed:
-    """Probe the primary at `url`. Raises `ClusterError`, and `Unauthorized` without the password that it needs."""
+    """Probe the primary at `url`. Raises `ClusterError`, and `Unauthorized` without the password or rights it needs."""
     connection = await _in_time(url, _connect(url))
-    with closing(connection):
-        told = await _in_time(url, _info(connection))
+    with closing(connection), _explained_refusals():
+        told = await _in_time(url, info(connection))
         replicas = list(_offsets(told))
         _check(url, told, replicas)
+        minimum = await _in_time(url, _minimum(connection, told))
+        disk = await _in_time(url, _disk_warnings(connection, told))
         choices, nearest = await probe_each(replicas, probes, lambda quorum: _in_time(url, _probe(connection, quorum)))
     name, version = ("Valkey", "valkey_version") if "valkey_version" in told else ("Redis", "redis_version")
     return Probed(
         cluster=f"{name} {told.get(version, '')} at {url.hostname}:{url.port or DEFAULT_PORT}",
-        choices=choices,
+        choices=[choice._replace(spare=len(replicas) - max(choice.quorum, minimum or 0)) for choice in choices],
         replicas=nearest,
-        settings=SETTINGS,
+        settings=(WAIT_LINE,) if minimum is None else SETTINGS,
+        configured=minimum or 0,
+        withheld=MINIMUM_UNKNOWN if minimum is None else "",
+        warnings=disk + ([f"min-replicas-to-write is {minimum}: with fewer, writes are refused."] if minimum else []),
+        lower_bound=bool(disk),
         note=LIGHT_LOAD_AND_PROMOTION,
     )
+
+
+async def _setting(connection: RedisConnection, name: str) -> str | None:
+    """A setting of the server; `None` where `CONFIG` is forbidden or renamed, as on most managed servers."""
+    try:
+        reply = await connection.ask("CONFIG", "GET", name)
+    except ClusterError:
+        return None
+    return reply[1].decode(errors="replace") if isinstance(reply, list) and len(reply) == 2 else None
+
+
+async def _minimum(connection: RedisConnection, fields: dict[str, str]) -> int | None:
+    """With fewer replicas than this the server refuses writes; `None` if there is such a limit and it is unknown."""
+    if "min_slaves_good_slaves" not in fields:
+        return 0
+    value = await _setting(connection, "min-replicas-to-write")
+    return None if value is None else int(value)
+
+
+async def _disk_warnings(connection: RedisConnection, fields: dict[str, str]) -> list[str]:
+    """What the probes miss on a server with an append-only file, to which `PUBLISH` is not written."""
+    if fields.get("aof_enabled") != "1":
+        return []
+    policy = await _setting(connection, "appendfsync")
+    if policy == "always":
+        cost = "With appendfsync always, every real write also waits for an fsync on the primary and on such replicas."
+    elif policy is None:
+        cost = "If appendfsync is always, every real write also waits for an fsync."
+    else:
+        cost = f"With appendfsync {policy}, real writes take longer only while the disk is behind."
+    return [f"These times leave out the disk, because probes are not written to the AOF. {cost}"]
+
+
+@contextmanager
+def _explained_refusals() -> Iterator[None]:
+    """Turn the server's refusals for a missing password or missing rights into errors that say what is needed."""
+    try:
+        yield
+    except ClusterError as error:
+        if error.detail.startswith("NOAUTH"):
+            raise Unauthorized(
+                "The server needs a password: set REDISCLI_AUTH, or give it as redis://USER:PASSWORD@HOST."
+            ) from None
+        if error.detail.startswith("NOPERM"):
+            raise Unauthorized(
+                f"The server refuses a probe ({error.detail}). The user needs the ACL rules "
+                f"+info +publish +wait &{CHANNEL}: add them with ACL SETUSER, or give another user."
+            ) from None
+        raise
 
 
 async def _in_time(url: SplitResult, answer: Awaitable[T]) -> T:
@@ -72,20 +133,10 @@ async def _connect(url: SplitResult) -> RedisConnection:
             await connection.ask("AUTH", *([unquote(url.username)] if url.username else []), password)
         except ClusterError as error:
             connection.close()
-            raise Unauthorized(f"{url.hostname} refuses the password: {error.detail}") from None
+            # A server without AUTH quotes the arguments, and may shorten or change them.
+            reason = redact(error.detail.partition(", with args")[0], secrets=[password])
+            raise Unauthorized(f"{url.hostname} refuses the password: {reason}") from None
     return connection
-
-
-async def _info(connection: RedisConnection, *section: str) -> dict[str, str]:
-    """What `INFO` tells."""
-    try:
-        return await info(connection, *section)
-    except ClusterError as error:
-        if not error.detail.startswith("NOAUTH"):
-            raise
-        raise Unauthorized(
-            "The server needs a password: set REDISCLI_AUTH, or give it as redis://USER:PASSWORD@HOST."
-        ) from None
 
 
 def _offsets(told: dict[str, str]) -> dict[str, int]:
@@ -105,6 +156,12 @@ def _check(url: SplitResult, told: dict[str, str], replicas: Sequence[str]) -> N
         raise ClusterError(
             f"The server at {url.hostname} is a retinue node: give its HTTP address, as http://HOST:PORT."
         )
+    if "sentinel" in (told.get("redis_mode"), told.get("server_mode")):
+        watched = [
+            re.search(r"address=([^,]+)", text) for name, text in told.items() if re.fullmatch(r"master\d+", name)
+        ]
+        primaries = " or ".join(f"redis://{found[1]}" for found in watched if found) or "of which it monitors none"
+        raise ClusterError(f"The server at {url.hostname} is a Sentinel: give the address of a primary, {primaries}.")
     if told.get("role") == "slave":
         primary = f"redis://{told.get('master_host')}:{told.get('master_port')}"
         raise ClusterError(f"The server at {url.hostname} is a replica: give the address of its primary, {primary}.")
@@ -127,6 +184,6 @@ async def _probe(connection: RedisConnection, quorum: int) -> tuple[float, list[
         latency_ms = (time.perf_counter() - begun_s) * 1000
         return latency_ms if isinstance(confirmed, int) and confirmed >= quorum else NEVER_MS
 
-    latency_ms, told = await asyncio.gather(wait(), _info(connection, "replication"))
+    latency_ms, told = await asyncio.gather(wait(), info(connection, "replication"))
     offsets = _offsets(told)
     return latency_ms, sorted(offsets, key=offsets.__getitem__, reverse=True)[:quorum]

@@ -12,6 +12,7 @@ import math
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
+import matplotlib
 import numpy as np
 from matplotlib.axes import Axes
 from matplotlib.backends.backend_agg import FigureCanvasAgg
@@ -19,6 +20,9 @@ from matplotlib.figure import Figure
 from matplotlib.ticker import FixedLocator, FuncFormatter, LogLocator, NullLocator
 
 from retinue.lab.vocabulary import Picture
+
+# Labels hold names that users chose, such as $POD_$ZONE: they are text, not formulas.
+matplotlib.rcParams.update({"text.parse_math": False, "text.usetex": False})
 
 DPI = 160
 

@@ -24,6 +24,7 @@ from retinue import __version__
 from retinue.errors import SettingsError
 from retinue.lab.options import ExperimentSettings
 from retinue.lab.vocabulary import Attachment, Summary
+from retinue.redaction import redact, redact_command
 
 RECORDED_PACKAGES = ("httptools", "matplotlib", "msgspec", "numpy", "scipy", "uvloop")
 """Their versions are part of a record."""
@@ -46,9 +47,9 @@ class Samples(msgspec.Struct):
 class Record(msgspec.Struct, kw_only=True):
     """What `results.json` holds.
 
-    `command`: the words that make the same run again. `state`: `complete`, `interrupted` or `failed`; `note` says how
-    far the run came and why it ended. Times are UTC, ISO 8601. `settings` are those in force. `summary` is empty
-    until something was made of the samples.
+    `command`: the words that make the same run again, without secrets. `state`: `complete`, `interrupted` or
+    `failed`; `note` says how far the run came and why it ended. Times are UTC, ISO 8601. `settings` are those in force.
+    `summary` is empty until something was made of the samples.
     """
 
     experiment: str
@@ -69,6 +70,11 @@ class Record(msgspec.Struct, kw_only=True):
     note: str = ""
     attachments: list[str] = []
     format: int = FORMAT
+
+    def __post_init__(self) -> None:
+        # Also runs when a record is read: earlier releases stored the command line with its passwords.
+        self.command = redact_command(self.command)
+        self.target, self.note = redact(self.target), redact(self.note)
 
 
 def utc_now() -> str:

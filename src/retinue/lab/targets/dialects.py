@@ -16,6 +16,7 @@ from retinue.client.exchange import Response, quoted
 from retinue.core.messages import Outcome
 from retinue.errors import NOT_WRITTEN, UNKNOWN, SettingsError
 from retinue.lab.targets.contract import Acknowledgement, Seen, Written
+from retinue.redaction import redact
 
 MS = 1000.0
 
@@ -115,7 +116,7 @@ def sentence_of(reply: Response) -> str:
     """What a failure says, else its status."""
     told = reply.told
     said = next((told[name] for name in ("detail", "error", "message") if isinstance(told.get(name), str)), "")
-    return said or f"The server answered with HTTP status {reply.status}."
+    return redact(said) or f"The server answered with HTTP status {reply.status}."
 
 
 def written_from(

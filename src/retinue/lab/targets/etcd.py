@@ -15,7 +15,7 @@ from typing import Any
 
 from retinue.checking.replicas import Cell
 from retinue.client.asynchronous import Pool
-from retinue.client.exchange import AnswerLost, NotSent, parse_address
+from retinue.client.exchange import AnswerLost, NotSent, Response, parse_address
 from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError, QuorumTimeout, RetinueError, Unauthorized, Unreachable
 from retinue.lab.options import ExperimentSettings
@@ -23,6 +23,7 @@ from retinue.lab.targets.programs import program
 from retinue.lab.targets.proxies import HOST, DelayProxy
 from retinue.lab.targets.servers import EngineTarget, Servers
 from retinue.links.network import Network
+from retinue.redaction import redact
 
 PATIENCE_S = 5.0
 
@@ -32,6 +33,8 @@ FEWEST_ROUND_TRIPS = 40
 _ROUND_TRIPS = re.compile(
     r'^etcd_network_peer_round_trip_time_seconds_(sum|count)\{To="([0-9a-f]+)"\} (\S+)$', re.MULTILINE
 )
+
+_ACTIVE_PEERS = re.compile(r'^etcd_network_active_peers\{[^}]*Remote="([0-9a-f]+)"[^}]*\} 1$', re.MULTILINE)
 
 
 def in_base64(text: str) -> str:
@@ -49,10 +52,13 @@ class Gateway:
     def __init__(self, url: str) -> None:
         self._pool = Pool(parse_address(url))
         self.url = self._pool.url
+        self._secrets: list[str] = []
 
     async def log_in(self, user: str, password: str) -> None:
         """Present a user with all further requests. Raises what `ask` raises."""
+        self._secrets.append(password)
         told = await self.ask("/v3/auth/authenticate", {"name": user, "password": password})
+        self._secrets.append(told["token"])
         self._pool.close()
         self._pool = Pool(self._pool.address, {"Authorization": told["token"]})
 
@@ -69,17 +75,27 @@ class Gateway:
             raise QuorumTimeout(
                 f"The etcd at {self.url} did not answer {path} ({error}): look whether a majority of its members runs."
             ) from None
-        told = answer.told
-        if answer.status == 200:
-            return told
-        if answer.status == 404:
-            raise ClusterError(
+        if answer.status != 200:
+            raise self._refusal(path, answer)
+        return answer.told
+
+    def _refusal(self, path: str, response: Response) -> RetinueError:
+        """The error for a response that is not 200. The gateway's own are plain text, those of etcd are JSON."""
+        if response.status == 404:
+            return ClusterError(
                 f"The etcd at {self.url} has no JSON gateway: it takes version 3.4 or newer, and --enable-grpc-gateway."
             )
-        why = told.get("message") or told.get("error") or f"status {answer.status}"
+        why = str(response.told.get("message") or response.told.get("error") or response.body.decode(errors="replace"))
         if "user name is empty" in why:
-            raise Unauthorized(f"The etcd at {self.url} needs a user: give it as http://USER:PASSWORD@HOST:PORT.")
-        raise ClusterError(f"The etcd at {self.url} refused {path}: {why}.")
+            return Unauthorized(f"The etcd at {self.url} needs a user: give it as http://USER:PASSWORD@HOST:PORT.")
+        if "CommonName" in why:
+            return Unauthorized(
+                f"The JSON gateway of the etcd at {self.url} refuses client certificates that have a common name (CN) "
+                "while authentication is on, although etcdctl works with them. Put a certificate without a CN into "
+                "ETCDCTL_CERT, and give a user as https://USER:PASSWORD@HOST:PORT."
+            )
+        why = " ".join(redact(why, secrets=self._secrets).split())[:200] or f"status {response.status}"
+        return ClusterError(f"The etcd at {self.url} refused {path}: {why}.")
 
     async def status(self) -> dict[str, Any]:
         """What the member tells of itself. Raises what `ask` raises."""
@@ -90,18 +106,27 @@ class Gateway:
 
         The member measures it itself. Those are missing that it has not known for ten minutes.
         """
-        try:
-            answer = await self._pool.ask("GET", "/metrics", timeout_s=PATIENCE_S)
-        except (NotSent, AnswerLost):
-            return {}
         figures: dict[str, dict[str, float]] = {}
-        for kind, member, figure in _ROUND_TRIPS.findall(answer.body.decode(errors="replace")):
+        for kind, member, figure in _ROUND_TRIPS.findall(await self._metrics()):
             figures.setdefault(str(int(member, 16)), {})[kind] = float(figure)
         return {
             member: 1000 * found["sum"] / found["count"]
             for member, found in figures.items()
             if found["count"] >= FEWEST_ROUND_TRIPS
         }
+
+    async def active_peers(self) -> set[str] | None:
+        """The IDs of the members to which this one is connected; `None` if it does not publish its metrics."""
+        metrics = await self._metrics()
+        if "etcd_server_has_leader" not in metrics:
+            return None
+        return {str(int(member, 16)) for member in _ACTIVE_PEERS.findall(metrics)}
+
+    async def _metrics(self) -> str:
+        try:
+            return (await self._pool.ask("GET", "/metrics", timeout_s=PATIENCE_S)).body.decode(errors="replace")
+        except (NotSent, AnswerLost):
+            return ""
 
     def close(self) -> None:
         """Hang up."""

@@ -25,6 +25,7 @@ from retinue.lab.targets.dialects import (
     seen_from,
     written_from,
 )
+from retinue.redaction import redact
 
 PROBE_PATIENCE_S = 5.0
 PATIENCE_S = 30.0
@@ -120,17 +121,18 @@ class HttpTarget(Target):
     async def set_quorum(self, quorum: int) -> None:
         """Restart the server with this write quorum, and wait until all its nodes answer. Raises `ClusterError`."""
         command = self._restart.replace("{quorum}", str(quorum))
+        named = f"the command for quorum {quorum}"  # It is not quoted, because it may hold secrets.
         nowhere = asyncio.subprocess.DEVNULL
         process = await asyncio.create_subprocess_shell(command, stdin=nowhere, stdout=nowhere, stderr=nowhere)
         try:
             async with asyncio.timeout(RESTART_PATIENCE_S):
                 if await process.wait():
-                    raise ClusterError(f"--restart: `{command}` ended with exit code {process.returncode}.")
+                    raise ClusterError(f"--restart: {named} ended with exit code {process.returncode}.")
                 for pool in self._pools.values():
                     await _wait_for(pool)
         except TimeoutError:
             raise ClusterError(
-                f"--restart: not all nodes answered {RESTART_PATIENCE_S:g} s after `{command}` began. It has to start "
+                f"--restart: not all nodes answered {RESTART_PATIENCE_S:g} s after {named} began. It has to start "
                 "the server in the background, and then end."
             ) from None
 
@@ -208,7 +210,7 @@ class HttpTarget(Target):
         try:
             return cells_from(await self._ask(node, form.method, form.path))
         except ValueError as error:
-            raise ClusterError(f"{node} does not show its keys at {form.path}: {error}") from None
+            raise ClusterError(redact(f"{node} does not show its keys at {form.path}: {error}")) from None
 
     async def _ask(self, node: str, method: str, path: str, body: object = None) -> Response:
         """Any other request to a node. Raises `ClusterError` when it does not answer."""
@@ -216,7 +218,7 @@ class HttpTarget(Target):
         try:
             return await pool.ask(method, path, body, timeout_s=PATIENCE_S)
         except (NotSent, AnswerLost) as error:
-            raise ClusterError(f"{node} at {pool.url} did not answer {method} {path}: {error}.") from None
+            raise ClusterError(redact(f"{node} at {pool.url} did not answer {method} {path}: {error}.")) from None
 
 
 def joined(path: str, query: str) -> str:

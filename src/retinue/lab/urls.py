@@ -1,0 +1,66 @@
+"""URLs as users give them. Credentials are separated here, so that no part of them is taken for a host or a path."""
+
+from __future__ import annotations
+
+import re
+from urllib.parse import SplitResult, urlsplit
+
+from retinue.errors import SettingsError
+from retinue.redaction import redact_arguments
+
+
+def refusal(option: str, url: str, remedy: str) -> SettingsError:
+    """The error for a URL that cannot be used. It quotes the URL without its secrets."""
+    return SettingsError(f"{option}={redact_arguments([url])[0]} is not allowed: {remedy}")
+
+
+def _ambiguous(option: str, url: str) -> SettingsError:
+    return refusal(option, url, "percent-encode special characters in it, such as %2F for / and %40 for @.")
+
+
+def _split_credentials(option: str, url: str) -> tuple[str, str, str]:
+    """The scheme with its slashes, the credentials, and the rest. Raises `SettingsError` if that is ambiguous."""
+    scheme = re.match(r"[A-Za-z][\w+.-]*://", url)
+    start = scheme[0] if scheme else ""
+    credentials, _, rest = url.removeprefix(start).rpartition("@")
+    if re.search(r"[/?#]", credentials):
+        raise _ambiguous(option, url)
+    return start, credentials, rest
+
+
+def http_url(option: str, url: str) -> str:
+    """A URL without its credentials, for a server that is sent none. Raises `SettingsError`."""
+    scheme, _, rest = _split_credentials(option, url.strip())
+    if redact_arguments([scheme + rest]) != [scheme + rest]:
+        raise refusal(option, url, "give an address such as http://127.0.0.1:8000, and a token in RETINUE_TOKEN.")
+    return scheme + rest
+
+
+def http_urls(option: str, text: str) -> tuple[str, ...]:
+    """The same for URLs that are separated by commas. A password may have commas too."""
+    try:
+        urls: list[str] = []
+        for part in re.split(r"(?i),\s*(?=https?://)", text):
+            scheme, credentials, _ = _split_credentials(option, part.strip())
+            if "," in credentials and (not scheme or re.search(r"@|:\d+,", credentials)):
+                raise _ambiguous(option, text)
+            urls += http_url(option, part).split(",")
+    except SettingsError:
+        remedy = "give addresses such as http://127.0.0.1:8001,http://127.0.0.1:8002, and a token in RETINUE_TOKEN."
+        raise refusal(option, text, remedy) from None
+    return tuple(url.strip() for url in urls if url.strip())
+
+
+def database_url(option: str, url: str) -> SplitResult:
+    """The parts of a URL that may have credentials. Raises `SettingsError` unless it is clear where they end."""
+    # An @ in a query that follows a path, as in /shop?user=me@example, does not end credentials.
+    plain = re.match(r"([\w+.-]+://(?:[^/?#@]*@)?[^/?#@]*/[^?#@:]*)(\?\w+=.*)", url)
+    location, query = plain.groups() if plain else (url, "")
+    scheme, credentials, rest = _split_credentials(option, location)
+    if not url.isprintable():
+        raise _ambiguous(option, url)
+    try:
+        parts = urlsplit(scheme + rest + query, allow_fragments=False)
+    except ValueError:
+        raise refusal(option, url, "correct its host.") from None
+    return parts._replace(netloc=f"{credentials.replace('@', '%40')}@{parts.netloc}") if credentials else parts
