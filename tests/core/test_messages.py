@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import zlib
+
+import msgspec
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
@@ -9,7 +12,9 @@ from retinue.core.messages import (
     CACHED_BATCH_BYTES,
     CACHED_BATCHES,
     Encoding,
+    Entry,
     Kind,
+    Migrated,
     _cached,
     check_batch,
     content_of,
@@ -53,3 +58,11 @@ def test_the_cache_holds_few_batches_and_no_large_one() -> None:
     assert decode_batch(encode_batch(large).value) is not large
     oldest, *_ = [encode_batch(small).value for _ in range(CACHED_BATCHES + 1)]
     assert decode_batch(oldest) is not small
+
+
+def test_a_migrated_batch_keeps_the_checksum_and_fingerprint_of_its_old_encoding() -> None:
+    original = b"the bytes that format 3 put into the chain"
+    key = msgspec.json.encode(Migrated(zlib.crc32(original), len(original), 77)).decode()
+    entry = Entry(5, 1, Kind.BATCH, key, b'{"a":"1"}')
+    assert entry.checksum(1234) == zlib.crc32(original, 1234)
+    assert entry.change.fingerprint() == 77
