@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from retinue.core.messages import Condition
 from retinue.errors import BadRequest
+from retinue.http.etags import matches
 from retinue.http.keys import acknowledgements
 from retinue.http.shapes import ListQuery, ReadQuery, ReplicaQuery, WriteQuery
 from tests.serving import Served, asked
@@ -83,10 +84,9 @@ def test_bad_conditions_are_refused(alone: Served, headers: list[tuple[str, str]
         asked(alone, *headers).condition()
 
 
-def test_known_versions(alone: Served) -> None:
-    for header, known in (('"1", W/"7"', True), ("*", True), ('W/"a,b","7"', True), ('"77"', False)):
-        assert asked(alone, ("If-None-Match", header)).knows(7) is known
-    assert not asked(alone).knows(7)
+def test_known_versions() -> None:
+    for header, known in ((b'"1", W/"7"', True), (b"*", True), (b'W/"a,b","7"', True), (b'"77"', False)):
+        assert matches(header, 7, 1, committed=True) is known
 
 
 def test_request_ids(alone: Served) -> None:

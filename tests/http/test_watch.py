@@ -233,14 +233,15 @@ def test_other_ways_to_ask(alone: Served) -> None:
     assert b"HTTP/1.1 400" in alone.client.talk(b"GET /watch HTTP/1.0\r\n\r\n")
 
 
-def test_watchers_are_counted_and_limited(start_leader: StartLeader) -> None:
+def test_watchers_are_counted_and_limited(start_leader: StartLeader, monkeypatch: pytest.MonkeyPatch) -> None:
+    # Nothing is sent that would reveal a closed connection.
+    monkeypatch.setattr("retinue.node.watches.BOOKMARK_S", 3600)
     leader = start_leader(max_connections=5)
     with watching(leader), watching(leader):
         assert b"retinue_watchers 2.0" in leader("GET", "/metrics").body
         refused = leader("GET", "/watch")
         assert (refused.status, "max_connections" in refused.json()["detail"]) == (503, True)
-    # A client that has left is noticed when the next change is sent to it.
-    wait_until(lambda: put(leader, "k", 1) and leader("GET", "/status").json()["watchers"] == 0)
+    wait_until(lambda: leader("GET", "/status").json()["watchers"] == 0)
     with watching(leader) as watcher:
         put(leader, "k", 2)
         assert watcher.told(1)[0][:3] == ("put", "k", 2)
@@ -300,4 +301,4 @@ def test_a_client_that_hangs_up_early_leaves_nothing(start_leader: StartLeader) 
     for _ in range(20):
         with socket.create_connection(("127.0.0.1", leader.client.port)) as raw:
             raw.sendall(b"GET /watch HTTP/1.1\r\nHost: localhost\r\n\r\n")
-    wait_until(lambda: put(leader, "k", 1) and leader("GET", "/status").json()["watchers"] == 0)
+    wait_until(lambda: leader("GET", "/status").json()["watchers"] == 0)

@@ -22,6 +22,7 @@ from retinue.errors import (
     RetinueError,
     Unauthorized,
 )
+from retinue.http.etags import entity_tag
 
 if TYPE_CHECKING:
     from starlette.types import Receive, Scope, Send
@@ -65,13 +66,14 @@ class EventStream(StreamingResponse):
         # nginx would collect events before it passes them on.
         super().__init__(events, headers={"x-accel-buffering": "no"}, media_type=EVENTS)
         self._during = during
+        self._connection = request.connection
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Send them."""
         if scope["method"] == "HEAD":
             await Response(None, 200, self.headers)(scope, receive, send)
             return
-        with self._during:
+        with self._during, self._connection.streaming():
             await super().__call__(scope, receive, send)
 
 
@@ -84,11 +86,6 @@ class ProblemAnswer(JsonAnswer):
     """An error."""
 
     media_type = "application/problem+json"
-
-
-def entity_tag(version: int) -> str:
-    """The `ETag` of a version."""
-    return f'"{version}"'
 
 
 async def streamed(request: NodeRequest, pieces: AsyncIterator[bytes], media_type: str) -> Response:

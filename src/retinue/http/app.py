@@ -21,6 +21,8 @@ from retinue.http.connection import ConnectionLimits, HttpConnection
 from retinue.http.metrics import RequestMetrics, node_registry
 from retinue.http.requests import NodeRequest
 from retinue.http.routes import PAGE_ROUTES
+from retinue.node.versions import check_cluster
+from retinue.tokens import Role
 
 if TYPE_CHECKING:
     from starlette.types import Message, Receive, Scope, Send
@@ -33,6 +35,9 @@ log = logging.getLogger(__name__)
 
 DISCARD_LIMIT_BYTES = 64 << 20
 UNROUTED = ("unrouted", "unrouted")
+
+# A member of an enumeration costs a lookup each time.
+_PUBLIC = Role.PUBLIC
 
 
 class HttpApp:
@@ -101,17 +106,25 @@ class HttpApp:
 
     async def _respond(self, request: NodeRequest) -> Response:
         """The answer of the handler, or the error that has prevented one."""
+        replica, route = self.node.replica, None
         try:
             route = self._admit(request)
-            return Response(status_code=204) if route is None else await route.handler(request)
+            if route is None:
+                return Response(status_code=204)
+            if b"retinue-cluster" in request.given and route.role is not _PUBLIC:
+                check_cluster(replica, request.given[b"retinue-cluster"].decode("latin-1").strip())
+            response = await route.handler(request)
         except RetinueError as error:
-            return _told(request, error)
+            response = _told(request, error)
         except Exception:
             log.exception("%s %s failed", request.method, "" if request.route is None else request.route.path)
             sentence = (
                 "This node failed while it answered, its log says why: ask again, writes with an Idempotency-Key."
             )
-            return _told(request, RetinueError(sentence))
+            response = _told(request, RetinueError(sentence))
+        if route is not None and route.role is not _PUBLIC and replica.cluster_id:
+            response.raw_headers.append((b"retinue-cluster", replica.cluster_id.encode()))
+        return response
 
     def _admit(self, request: NodeRequest) -> HttpRoute | None:
         """The route of a request that may have an answer; `None` if it only asks for the methods of an address."""

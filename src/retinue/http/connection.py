@@ -18,6 +18,7 @@ The application has the deadlines of bodies and answers.
 from __future__ import annotations
 
 import re
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, cast
 
 from uvicorn.protocols.http.flow_control import FlowControl
@@ -30,7 +31,7 @@ from retinue.http.requests import NodeRequest
 
 if TYPE_CHECKING:
     import asyncio
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from starlette.responses import Response
     from uvicorn import Config
@@ -105,6 +106,7 @@ class HttpConnection(HttpToolsProtocol):
         self._between_chunks = 0
         self._refused = False
         self._ended = False
+        self._streams = False
         self._goes_on = False
         self._timer: asyncio.TimerHandle | None = None
         self._due_s = self._look_s = 0.0
@@ -187,6 +189,17 @@ class HttpConnection(HttpToolsProtocol):
         """Whether a part of the body of the present request has not arrived yet."""
         return bool(self.cycle) and self.cycle.more_body
 
+    @contextmanager
+    def streaming(self) -> Iterator[None]:
+        """Mark a response that has no end. The client's EOF then closes the connection, and so ends the stream."""
+        self._streams = True
+        if self._ended:
+            self.transport.close()
+        try:
+            yield
+        finally:
+            self._streams = False
+
     def answered(self) -> None:
         """The present request is answered: go on with the next one, in another turn of the event loop."""
         if not self._goes_on and (self._waiting or self._ended or self.broken is not None):
@@ -198,7 +211,7 @@ class HttpConnection(HttpToolsProtocol):
         self._goes_on = False
         self._feed()
         is_over = self._ended or self.broken is not None
-        if is_over and not self._goes_on and (self.in_body or not self._is_answering):
+        if is_over and not self._goes_on and (self.in_body or self._streams or not self._is_answering):
             self.transport.close()
 
     # --- one request at a time ---

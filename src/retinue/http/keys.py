@@ -14,8 +14,9 @@ from msgspec import UNSET
 from starlette.responses import Response
 
 from retinue.core.messages import Change, Encoding, Kind, Outcome
-from retinue.errors import BadRequest, ConditionFailed, Conflict, InvalidValue, KeyNotFound
-from retinue.http.answers import BYTES, LINES, JsonAnswer, encode_json, entity_tag, streamed
+from retinue.errors import BadRequest, ConditionFailed, InvalidValue, KeyNotFound
+from retinue.http.answers import BYTES, LINES, JsonAnswer, encode_json, streamed
+from retinue.http.etags import entity_tag, matches, provisional_tag
 from retinue.http.requests import checked_key
 from retinue.http.shapes import (
     PAGE_LIMIT,
@@ -34,6 +35,7 @@ from retinue.http.shapes import (
     shaped,
 )
 from retinue.http.values import json_from_stored
+from retinue.node.versions import wait_until_trusted
 
 if TYPE_CHECKING:
     from retinue.core.messages import Row
@@ -48,10 +50,14 @@ _PUT, _DELETE, _COMMITTED = Kind.PUT, Kind.DELETE, Outcome.COMMITTED
 # A receipt repeats the value up to this size.
 ECHO_LIMIT_BYTES = 4096
 
+_VARY = (b"vary", b"accept")
+
 
 async def put_key(request: NodeRequest) -> Response:
     """Store a value."""
     key = request.key_in_path()
+    if b"content-range" in request.given:
+        raise BadRequest("A PUT replaces the whole value: send all of it, without Content-Range.")
     return await write_one(request, Change(_PUT, key, *await _value_of_put(request)))
 
 
@@ -63,11 +69,30 @@ async def delete_key(request: NodeRequest) -> Response:
 async def get_key(request: NodeRequest) -> Response:
     """Read a value, as JSON or as its bytes."""
     found = await read_one(request, request.key_in_path(), ReadQuery)
-    if request.knows(found.row.version):
-        return Response(None, 304, _found_headers(found))
-    if request.prefers(BYTES):
-        return Response(found.row.value, 200, _found_headers(found), BYTES)
-    return found_answer(found)
+    if b"if-match" in request.given and not _is_named(found, request.given[b"if-match"]):
+        raise _changed(found)
+    if b"if-none-match" in request.given and _is_named(found, request.given[b"if-none-match"]):
+        response = Response(None, 304, _found_headers(found))
+    elif request.prefers(BYTES):
+        response = Response(found.row.value, 200, _found_headers(found), BYTES)
+    else:
+        response = found_answer(found)
+    response.raw_headers.append(_VARY)
+    return response
+
+
+def _is_named(found: ReadAnswer, header: bytes) -> bool:
+    return matches(header, found.row.version, found.row.epoch, committed=bool(found.session))
+
+
+def _changed(found: ReadAnswer) -> ConditionFailed:
+    """The error of a read whose `If-Match` names another value. It reports the version only if that is committed."""
+    committed = {"current": found.row.version, "session": found.session} if found.session else {}
+    return ConditionFailed(
+        f"Key {found.key!r} has another value here than If-Match names: read it without that header.",
+        key=found.key,
+        **committed,
+    )
 
 
 async def write_one(
@@ -156,23 +181,21 @@ def _to_microsecond(ms: float) -> float:
 
 def _told(receipt: ReceiptAnswer) -> Response:
     timing = f"replication;dur={receipt.replication_time_ms:.3f}, total;dur={receipt.total_time_ms:.3f}"
-    return JsonAnswer(receipt, headers={"etag": entity_tag(receipt.version), "server-timing": timing})
+    tag = entity_tag(receipt.version) if receipt.committed else provisional_tag(receipt.version, receipt.epoch)
+    return JsonAnswer(receipt, headers={"etag": tag, "server-timing": timing})
 
 
 async def read_one(request: NodeRequest, key: str, shape: type[ReadQuery]) -> ReadAnswer:
     """The key at the read level and session that the query asks for; raises `KeyNotFound` and `NotLeader`."""
     node, query = request.node, request.query(shape)
-    session = None
-    if "min_version" in query:
-        epoch, _, version = query["min_version"].rpartition(".")
-        session = int(epoch or 0), int(version)
-        replica = node.replica
-        # Refuse at once what would wait in vain: the leader has not assigned this version, and no later leader has.
-        if replica.serving and session[1] > replica.log.last and session[0] <= replica.epoch:
-            raise Conflict(
-                f"There is no version {version}, the last one is {replica.log.last}: the session is of another cluster."
-            )
+    session = _session(query["min_version"]) if "min_version" in query else None
     return await node.read(key, query.get("read"), session=session, timeout_ms=query.get("timeout_ms"))
+
+
+def _session(token: str) -> tuple[int, int]:
+    """Epoch and version of a session token; the epoch is 0 for a version alone."""
+    epoch, _, version = token.rpartition(".")
+    return int(epoch or 0), int(version)
 
 
 def found_answer(found: ReadAnswer, status: Literal["success"] | msgspec.UnsetType = UNSET) -> Response:
@@ -186,22 +209,28 @@ def found_answer(found: ReadAnswer, status: Literal["success"] | msgspec.UnsetTy
 
 def _found_headers(found: ReadAnswer) -> dict[str, str]:
     """The version of what was read, and the token of a client that has seen it."""
-    headers = {"etag": entity_tag(found.row.version)}
     if found.session:
-        headers["retinue-session"] = found.session
-    return headers
+        return {"etag": entity_tag(found.row.version), "retinue-session": found.session}
+    return {"etag": provisional_tag(found.row.version, found.row.epoch)}
 
 
 async def list_keys(request: NodeRequest) -> Response:
     """List keys and values in the order of their keys: a page, or all of them as lines of JSON."""
     query = request.query(ListQuery)
     scan, prefix, limit, level = request.node.scan, query.get("prefix", ""), query.get("limit"), query.get("read")
+    if "min_version" in query:
+        if level == "committed":
+            request.node.check_committed_list()
+        await wait_until_trusted(request.node.driver, _session(query["min_version"])[1])
     if request.prefers(LINES):
         # Read the first page now, because a stream that has begun cannot be refused any more.
         first = scan(prefix, query.get("after"), limit or PAGE_LIMIT, level)
-        return await streamed(request, _lines(request, first, prefix, limit, level), LINES)
-    page = scan(prefix, query.get("after"), limit or PAGE_DEFAULT, level)
-    return JsonAnswer(PageAnswer([_item(key, row) for key, row in page.items], page.next, page.version))
+        response = await streamed(request, _lines(request, first, prefix, limit, level), LINES)
+    else:
+        page = scan(prefix, query.get("after"), limit or PAGE_DEFAULT, level)
+        response = JsonAnswer(PageAnswer([_item(key, row) for key, row in page.items], page.next, page.version))
+    response.raw_headers.append(_VARY)
+    return response
 
 
 def _item(key: str, row: Row) -> ItemAnswer:

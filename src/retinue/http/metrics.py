@@ -7,7 +7,7 @@ from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterator
 from itertools import accumulate
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from prometheus_client import CollectorRegistry, Metric, disable_created_metrics
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
@@ -42,6 +42,11 @@ _FOLLOWER = {
     "lag_ms": "Milliseconds that a follower lags",
     "ack_ms": "Milliseconds that a follower takes to acknowledge, a running mean",
 }
+# Prometheus convention is base units. These repeat fields in milliseconds under the name and help text given here.
+_FOLLOWER_SECONDS = {
+    "lag_ms": ("lag_seconds", "Seconds that a follower lags"),
+    "ack_ms": ("ack_seconds", "Seconds that a follower takes to acknowledge, a running mean"),
+}
 
 
 class NodeGauges(Collector):
@@ -57,16 +62,18 @@ class NodeGauges(Collector):
             value = status.get(name)
             if isinstance(value, int | float):
                 yield GaugeMetricFamily(f"retinue_{name}", meaning, value)
-        for name, behind in lag(self._node).items():
-            yield GaugeMetricFamily(f"retinue_lag_{name}", f"How far this node is behind the leader, in {name}", behind)
+        yield CounterMetricFamily(
+            "retinue_leader_changes_seen", _OWN["leader_changes"], self._node.driver.leaders.changes
+        )
+        behind = lag(self._node)
+        for unit, amount in (behind | {"seconds": behind["ms"] / 1000}).items():
+            yield GaugeMetricFamily(f"retinue_lag_{unit}", f"How far this node is behind the leader, in {unit}", amount)
         followers = status["followers"]
         assert isinstance(followers, list)
-        for name, meaning in _FOLLOWER.items():
-            gauge = GaugeMetricFamily(f"retinue_follower_{name}", meaning, labels=["follower"])
-            for follower in followers:
-                if isinstance(follower.get(name), int | float):
-                    gauge.add_metric([follower["name"]], follower[name])
-            yield gauge
+        for field, meaning in _FOLLOWER.items():
+            yield _follower_gauge(field, meaning, followers, field)
+        for field, (name, meaning) in _FOLLOWER_SECONDS.items():
+            yield _follower_gauge(name, meaning, followers, field, divisor=1000)
         state = GaugeMetricFamily(
             "retinue_follower_state",
             "The state of a follower as the leader sees it, always 1",
@@ -93,6 +100,14 @@ class NodeGauges(Collector):
             for name in replica.election.absent:
                 missing.add_metric([name], 1)
         yield missing
+
+
+def _follower_gauge(name: str, meaning: str, followers: list[dict[str, Any]], field: str, divisor: int = 1) -> Metric:
+    gauge = GaugeMetricFamily(f"retinue_follower_{name}", meaning, labels=["follower"])
+    for follower in followers:
+        if isinstance(follower.get(field), int | float):
+            gauge.add_metric([follower["name"]], follower[field] / divisor)
+    return gauge
 
 
 class RequestMetrics(Collector):

@@ -32,6 +32,9 @@ Only the leader takes writes; a follower answers 403 with its address in `leader
 This document has the members and limits of the node that serves it, as far as the caller may read them.
 Every write takes `If-Match: "<version>"`, `If-None-Match: *` (412 with the current version where they do not hold) and
 `Idempotency-Key` (a retry is answered with the first result; another request under the same key is 422).
+The `ETag` of a value that is not known to be committed is `"<version>-<epoch>"`: use that tag, not the version alone.
+Operations that may need a token return the cluster's id in the header `Retinue-Cluster`. A request with that header is
+refused with 409 by a node of another cluster.
 """
 
 _MEANINGS = {
@@ -55,7 +58,7 @@ _MEANINGS = {
     504: "The deadline passed; what the write became is not known yet",
 }
 _ERRORS_ANYWHERE = (400, 421, 429, 431, 500, 503)
-_ERRORS_WITH_TOKENS = (401, 403)
+_ERRORS_UNLESS_PUBLIC = (401, 403, 409)
 
 # With a receipt a client can ask for the state of the write, and read the value on any node.
 _LINKS: Document = {
@@ -169,7 +172,7 @@ def _responses(route: HttpRoute, schemas: dict[object, Document]) -> Document:
         # A batch has several keys, which its receipt does not repeat.
         success["links"] = {name: link for name, link in _LINKS.items() if name == "outcome" or route.path != "/batch"}
     if route.role is not Role.PUBLIC:
-        statuses.update(_ERRORS_WITH_TOKENS)
+        statuses.update(_ERRORS_UNLESS_PUBLIC)
     problem = {"application/problem+json": {"schema": schemas[ProblemBody]}}
     errors = {
         str(status): {"description": _MEANINGS[status]} | ({} if status == 304 else {"content": problem})

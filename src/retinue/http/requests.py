@@ -16,7 +16,9 @@ import msgspec
 
 from retinue.core.messages import Condition, Encoding
 from retinue.errors import BadRequest, InvalidValue, Overloaded, RequestTimeout, TooLarge, UnsupportedMediaType
+from retinue.http.etags import TAG_LIST, parse_tags
 from retinue.http.values import parse_json, stored_from_json
+from retinue.node.versions import names_same_write
 from retinue.settings import KEY_LIMIT_BYTES
 
 if TYPE_CHECKING:
@@ -33,15 +35,13 @@ ENVELOPE_BYTES = 8192
 
 _BAD_PERCENT = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 _JSON = re.compile(rb"application/(.+\+)?json")
-_VERSION = re.compile(r"[0-9]{1,19}")
-_ENTITY_TAG = re.compile(rb'"([^"]*)"|([0-9]{1,19})')
-_ENTITY_TAGS = re.compile(rb'(?:W/)?(?:"[^"]*"|[0-9]{1,19})(?:[ \t]*,[ \t]*(?:W/)?(?:"[^"]*"|[0-9]{1,19}))*')
 _REQUEST_ID = re.compile(rb"[\x21-\x7e]{1,255}")
+_QUOTED_STRING = re.compile(r'"((?:[^"\\]|\\["\\])+)"')
 
 # If one of these came twice, a proxy and this node could each use a different copy.
 _SINGLE_HEADERS = frozenset(
     b"host origin authorization content-type content-length content-encoding idempotency-key if-match "
-    b"sec-fetch-site".split()
+    b"sec-fetch-site retinue-cluster".split()
 )
 
 
@@ -199,23 +199,30 @@ class NodeRequest:
             return None
         if must_match.strip() == b"*":
             return Condition(present=True)
-        if not _ENTITY_TAGS.fullmatch(must_match.strip()):
+        if not TAG_LIST.fullmatch(must_match.strip()):
             raise BadRequest('If-Match must be * or versions in quotes, such as "42" or "41", "42".')
-        return Condition(versions=_versions_in(must_match))
-
-    def knows(self, version: int) -> bool:
-        """Whether the client has this version already, by its `If-None-Match`."""
-        header = self.given.get(b"if-none-match")
-        return header is not None and (header.strip() == b"*" or version in _versions_in(header))
+        replica, key = self.node.replica, self.key or ""
+        return Condition(
+            versions=tuple(
+                version
+                for version, epoch in parse_tags(must_match)
+                if epoch is None or names_same_write(replica, key, version, epoch)
+            )
+        )
 
     def request_id(self) -> str:
-        """The `Idempotency-Key`; empty if there is none."""
+        """The `Idempotency-Key`; empty if there is none.
+
+        `"abc"` and `abc` are one key. It is stored as it was first sent, so nodes of any release recognize a retry.
+        """
         header = self.given.get(b"idempotency-key")
         if header is None:
             return ""
         if not _REQUEST_ID.fullmatch(header):
             raise BadRequest("Idempotency-Key must be 1 to 255 visible ASCII characters, without spaces.")
-        return header.decode("ascii")
+        given, log = header.decode("ascii"), self.node.replica.log
+        other = _other_spelling(given)
+        return other if log.request(other) is not None and log.request(given) is None else given
 
     def prefers(self, media_type: str) -> bool:
         """Whether the `Accept` header prefers `media_type` to JSON: by weight, and if both weigh the same, by order."""
@@ -279,10 +286,8 @@ def checked_key(key: object) -> str:
     return key
 
 
-def _versions_in(header: bytes) -> tuple[int, ...]:
-    """The versions among these entity tags; tags of other servers are left out.
-
-    A weak tag (`W/"42"`) counts too, because proxies that compress an answer make its tag weak.
-    """
-    texts = [(quoted or bare).decode("latin-1") for quoted, bare in _ENTITY_TAG.findall(header)]
-    return tuple(int(text) for text in texts if _VERSION.fullmatch(text) and int(text) > 0)
+def _other_spelling(request_id: str) -> str:
+    """A quoted string (RFC 8941) without its quotes, and any other text as a quoted string."""
+    if request_id[0] == '"' and (quoted := _QUOTED_STRING.fullmatch(request_id)):
+        return re.sub(r"\\(.)", r"\1", quoted[1])
+    return '"' + request_id.replace("\\", "\\\\").replace('"', '\\"') + '"'

@@ -98,7 +98,7 @@ PAGE_ROUTES = tuple(HttpRoute("GET", f"/{file.name}", Role.PUBLIC, live.page_fil
 
 ROUTES: tuple[HttpRoute, ...] = (
     _write("PUT", "/kv/{key}", keys.put_key, Annotated[ValueBody, IS_VALUE]),
-    _read("/kv/{key}", keys.get_key, FoundAnswer, query=ReadQuery, errors=_READ_ERRORS),
+    _read("/kv/{key}", keys.get_key, FoundAnswer, query=ReadQuery, errors=(*_READ_ERRORS, 412)),
     _write("DELETE", "/kv/{key}", keys.delete_key),
     _read("/kv", keys.list_keys, PageAnswer, query=ListQuery),
     _write("POST", "/batch", keys.batch, BatchBody),

@@ -60,6 +60,9 @@ Session = Annotated[
         description="The newest session token that was answered: wait for it, and show nothing older.",
     ),
 ]
+ClusterId = Annotated[
+    str, Meta(description="The `Retinue-Cluster` header of an earlier response: a node of another cluster returns 409.")
+]
 
 
 class WriteQuery(msgspec.Struct):
@@ -91,6 +94,7 @@ class ListQuery(msgspec.Struct):
     after: Maybe[str] = UNSET
     limit: Maybe[Annotated[int, Meta(ge=1, le=PAGE_LIMIT)]] = UNSET
     read: Maybe[ListLevel] = UNSET
+    min_version: Maybe[Session] = UNSET
 
 
 class WatchQuery(msgspec.Struct):
@@ -98,6 +102,7 @@ class WatchQuery(msgspec.Struct):
 
     prefix: Maybe[str] = UNSET
     since: Maybe[Since] = UNSET
+    cluster: Maybe[ClusterId] = UNSET
 
 
 class ReplicaQuery(msgspec.Struct):
@@ -287,6 +292,9 @@ class ProblemBody(msgspec.Struct):
     missing: Maybe[list[str]] = UNSET
     without_vote: Maybe[list[str]] = UNSET
     session: Maybe[str] = UNSET
+    current: Maybe[Count] = UNSET
+    cluster: Maybe[str] = UNSET
+    last_version: Maybe[Count] = UNSET
 
 
 def shaped(document: object, shape: type[Shape], refusal: type[BadRequest] = InvalidValue) -> Shape:

@@ -17,6 +17,7 @@ from retinue.errors import BadRequest, NotServing, RetinueError
 from retinue.http.answers import EventStream, encode_json, error_event
 from retinue.http.shapes import ChangeAnswer, Since, WatchQuery
 from retinue.http.values import json_from_stored
+from retinue.node.versions import check_cluster
 from retinue.tokens import Role
 
 if TYPE_CHECKING:
@@ -28,8 +29,12 @@ if TYPE_CHECKING:
 async def watch(request: NodeRequest) -> Response:
     """Follow the changes of keys, as server-sent events."""
     query = request.query(WatchQuery)
-    since = await request.node.watches.begin(_last_event(request, query.get("since")))
-    return EventStream(request, _events(request, query.get("prefix", ""), since), request.node.watches.watcher())
+    node = request.node
+    if "cluster" in query:
+        check_cluster(node.replica, query["cluster"])
+    since = await node.watches.begin(_last_event(request, query.get("since")))
+    events = _events(request, query.get("prefix", ""), since, node.replica.cluster_id)
+    return EventStream(request, events, node.watches.watcher())
 
 
 def _last_event(request: NodeRequest, since: int | None) -> int | None:
@@ -43,15 +48,18 @@ def _last_event(request: NodeRequest, since: int | None) -> int | None:
         raise BadRequest("Last-Event-ID must be the id of an event, which is a version such as 42.") from None
 
 
-async def _events(request: NodeRequest, prefix: str, since: int) -> AsyncGenerator[bytes, None]:
+async def _events(request: NodeRequest, prefix: str, since: int, cluster: str) -> AsyncGenerator[bytes, None]:
     """What the watcher is told, until the node stops, the watch cannot go on, or the token is revoked.
 
     A node that is cut off would say for ever that nothing has happened, so it ends a watch that has become quiet.
+    `cluster` is the id in the response headers. A node that joins later sends it as a field of the stream.
     """
     has_begun = False
     try:
         async for told in request.node.watches.follow(prefix, since):
             request.door.guard.check_role(Role.READ, request)
+            if not cluster and (cluster := request.node.replica.cluster_id):
+                yield b"cluster: %b\n\n" % cluster.encode()
             yield _encoded(told)
             if has_begun and not told.changes and request.node.replica.election.misses_leader:
                 raise NotServing("This node hears no leader that can write, it may be cut off: watch another node.")

@@ -56,6 +56,7 @@ from retinue.node.refusals import (
     write_error,
 )
 from retinue.node.requests import new_answer, resolve
+from retinue.node.versions import check_assigned
 from retinue.node.watches import Watches
 from retinue.settings import Settings
 from retinue.storage.memory import AnyStore
@@ -262,6 +263,9 @@ class Node:
             return self._found(key, replica.read_now(key, local=level == "local"))
         deadline = self.driver.now_ms + (self.settings.write_timeout_ms if timeout_ms is None else timeout_ms)
         if session is not None:
+            # A token of a later epoch comes from a newer leader, which this node will hear from.
+            if session[1] > replica.log.last and session[0] <= replica.epoch:
+                await check_assigned(self.driver, session[1], deadline)
             result = await self._ask(key, SessionRead(0, key, session[0], session[1], deadline))
             if level != "strong":
                 return self._found(key, result, session)
@@ -291,6 +295,12 @@ class Node:
         if not self.replica.serving:
             raise read_error(Reason.RECOVERING, self.leader_url())
 
+    def check_committed_list(self) -> None:
+        """Raise `NotLeader` on a follower, and `NotServing` on a leader that cannot list committed state yet."""
+        if self.replica.leadership is None:
+            raise not_leader("a committed list", self.leader_url())
+        self._refuse_unrecovered()
+
     def scan(self, prefix: str, after: str | None, limit: int, level: str | None) -> Page:
         """Up to `limit` keys with `prefix`, above `after`: a state that really existed, at the page's version.
 
@@ -299,9 +309,7 @@ class Node:
         Raises `NotLeader` if committed state is asked for elsewhere, `NotServing` if this leader has none to show yet.
         """
         if level == "committed":
-            if self.replica.leadership is None:
-                raise not_leader("a committed list", self.leader_url())
-            self._refuse_unrecovered()
+            self.check_committed_list()
         living = (item for item in self.replica.scan(prefix, after) if alive(item[1]) is not None)
         items = next_page(living, limit)
         more = next(living, None) is not None

@@ -18,8 +18,9 @@ from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
 from retinue.core.messages import ROW_BYTES, Row
-from retinue.errors import Compacted, Conflict, NotServing, StorageError
+from retinue.errors import Compacted, NotServing, StorageError
 from retinue.node.driver import Driver
+from retinue.node.versions import wait_until_trusted
 
 BOOKMARK_S = 5.0
 """After so long without a change, a watcher is told how far it has come. That also keeps its connection open, so it is
@@ -32,7 +33,6 @@ about 70 us, so all of them together take about a third of the node's time at mo
 
 PIECE_BYTES = 64 << 10
 RECENT_BYTES = 4 << 20
-POLL_S = 0.02
 
 
 class Told(NamedTuple):
@@ -78,17 +78,8 @@ class Watches:
         It waits for a version that this node does not have yet. Raises `Compacted`, `NotServing`, and `Conflict` for a
         version that no leader has assigned.
         """
-        replica = self._driver.replica
-        deadline = self._driver.now_ms + self._driver.settings.write_timeout_ms
-        while since is not None and replica.log.trusted < since:
-            if replica.serving and since > replica.log.last:
-                raise Conflict(
-                    f"There is no version {since}, the last one is {replica.log.last}: it is of another cluster. List "
-                    "the keys again, then watch from the version of the list."
-                )
-            if self._driver.now_ms >= deadline:
-                raise NotServing(f"This node does not have version {since} yet: watch another node, or try again.")
-            await asyncio.sleep(POLL_S)
+        if since is not None:
+            await wait_until_trusted(self._driver, since)
         durable = await self._driver.durable_prefix()
         self._refuse_if_ended()
         if self.count >= self._most:

@@ -1,0 +1,70 @@
+"""Checks of the versions that clients present: they may be from another cluster, or from a history that was lost."""
+
+from __future__ import annotations
+
+import asyncio
+
+from retinue.core.messages import ReadResult, Reason, StrongRead
+from retinue.core.replica import Replica
+from retinue.errors import Conflict, NotServing
+from retinue.node.driver import Driver
+
+POLL_S = 0.02
+
+
+def check_cluster(replica: Replica, expected: str) -> None:
+    """Raise `Conflict` if this node belongs to a cluster other than `expected`, `NotServing` if it belongs to none."""
+    if not replica.cluster_id:
+        raise NotServing("This node has not joined a cluster yet: use another node, or try again.")
+    if expected != replica.cluster_id:
+        raise Conflict(
+            f"This node belongs to cluster {replica.cluster_id}, and the request is for cluster {expected[:64]!r}. If "
+            "the cluster was recreated, discard its versions and session tokens, and read or list the keys again.",
+            cluster=replica.cluster_id,
+        )
+
+
+def names_same_write(replica: Replica, key: str, version: int, epoch: int) -> bool:
+    """Whether `version` of `key` is certain to be the write that the leader of `epoch` proposed under that version."""
+    if replica.leadership is not None and epoch == replica.epoch:
+        return True
+    row = replica.read_committed(key)
+    return row is not None and (row.version, row.epoch) == (version, epoch)
+
+
+async def check_assigned(driver: Driver, version: int, deadline_ms: float) -> None:
+    """On a leader, refuse a version above its log at once: waiting for it would be in vain.
+
+    A replaced leader lacks committed versions too. So `Conflict` is raised only after followers have confirmed the
+    leadership, and `NotServing` if they do not.
+    """
+    replica = driver.replica
+    if not replica.serving or version <= replica.log.last:
+        return
+    call_id, confirmation = driver.waiting.enter_future(deadline_ms, ReadResult(Reason.TIMEOUT))
+    driver.post(StrongRead(call_id, "", deadline_ms))
+    confirmed = (await confirmation).reason is Reason.OK
+    if version <= replica.log.last:
+        return
+    if not confirmed:
+        raise NotServing(
+            f"This node does not have version {version} and cannot confirm that it still leads: use another node, or "
+            "try again."
+        )
+    raise Conflict(
+        f"There is no version {version}, the last one is {replica.log.last}: it is of another cluster, or it was lost. "
+        "Discard it, and read or list the keys again.",
+        cluster=replica.cluster_id,
+        last_version=replica.log.last,
+        session=f"{replica.epoch}.{replica.log.trusted}",
+    )
+
+
+async def wait_until_trusted(driver: Driver, version: int) -> None:
+    """Wait until the trusted prefix includes `version`. Raises `NotServing` on timeout, and as `check_assigned`."""
+    deadline_ms = driver.now_ms + driver.settings.write_timeout_ms
+    while driver.replica.log.trusted < version:
+        if driver.now_ms >= deadline_ms:
+            raise NotServing(f"This node does not have version {version} yet: use another node, or try again.")
+        await check_assigned(driver, version, deadline_ms)
+        await asyncio.sleep(POLL_S)
