@@ -164,6 +164,13 @@ def test_what_is_no_address(text: str) -> None:
         parse_address(text)
 
 
+@pytest.mark.parametrize("text", ["http://me:SECRET@host:port", "me:SECRET/x@host", "ftp://me:a@SECRET@host"])
+def test_a_refused_address_is_shown_without_its_password(text: str) -> None:
+    with pytest.raises(SettingsError, match=r"\*\*\*@host") as refused:
+        parse_address(text)
+    assert "SECRET" not in refused.value.detail
+
+
 def test_a_token_that_no_header_can_carry() -> None:
     with pytest.raises(SettingsError, match="RETINUE_TOKEN"):
         Servers("a\r\nX: y")

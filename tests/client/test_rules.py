@@ -11,6 +11,7 @@ import pytest
 from retinue import errors
 from retinue.client.exchange import AnswerLost, NotSent, Request, Response
 from retinue.client.rules import KeyValue, Rules, Steps, WriteReceipt
+from retinue.client.watching import Watching
 from retinue.errors import RetinueError
 
 A, B, C = (f"http://10.0.0.{number}:8000" for number in (1, 2, 3))
@@ -22,7 +23,7 @@ NO_LEADER, NO_QUORUM, UNKNOWN = (kind("No.") for kind in (errors.NoLeader, error
 BUSY, DISK_LOW = errors.Overloaded("No."), errors.DiskLowError("No.")
 CONDITION = errors.ConditionFailed("No.", current=4)
 
-Said = dict[str, Any] | Exception
+Said = dict[str, Any] | Exception | Response
 
 
 def leads(url: str) -> RetinueError:
@@ -35,6 +36,8 @@ def rules(*, token: bool = False, retry: bool = True) -> Rules:
 
 
 def respond(said: Said) -> Response:
+    if isinstance(said, Response):
+        return said
     if isinstance(said, RetinueError):
         return Response(said.status, {}, msgspec.json.encode(said.problem()), 0.0)
     assert isinstance(said, dict)
@@ -135,12 +138,16 @@ def test_retries_end() -> None:
 
 
 def test_a_token_goes_only_to_named_nodes() -> None:
-    error, asked = play(put(rules(token=True)), [leads(STRANGER)])
+    error, asked = play(put(rules(token=True, retry=False)), [leads(STRANGER), leads(STRANGER), DOWN])
     assert type(error) is errors.NotLeader
     assert STRANGER in error.detail
-    assert [request.address.url for request in asked] == [A]
-    error, _ = play(put(rules(token=True)), [UNKNOWN, leads(STRANGER)])
+    assert [request.address.url for request in asked] == [A, B, C]
+    hurried = Rules(f"{A},{B}", shows_token=True, timeout_s=0.02, retry=True)
+    error, _ = play(put(hurried), [UNKNOWN, leads(STRANGER)])
     assert type(error) is errors.QuorumTimeout
+    # B is a proxy of the leader.
+    receipt, asked = play(put(rules(token=True)), [leads(STRANGER), dict(RECEIPT)])
+    assert (receipt.version, asked[-1].address.url) == (7, B)
     _, asked = play(put(rules()), [leads(STRANGER), dict(RECEIPT)])
     assert asked[-1].address.url == STRANGER
 
@@ -182,7 +189,7 @@ def test_a_list_has_the_writes_of_its_client() -> None:
     assert (listing.next, listing.version) == (None, 8)
     assert [request.path for request in asked] == [
         "/kv?prefix=p%2F&limit=1000",
-        "/kv?prefix=p%2F&limit=1000&read=committed",
+        "/kv?prefix=p%2F&limit=1000&read=committed&min_version=7",
         "/kv?prefix=p%2F&after=b&limit=1000",
     ]
 
@@ -194,9 +201,89 @@ def test_nothing_is_older_than_a_list_that_was_read() -> None:
     last: Said = {"items": [], "next": None, "version": 9}
     _, asked = play(client.scan(), [first, DOWN, old, last])
     assert [request.path for request in asked[1:]] == ["/kv?after=a&limit=1000"] * 2 + [
-        "/kv?after=a&limit=1000&read=committed"
+        "/kv?after=a&limit=1000&read=committed&min_version=9"
     ]
     assert next(read(client)).path == "/kv/color?min_version=9"
+
+
+def test_a_stale_list_of_a_replaced_leader_is_not_accepted() -> None:
+    client = rules()
+    play(put(client), [dict(RECEIPT)])
+    stale: Said = {"items": [], "next": None, "version": 6}
+    fresh: Said = {"items": [{"key": "color", "value": "blue", "version": 7}], "next": None, "version": 7}
+    listing, asked = play(client.scan(), [stale, stale, leads(C), fresh])
+    assert (len(listing), asked[-1].address.url) == (1, C)
+
+
+@pytest.mark.parametrize("status", [500, 502, 503, 504, 520])
+@pytest.mark.parametrize("body", [b"", b"<html>Bad Gateway</html>", b'{"message": "no healthy upstream"}'])
+def test_a_5xx_of_a_proxy_is_a_lost_response(status: int, body: bytes) -> None:
+    failed = Response(status, {}, body, 0.0)
+    assert type(play(put(rules(retry=False)), [failed])[0]) is errors.QuorumTimeout
+    assert type(play(read(rules(retry=False)), [failed] * 3)[0]) is errors.Unreachable
+    receipt, asked = play(put(rules()), [failed, dict(RECEIPT)])
+    assert receipt.version == 7
+    assert asked[0].headers["Idempotency-Key"] == asked[1].headers["Idempotency-Key"]
+
+
+@pytest.mark.parametrize(
+    "said",
+    [Response(200, {}, b'{"status":"succ', 0.0), {"ok": True}, RetinueError("This node failed.", outcome="unknown")],
+    ids=["cut short", "another server", "internal error"],
+)
+def test_a_write_without_a_receipt_has_an_unknown_outcome(said: Said) -> None:
+    assert type(play(put(rules(retry=False)), [said])[0]) is errors.QuorumTimeout
+
+
+def test_a_late_response_of_the_old_cluster_does_not_bring_it_back() -> None:
+    client = rules()
+    play(put(client), [{**RECEIPT, "headers": {"retinue-cluster": "old"}}])
+    late = put(client)
+    next(late)
+    play(put(client), [{**RECEIPT, "version": 2, "session": "1.2", "headers": {"retinue-cluster": "new"}}])
+    with pytest.raises(StopIteration):
+        late.send(respond({**RECEIPT, "session": "1.8", "headers": {"retinue-cluster": "old"}}))
+    request = next(read(client))
+    assert (request.path, request.headers) == ("/kv/color?min_version=1.2", {"retinue-cluster": "new"})
+
+
+def test_a_session_that_the_leader_has_lost_starts_again() -> None:
+    client = rules()
+    play(put(client), [{**RECEIPT, "headers": {"retinue-cluster": "same"}}])
+    unknown = errors.Conflict("No.", cluster="same", last_version=8, session="1.8")
+    assert type(play(read(client, token="1.99"), [unknown])[0]) is errors.Conflict
+    assert client.session == "1.7"
+    lost = errors.Conflict("No.", cluster="same", last_version=5, session="2.5")
+    found, asked = play(read(client), [lost, {"key": "color", "value": "red", "version": 3}])
+    assert (found.value, asked[-1].path) == ("red", "/kv/color?min_version=2.5")
+
+
+def event(version: int, key: str, value: object = None, *, last: bool = True) -> bytes:
+    data = {"key": key, "version": version, "epoch": 1} | ({} if value is None else {"value": value})
+    name = b"delete" if value is None else b"put"
+    return (b"id: %d\n" % version if last else b"") + b"event: %b\ndata: %b\n\n" % (name, msgspec.json.encode(data))
+
+
+STREAM = Response(200, {"content-type": "text/event-stream"}, b"", 0.0)
+
+
+def test_a_watch_delivers_every_change_of_a_key_in_one_version_once() -> None:
+    watching = Watching(rules(), "", None)
+    play(watching.connect(), [{"items": [], "next": None, "version": 4}, STREAM])
+    begun = event(5, "k", 1, last=False) + event(5, "k", last=False) + event(5, "k", 2, last=False)
+    assert watching.feed(begun) == []
+    _, asked = play(watching.connect(), [STREAM])
+    assert asked[0].path == "/watch?since=4"
+    changes = watching.feed(begun + event(5, "k", 3))
+    assert [(change.value, change.deleted) for change in changes] == [(1, False), (None, True), (2, False), (3, False)]
+
+
+def test_a_watch_shows_nothing_older_than_a_later_page_of_its_list() -> None:
+    watching = Watching(rules(), "", None)
+    first: Said = {"items": [{"key": "a", "value": 0, "version": 1}], "next": "a", "version": 4}
+    play(watching.connect(), [first, {"items": [], "next": None, "version": 7}, STREAM])
+    changes = watching.feed(event(5, "b", 1) + event(6, "a", 1) + event(7, "b") + event(8, "b", 2))
+    assert [(change.key, change.version) for change in changes] == [("a", 6), ("b", 8)]
 
 
 def test_a_change_of_one_node_goes_nowhere_else() -> None:

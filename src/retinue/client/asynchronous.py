@@ -13,13 +13,18 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from types import TracebackType
 from typing import Any, Self, TypeVar, Unpack, cast
+from weakref import WeakSet
 
 import httptools
 
+from retinue.client.admission import Admission
+from retinue.client.arguments import access_token, whole_number
 from retinue.client.exchange import (
     EVENTS,
     IDLE_LIMIT_S,
@@ -33,12 +38,15 @@ from retinue.client.exchange import (
     reason_of,
     tls_context,
 )
+from retinue.client.loops import PerLoop
 from retinue.client.rules import KeyValue, Listing, Rules, Steps, WriteOptions, WriteReceipt
-from retinue.client.watching import SILENCE_S, KeyChange, Watching
+from retinue.client.watching import SILENCE_S, ClientClosed, KeyChange, Watching
+from retinue.errors import SettingsError
 from retinue.tokens import checked
 
 CONNECT_TIMEOUT_S = 5.0
 DEFAULT_TIMEOUT_S = 30.0
+DEFAULT_MAX_IN_FLIGHT = 100
 ANSWER_LIMIT_BYTES = 256 << 20
 UNREAD_BYTES = 1 << 20
 """How much of a stream waits for its reader, about, before the server has to wait."""
@@ -47,11 +55,26 @@ T = TypeVar("T")
 
 
 class AsyncClient:
-    """A client of a retinue cluster for asyncio. It takes the same arguments and does the same as `Client`."""
+    """A client of a retinue cluster for asyncio. It takes the arguments of `Client`, and does the same.
 
-    def __init__(self, nodes: str, *, token: str = "", timeout_s: float = 10.0, retry: bool = True) -> None:
+    At most `max_in_flight` writes and as many reads run at a time, each on a connection; the others wait their turn.
+    Several event loops may use one client, at once or one after another. Each has its own connections and limit.
+    """
+
+    def __init__(
+        self,
+        nodes: str | Iterable[str],
+        *,
+        token: str = "",
+        timeout_s: float = 10.0,
+        retry: bool = True,
+        max_in_flight: int = DEFAULT_MAX_IN_FLIGHT,
+    ) -> None:
+        token, limit = checked(access_token(token)), whole_number(max_in_flight, "max_in_flight")
+        if limit < 1:
+            raise SettingsError(f"max_in_flight must be 1 or more, not {limit}.")
         self._rules = Rules(nodes, shows_token=bool(token), timeout_s=timeout_s, retry=retry)
-        self._servers = Servers(token)
+        self._loops = PerLoop(partial(_LoopState, token, limit, self._rules.timeout_s))
 
     async def put(
         self,
@@ -63,36 +86,45 @@ class AsyncClient:
         **options: Unpack[WriteOptions],
     ) -> WriteReceipt:
         """As `Client.put`."""
-        return await self._perform(self._rules.put(key, value, if_version=if_version, if_absent=if_absent, **options))
+        return await self._write(self._rules.put(key, value, if_version=if_version, if_absent=if_absent, **options))
 
-    async def get(self, key: str, *, read: str = "", min_version: str = "") -> KeyValue | None:
+    async def get(self, key: str, *, read: str = "", min_version: str | int = "") -> KeyValue | None:
         """As `Client.get`."""
-        return await self._perform(self._rules.get(key, read=read, min_version=min_version))
+        return await self._read(self._rules.get(key, read=read, min_version=min_version))
 
     async def delete(self, key: str, *, if_version: int | None = None, **options: Unpack[WriteOptions]) -> WriteReceipt:
         """As `Client.delete`."""
-        return await self._perform(self._rules.delete(key, if_version=if_version, **options))
+        return await self._write(self._rules.delete(key, if_version=if_version, **options))
 
     async def scan(self, prefix: str = "", *, after: str = "", limit: int | None = None) -> Listing:
         """As `Client.scan`."""
-        return await self._perform(self._rules.scan(prefix, after=after, limit=limit))
+        return await self._read(self._rules.scan(prefix, after=after, limit=limit))
 
     async def batch(
         self, puts: Mapping[str, object], deletes: Iterable[str] = (), **options: Unpack[WriteOptions]
     ) -> WriteReceipt:
         """As `Client.batch`."""
-        return await self._perform(self._rules.batch(puts, deletes, **options))
+        return await self._write(self._rules.batch(puts, deletes, **options))
 
     async def watch(self, prefix: str = "", *, since: int | None = None) -> AsyncGenerator[KeyChange, None]:
         """As `Client.watch`."""
-        watching, stream = Watching(self._rules, prefix, since), AsyncEventStream(self._servers)
+        servers = (await self._loops.get()).servers
+        watching, stream = Watching(self._rules, prefix, since), AsyncEventStream(servers)
+
+        async def send(request: Request) -> Response:
+            if servers.closed:
+                raise ClientClosed
+            return await stream.send(request)
+
         try:
-            while not self._servers.closed:
-                for change in await self._perform(watching.connect(), stream.send):
+            while not servers.closed:
+                for change in await _perform(watching.connect(), send):
                     yield change
                 while piece := await stream.read():
                     for change in watching.feed(piece):
                         yield change
+        except ClientClosed:
+            return
         finally:
             stream.close()
 
@@ -104,11 +136,12 @@ class AsyncClient:
         self, method: str, path: str, body: object = None, *, timeout_s: float | None = None
     ) -> dict[str, Any]:
         """As `Client.request`."""
-        return await self._perform(self._rules.request(method, path, body, timeout_s))
+        perform = self._read if method.upper() == "GET" else self._write
+        return await perform(self._rules.request(method, path, body, timeout_s))
 
     async def close(self) -> None:
-        """Close the connections."""
-        self._servers.close()
+        """Close the connections, and end the watches."""
+        self._loops.close()
 
     async def __aenter__(self) -> Self:
         return self
@@ -118,22 +151,43 @@ class AsyncClient:
     ) -> None:
         await self.close()
 
-    async def _perform(self, steps: Steps[T], send: Callable[[Request], Awaitable[Response]] | None = None) -> T:
-        """Carry the requests of an operation to their nodes."""
-        send = send or self._servers.send
-        try:
-            request = next(steps)
-            while True:
-                await asyncio.sleep(request.pause_s)
-                try:
-                    response = await send(request)
-                except (NotSent, AnswerLost) as failure:
-                    request = steps.throw(failure)
-                else:
-                    request = steps.send(response)
-        except StopIteration as end:
-            result: T = end.value
-            return result
+    async def _read(self, steps: Steps[T]) -> T:
+        state = await self._loops.get()
+        async with state.reads:
+            return await _perform(steps, state.servers.send)
+
+    async def _write(self, steps: Steps[T]) -> T:
+        state = await self._loops.get()
+        async with state.writes:
+            return await _perform(steps, state.servers.send)
+
+
+class _LoopState:
+    """What a client has in one event loop. Reads have their own limit, so they go on while writes wait for a leader."""
+
+    def __init__(self, token: str, max_in_flight: int, timeout_s: float) -> None:
+        self.servers = Servers(token)
+        self.reads, self.writes = Admission(max_in_flight, timeout_s), Admission(max_in_flight, timeout_s)
+
+    def close(self) -> None:
+        self.servers.close()
+
+
+async def _perform(steps: Steps[T], send: Callable[[Request], Awaitable[Response]]) -> T:
+    """Carry the requests of an operation to their nodes."""
+    try:
+        request = next(steps)
+        while True:
+            await asyncio.sleep(request.pause_s)
+            try:
+                response = await send(request)
+            except (NotSent, AnswerLost) as failure:
+                request = steps.throw(failure)
+            else:
+                request = steps.send(response)
+    except StopIteration as end:
+        result: T = end.value
+        return result
 
 
 class ServerConnection(asyncio.Protocol):
@@ -365,7 +419,10 @@ class AsyncEventStream:
             return await self._servers.send(request)
         self.close()
         connection = self._connection = self._servers.at(request.address).stream()
-        return await connection.send(request)
+        response = await connection.send(request)
+        if self._servers.closed:  # It happened while the connection was being opened.
+            connection.close()
+        return response
 
     async def read(self) -> bytes:
         """What comes next; nothing once the node has ended the answer or is silent, or the client is closed."""
@@ -385,7 +442,8 @@ class Pool:
     def __init__(self, address: Address, headers: Mapping[str, str] | None = None) -> None:
         self.address = address
         self._headers = dict(headers or {})
-        self._idle: list[ServerConnection] = []
+        self._idle: deque[ServerConnection] = deque()
+        self._streams: WeakSet[_EventConnection] = WeakSet()
         self._closed = False
 
     @property
@@ -432,19 +490,25 @@ class Pool:
 
     def stream(self) -> _EventConnection:
         """A connection of its own, for an answer without an end."""
-        return _EventConnection(self.address, self._headers)
+        connection = _EventConnection(self.address, self._headers)
+        self._streams.add(connection)
+        return connection
 
     def close(self) -> None:
         """Hang up on all connections; those in use as soon as they have their answer."""
         self._closed = True
         while self._idle:
             self._idle.pop().close()
+        for connection in list(self._streams):
+            connection.close()
 
     def _take(self) -> ServerConnection:
         oldest_s = time.perf_counter() - IDLE_LIMIT_S
+        while self._idle and self._idle[0].used_s < oldest_s:
+            self._idle.popleft().close()
         while self._idle:
             connection = self._idle.pop()
-            if connection.connected and connection.used_s >= oldest_s:
+            if connection.connected:
                 return connection
             connection.close()
         return ServerConnection(self.address, self._headers)
@@ -465,7 +529,11 @@ class Servers:
     def at(self, url: str | Address) -> Pool:
         """The connections to the server at an address. Raises `SettingsError` for text that is no address."""
         address = parse_address(url) if isinstance(url, str) else url
-        return self._pools.setdefault(address, Pool(address, self._headers))
+        if address not in self._pools:
+            self._pools[address] = Pool(address, self._headers)
+            if self.closed:
+                self._pools[address].close()
+        return self._pools[address]
 
     async def send(self, request: Request) -> Response:
         """Send a request to its server, and wait for the answer. Raises `NotSent` and `AnswerLost`."""

@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 import http.client
+import math
+import os
+import select
+import socket
 import time
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from types import TracebackType
 from typing import Any, Self, TypeVar, Unpack
 
 from msgspec import structs
 
+from retinue.client.arguments import access_token
 from retinue.client.exchange import (
     EVENTS,
     IDLE_LIMIT_S,
@@ -26,7 +32,7 @@ from retinue.client.exchange import (
     tls_context,
 )
 from retinue.client.rules import KeyValue, Listing, Rules, Steps, WriteOptions, WriteReceipt
-from retinue.client.watching import SILENCE_S, KeyChange, Watching
+from retinue.client.watching import SILENCE_S, ClientClosed, KeyChange, Watching
 from retinue.tokens import checked
 
 DEFAULT_TIMEOUT_S = 10.0
@@ -36,11 +42,11 @@ T = TypeVar("T")
 
 
 class Client:
-    """A client of a retinue cluster. Threads may share it.
+    """A client of a retinue cluster. Threads may share it, and a forked process may go on using it.
 
-    `nodes` are the addresses of the nodes, separated by commas. Name all of them: the client finds the leader among
-    them, also after another node was promoted. Reads go to the first node that answers, and show at least what this
-    client has written and read before, whichever node that is. `token` is shown only to the nodes that are named here.
+    `nodes` are the addresses of the nodes, as a list or separated by commas. Name all of them: the client finds the
+    leader among them, also after another node was promoted. Reads go to the first node that answers, and show at least
+    what this client has written and read before, whichever node that is. `token` is sent only to the nodes named here.
 
     An operation that a node refused for the moment, or whose outcome is unknown, is tried again for up to `timeout_s`
     seconds, under one request id, so that nothing is written twice. With `retry=False` the client still looks for the
@@ -49,8 +55,9 @@ class Client:
     """
 
     def __init__(
-        self, nodes: str, *, token: str = "", timeout_s: float = DEFAULT_TIMEOUT_S, retry: bool = True
+        self, nodes: str | Iterable[str], *, token: str = "", timeout_s: float = DEFAULT_TIMEOUT_S, retry: bool = True
     ) -> None:
+        token = access_token(token)
         self._rules = Rules(nodes, shows_token=bool(token), timeout_s=timeout_s, retry=retry)
         self._connections = Connections(token)
 
@@ -72,11 +79,11 @@ class Client:
         """
         return self._perform(self._rules.put(key, value, if_version=if_version, if_absent=if_absent, **options))
 
-    def get(self, key: str, *, read: str = "", min_version: str = "") -> KeyValue | None:
+    def get(self, key: str, *, read: str = "", min_version: str | int = "") -> KeyValue | None:
         """The value of a key with its version; `None` for a key without a value.
 
         `read`: "committed" or "strong" ask the leader, "local" any node for whatever it has. `min_version`: the session
-        token of another client, to see what that client has seen.
+        token of another client, or a version, to see what that client has seen.
         """
         return self._perform(self._rules.get(key, read=read, min_version=min_version))
 
@@ -102,7 +109,7 @@ class Client:
 
         It goes on at another node when the watched node is gone, and raises an error when no node has answered
         for `timeout_s`. `since`: only the changes after this version; raises `Compacted` where some of them are no
-        longer known.
+        longer known, and `Conflict` when the cluster was recreated.
         """
         watching, stream = Watching(self._rules, prefix, since), EventStream(self._connections)
         try:
@@ -110,6 +117,8 @@ class Client:
                 yield from self._perform(watching.connect(), stream.send)
                 while piece := stream.read():
                     yield from watching.feed(piece)
+        except ClientClosed:
+            return
         finally:
             stream.close()
 
@@ -126,7 +135,7 @@ class Client:
         return self._perform(self._rules.request(method, path, body, timeout_s))
 
     def close(self) -> None:
-        """Close the connections."""
+        """Close the connections, and end the watches."""
         self._connections.close()
 
     def __enter__(self) -> Self:
@@ -143,7 +152,8 @@ class Client:
         try:
             request = next(steps)
             while True:
-                time.sleep(request.pause_s)
+                if request.pause_s:
+                    time.sleep(request.pause_s)
                 try:
                     response = send(request)
                 except (NotSent, AnswerLost) as failure:
@@ -183,7 +193,7 @@ def call(
     try:
         return connections.send(request)
     except (NotSent, AnswerLost) as failure:
-        raise explained(failure, url, method) from None
+        raise explained(failure, request.address.url, method) from None
     finally:
         connections.close()
 
@@ -191,13 +201,15 @@ def call(
 class Connections:
     """Connections that are used again, each for one request at a time: threads may share this object.
 
+    A forked process opens connections of its own: on a shared one, it would read the responses of other processes.
     `token` goes with every request. Raises `SettingsError` for a token that no header can carry.
     """
 
     def __init__(self, token: str = "") -> None:
         self.closed = False
         self._headers = {"Authorization": f"Bearer {checked(token)}"} if token else {}
-        self._idle: dict[Address, list[tuple[float, http.client.HTTPConnection]]] = {}
+        self._idle: dict[tuple[int, Address], deque[tuple[float, http.client.HTTPConnection]]] = {}
+        self.streams: set[EventStream] = set()
 
     def send(self, request: Request) -> Response:
         """Send one request and read the whole answer. Raises `NotSent` and `AnswerLost`."""
@@ -206,10 +218,10 @@ class Connections:
             response = self.begin(connection, request)
             content = response.read()
         ended_s = time.perf_counter()
+        if connection.sock is not None:  # None: the server closes the connection after this answer
+            self._idle.setdefault((os.getpid(), request.address), deque()).append((ended_s, connection))
         if self.closed:
-            connection.close()
-        elif connection.sock is not None:  # None: the server closes the connection after this answer
-            self._idle.setdefault(request.address, []).append((ended_s, connection))
+            self._close_idle(math.inf)
         return Response(response.status, _named(response), content, ended_s)
 
     def begin(self, connection: http.client.HTTPConnection, request: Request) -> http.client.HTTPResponse:
@@ -221,19 +233,28 @@ class Connections:
     def close(self) -> None:
         """Close all connections; those in use as soon as they have their answer."""
         self.closed = True
-        for connections in self._idle.values():
-            while connections:
-                connections.pop()[1].close()
+        self._close_idle(math.inf)
+        for stream in self.streams.copy():
+            stream.interrupt()
+
+    def _close_idle(self, used_before_s: float) -> None:
+        """Close the connections that were last used before this time, and this process's copies of inherited ones."""
+        own_pid = os.getpid()
+        for (pid, _), idle in self._idle.copy().items():
+            with suppress(IndexError):  # There is none left, which another thread may cause at any time.
+                while idle[0][0] < used_before_s or pid != own_pid:
+                    idle.popleft()[1].close()
 
     def _take(self, address: Address, timeout_s: float) -> http.client.HTTPConnection:
         """A connection that is open: one used a moment ago, else a new one."""
-        idle = self._idle.get(address, [])
-        while idle:
-            used_s, connection = idle.pop()
-            if connection.sock is not None and time.perf_counter() - used_s < IDLE_LIMIT_S:
-                connection.sock.settimeout(timeout_s)
-                return connection
-            connection.close()
+        self._close_idle(time.perf_counter() - IDLE_LIMIT_S)
+        with suppress(KeyError, IndexError):
+            while True:
+                _, connection = self._idle[os.getpid(), address].pop()
+                if not _is_dropped(connection.sock):
+                    connection.sock.settimeout(timeout_s)
+                    return connection
+                connection.close()
         return _dialled(address, timeout_s)
 
 
@@ -244,15 +265,21 @@ class EventStream:
         self._connections = connections
         self._connection: http.client.HTTPConnection | None = None
         self._response: http.client.HTTPResponse | None = None
+        self._socket: socket.socket | None = None
+        self._pid = 0
 
     def send(self, request: Request) -> Response:
-        """As `Connections.send`; where the answer is a stream, `read` goes on."""
+        """As `Connections.send`; where the answer is a stream, `read` goes on. Raises `ClientClosed`."""
+        if self._connections.closed:
+            raise ClientClosed
         if request.headers.get("Accept") != EVENTS:
             return self._connections.send(request)
         self.close()
         connection = self._connection = _dialled(request.address, request.timeout_s)
         with _closed_if_it_fails(connection):
-            sock = connection.sock  # The connection forgets it where the server will close it.
+            sock = self._socket = connection.sock  # The connection forgets it where the server will close it.
+            self._pid = os.getpid()
+            self._connections.streams.add(self)
             response = self._response = self._connections.begin(connection, request)
             begun = Response(response.status, _named(response), b"", time.perf_counter())
             if begun.is_stream:
@@ -261,16 +288,29 @@ class EventStream:
             return structs.replace(begun, body=response.read())
 
     def read(self) -> bytes:
-        """What comes next; nothing once the node has ended the answer or is silent, or the client is closed."""
+        """What comes next; nothing once the stream has ended or is silent, the client is closed, or after a fork."""
         assert self._response is not None, "a stream has begun"
+        if self._is_over():
+            return b""
         try:
             piece = self._response.read1(PIECE_BYTES)
         except (OSError, http.client.HTTPException):
             return b""
-        return b"" if self._connections.closed else piece
+        return b"" if self._is_over() else piece
+
+    def _is_over(self) -> bool:
+        return self._connections.closed or self._pid != os.getpid()
+
+    def interrupt(self) -> None:
+        """Wake a thread that waits in `read`. A shutdown affects all copies of a socket, so a child leaves it alone."""
+        if self._socket is not None and self._pid == os.getpid():
+            with suppress(OSError):
+                # The method of a TLS socket would take its TLS layer away from the thread that reads.
+                socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
 
     def close(self) -> None:
         """Hang up."""
+        self._connections.streams.discard(self)
         if self._response is not None:
             self._response.close()
         if self._connection is not None:
@@ -290,6 +330,15 @@ def _dialled(address: Address, timeout_s: float) -> http.client.HTTPConnection:
     except (OSError, UnicodeError) as error:
         raise NotSent(reason_of(error)) from None
     return connection
+
+
+def _is_dropped(sock: socket.socket) -> bool:
+    """Whether the server has closed an idle connection. A write that is sent on it would have an unknown outcome."""
+    if not hasattr(select, "poll"):
+        return bool(select.select([sock], [], [], 0)[0])
+    poller = select.poll()
+    poller.register(sock, select.POLLIN)
+    return bool(poller.poll(0))
 
 
 @contextmanager

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import ssl
 from collections.abc import Mapping
 from functools import cache
@@ -62,7 +63,8 @@ def parse_address(url: str) -> Address:
         parts, port = urlsplit(""), None
     host, well_formed = parts.hostname or "", is_visible(text) and port != 0
     if parts.scheme not in ("http", "https") or not host or not well_formed or parts.query or parts.fragment:
-        raise SettingsError(f"{url!r} is not the address of a server: give one such as http://127.0.0.1:8000.")
+        shown = re.sub(r"(?s)^(\s*[\w+.-]+://)?.*@", r"\1***@", url)
+        raise SettingsError(f"{shown!r} is not the address of a server: give one such as http://127.0.0.1:8000.")
     tls = parts.scheme == "https"
     return Address(host, port or (443 if tls else 80), parts.path.rstrip("/"), tls)
 
@@ -104,6 +106,16 @@ class Response(msgspec.Struct, frozen=True):
     def is_stream(self) -> bool:
         """Whether the answer is a stream of events. It has no end, so `body` is empty."""
         return self.headers.get("content-type", "").startswith(EVENTS)
+
+    @property
+    def cluster(self) -> str:
+        """The id of the node's cluster; empty if the node has not joined one, or is of an earlier release."""
+        return self.headers.get("retinue-cluster", "")
+
+    @property
+    def is_gateway_error(self) -> bool:
+        """Whether this is a 5xx that no node wrote. A proxy sends those also after the node has handled the request."""
+        return self.status >= 500 and not str(self.told.get("type")).startswith("urn:retinue:")
 
     @property
     def told(self) -> dict[str, Any]:

@@ -1,0 +1,68 @@
+"""One resource for each event loop: a connection works only in the loop, and the process, that opened it."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import AsyncGenerator, Callable
+from contextlib import suppress
+from typing import Generic, Protocol, TypeVar
+
+
+class _Closable(Protocol):
+    def close(self) -> None: ...
+
+
+Resource = TypeVar("Resource", bound=_Closable)
+
+
+class PerLoop(Generic[Resource]):
+    """Creates a resource in each loop that asks for one, and closes it when that loop shuts down.
+
+    What a forked child inherits is never closed there: the loop's epoll instance is shared with the parent, so closing
+    a transport would unregister the parent's socket.
+    """
+
+    def __init__(self, create: Callable[[], Resource]) -> None:
+        self._create = create
+        self._closed = False
+        self._entries: dict[tuple[int, asyncio.AbstractEventLoop], tuple[Resource, AsyncGenerator[None, None]]] = {}
+
+    async def get(self) -> Resource:
+        """The resource of the running loop."""
+        key = os.getpid(), asyncio.get_running_loop()
+        if (entry := self._entries.get(key)) is not None:
+            return entry[0]
+        for pid, loop in self._entries.copy():
+            if pid == key[0] and loop.is_closed():
+                self._entries.pop((pid, loop), None)
+        resource = self._create()
+        finalizer = _close_at_shutdown(resource)
+        self._entries[key] = resource, finalizer
+        if self._closed:
+            resource.close()
+        await anext(finalizer)
+        return resource
+
+    def close(self) -> None:
+        """Close all resources, each in its own loop, and those that are created later at once."""
+        self._closed = True
+        running = asyncio.get_running_loop()
+        for (pid, loop), (resource, _) in self._entries.copy().items():
+            if pid != os.getpid():
+                continue
+            if loop is running:
+                resource.close()
+            else:
+                with suppress(RuntimeError):  # That loop is closed.
+                    loop.call_soon_threadsafe(resource.close)
+
+
+async def _close_at_shutdown(resource: _Closable) -> AsyncGenerator[None, None]:
+    """A loop has no shutdown callbacks, but `asyncio.run` closes suspended generators while the loop still runs."""
+    pid = os.getpid()
+    try:
+        yield
+    finally:
+        if pid == os.getpid():
+            resource.close()

@@ -1,0 +1,89 @@
+"""A client that outlives its cluster: the same address, other data, and version numbers that start again."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+
+import pytest
+
+from retinue import Client
+from retinue.errors import ConditionFailed, Conflict
+from tests.serving import Host, StartLeader, lone_leader
+
+
+class Recreatable:
+    def __init__(self, host: Host) -> None:
+        self.host = host
+        self.served = lone_leader(host)
+        self.url = self.served.door.url
+
+    def recreate(self, *writes: tuple[str, object]) -> None:
+        self.host.stop(self.served)
+        self.served = lone_leader(self.host, port=self.served.door.port)
+        for key, value in writes:
+            self.served("PUT", f"/kv/{key}", {"value": value}).checked()
+
+
+@pytest.fixture
+def node(host: Host) -> Iterator[Recreatable]:
+    started = Recreatable(host)
+    yield started
+    host.stop(started.served)
+
+
+def test_reads_and_writes_continue_in_the_new_cluster(node: Recreatable, caplog: pytest.LogCaptureFixture) -> None:
+    with Client(node.url, retry=False) as client:
+        for operation, expected in (
+            (lambda: client.get("k").value, "new"),
+            (lambda: [item.value for item in client.scan()], ["new"]),
+            (lambda: client.put("k", "own") and client.get("k").value, "own"),
+        ):
+            for _ in range(5):
+                client.put("k", "old")
+            node.recreate(("k", "new"))
+            assert operation() == expected
+    assert caplog.text.count("The cluster was recreated") == 3
+
+
+def test_a_version_of_the_old_cluster_fails_as_a_condition(node: Recreatable) -> None:
+    with Client(node.url) as client:
+        version = client.put("k", "old").version
+        node.recreate(("k", "new"))
+        with pytest.raises(ConditionFailed) as failed:
+            client.put("k", "overwritten", if_version=version)
+        assert failed.value.fields["current"] == version
+        assert client.put("k", "newer", if_version=client.get("k").version).committed
+
+
+@pytest.mark.parametrize("further_writes", [0, 10], ids=["behind the watch", "ahead of the watch"])
+def test_a_watch_lists_the_new_cluster(node: Recreatable, further_writes: int) -> None:
+    with Client(node.url) as client, closing(client.watch("a/")) as changes:
+        version = client.put("a/same-version", "old").version
+        client.put("a/gone", 1)
+        assert [next(changes).key for _ in range(2)] == ["a/gone", "a/same-version"]
+        with closing(client.watch("a/", since=version)) as only_changes:
+            assert next(only_changes).key == "a/gone"
+            node.recreate(("a/same-version", "new"), *[("b", 1)] * further_writes)
+            client.put("a/z", 1)
+            with pytest.raises(Conflict, match="recreated"):
+                next(only_changes)
+        shown = [next(changes) for _ in range(3)]
+        assert [(change.key, change.value) for change in shown] == [
+            ("a/gone", None),
+            ("a/same-version", "new"),
+            ("a/z", 1),
+        ]
+        client.put("a/z", 2)
+        assert next(changes).value == 2
+
+
+def test_a_leftover_node_of_the_old_cluster_is_passed_over(node: Recreatable, start_leader: StartLeader) -> None:
+    leftover = start_leader()
+    leftover("PUT", "/kv/k", {"value": "old"})
+    with Client(f"{leftover.door.url},{node.url}") as client:
+        assert client.get("k").value == "old"
+        # Only a leader takes writes; here both nodes lead, so the test chooses.
+        client._rules._leader = client._rules.named[1]
+        client.put("k", "new")
+        assert client.get("k").value == "new"
