@@ -7,7 +7,6 @@ import pytest
 
 from retinue.links.frames import FrameError
 from retinue.links.handshake import (
-    PROTOCOL,
     Challenge,
     Hello,
     Identity,
@@ -90,10 +89,10 @@ def test_sentences_for_misconfigured_nodes() -> None:
     assert "is follower2, the caller takes it for follower1" in refuse_name(called, renamed)
     welcome = make_welcome(challenge, called, renamed, SECRET)
     assert "is follower2, not follower1" in refuse_welcome(welcome, called, challenge, SECRET)
-    newer = msgspec.structs.replace(called, protocol=PROTOCOL + 1)
-    assert f"speaks version {PROTOCOL + 1}" in refuse_hello(newer, challenge, FOLLOWER, SECRET)
+    newer = Hello(99, "cluster-1", "node-a", "leader", "follower1", MEMBERS, called.nonce)
+    assert "speaks version 99" in refuse_hello(newer, challenge, FOLLOWER, SECRET)
     assert "speaks version 9" in refuse_challenge(Challenge(9, challenge.nonce))
-    assert "wrong size" in refuse_challenge(Challenge(PROTOCOL, b""))
+    assert "wrong size" in refuse_challenge(Challenge(6, b""))
 
 
 @pytest.mark.parametrize("payload", [b"", b"\xc1", msgspec.msgpack.encode(["append", 1, 1, 0, []])])

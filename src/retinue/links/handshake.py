@@ -1,8 +1,11 @@
 """How two nodes get to know each other on a new connection, before anything else passes.
 
-    acceptor  Challenge(protocol, nonce)
-    dialer    Hello(protocol, who I am, who I take you for, all members, my nonce, proof)
+    acceptor  Challenge(oldest protocol, nonce, newest protocol)
+    dialer    Offer(protocol, who I am, who I take you for, all members, my nonce, proof, both ranges of protocols)
     acceptor  Welcome(who I am, what I have promised, proof)   or   Refusal(sentence)
+
+The link speaks the newest version of the protocol that both nodes know. A node from before the negotiation names no
+newest version in its challenge, ignores that of another node, and sends and expects a `Hello` in place of an `Offer`.
 
 A proof is an HMAC-SHA256, keyed with the secret that all nodes share, over both nonces and over everything the frame
 says. The two directions have different labels, so that a proof cannot be sent back to its maker. A refusal is not
@@ -15,12 +18,33 @@ from __future__ import annotations
 
 import hmac
 import secrets
+from typing import NamedTuple
 
 import msgspec
 
 from retinue.links.frames import FrameError
 
-PROTOCOL = 6
+
+class Protocols(NamedTuple):
+    """The versions of the peer protocol that a node speaks: these two, and all between."""
+
+    oldest: int
+    newest: int
+
+    def __str__(self) -> str:
+        return f"version {self.oldest}" if self.oldest == self.newest else f"versions {self.oldest} to {self.newest}"
+
+    def negotiate(self, other: Protocols) -> int | None:
+        """The newest version that both speak; `None` if there is none."""
+        version = min(self.newest, other.newest)
+        return version if version >= max(self.oldest, other.oldest) else None
+
+
+PROTOCOLS = Protocols(6, 6)
+"""A new kind of message or entry, or a field that must not be dropped, raises `newest`. A message may use it only on a
+link of that version, and an entry only when the links to all members have it. Raising `oldest` ends rolling upgrades
+from the releases below it."""
+
 NONCE_BYTES = 32
 
 # A Hello has the list of all members: this is room for several hundred.
@@ -52,14 +76,23 @@ class Identity(msgspec.Struct, frozen=True):
 
 
 class Challenge(msgspec.Struct, frozen=True, array_like=True, tag="challenge"):
-    """The acceptor's first frame."""
+    """The acceptor's first frame. `protocol` is the oldest version that it speaks; `newest` is 0 if it cannot say."""
 
     protocol: int
     nonce: bytes
+    newest: int = 0
+
+    @property
+    def protocols(self) -> Protocols:
+        """The versions that the acceptor speaks."""
+        return Protocols(self.protocol, self.newest or self.protocol)
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
-    """The dialer's first frame."""
+    """The dialer's first frame. `protocol` is the version of the link.
+
+    Never add a field: an older acceptor would drop it before it checks the proof, and report a wrong secret.
+    """
 
     protocol: int
     cluster_id: str
@@ -69,6 +102,13 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
     members: tuple[Member, ...]
     nonce: bytes
     proof: bytes = b""
+
+
+class Offer(Hello, frozen=True, array_like=True, tag="offer"):
+    """A `Hello` for an acceptor that negotiates. Its proof also covers the ranges from which the version was chosen."""
+
+    dialer: Protocols = PROTOCOLS
+    acceptor: Protocols = PROTOCOLS
 
 
 class Welcome(msgspec.Struct, frozen=True, array_like=True, tag="welcome"):
@@ -88,7 +128,7 @@ class Refusal(msgspec.Struct, frozen=True, array_like=True, tag="refusal"):
     sentence: str
 
 
-HandshakeFrame = Challenge | Hello | Welcome | Refusal
+HandshakeFrame = Challenge | Hello | Offer | Welcome | Refusal
 
 _decoder: msgspec.msgpack.Decoder[HandshakeFrame] = msgspec.msgpack.Decoder(HandshakeFrame)
 _encoder = msgspec.msgpack.Encoder()
@@ -107,17 +147,25 @@ def printable(sentence: str) -> str:
     return "".join(c if c.isprintable() else "?" for c in sentence[:SENTENCE_LIMIT])
 
 
-def new_challenge() -> Challenge:
+def new_challenge(protocols: Protocols = PROTOCOLS) -> Challenge:
     """A challenge that was never used before."""
-    return Challenge(PROTOCOL, secrets.token_bytes(NONCE_BYTES))
+    return Challenge(protocols.oldest, secrets.token_bytes(NONCE_BYTES), protocols.newest)
 
 
 def make_hello(
-    challenge: Challenge, identity: Identity, your_name: str, members: tuple[Member, ...], secret: bytes
+    challenge: Challenge,
+    identity: Identity,
+    your_name: str,
+    members: tuple[Member, ...],
+    secret: bytes,
+    protocols: Protocols = PROTOCOLS,
 ) -> Hello:
     """The answer to `challenge` by the node `identity`, which takes the acceptor for `your_name`."""
     nonce = secrets.token_bytes(NONCE_BYTES)
-    hello = Hello(PROTOCOL, identity.cluster_id, identity.node_id, identity.name, your_name, members, nonce)
+    version = protocols.negotiate(challenge.protocols)
+    assert version is not None, "the challenge was not refused"
+    fields = (version, identity.cluster_id, identity.node_id, identity.name, your_name, members, nonce)
+    hello = Offer(*fields, dialer=protocols, acceptor=challenge.protocols) if challenge.newest else Hello(*fields)
     return msgspec.structs.replace(hello, proof=_proof(secret, b"dialer", challenge.nonce, nonce, hello))
 
 
@@ -127,12 +175,12 @@ def make_welcome(challenge: Challenge, hello: Hello, identity: Identity, secret:
     return msgspec.structs.replace(welcome, proof=_proof(secret, b"acceptor", challenge.nonce, hello.nonce, welcome))
 
 
-def refuse_challenge(challenge: Challenge) -> str:
+def refuse_challenge(challenge: Challenge, protocols: Protocols = PROTOCOLS) -> str:
     """Why the dialer goes no further, in one sentence; empty if it does."""
-    if challenge.protocol != PROTOCOL:
+    if protocols.negotiate(challenge.protocols) is None:
         return (
-            f"The node there speaks version {challenge.protocol} of the peer protocol, this one version {PROTOCOL}: "
-            "run the same release on all nodes."
+            f"The node there speaks {challenge.protocols} of the peer protocol, this one {protocols}: "
+            "upgrade the node with the older release."
         )
     if len(challenge.nonce) != NONCE_BYTES:
         return "The node there sent a challenge of the wrong size."
@@ -141,14 +189,18 @@ def refuse_challenge(challenge: Challenge) -> str:
 
 def refuse_hello(hello: Hello, challenge: Challenge, identity: Identity, secret: bytes) -> str:
     """Why the acceptor `identity` does not take the link, in one sentence; empty if it does."""
-    if hello.protocol != PROTOCOL:
+    own = challenge.protocols
+    offered = hello.dialer if isinstance(hello, Offer) else Protocols(hello.protocol, hello.protocol)
+    if own.negotiate(offered) is None:
         return (
-            f"The caller speaks version {hello.protocol} of the peer protocol, this node version {PROTOCOL}: "
-            "run the same release on all nodes."
+            f"The caller speaks {offered} of the peer protocol, this node {own}: "
+            "upgrade the node with the older release."
         )
     expected = _proof(secret, b"dialer", challenge.nonce, hello.nonce, msgspec.structs.replace(hello, proof=b""))
     if len(hello.nonce) != NONCE_BYTES or not hmac.compare_digest(expected, hello.proof):
         return "The peer secrets differ: give all nodes of the cluster the same peer secret."
+    if isinstance(hello, Offer) and (hello.acceptor, hello.protocol) != (own, own.negotiate(offered)):
+        return "The versions of the peer protocol were changed in transit: check what is between the two nodes."
     if hello.node_id == identity.node_id:
         return (
             f"The address of {printable(hello.your_name)} leads back to {printable(hello.name)} itself: "

@@ -107,6 +107,11 @@ class Link(asyncio.Protocol):
         buffered = self._transport.get_write_buffer_size() if self._transport is not None and not self.is_closed else 0
         return self._waiting_bytes + self.delayed_bytes + buffered
 
+    @property
+    def protocol(self) -> int | None:
+        """The version of the peer protocol that the two nodes have agreed on; `None` until the link is open."""
+        return self.hello.protocol if self.is_open and self.hello is not None else None
+
     def open(self, peer: str) -> None:
         """Let frames of the protocol pass: the handshake with `peer` is over."""
         self.peer = peer

@@ -44,11 +44,13 @@ from retinue.links.delays import DelayedEntries, DrawnDelays
 from retinue.links.frames import encode_frame, snapshot_frames
 from retinue.links.handshake import (
     HANDSHAKE_TIMEOUT_S,
+    PROTOCOLS,
     Challenge,
     HandshakeFrame,
     Hello,
     Identity,
     Member,
+    Protocols,
     Refusal,
     Welcome,
     make_hello,
@@ -93,6 +95,7 @@ class PeerStatus(msgspec.Struct, frozen=True):
     """One peer as this node sees it. Times in ms, `None` before the first; bytes since start.
 
     `refused` is why one of the two nodes does not take the link, `unreachable` why there is no connection; else empty.
+    `protocol` is the negotiated version of the peer protocol; `None` without a connection.
     """
 
     connected: bool
@@ -103,6 +106,7 @@ class PeerStatus(msgspec.Struct, frozen=True):
     received_bytes: int
     refused: str
     unreachable: str
+    protocol: int | None
 
 
 class Peer:
@@ -133,6 +137,7 @@ class Peer:
             received_bytes=self.received_bytes + sum(link.received_bytes for link in links),
             refused=recent if self.dialer is None else self.dialer.refused,
             unreachable="" if self.dialer is None else self.dialer.unreachable,
+            protocol=links[0].protocol if links else None,
         )
 
 
@@ -168,6 +173,7 @@ class Peers:
         queue_limit_bytes: int = QUEUE_LIMIT_BYTES,
         server_tls: ssl.SSLContext | None = None,
         client_tls: ssl.SSLContext | None = None,
+        protocols: Protocols = PROTOCOLS,
     ) -> None:
         self.port = port
         self.redis_port = 0
@@ -177,6 +183,7 @@ class Peers:
         self.identity = identity
         self.network = network
         self.secret = secret
+        self.protocols = protocols
         self.on_event, self.on_received, self.on_delays = on_event, on_received, on_delays
         self.queue_limit_bytes = queue_limit_bytes
         self.client_tls = client_tls
@@ -371,7 +378,7 @@ class Peers:
         self._strangers[link] = None
         if len(self._strangers) > STRANGERS_LIMIT:
             next(iter(self._strangers)).abort()
-        link.challenge = new_challenge()
+        link.challenge = new_challenge(self.protocols)
         link.send_now(encode_frame(link.challenge))
 
     def take_handshake(self, link: Link, frame: HandshakeFrame) -> None:
@@ -424,7 +431,8 @@ class Peers:
 
     def hello(self, challenge: Challenge, your_name: str) -> Hello:
         """How this node introduces itself to the member `your_name`."""
-        return make_hello(challenge, self.identity(), your_name, tuple(self._members.values()), self.secret)
+        members = tuple(self._members.values())
+        return make_hello(challenge, self.identity(), your_name, members, self.secret, self.protocols)
 
     # --- callers ---
 
@@ -543,7 +551,7 @@ class Dialer:
     def take(self, link: Link, frame: HandshakeFrame) -> None:
         """The next frame of the handshake."""
         if isinstance(frame, Challenge) and link.challenge is None:
-            if sentence := refuse_challenge(frame):
+            if sentence := refuse_challenge(frame, self._peers.protocols):
                 self._refuse(link, sentence)
                 return
             link.challenge, link.hello = frame, self._peers.hello(frame, self._name)
