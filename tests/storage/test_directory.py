@@ -158,11 +158,11 @@ def test_a_file_that_is_no_database_is_left_as_it_is(tmp_path: Path) -> None:
     assert (tmp_path / "retinue.db").read_text().startswith("my holiday diary")
 
 
-@pytest.mark.parametrize("other", [1, 3, 5])
+@pytest.mark.parametrize("other", [1, 2, 5])
 def test_another_format_is_refused(tmp_path: Path, other: int) -> None:
     load(tmp_path)
     tamper(tmp_path, f"UPDATE meta SET value = '{other}' WHERE name = 'format'")
-    with pytest.raises(DataDirError, match=f"has format {other} and this release reads format 4: start the release"):
+    with pytest.raises(DataDirError, match=f"has format {other} and this release reads formats 3 and 4: start"):
         Store(tmp_path)
 
 
@@ -295,3 +295,15 @@ def test_the_shell_reads_a_store_that_is_open(tmp_path: Path) -> None:
         shown = subprocess.run([*command, ask], capture_output=True, text=True, check=True, timeout=60).stdout
         assert shown.startswith("a|gr\u00fc\u00df\nb|three\nn|42\n")
         assert '"promised":7' in shown
+
+
+def test_the_views_of_another_release_are_replaced_and_the_last_write_of_a_batch_counts(tmp_path: Path) -> None:
+    repeating = b'{"a":"1","b":"2","a":"3","c":"4","c":null,"d":null,"d":{"expires_ms":4102444800000},"a":"2"}'
+    write(tmp_path, SaveEntries([put(1, "a"), Entry(2, 1, Kind.BATCH, "", repeating)]))
+    tamper(tmp_path, "DROP VIEW kvstore")
+    tamper(tmp_path, "CREATE VIEW kvstore(key, value) AS SELECT key, value FROM log")
+    load(tmp_path)
+    with closing(sqlite3.connect(tmp_path / "retinue.db")) as db:
+        assert db.execute("SELECT key, value FROM kvstore").fetchall() == [("a", "2"), ("b", "2"), ("d", "")]
+        writes = db.execute("SELECT part, parts, value FROM log WHERE key = 'a'").fetchall()
+    assert writes == [(0, 0, "v"), (0, 8, "1"), (2, 8, "3"), (7, 8, "2")]

@@ -18,7 +18,7 @@ import msgspec
 from zlib_ng.zlib_ng import crc32
 
 from retinue.core.log import decode_configuration
-from retinue.core.messages import Entry, Kind, Message, Slice, Snapshot, check_batch
+from retinue.core.messages import Entry, Kind, Message, Slice, Snapshot, check_batch, decode_migrated
 from retinue.links.network import NetworkPatch
 
 # The largest frame has all writes that a leader with a slow disk takes at one go (64 MiB), and what goes around them.
@@ -118,6 +118,8 @@ def _check_content(entry: Entry) -> None:
     """Decode what is encoded in an entry. What passes here is accepted, saved and sent on."""
     if entry.kind == _BATCH:
         check_batch(entry.value)
+        if entry.key:
+            decode_migrated(entry.key)
     elif entry.kind == _CONFIG:
         decode_configuration(entry)
 

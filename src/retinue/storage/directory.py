@@ -11,6 +11,7 @@ import os
 import shutil
 import sqlite3
 import struct
+import tempfile
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -20,6 +21,7 @@ from typing import Any, Protocol
 import msgspec
 
 from retinue.errors import DataDirError, DiskFull, StorageError, SyncFailed
+from retinue.storage import format3
 from retinue.storage.rows import APPLICATION_ID, FORMAT
 
 DATABASE_NAME = "retinue.db"
@@ -37,13 +39,16 @@ WAL_KEPT_BYTES = 64 << 20
 
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 _LOCK_BYTES = 256
+_PROBE_BYTES = 256 << 10
+_NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 
 
 @dataclass(frozen=True)
 class OpenReport:
     """What opening found. `clean`: the last process closed the store. `lost_commits`: some that were durable are gone.
 
-    `rows_checked` counts entries of the log and rows of the state.
+    `rows_checked` counts entries of the log and rows of the state. `migrated_from`: the format that the file had, if it
+    was an earlier one.
     """
 
     where: str
@@ -52,6 +57,7 @@ class OpenReport:
     lost_commits: bool
     rows_checked: int
     duration_ms: float = 0.0
+    migrated_from: int | None = None
 
     @property
     def sentence(self) -> str:
@@ -64,6 +70,11 @@ class OpenReport:
         if self.fresh:
             return f"{self.where} is new."
         rows, took = self.rows_checked, f"{self.duration_ms:.0f} ms"
+        if self.migrated_from is not None:
+            return (
+                f"{self.where} was migrated from format {self.migrated_from} to format {FORMAT}: read {rows} rows in"
+                f" {took}, all checksums are right."
+            )
         if self.clean:
             return f"{self.where} was closed cleanly: read {rows} rows in {took}, all checksums are right."
         return (
@@ -290,7 +301,7 @@ def _make_durably(path: Path) -> None:
 
 
 def _unusable(path: Path, error: OSError) -> StorageError:
-    if error.errno in (errno.ENOSPC, errno.EDQUOT):
+    if error.errno in _NO_SPACE:
         return DiskFull(f"There is no space left for the data directory {path}: free some, and start the node again.")
     return DataDirError(
         f"The data directory {path} cannot be used ({error.strerror}): make it a writable directory, or choose another"
@@ -312,14 +323,15 @@ def is_blank(db: Database, where: str) -> bool:
     return False
 
 
-def refuse_other_format(db: Database, where: str) -> None:
-    """Raise `DataDirError` for a database of ours that this release cannot read."""
+def read_format(db: Database, where: str) -> int:
+    """The format of a database of ours. Raises `DataDirError` if this release cannot read it."""
     row = db.execute("SELECT value FROM meta WHERE name = 'format'").fetchone()
-    if row is None or row[0] != str(FORMAT):
+    if row is None or row[0] not in (str(format3.FORMAT), str(FORMAT)):
         raise DataDirError(
-            f"{where} has format {row[0] if row else 'unknown'} and this release reads format {FORMAT}:"
-            " start the release that wrote it, or choose another directory with the setting data_dir."
+            f"{where} has format {row[0] if row else 'unknown'} and this release reads formats {format3.FORMAT} and"
+            f" {FORMAT}: start the release that wrote it, or choose another directory with the setting data_dir."
         )
+    return int(row[0])
 
 
 def configure(db: Database, where: str, synchronous: str) -> None:
@@ -351,19 +363,40 @@ def _one(db: Database, sql: str) -> Any:
     return None if row is None else row[0]
 
 
+def is_out_of_space(error: sqlite3.Error, where: str) -> bool:
+    """Whether a write to the database `where` failed because the disk is full or a quota is used up.
+
+    SQLite reports EDQUOT as it does a broken disk, and Python hides the errno. A trial write beside the database shows
+    which it was. A failed sync never counts: what is durable after it is not known.
+    """
+    code = getattr(error, "sqlite_errorcode", None)
+    if code != sqlite3.SQLITE_IOERR_WRITE:
+        return code in (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR_SHMSIZE)
+    try:
+        with tempfile.TemporaryFile(dir=Path(where).parent, buffering=0) as probe:
+            for offset in range(0, _PROBE_BYTES, 4096):
+                os.pwrite(probe.fileno(), os.urandom(4096), offset)  # random, so that no file system compresses it
+    except OSError as failure:
+        return failure.errno in _NO_SPACE
+    return False
+
+
 def storage_error(error: sqlite3.Error, where: str, place: str = "") -> StorageError | None:
     """What an error of SQLite means for a node; `None` where it is a mistake in our own code.
 
     `place` says how far reading came.
     """
     code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_MISUSE)
-    if code in (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR_SHMSIZE):
-        return DiskFull(f"There is no space left for {where}: free some, and writes go on without a restart.")
+    if is_out_of_space(error, where):
+        return DiskFull(
+            f"There is no space left for {where}, on the disk or in its quota: free some, and writes go on without a"
+            " restart."
+        )
     match code & 0xFF:
         case sqlite3.SQLITE_IOERR:
             return SyncFailed(
                 f"The disk failed under {where} ({error}): the node stops, because what is durable is not known; check"
-                " the disk and start the node again."
+                " the disk and its quota, and start the node again."
             )
         case sqlite3.SQLITE_CORRUPT | sqlite3.SQLITE_ERROR:
             # Our statements are tested: a statement that does not fit the tables met a damaged schema.

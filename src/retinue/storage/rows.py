@@ -19,13 +19,12 @@ from zlib_ng.zlib_ng import crc32
 from retinue.core.messages import Entry, Number, Slice, Special, content_of, make_row
 
 FORMAT = 4
-"""Version of the layout; a file of another one is refused."""
+"""Version of the layout; `migration` converts the files of earlier releases."""
 
 APPLICATION_ID = 0x52544E55
 """`PRAGMA application_id` of our files, "RTNU" in ASCII; SQLite keeps it in the file's header."""
 
-SCHEMA = (
-    """CREATE TABLE entries (
+ENTRIES_TABLE = """CREATE TABLE entries (
   version INTEGER PRIMARY KEY,
   epoch INTEGER NOT NULL,   -- the leadership under which this copy was last written
   kind INTEGER NOT NULL,    -- 0 noop, 1 put, 2 delete, 3 several keys at once, 4 configuration
@@ -35,15 +34,18 @@ SCHEMA = (
   expires_ms INTEGER NOT NULL, -- absent from then on, in milliseconds since 1970; 0: never
   request_id TEXT NOT NULL,
   checksum INTEGER NOT NULL -- CRC-32 of the other columns
-)""",
-    """CREATE TABLE slices (
+)"""
+SLICES_TABLE = """CREATE TABLE slices (
   number INTEGER PRIMARY KEY,
   version INTEGER NOT NULL, -- the checkpoint has the state at this version
   place INTEGER NOT NULL,   -- of the slice in its checkpoint: 0, 1, 2, ...
   is_last INTEGER NOT NULL, -- 1: the checkpoint is complete, and the slices before it count no more
   state TEXT NOT NULL,      -- JSON: [{key: [version, value], ...}, {request id: [version, fingerprint], ...}]
   checksum INTEGER NOT NULL
-)""",
+)"""
+TABLES = (
+    ENTRIES_TABLE,
+    SLICES_TABLE,
     """CREATE TABLE epochs (
   epoch INTEGER PRIMARY KEY,
   start INTEGER NOT NULL,   -- first version that this leadership may own
@@ -54,31 +56,44 @@ SCHEMA = (
   value TEXT NOT NULL,
   checksum INTEGER NOT NULL
 ) WITHOUT ROWID""",
-    # A value in JSON is a text, null for a deleted key, or an object: {"text" or "base64", "encoding", "expires_ms"}.
-    """CREATE VIEW log(version, epoch, kind, key, value, expires_ms, request_id) AS
-SELECT version, epoch, CASE kind WHEN 0 THEN 'noop' WHEN 1 THEN 'put' WHEN 2 THEN 'delete' ELSE 'configuration' END,
-  key, value, expires_ms, request_id
+)
+
+# A value in JSON is a text, null for a deleted key, or an object: {"text" or "base64", "encoding", "expires_ms"}.
+# A batch may name a key several times, and the last one counts: `place` ascends within a batch.
+VIEWS = {
+    "writes": """CREATE VIEW writes
+  (version, place, epoch, kind, key, value, encoding, expires_ms, request_id, in_batch) AS
+SELECT version, 0, epoch,
+  CASE kind WHEN 0 THEN 'noop' WHEN 1 THEN 'put' WHEN 2 THEN 'delete' ELSE 'configuration' END,
+  key, value, encoding, expires_ms, request_id, 0
 FROM entries WHERE kind != 3
 UNION ALL
-SELECT version, epoch, iif(new.type = 'null', 'delete', 'put'), new.key,
-  iif(new.type = 'object', ifnull(json_extract(new.value, '$.text'), json_extract(new.value, '$.base64')), new.value),
-  iif(new.type = 'object', ifnull(json_extract(new.value, '$.expires_ms'), 0), 0), request_id
-FROM entries, json_each(iif(kind = 3, entries.value, '{}')) AS new
-ORDER BY version""",
-    """CREATE VIEW kvstore(key, value) AS
+SELECT version, new.id, epoch, iif(new.type = 'null', 'delete', 'put'), new.key,
+  iif(new.type = 'object', coalesce(json_extract(new.value, '$.text'), json_extract(new.value, '$.base64'), ''),
+    new.value),
+  iif(new.type = 'object', ifnull(json_extract(new.value, '$.encoding'), 0), 0),
+  iif(new.type = 'object', ifnull(json_extract(new.value, '$.expires_ms'), 0), 0), request_id, 1
+FROM entries, json_each(iif(kind = 3, entries.value, '{}')) AS new""",
+    "log": """CREATE VIEW log(version, epoch, kind, key, value, expires_ms, request_id, part, parts, encoding) AS
+SELECT version, epoch, kind, key, value, expires_ms, request_id,
+  row_number() OVER (PARTITION BY version ORDER BY place) - 1, sum(in_batch) OVER (PARTITION BY version),
+  iif(encoding = 1, 'json', 'raw')
+FROM writes ORDER BY version, place""",
+    "kvstore": """CREATE VIEW kvstore(key, value) AS
 SELECT key, value FROM (
-  SELECT key, value, kind, expires_ms, max(version) FROM (
-    SELECT version, kind, key, value, expires_ms FROM log WHERE kind IN ('put', 'delete')
+  SELECT *, row_number() OVER (PARTITION BY key ORDER BY version DESC, place DESC) AS age FROM (
+    SELECT version, place, kind, key, value, expires_ms FROM writes WHERE kind IN ('put', 'delete')
     UNION ALL
-    SELECT json_extract(row.value, '$[0]'), 'put', row.key,
-      ifnull(json_extract(row.value, '$[1].text'), ifnull(json_extract(row.value, '$[1].base64'),
-        json_extract(row.value, '$[1]'))), ifnull(json_extract(row.value, '$[1].expires_ms'), 0)
+    SELECT json_extract(row.value, '$[0]'), -1, 'put', row.key,
+      coalesce(json_extract(row.value, '$[1].text'), json_extract(row.value, '$[1].base64'),
+        iif(json_type(row.value, '$[1]') = 'text', json_extract(row.value, '$[1]'), '')),
+      ifnull(json_extract(row.value, '$[1].expires_ms'), 0)
     FROM slices, json_each(slices.state, '$[0]') AS row
     WHERE number >= (SELECT ifnull(max(number - place), 0) FROM slices WHERE is_last)
-  ) GROUP BY key)
-WHERE kind = 'put' AND (expires_ms = 0 OR expires_ms > strftime('%s', 'now') * 1000)
+  ))
+WHERE age = 1 AND kind = 'put' AND (expires_ms = 0 OR expires_ms > strftime('%s', 'now') * 1000)
 ORDER BY key""",
-)
+}
 
 INSERT_ENTRY = "INSERT OR REPLACE INTO entries VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)"
 INSERT_SLICE = "INSERT INTO slices VALUES (?, ?, ?, ?, CAST(? AS TEXT), ?)"

@@ -16,6 +16,7 @@ are missing, and makes another node of this one: it has a new id and no vote unt
 from __future__ import annotations
 
 import ctypes
+import logging
 import sqlite3
 import threading
 import time
@@ -40,7 +41,8 @@ from retinue.core.messages import (
     SaveState,
     Slice,
 )
-from retinue.errors import DataDirError, StorageError, SyncFailed
+from retinue.errors import DataDirError, DiskFull, StorageError, SyncFailed
+from retinue.storage import format3
 from retinue.storage.directory import (
     SYNCHRONOUS,
     Connect,
@@ -51,18 +53,20 @@ from retinue.storage.directory import (
     connect_sqlite,
     damaged,
     is_blank,
-    refuse_other_format,
+    is_out_of_space,
+    read_format,
     storage_error,
 )
+from retinue.storage.migration import migrate_format3, update_views
 from retinue.storage.rows import (
     ANY_VERSION,
     APPLICATION_ID,
     FORMAT,
     INSERT_ENTRY,
     INSERT_SLICE,
-    SCHEMA,
     SELECT_ENTRIES,
     SELECT_SLICES,
+    TABLES,
     DamagedRow,
     check_order,
     encode_state,
@@ -72,6 +76,8 @@ from retinue.storage.rows import (
     slices_of,
     text_checksum,
 )
+
+log = logging.getLogger("retinue.storage")
 
 CHECKPOINT_BYTES = 2 << 20
 """How much goes into the write-ahead log between two checkpoints, estimated from what is saved."""
@@ -143,8 +149,7 @@ class Store:
             configure(self._db, self._where, synchronous)
             # First of all: a start that is refused closes the database, and SQLite removes the write-ahead log then.
             self._lost_commits = self._has_lost_commits()
-            if not self._fresh:
-                refuse_other_format(self._db, self._where)
+            stored_format = FORMAT if self._fresh else read_format(self._db, self._where)
         if self._fresh:
             self._transact(self._found)
         state = self._get("state")
@@ -162,7 +167,38 @@ class Store:
                 " directory of this node with the setting data_dir."
             )
         self._clean = self._get("clean")
-        self._transact(self._execute, "DELETE FROM meta WHERE name = 'clean'")
+        self._migrated_from = None if stored_format == FORMAT else stored_format
+        if self._migrated_from is not None:
+            self._migrate()
+        self._transact(self._begin_use)
+
+    def _begin_use(self) -> None:
+        self._execute("DELETE FROM meta WHERE name = 'clean'")
+        update_views(self._db)
+
+    def _migrate(self) -> None:
+        """Convert a database of format 3, all at once or not at all. A damaged one stays as it is."""
+        self._check_structure()
+        with self._reading():
+            dict(self._epochs())
+            (mark,) = self._db.execute(format3.SELECT_MARK).fetchone()
+        if self._clean not in (None, mark):
+            raise damaged(self._where, f"it has {mark}, and was closed with {self._clean}")
+        log.info("Migrating %s from format %d to format %d.", self._where, format3.FORMAT, FORMAT)
+        try:
+            self._transact(self._convert)
+        except DiskFull as error:
+            raise DiskFull(
+                f"There is not enough space to migrate {self._where} to format {FORMAT}, and it was left as it is: free"
+                " three times its size, and start the node again."
+            ) from error
+        self._clean = None
+        self._checkpoint()
+
+    def _convert(self) -> None:
+        migrate_format3(self._db, self._hard)
+        self._put("format", str(FORMAT))
+        self._begin_use()
 
     def _has_lost_commits(self) -> bool:
         """Whether commits are missing that were durable.
@@ -182,7 +218,7 @@ class Store:
     def _found(self) -> None:
         """Make the tables, and this node's identity."""
         self._execute(f"PRAGMA application_id={APPLICATION_ID}")
-        for statement in SCHEMA:
+        for statement in TABLES:
             self._execute(statement)
         self._put("format", str(FORMAT))
         self._put_state(HardState(node_id=uuid.uuid4().hex))
@@ -206,7 +242,7 @@ class Store:
         duration_ms = (time.perf_counter() - began) * 1000
         clean, lost = self._clean is not None, self._lost_commits
         rows = len(entries) + sum(len(part.rows) for part in slices)
-        self.opened = OpenReport(self._where, self._fresh, clean, lost, rows, duration_ms)
+        self.opened = OpenReport(self._where, self._fresh, clean, lost, rows, duration_ms, self._migrated_from)
         return Image(self._hard, epochs, entries, slices, covered)
 
     def _load_slices(self) -> tuple[int, list[Slice]]:
@@ -344,7 +380,7 @@ class Store:
             self._execute("PRAGMA wal_checkpoint(PASSIVE)")
         except sqlite3.OperationalError as error:
             # The commit before this is durable in the log, so a full disk is no failure here: the next commit meets it.
-            if getattr(error, "sqlite_errorcode", 0) != sqlite3.SQLITE_FULL:
+            if not is_out_of_space(error, self._where):
                 self._refuse(error)
 
     def get_meta(self, key: str) -> str | None:
