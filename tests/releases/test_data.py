@@ -1,0 +1,74 @@
+"""The data of a whole cluster, written by each release, is served by today's nodes."""
+
+from __future__ import annotations
+
+import json
+from contextlib import closing
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from retinue import cli
+from retinue.cluster.local import Cluster
+from retinue.cluster.ports import free_ports
+from retinue.links.handshake import Member
+from retinue.storage.store import Store
+from tests.cluster.verification import led, put, status, wait_for_agreement
+from tests.releases.interface import request
+from tests.releases.recorded import FORMAT_3, RELEASES, unpack
+from tests.releases.workload import last_writes, observe, replay
+
+
+def recorded_cluster(release: str, folder: Path) -> Cluster:
+    """The cluster with its recorded settings, on ports that are free now."""
+    return Cluster(folder, free_ports(3), Cluster.load(unpack(release, "cluster", folder)).settings)
+
+
+def check_everything(cluster: Cluster) -> None:
+    expected = json.loads((cluster.data_dir / "expected.json").read_text())
+    wait_for_agreement(cluster)
+    leader = led(cluster)
+    port = cluster.ports[cluster.names.index(leader)]
+    for each in cluster.ports:
+        assert observe(each) == expected["keys"]
+    retried = [replay(port, write) for write in last_writes()]
+    assert [(receipt["version"], receipt["replayed"]) for receipt in retried] == [
+        (version, True) for version in expected["versions"]
+    ]
+    other = {"writes": [{"key": "a/0", "value": 1}, {"key": "a/1", "value": 2}]}
+    assert request(port, "POST", "/batch", other, {"Idempotency-Key": "batch-b"})[0].status == 422
+    receipt = put(cluster, "new", "value", leader)
+    assert receipt["required_quorum"] == 1, "set while the cluster ran; the setting says 2"
+    assert receipt["version"] > expected["versions"][-1]
+    wait_for_agreement(cluster)
+    for name in cluster.names:
+        assert (status(cluster, name)["quarantined"], status(cluster, name)["voter"]) == (False, True)
+    assert cli.main(["verify", "--url", cluster.url(leader)]) == 0
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_cluster_goes_on_with_values_versions_ttls_request_ids_and_quorum(release: str, tmp_path: Path) -> None:
+    with recorded_cluster(release, tmp_path) as cluster:
+        check_everything(cluster)
+        for name in cluster.names:
+            assert ("was migrated from format 3" in status(cluster, name)["storage"]) == (release == FORMAT_3)
+
+
+def test_a_migrated_node_that_trusts_more_than_the_new_leader_is_not_quarantined(tmp_path: Path) -> None:
+    """The new leader chains the last batches after the migration, and the old leader has done so before it."""
+    cluster = recorded_cluster(FORMAT_3, tmp_path)
+    members = [
+        Member(name, f"127.0.0.1:{port + 1000}", cluster.url(name))
+        for name, port in zip(cluster.names, cluster.ports, strict=True)
+    ]
+    for name in ("follower1", "follower2"):
+        with closing(Store(cluster.node_dir(name))) as store:
+            store.set_meta("members", msgspec.json.encode(members).decode())
+    try:
+        cluster.start(["follower1", "follower2"])
+        cluster.request("follower2", "POST", "/promote", {}, timeout_s=30).checked()
+        cluster.start(["leader"])
+        check_everything(cluster)
+    finally:
+        cluster.stop()

@@ -1,0 +1,75 @@
+"""Real processes of today's code and of the oldest release with the same peer protocol, in one cluster."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from retinue.cluster.local import Cluster
+from retinue.cluster.ports import free_ports
+from tests.cluster.verification import follower, put, status, wait_for_agreement
+from tests.releases.recorded import HERE
+from tests.releases.workload import batch, connect, observe
+from tests.waiting import wait_until
+
+OLDEST = "e345ee1"
+
+
+@pytest.fixture
+def old_source(tmp_path: Path) -> Path:
+    command = ["git", "-C", HERE.parents[1], "archive", OLDEST, "src"]
+    if shutil.which("git") is None or (archive := subprocess.run(command, capture_output=True, check=False)).returncode:
+        pytest.skip(f"needs the commit {OLDEST} in the history of this checkout")
+    subprocess.run(["tar", "-x", "-C", tmp_path], input=archive.stdout, check=True)
+    return tmp_path / "src"
+
+
+def write_through(cluster: Cluster, leader: str, turn: str) -> None:
+    """Writes of every kind, which both followers must acknowledge."""
+    wait_until(lambda: all(status(cluster, name)["leader"] == leader for name in cluster.names), f"{leader} leads")
+    wait_until(lambda: [each["state"] for each in status(cluster, leader)["followers"]] == ["live", "live"])
+    wait_until(lambda: status(cluster, leader)["serving"])
+    assert put(cluster, turn, turn, leader)["acks"] == 2
+    cluster.request(leader, "POST", "/batch", batch(turn), timeout_s=30).checked()
+    with connect(cluster.ports[cluster.names.index(leader)]) as client:
+        client.pipeline(transaction=False).set("a", 1).incr("n").set("a", turn, ex=3600).delete(turn).execute()
+    wait_for_agreement(cluster)
+    first, *others = map(observe, cluster.ports)
+    assert others == [first, first]
+    assert first["a"][0] == turn
+
+
+def test_a_cluster_is_upgraded_node_by_node_and_a_node_can_go_back(
+    old_source: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    secret = tmp_path / "secret"
+    secret.touch(0o600)
+    secret.write_text("0123456789abcdefghijklmnopqrstuvwxyzABCDEFGH")
+    settings = {"write_quorum": "2", "failover_ms": "0", "peer_secret_file": str(secret)}
+    cluster = Cluster(tmp_path / "cluster", free_ports(3), settings)
+
+    def start_old(*names: str) -> None:
+        with monkeypatch.context() as patched:
+            patched.setenv("PYTHONPATH", str(old_source))
+            cluster.start(names)
+
+    try:
+        start_old(*cluster.names)
+        write_through(cluster, "leader", "old")
+        cluster.restart("follower1")
+        write_through(cluster, "leader", "old-leader")
+        assert "protocol" not in follower(cluster, "follower1")["link"], "the leader runs the old code"
+        cluster.request("follower1", "POST", "/promote", {}, timeout_s=30).checked()
+        write_through(cluster, "follower1", "new-leader")
+        cluster.restart("leader")
+        write_through(cluster, "follower1", "mixed-followers")
+        assert [each["link"]["protocol"] for each in status(cluster, "follower1")["followers"]] == [6, 6]
+        cluster.stop(["leader"])
+        start_old("leader")
+        cluster.request("leader", "POST", "/promote", {}, timeout_s=30).checked()
+        write_through(cluster, "leader", "back")
+    finally:
+        cluster.stop()
