@@ -53,7 +53,7 @@ def test_a_follower_that_missed_an_entry_gets_it_no_sooner_than_its_delay(shared
     cluster, delay_ms = shared.cluster, 4000
     shared.configure(write_quorum=1, min_delay_ms=delay_ms, max_delay_ms=delay_ms)
     cluster.cut_off("leader", ["follower5"])
-    wait_until(lambda: follower(cluster, "follower5")["state"] == "unreachable", "the link is gone")
+    wait_until(lambda: not follower(cluster, "follower5")["link"]["connected"], "the link is gone")
     last = status(cluster, "leader")["last_version"]
     with ThreadPoolExecutor(1) as pool:
         write = pool.submit(cluster.request, "leader", "PUT", "/kv/a?timeout_ms=30000", {"value": 1}, timeout_s=30)

@@ -116,7 +116,7 @@ def test_a_follower_is_frozen_under_full_load_and_catches_up(shared: SharedClust
         leader = psutil.Process(cluster.pid("leader"))
         threads, memory = leader.num_threads(), leader.memory_info().rss
         cluster.pause("follower2")
-        wait_until(lambda: follower(cluster, "follower2")["state"] == "unreachable", "the leader gives the link up")
+        wait_until(lambda: not follower(cluster, "follower2")["link"]["connected"], "the leader gives the link up")
         load.wait_for_writes(1000)
         cluster.resume("follower2")
         wait_until(lambda: follower(cluster, "follower2")["state"] == "live", "follower2 is live again", 60)

@@ -100,12 +100,12 @@ class Cluster:
 
     # --- nodes ---
 
-    def start(self, *started: str, lead: bool = False) -> None:
-        """Start nodes on what their disks hold; nodes that dial them reach them."""
+    def start(self, *started: str, lead: bool = False, quorum: int | None = None) -> None:
+        """Start nodes on what their disks hold; nodes that dial them reach them. `quorum` is a changed setting."""
         for name in started:
             image = self.disks[name].load()
             self.nodes[name] = self.replica(name, self.names, image, write_quorum=self.write_quorum, limits=self.limits)
-            self.step(name, Started(lead, "c"))
+            self.step(name, Started(lead, "c", quorum))
             for dialer in sorted(self._dialers - {name}):
                 self._link(dialer, name)
 
@@ -118,9 +118,9 @@ class Cluster:
             for dialer in sorted(self._dialers):
                 self.step(dialer, LinkDown(name))
 
-    def restart(self, name: str, *, lead: bool = False) -> None:
+    def restart(self, name: str, *, lead: bool = False, quorum: int | None = None) -> None:
         self.stop(name)
-        self.start(name, lead=lead)
+        self.start(name, lead=lead, quorum=quorum)
         self.run()
 
     def wipe(self, *wiped: str) -> None:

@@ -12,6 +12,8 @@ the nodes elect a leader when theirs has been silent for so long.
     deliver VERSION                                                    of the entries that are held back, only this one
     cut NODE .. | heal | stop NODE .. | start NODE .. | restart NODE | promote NODE [accept_loss]
     wipe NODE .. | put_back NODE                                       empty disks; the disk before that
+    start_leader [quorum=K]                                            with role=leader, and a changed write_quorum
+    foreign NODE ..                                                    the leader finds these in another cluster
     advance MS                                                         in ticks of 100 ms
     expect write ID: committed VERSION | REASON | waiting
     expect read ID: VALUE | absent | REASON | waiting
@@ -30,7 +32,18 @@ from pathlib import Path
 
 import pytest
 
-from retinue.core.messages import Append, Change, Condition, Kind, Outcome, ReadResult, Reason, StrongRead, Write
+from retinue.core.messages import (
+    Append,
+    Change,
+    Condition,
+    ForeignMembers,
+    Kind,
+    Outcome,
+    ReadResult,
+    Reason,
+    StrongRead,
+    Write,
+)
 from retinue.core.replica import Limits, Replica
 from retinue.simulator.mutants import MUTANTS
 from tests.core.cluster import Cluster
@@ -101,6 +114,12 @@ class Stage(Cluster):
     def do_promote(self, node: str, accept_loss: str = "") -> None:
         token = self.token(f"promote {node} {self.now}")
         self.promote(node, token, accept_loss=bool(accept_loss), within=1000 if accept_loss else FOREVER)
+
+    def do_start_leader(self, quorum: str = "") -> None:
+        self.start("leader", lead=True, quorum=int(quorum.removeprefix("quorum=")) if quorum else None)
+
+    def do_foreign(self, *names: str) -> None:
+        self.step("leader", ForeignMembers(names))
 
     def do_deliver(self, version: str) -> None:
         self.deliver_only(int(version))

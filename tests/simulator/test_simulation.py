@@ -64,8 +64,10 @@ ONLY_SCENARIOS = frozenset(
         "no-hand-over",
         "no-witnesses",
         "old-answers-count",
+        "old-quorum-after-restart",
         "replaced-disks-campaign",
         "reproposals-count-in-any-order",
+        "second-cluster-serves",
         "two-copies-of-one-request",
     }
 )

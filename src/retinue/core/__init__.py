@@ -60,6 +60,7 @@ In which order to read
 2. `messages`: everything that goes in, comes out, or travels.
 3. `log`: versions with holes, and what is trusted. `table` has the row of each key, `sorted_keys` their order.
 4. `follower`: how a node answers a leader. `Follower._acknowledge` is where it acknowledges writes.
+   `readiness` says when it has caught up far enough to be offered for reads.
 5. `leader`: the way of a write. `Leadership._count` is where the write quorum is counted. `progress` is what the leader
    knows of one follower.
 6. `waits`: the clients that wait for a leader, and why a strong read needs a round.

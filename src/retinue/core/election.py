@@ -93,6 +93,11 @@ class Election:
         """Whether nodes take over by themselves. If not, a person promotes one."""
         return self.replica.limits.failover_ms > 0
 
+    @property
+    def will_return(self) -> bool:
+        """Whether this node is the configured leader and is still to take the leadership back."""
+        return self.returns and self.enabled
+
     # --- hearing a leader ---
 
     def hear(self) -> None:

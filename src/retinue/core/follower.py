@@ -212,6 +212,7 @@ class Follower:
             self.replica.election.hear()
         if not self._follows(sender, message.start):
             return
+        self.replica.readiness.heartbeat(message.commit)
         if message.commit >= self.replica.log.trusted:
             self.checkpoint = (message.commit, message.chain)
             self._compare(sender)
@@ -243,6 +244,8 @@ class Follower:
         if replica.quarantined:
             replica.out.append(Send(sender, Diverged(message.epoch, replica.log.trusted)))
         replica.led_by = message.mode
+        if not message.tail:  # The sender leads already.
+            replica.readiness.linked()
         if message.after:
             replica.election.hear()  # the candidate is getting on
         promise = replica.make_promise(message.epoch, message.tail)

@@ -6,7 +6,8 @@ largest `P` that may be in force. The leader demands the largest `W`, until the 
 * raising the quorum: first demand the larger `W`, also for everything assigned before, then publish the smaller `P`;
 * lowering it: first publish the larger `P`, then demand the smaller `W`.
 
-One change is on its way at a time.
+One change is on its way at a time. A new write quorum of the settings is such a change too (`apply_setting`). Until the
+leader demands it, writes are refused, so that none is acknowledged with fewer copies than the operator has asked for.
 
 A replaced disk
 ---------------
@@ -55,6 +56,7 @@ class Transition(msgspec.Struct):
     """A change of the configuration on its way. `version` is 0 until its entry has one.
 
     `cover`: the version up to which enough followers must hold everything, before a smaller `P` may be published.
+    `from_settings`: it brings the write quorum of the settings into force.
     """
 
     configuration: Configuration
@@ -62,6 +64,7 @@ class Transition(msgspec.Struct):
     deadline: float
     cover: int = 0
     version: int = 0
+    from_settings: bool = False
 
 
 class Reconfiguration:
@@ -93,8 +96,12 @@ class Reconfiguration:
     # --- the write quorum ---
 
     def configure(self, request: ConfigureRequested) -> None:
-        """Change the write quorum."""
-        leadership, trusted = self.leadership, self.trusted
+        """Change the write quorum. Unless it is refused, the request overrides that of the settings."""
+        leadership, trusted, change = self.leadership, self.trusted, self.change
+        if change and change.from_settings and not change.version and request.write_quorum == trusted.write_quorum:
+            self.change = None
+            self._reconsider()
+            leadership.recount()
         required = max(self.quorum, request.write_quorum)
         if request.write_quorum != trusted.write_quorum and self._able() < required:
             # The entry could not commit, and would block all later changes.
@@ -103,12 +110,32 @@ class Reconfiguration:
             reason = Reason.BUSY if leadership.recovered else Reason.RECOVERING
             leadership.reply(request.token, leadership.refusal(reason, self.quorum))
         elif request.write_quorum == trusted.write_quorum:
+            leadership.replica.wanted_quorum = None
             self._done(request.token, leadership.log.configuration_version)
         else:
-            wanted = Configuration(request.write_quorum, trusted.members)
-            raised = request.write_quorum > trusted.write_quorum
-            cover = leadership.log.last if raised else 0
-            self._begin(Transition(wanted, request.token, request.deadline, cover))
+            leadership.replica.wanted_quorum = None
+            self._begin(self._transition_to(request.write_quorum, request.token, request.deadline))
+
+    def _transition_to(self, write_quorum: int, token: int | None, deadline: float) -> Transition:
+        cover = self.leadership.log.last if write_quorum > self.trusted.write_quorum else 0
+        return Transition(Configuration(write_quorum, self.trusted.members), token, deadline, cover)
+
+    def apply_setting(self) -> None:
+        """Begin the change to a new write quorum of the settings, if there is one and it can commit.
+
+        Only followers that have promised count: another may be a learner, whose admission the change would block.
+        """
+        leadership, replica = self.leadership, self.leadership.replica
+        wanted = replica.wanted_quorum
+        if wanted is None or not leadership.recovered or self.change is not None:
+            return
+        voters = sum(progress.reachable and progress.promised for progress in leadership.progress.values())
+        if wanted == self.quorum or wanted >= replica.nodes:  # A follower's settings do not know the number of nodes.
+            replica.wanted_quorum = None
+        elif voters >= max(self.quorum, wanted):
+            change = self._transition_to(wanted, None, float("inf"))
+            change.from_settings = True
+            self._begin(change)
 
     def _able(self) -> int:
         """How many followers could acknowledge a configuration now."""

@@ -56,8 +56,8 @@ async def live(request: NodeRequest) -> Response:
 
 
 async def ready(request: NodeRequest) -> Response:
-    """This node can serve reads."""
-    node_status.health(request.node)
+    """This node can serve reads: it is healthy and has caught up."""
+    node_status.check_ready(request.node)
     return JsonAnswer({"status": "ready", "node": request.node.name, "role": request.node.role})
 
 
@@ -70,14 +70,15 @@ async def leader(request: NodeRequest) -> Response:
             leader=node.leader_url(),
             role=node.role,
         )
+    node_status.health(node)
     return JsonAnswer({"role": "leader", "node": node.name, "leader": node.leader_url()})
 
 
 async def replica(request: NodeRequest) -> Response:
-    """200 on a follower that lags at most `max_lag_ms`, 503 elsewhere."""
+    """200 on a follower that has caught up and lags at most `max_lag_ms`, 503 elsewhere."""
     limit_ms = request.query(ReplicaQuery).get("max_lag_ms")
     node = request.node
-    node_status.health(node)
+    node_status.check_ready(node)
     lag = node_status.lag(node)
     if node.role != "follower":
         raise NotServing("This node is no follower: ask another one.", role=node.role)

@@ -29,7 +29,6 @@ import msgspec
 from retinue.core.messages import (
     Append,
     CloseLinks,
-    ConfigureRequested,
     DiskLow,
     Effect,
     Event,
@@ -60,6 +59,7 @@ from retinue.links.handshake import Member
 from retinue.links.network import LinkConditions, Network, NetworkPatch, fixed_delays
 from retinue.links.peers import Peers
 from retinue.node.commits import GroupCommit
+from retinue.node.conflicts import ClusterConflicts
 from retinue.node.leaders import Leaders
 from retinue.node.members import identity_of, known_members, refuse_members, with_own_url
 from retinue.node.puts import Puts
@@ -80,7 +80,6 @@ STEP_BYTES = 1 << 20
 """A step gives versions to about this many bytes of writes, so that followers can begin while the rest waits."""
 
 RANGE_LIMIT_BYTES = 4 << 20
-CONFIGURE_PATIENCE_MS = 30_000.0
 
 # Looked up by type: `isinstance` asks the metaclass of every class that it is not.
 _SAVES = frozenset(get_args(Save))
@@ -118,6 +117,8 @@ class Driver:
             on_members=self._on_members,
             on_delays=self._on_delays,
         )
+        self.peers.is_offered = self.is_offered
+        self.conflicts = ClusterConflicts(self)
         self.waiting = Requests()
         self.puts = Puts(self)
         self.started = False
@@ -150,7 +151,7 @@ class Driver:
         self._commits.start()
         await self._listen()
         self.pace()
-        self.post(Started(self.settings.role == "leader", cluster_id))
+        self.post(Started(self.settings.role == "leader", cluster_id, self._wanted_quorum))
         self._run()
         self._on_timer()
 
@@ -377,13 +378,14 @@ class Driver:
     def _on_timer(self) -> None:
         self._tick_handle = self._loop.call_later(TICK_S, self._on_timer)
         self.leaders.look()
+        self.conflicts.poll()
         now_s = time.monotonic()
         if now_s >= self._disk_checked_s + DISK_CHECK_S:
             self._disk_checked_s = now_s
             self._check_disk()
-            self._bring_quorum_into_force()
-        elif self.replica.leader not in (None, self.name):
-            self.forget_wanted_quorum()  # at once: this node may lead in a moment
+        if self._wanted_quorum is not None and self.replica.wanted_quorum is None:
+            self._log_ignored_quorum()
+            self.forget_wanted_quorum()
         if self.drawn:
             self._forget_delays()
         if self.disk_full:
@@ -448,16 +450,12 @@ class Driver:
     def _given_quorum(self) -> str:
         return str(self.settings.write_quorum) if "write_quorum" in self.settings.explicit else ""
 
-    def _bring_quorum_into_force(self) -> None:
-        """Bring a new write quorum of the settings into force if this node leads; else the leader's settings count."""
-        replica, leadership = self.replica, self.replica.leadership
-        if self._wanted_quorum is None or (leadership is None and replica.leader is None):
-            return
-        if leadership is None or leadership.quorum == self._wanted_quorum:
-            self.forget_wanted_quorum()
-        elif leadership.recovered and leadership.reconfiguration.change is None:
-            token, _ = self.waiting.enter_future()
-            self.post(ConfigureRequested(token, self._wanted_quorum, self.now_ms + CONFIGURE_PATIENCE_MS))
+    def _log_ignored_quorum(self) -> None:
+        if self.settings.role == "leader" and self.replica.leadership is None:
+            log.warning(
+                "write_quorum=%d is not applied by this node, because %s leads: set it there with PATCH /config.",
+                *(self._wanted_quorum, self.replica.leader or "another node"),
+            )
 
     def forget_wanted_quorum(self) -> None:
         """The write quorum of the settings is in force, or another was set since: from now on the cluster's counts."""
@@ -490,6 +488,14 @@ class Driver:
             self.peers.set_members(members)
             self.post(Joined(name, tuple(member.name for member in members)))
         return ""
+
+    def is_offered(self, name: str) -> bool:
+        """Whether clients may be sent to a member for reads, as far as this node knows."""
+        replica = self.replica
+        if name == self.name:
+            return replica.readiness.ready and not replica.quarantined
+        progress = None if replica.leadership is None else replica.leadership.progress.get(name)
+        return progress is None or not (progress.silent or progress.diverged)
 
     def url_of(self, name: str | None) -> str | None:
         """The HTTP address of a member."""

@@ -22,7 +22,10 @@ def health(node: Node) -> dict[str, object]:
             f"Node {node.name} is in quarantine: its history differs from the leader's. Stop it, wipe its data "
             "directory and start it again; it will copy everything from the leader."
         )
-    if why := _why_not_leading_yet(node):
+    conflict = node.driver.conflicts.message
+    if conflict and (replica.disputed or replica.heard_leader is None):
+        raise NotServing(conflict)
+    if why := _why_not_leading_yet(node) or _why_quorum_not_in_force(node):
         raise NotServing(why)
     if node.driver.settings.role == "leader" and replica.lost_commits and replica.leader is None:
         cure = "promote a follower, and this node will copy what it lacks"
@@ -47,6 +50,37 @@ def health(node: Node) -> dict[str, object]:
         "write_quorum": node.write_quorum,
         "uptime_s": round(time.monotonic() - node.started_s, 3),
     }
+
+
+def check_ready(node: Node) -> None:
+    """Raise `NotServing` with the reason unless this node is healthy and has caught up far enough for reads."""
+    health(node)
+    replica = node.replica
+    if replica.readiness.ready:
+        return
+    if replica.leader is None:
+        raise NotServing(f"Node {node.name} has not caught up with a leader yet: read from another node.")
+    raise NotServing(
+        f"Node {node.name} is catching up with {replica.leader} and has reached version {replica.log.trusted}: read "
+        "from another node."
+    )
+
+
+def _why_quorum_not_in_force(node: Node) -> str | None:
+    """What a new write quorum of the settings still waits for; `None` unless it is up to this node."""
+    replica, leadership, wanted = node.replica, node.replica.leadership, node.replica.wanted_quorum
+    if wanted is None or wanted == node.write_quorum:
+        return None
+    pending = f"Node {node.name} was started with write_quorum={wanted}, and {node.write_quorum} is still in force."
+    if leadership is None:
+        is_next = replica.election.will_return and replica.leader is not None
+        return f"{pending} It changes that when it has taken the leadership back." if is_next else None
+    if leadership.reachable >= leadership.required:
+        return f"{pending} The change is in progress."
+    return (
+        f"{pending} It refuses writes: {lack_of_followers(leadership.reach, leadership.required)} To go on with the "
+        f"old quorum, run `retinue config write_quorum={node.write_quorum}`."
+    )
 
 
 def _why_not_leading_yet(node: Node) -> str | None:
@@ -121,6 +155,8 @@ def cluster_status(node: Node) -> dict[str, object]:
         "no_leader": leaders.why_nobody_leads(),
         "epoch": replica.epoch,
         "serving": replica.serving,
+        "caught_up": replica.readiness.ready,
+        "cluster_conflict": node.driver.conflicts.message,
         "voter": replica.may_vote,
         "quarantined": replica.quarantined,
         "lost_commits": replica.lost_commits,
@@ -153,7 +189,7 @@ def _followers(node: Node) -> list[dict[str, object]]:
     shown: list[dict[str, object]] = []
     for name, progress in leadership.progress.items():
         link = links.get(name)
-        if not progress.linked:
+        if not progress.linked or (progress.silent and not progress.diverged):
             state = "unreachable"
         elif progress.diverged:
             state = "quarantined"

@@ -3,6 +3,7 @@
 Each node answers on its Redis port. So clients with Sentinel support follow the leader without a change: the nodes are
 their sentinels, and the cluster is the master `mymaster`. They hear of a new leader by a message of `+switch-master`,
 and a node that no longer leads closes the connections of its clients, because some would not ask again otherwise.
+Replicas that come and go are announced by `+slave`, `+sdown` and `-sdown`.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ from retinue.resp.replies import (
 )
 
 if TYPE_CHECKING:
+    from retinue.node.node import Node
     from retinue.resp.connection import RespConnection
     from retinue.resp.door import RespDoor
 
@@ -57,7 +59,7 @@ def master(client: RespConnection) -> bytes:
     node = client.node
     found = leader_address(node)
     more = {
-        "num-slaves": len(_others(client, node.replica.leader)),
+        "num-slaves": len(_replicas(node)),
         "num-other-sentinels": len(_others(client, node.name)),
         "quorum": node.write_quorum,
         "config-epoch": node.replica.epoch,
@@ -71,8 +73,8 @@ def masters(client: RespConnection) -> bytes:
 
 
 def replicas(client: RespConnection) -> bytes:
-    """The followers that are reached, in the fields of a Sentinel."""
-    found = _others(client, client.node.replica.leader)
+    """The followers that are fit for reads, in the fields of a Sentinel."""
+    found = _replicas(client.node).values()
     return array([_described(client, "", each, "slave", {"master-link-status": "ok"}) for each in found])
 
 
@@ -85,8 +87,8 @@ def sentinels(client: RespConnection) -> bytes:
 def check_quorum(client: RespConnection) -> bytes:
     """Whether writes can reach their quorum. Raises `CommandError` if not; a follower knows only who leads."""
     leadership = client.node.replica.leadership
-    if leadership is not None and leadership.reachable < leadership.quorum:
-        raise CommandError(f"NOQUORUM {lack_of_followers(leadership.reach, leadership.quorum)}")
+    if leadership is not None and leadership.reachable < leadership.required:
+        raise CommandError(f"NOQUORUM {lack_of_followers(leadership.reach, leadership.required)}")
     if leader_address(client.node) is None:
         raise CommandError("NOQUORUM No leader is known here.")
     count = len(client.node.redis_addresses())
@@ -138,17 +140,23 @@ def _others(client: RespConnection, name: str | None) -> list[Address]:
     return [found for member, found in client.node.redis_addresses().items() if member != name]
 
 
+def _replicas(node: Node) -> dict[str, Address]:
+    """Where the followers that answer and have caught up serve the Redis protocol, by name."""
+    addresses, leader = node.redis_addresses(), node.replica.leader
+    return {name: found for name, found in addresses.items() if name != leader and node.driver.is_offered(name)}
+
+
 def _described(client: RespConnection, name: str, where: Address, flags: str, more: Mapping[str, object]) -> bytes:
     host, port = where
     facts = {"name": name or f"{host}:{port}", "ip": host, "port": port, "runid": "", "flags": flags, **more}
     return mapping(client.version, {key: text(str(value)) for key, value in facts.items()})
 
 
-# --- a new leader ---
+# --- a new leader, and replicas that come and go ---
 
 
 class Succession:
-    """Notices at once that another node leads, and tells the clients of this node."""
+    """Tells the clients of this node when another node leads, at once, and when the replicas change."""
 
     def __init__(self, door: RespDoor) -> None:
         self._door = door
@@ -156,6 +164,9 @@ class Succession:
         self._has_led = False
         self._leader: str | None = None
         self._address: Address | None = None
+        self._replicas: dict[str, Address] = {}
+        self._down: set[str] = set()
+        self._checked_ms = 0.0
 
     def look(self) -> None:
         """Called after each step of the core."""
@@ -169,6 +180,24 @@ class Succession:
             if self._address is not None:
                 self._publish(b"+switch-master", " ".join(map(str, (MASTER, *self._address, *new))))
             self._leader, self._address = replica.leader, new
+        if replica.election.ran_ms != self._checked_ms:  # Once a tick.
+            self._checked_ms = replica.election.ran_ms
+            self._announce_replicas()
+
+    def _announce_replicas(self) -> None:
+        """Publish how the reply to `SENTINEL REPLICAS` has changed. The messages name the leader, so one is needed."""
+        master = leader_address(self._node)
+        if master is None:
+            return
+        before, self._replicas = self._replicas, _replicas(self._node)
+        for name, where in before.items():
+            if name != self._leader and self._replicas.get(name) != where:
+                self._down.add(name)
+                self._publish(b"+sdown", _replica_event(where, master))
+        for name, where in self._replicas.items():
+            if before.get(name) != where:
+                self._publish(b"-sdown" if name in self._down else b"+slave", _replica_event(where, master))
+                self._down.discard(name)
 
     def _send_away(self) -> None:
         """This node no longer leads, or cannot: close its connections, but for those that hear of the new leader."""
@@ -186,6 +215,11 @@ class Succession:
                 else:
                     continue
                 connection.answer(push(connection.version, told))
+
+
+def _replica_event(replica: Address, master: Address) -> str:
+    host, port = replica
+    return f"slave {host}:{port} {host} {port} @ {MASTER} {master[0]} {master[1]}"
 
 
 # What is sent for a subscription to a channel, and for one to a pattern of channels.

@@ -139,6 +139,18 @@ class _FoundsWithTheFewest(Takeover):
         return 1
 
 
+@_mutant("a founder stops serving when a member that it has never seen belongs to another cluster", draw_refounded)
+class _SecondClusterServes(Replica):
+    def note_foreign(self, names: tuple[str, ...]) -> None:
+        pass
+
+
+@_mutant("after a start with a higher write quorum no write is acknowledged at the old one")
+class _OldQuorumAfterRestart(Leadership):
+    def refuse_all(self, writes: list[Write]) -> bool:
+        return False
+
+
 @_mutant("a node on a new disk votes only once it was admitted", draw_replaced)
 class _WipedNodesVote(Replica):
     @property

@@ -1,0 +1,54 @@
+"""Whether a node has caught up far enough to be offered for reads.
+
+A follower answers local reads from whatever it has. While it replicates its first copy, that would say that keys which
+were committed long ago do not exist. So load balancers and Sentinel clients are kept away until it has everything that
+was committed when its leader reached it. The lag of a live follower does not matter here.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from retinue.core.replica import Replica
+
+
+class Readiness:
+    """The version that a node must trust to be ready.
+
+    A voter that restarts with data is ready until a leader reaches it, so that reads go on without a leader.
+    """
+
+    def __init__(self, replica: Replica) -> None:
+        self.replica = replica
+        self._target: float = 0 if replica.voter and replica.log.trusted else math.inf
+        self._has_target = False
+        self._awaits_heartbeat = True
+
+    @property
+    def ready(self) -> bool:
+        """Whether this node has caught up."""
+        return self.replica.log.trusted >= self._target
+
+    def lead(self) -> None:
+        """This node has taken over, so it has everything."""
+        self._target, self._has_target = 0, True
+
+    def linked(self) -> None:
+        """A leader has reached this node. Its next heartbeat says how much is missing here."""
+        self._awaits_heartbeat = True
+        if not self._has_target:
+            self._target = math.inf
+
+    def snapshot_arriving(self) -> None:
+        """This node is behind by more than the leader's log holds."""
+        self._target, self._awaits_heartbeat = math.inf, True
+
+    def heartbeat(self, commit: int) -> None:
+        """The leader's commit point. A ready node stays ready if one range brings what it missed without a link."""
+        if self._awaits_heartbeat:
+            missing = commit - self.replica.log.trusted
+            if not self.ready or missing > self.replica.limits.catch_up_batch:
+                self._target = commit
+            self._has_target, self._awaits_heartbeat = True, False

@@ -1,0 +1,64 @@
+"""Members that belong to another cluster than this node: for the core, the log and `GET /status`.
+
+Both ends of such a link refuse it. The ids are read from the text of the refusal, because that is all that a node of
+peer protocol 6 sends.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+from typing import TYPE_CHECKING
+
+from retinue.core.messages import ForeignMembers
+
+if TYPE_CHECKING:
+    from retinue.node.driver import Driver
+
+log = logging.getLogger("retinue.node.conflicts")
+
+_CLUSTER_IDS = re.compile(r"belongs to cluster (\S+), the caller to cluster (\S+):")
+
+
+class ClusterConflicts:
+    """`foreign`: the id of the other cluster for each member that belongs to one."""
+
+    def __init__(self, driver: Driver) -> None:
+        self.foreign: dict[str, str] = {}
+        self._driver = driver
+        self._logged: str | None = None
+
+    def poll(self) -> None:
+        """Report changes to the core and the log. Called a few times a second."""
+        driver, foreign = self._driver, {}
+        for name, peer in driver.peers.status().items():
+            found = _CLUSTER_IDS.search(peer.refused)
+            if found and not peer.connected and driver.replica.cluster_id in found.groups():
+                foreign[name] = found[2] if found[1] == driver.replica.cluster_id else found[1]
+        if foreign != self.foreign:
+            self.foreign = foreign
+            driver.post(ForeignMembers(tuple(foreign)))
+        elif (message := self.message) != self._logged:
+            self._logged = message
+            if message is None:
+                log.info("no member reports another cluster any more")
+            else:
+                log.error("%s", message)
+
+    @property
+    def message(self) -> str | None:
+        """The conflict and how to resolve it; `None` if there is none."""
+        if not self.foreign:
+            return None
+        replica = self._driver.replica
+        others = ", ".join(f"{name} to cluster {cluster_id}" for name, cluster_id in sorted(self.foreign.items()))
+        fenced = (
+            " This node bootstrapped its cluster without that member, so it may be a second cluster beside the one "
+            "with your data: it refuses writes and strong reads."
+        )
+        return (
+            f"Two clusters: {replica.name} belongs to cluster {replica.cluster_id}, {others}."
+            f"{fenced if replica.disputed else ''} Check the addresses, and compare the data (GET /kv on each node). "
+            "Then stop the nodes of the wrong cluster, move their data directories away and start them again. If "
+            "nobody leads after that, promote a node that has the data."
+        )
