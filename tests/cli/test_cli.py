@@ -161,7 +161,7 @@ def test_a_token_that_cannot_be_sent_is_not_told(
         (None, 6),
         ((200, b"<html>"), 1),
         ((200, []), 1),
-        ((502, b"<html>"), 1),
+        ((502, b"<html>"), 6),
     ],
 )
 def test_exit_codes(make_node: MakeNode, capsys: pytest.CaptureFixture[str], said: Scripted, code: int) -> None:
