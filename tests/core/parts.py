@@ -11,7 +11,6 @@ from retinue.core.messages import (
     Ack,
     Append,
     Change,
-    Condition,
     Configuration,
     Effect,
     Entry,
@@ -86,14 +85,13 @@ def write(
     value: bytes = b"v",
     *,
     deadline: float = FOREVER,
-    condition: Condition | None = None,
     request_id: str = "",
     acks: int | None = None,
     kind: Kind = Kind.PUT,
-    unchanged: tuple[tuple[str, int], ...] = (),
+    reads: dict[str, int] | None = None,
 ) -> Write:
     change = Change(kind, key, b"" if kind == Kind.DELETE else value)
-    return Write(token, change, deadline, condition=condition, request_id=request_id, acks=acks, unchanged=unchanged)
+    return Write(token, change, deadline, request_id, acks, reads)
 
 
 # --- one node ---

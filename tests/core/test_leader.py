@@ -9,7 +9,6 @@ from retinue.core.messages import (
     Append,
     Change,
     CloseLinks,
-    Condition,
     Configuration,
     ConfigureRequested,
     DiskLow,
@@ -150,7 +149,7 @@ def test_versions_commit_one_by_one_and_are_trusted_in_order() -> None:
 @pytest.mark.parametrize("followers", [0, 5])
 def test_with_a_quorum_of_zero_the_leader_alone_commits(followers: int) -> None:
     cluster = silent(followers, 0)
-    cluster.propose(write(1), write(2, condition=Condition(version=1)))
+    cluster.propose(write(1), write(2))
     cluster.assert_committed(1, 2)
     assert cluster[L].log.trusted == 2
 
@@ -222,7 +221,7 @@ def test_what_committed_above_a_hole_counts_as_pending_bytes() -> None:
 
 def test_a_deposed_leader_answers_every_request_as_precisely_as_it_can() -> None:
     cluster = silent()
-    cluster.propose(write(1), write(2, "j", acks=5), write(3, condition=Condition(version=1)))
+    cluster.propose(write(1), write(2, "j", acks=5))
     cluster.ack(QUORUM, 2)
     cluster.step(L, StrongRead(4, "j", 1e9))
     cluster.step(L, ConfigureRequested(5, 4, 1e9))
@@ -233,7 +232,6 @@ def test_a_deposed_leader_answers_every_request_as_precisely_as_it_can() -> None
     assert (cluster[L].role, cluster[L].leader) == ("follower", None)
     assert cluster.result(1).outcome is Outcome.UNKNOWN
     cluster.assert_committed(2)
-    cluster.assert_refused(3, Reason.NOT_LEADER)
     assert cluster.read(4) == ReadResult(Reason.LEADERSHIP_LOST)
     assert (cluster.result(5).outcome, cluster.result(5).reason) == (Outcome.UNKNOWN, Reason.LEADERSHIP_LOST)
 

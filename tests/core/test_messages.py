@@ -20,7 +20,8 @@ from retinue.core.messages import (
     content_of,
     decode_batch,
     encode_batch,
-    put_all,
+    encode_parts,
+    encode_single,
 )
 
 VALUES = st.tuples(st.binary() | st.text().map(str.encode), st.sampled_from(Encoding), st.integers(0, 2**53))
@@ -32,10 +33,27 @@ VALUES = st.tuples(st.binary() | st.text().map(str.encode), st.sampled_from(Enco
 @example({"bytes": (b"\xff", Encoding.RAW, 7)})
 @example({"text": (b"blue", Encoding.RAW, 0), "bytes": (b"\xff", Encoding.RAW, 7)})
 def test_puts_keep_value_encoding_and_expiry(values: dict[str, tuple[bytes, Encoding, int]]) -> None:
-    entry = put_all({key: content_of(*value) for key, value in values.items()}).at(5, 1)
+    contents = {key: content_of(*value) for key, value in values.items()}
+    entry = (encode_batch(contents) if len(contents) > 1 else encode_single(*next(iter(contents.items())))).at(5, 1)
     assert entry.kind == (Kind.PUT if len(values) == 1 else Kind.BATCH)
     for _ in ("from the cache", "decoded"):
         assert {key: (row.value, row.encoding, row.expires_ms) for key, row in entry.rows().items()} == values
+
+
+@settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
+@given(st.lists(st.dictionaries(st.text("a}{\n,", min_size=1), st.none() | VALUES, min_size=1), min_size=1, max_size=4))
+@example([{"a": (b"}\n{", Encoding.RAW, 0)}, {"a": None}, {"a": (b"", Encoding.JSON, 7)}])
+def test_a_batch_keeps_every_write_in_order_and_the_last_of_a_key_counts(parts):
+    contents = [{key: value and content_of(*value) for key, value in part.items()} for part in parts]
+    last = {key: content for part in contents for key, content in part.items()}
+    entry = encode_parts(contents, last).at(5, 1)
+    shown = [(key, None if row.deleted else (row.value, row.encoding, row.expires_ms)) for key, row in entry.writes()]
+    assert shown == [pair for part in parts for pair in part.items()]
+    assert decode_batch(bytes(bytearray(entry.value))) == last
+
+
+def test_a_single_write_is_an_ordinary_put_or_delete():
+    assert [(key, row.deleted) for key, row in encode_single("key", None).at(5, 1).writes()] == [("key", True)]
 
 
 def test_the_cache_gives_the_contents_of_a_batch_once_and_only_for_its_bytes() -> None:

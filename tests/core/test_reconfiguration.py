@@ -8,7 +8,6 @@ import pytest
 from retinue.core.messages import (
     Ack,
     Append,
-    Condition,
     Configuration,
     Diverged,
     HardState,
@@ -102,7 +101,7 @@ def test_one_change_at_a_time_and_none_before_the_recovery_barrier() -> None:
 
 def test_a_change_that_never_got_a_version_is_given_up_at_its_deadline() -> None:
     cluster = silent()
-    cluster.propose(write(1), write(2, condition=Condition(version=1)))
+    cluster.propose(write(1))
     cluster.configure(3, 5, within=50)
     cluster.ack(QUORUM, 1)
     assert 1 not in cluster.replies
@@ -110,7 +109,6 @@ def test_a_change_that_never_got_a_version_is_given_up_at_its_deadline() -> None
     cluster.assert_refused(3, Reason.TIMEOUT)
     assert cluster.leading().quorum == 3
     cluster.assert_committed(1)
-    assert cluster[L].log.last == 2, "the condition that waited for version 1 goes on"
 
 
 def test_a_change_with_a_version_goes_on_after_its_deadline() -> None:

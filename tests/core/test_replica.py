@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from retinue.core.messages import (
-    Condition,
     ConfigureRequested,
     DropLog,
     Heartbeat,
@@ -301,7 +300,7 @@ def test_a_history_with_three_leaders_ends_equal_everywhere() -> None:
             cluster.propose(write(token, f"k{number}", str(token).encode(), request_id=f"r{token}"), to=leader)
         cluster.hold_appends(NAMES[turn + 1])
         token += 1
-        cluster.propose(write(token, "k0", condition=Condition(present=True)), to=leader)
+        cluster.propose(write(token, "k0"), to=leader)
         cluster.lose()
         cluster.promote(promoted, turn)
         cluster.assert_committed(turn)

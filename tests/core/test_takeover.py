@@ -10,7 +10,6 @@ from hypothesis import strategies as st
 from retinue.core.messages import (
     Ack,
     CloseLinks,
-    Condition,
     Configuration,
     Diverged,
     Effect,
@@ -607,8 +606,7 @@ def test_a_merge_is_what_the_rules_say_version_by_version(found: list[Promise], 
 
 def test_nothing_is_committed_acknowledged_or_shown_before_everything_found_is_committed() -> None:
     cluster = recovering()
-    cluster.propose(write(2, "j"), write(3, "j", acks=0), write(4, "new", condition=Condition(absent=True)), to=F2)
-    cluster.propose(write(6, "missing", condition=Condition(present=True)), to=F2)
+    cluster.propose(write(2, "j"), write(3, "j", acks=0), write(4, "new"), to=F2)
     cluster.propose(write(7, value=b"tail", request_id="x"), to=F2)  # a retry
     cluster.step(F2, StrongRead(5, "k", 1e9))
     assert cluster.read(5) == ReadResult(Reason.RECOVERING)
@@ -619,19 +617,16 @@ def test_nothing_is_committed_acknowledged_or_shown_before_everything_found_is_c
     cluster.release()
     assert cluster[F2].serving
     cluster.assert_committed(70, 2, 3, 4)
-    cluster.assert_refused(6, Reason.NOT_FOUND)
     assert (cluster.result(7).version, cluster.result(7).replayed) == (1, True)
     assert cluster.value(F2) == b"tail"
 
 
 def test_what_waits_for_the_barrier_may_time_out() -> None:
     cluster = recovering()
-    cluster.propose(write(2, "j", deadline=50), write(3, condition=Condition(absent=True), deadline=50), to=F2)
-    cluster.propose(write(4, condition=Condition(version=1), deadline=5000), to=F2)
-    cluster.propose(write(5, "j", unchanged=(("j", 0),), deadline=50), to=F2)
+    cluster.propose(write(2, "j", deadline=50), to=F2)
+    cluster.propose(write(4, deadline=5000), to=F2)
     cluster.advance(50)
     assert cluster.result(2).outcome is Outcome.UNKNOWN
-    cluster.assert_refused(3, Reason.EXPIRED)
     assert 4 not in cluster.replies
     cluster.release()
     cluster.assert_committed(4)
@@ -645,13 +640,12 @@ def test_a_leader_deposed_before_its_barrier_calls_nothing_committed() -> None:
     cluster.stop(L)
     cluster.hold_appends(F1, F3, F4, F5)
     cluster.promote(F2)
-    cluster.propose(write(3, "j", request_id="x"), write(4, "i"), write(5, condition=Condition(absent=True)), to=F2)
+    cluster.propose(write(3, "j", request_id="x"), write(4, "i"), to=F2)
     cluster.ack((F1, F3, F4), contiguous=1, to=F2)
     assert cluster[F2].is_committed(1)
     assert 3 not in cluster.replies
     cluster.step(F2, Received(F1, Rejected(9, 14)))
     assert cluster.outcomes(3, 4, 70) == {Outcome.UNKNOWN}
-    cluster.assert_refused(5, Reason.NOT_LEADER)
 
 
 def test_a_raised_quorum_that_comes_back_hides_nothing_that_was_committed() -> None:

@@ -1,4 +1,4 @@
-"""Clients that wait on a leader: for acknowledgements, for their conditions, for the confirmation of a read."""
+"""Clients that wait on a leader: for acknowledgements, for the confirmation of a read."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import pytest
 
 from retinue.core.messages import (
     Change,
-    Condition,
     Confirm,
     Confirmed,
     DiskLow,
@@ -125,10 +124,10 @@ def test_a_retry_waits_for_the_first_attempt_and_may_wait_for_more() -> None:
 
 def test_a_retry_is_answered_even_when_a_new_write_would_be_refused() -> None:
     cluster = Cluster()
-    cluster.propose(write(1, request_id="x", condition=Condition(absent=True)))
+    cluster.propose(write(1, request_id="x"))
     cluster.stop(*QUORUM)
     cluster.step(L, DiskLow(True))
-    cluster.propose(write(2, request_id="x", condition=Condition(absent=True)), write(3))
+    cluster.propose(write(2, request_id="x"), write(3))
     cluster.assert_committed(2)
     cluster.assert_refused(3, Reason.DISK_LOW)
 
@@ -147,77 +146,6 @@ def test_a_retry_is_recognised_by_a_later_leader_and_after_a_restart(batch: bool
     for token in (2, 3):
         assert (cluster.result(token).version, cluster.result(token).replayed) == (1, True)
     assert cluster[F2].log.last == 1
-
-
-# --- conditions ---
-
-
-@pytest.mark.parametrize(
-    ("condition", "present", "missing"),
-    [
-        (Condition(present=True), Reason.OK, Reason.NOT_FOUND),
-        (Condition(absent=True), Reason.CONDITION_FAILED, Reason.OK),
-        (Condition(version=1), Reason.OK, Reason.CONDITION_FAILED),
-        (Condition(version=9), Reason.CONDITION_FAILED, Reason.CONDITION_FAILED),
-        (Condition(version=0), Reason.CONDITION_FAILED, Reason.OK),
-        (Condition(versions=(9, 1)), Reason.OK, Reason.CONDITION_FAILED),
-        (Condition(versions=()), Reason.CONDITION_FAILED, Reason.CONDITION_FAILED),
-    ],
-)
-def test_conditions_are_evaluated_against_committed_state(
-    condition: Condition, present: Reason, missing: Reason
-) -> None:
-    cluster = Cluster()
-    cluster.propose(write(1, "present"), write(2, "deleted"), write(3, "deleted", kind=Kind.DELETE))
-    for token, key, reason in ((4, "present", present), (5, "missing", missing), (6, "deleted", missing)):
-        cluster.propose(write(token, key, condition=condition))
-        result = cluster.result(token)
-        assert result.reason is reason
-        assert (result.outcome is Outcome.COMMITTED) is (reason is Reason.OK)
-        assert result.current == (1 if key == "present" and reason is not Reason.OK else 0)
-
-
-def test_a_write_may_depend_on_the_versions_of_other_keys() -> None:
-    cluster = Cluster()
-    cluster.propose(write(1, "a"), write(2, "b"), write(3, "deleted"), write(4, "deleted", kind=Kind.DELETE))
-    cluster.propose(write(5, unchanged=(("a", 1), ("b", 2), ("deleted", 0), ("missing", 0))))
-    cluster.assert_committed(5)
-    for token, unchanged in enumerate([(("a", 1), ("b", 1)), (("missing", 1),), (("a", 0),)], 6):
-        cluster.propose(write(token, unchanged=unchanged))
-        cluster.assert_refused(token, Reason.CONDITION_FAILED)
-
-
-def test_a_write_waits_for_pending_writes_to_the_keys_that_it_depends_on() -> None:
-    cluster = silent()
-    cluster.propose(write(1, "a"), write(2, "b"), write(3, unchanged=(("a", 1), ("b", 2))))
-    cluster.propose(write(4, unchanged=(("b", 1),)), write(5, unchanged=(("b", 2),), deadline=50))
-    assert cluster[L].log.last == 2
-    cluster.advance(50)
-    cluster.assert_refused(5, Reason.EXPIRED)
-    cluster.release()
-    cluster.assert_committed(3)
-    cluster.assert_refused(4, Reason.CONDITION_FAILED)
-
-
-def test_a_condition_waits_for_a_pending_write_to_its_key() -> None:
-    cluster = silent()
-    cluster.propose(write(1, value=b"1"), write(2, value=b"2", condition=Condition(version=1)), write(3, "j"))
-    cluster.propose(write(4, value=b"4", condition=Condition(version=1)))
-    cluster.ack(QUORUM, 2)
-    assert cluster[L].log.last == 2, "only writes without a condition have a version"
-    cluster.ack(QUORUM, 1)
-    assert cluster[L].log.last == 3
-    assert 4 not in cluster.replies, "it waits again, for the write before it"
-    cluster.release()
-    cluster.assert_committed(2)
-    assert (cluster.result(4).reason, cluster.result(4).current) == (Reason.CONDITION_FAILED, 3)
-
-
-def test_any_number_of_conditions_may_wait_for_one_key() -> None:
-    """At a write quorum of 0 each write commits at once, and so sets free the next one."""
-    cluster, many = Cluster(followers=0, write_quorum=0), 2000
-    cluster.propose(write(0), *(write(token, condition=Condition(present=True)) for token in range(1, many + 1)))
-    assert [cluster.result(token).version for token in range(many + 1)] == list(range(1, many + 2))
 
 
 # --- strong reads ---

@@ -14,8 +14,10 @@ from pathlib import Path
 
 import pytest
 
-from retinue.core.messages import Change, Kind, Outcome, Reason, Result, Write
-from retinue.node.driver import STEP_BYTES, Driver
+from retinue.core.messages import Change, Kind, Outcome, Reason, Result
+from retinue.node.commands import Lane, SoloWrite
+from retinue.node.driver import Driver
+from retinue.node.executor import STEP_BYTES
 from retinue.node.requests import Answer, new_answer, resolve
 from tests.serving import Cluster, Host, lone_leader, wait_until
 
@@ -51,14 +53,11 @@ def test_drawn_delays_are_forgotten_also_where_no_receipt_asks_for_them(host: Ho
     node = cluster.leader.node
     assert cluster.leader("PATCH", "/config", {"max_delay_ms": 1}).status == 200
 
-    async def put() -> None:
-        answered: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
-        token = node.driver.waiting.enter(answered.set_result)
-        node.driver.propose(Write(token, Change(Kind.PUT, "key", b"value"), node.driver.now_ms + 10_000))
-        await answered
+    async def write() -> None:
+        await put(node.driver, "key")
         assert len(node.driver.drawn) == 1
 
-    host.run(put())
+    host.run(write())
     wait_until(lambda: not node.driver.drawn)
     cluster.stop()
 
@@ -68,7 +67,7 @@ async def versions(driver: Driver, keys: str, *, told: bool = False, apart: bool
     answers = []
     for key in keys:
         answers.append(new_answer())
-        driver.puts.put(Change(Kind.PUT, key, b"value"), partial(resolve, answers[-1]), told=told)
+        assert driver.executor.try_put(key, "value", 100, partial(resolve, answers[-1]), exclusive=told)
         if apart:
             await asyncio.sleep(0)
     results = await asyncio.gather(*answers)
@@ -87,12 +86,17 @@ def test_plain_writes_that_come_together_are_one_entry(host: Host) -> None:
     cluster.stop()
 
 
+def put_large(driver, size_bytes, finish):
+    changes = [Change(Kind.PUT, "key", bytes(size_bytes))]
+    driver.executor.submit(Lane(), SoloWrite(changes, finish, driver.now_ms, driver.now_ms + 10_000))
+
+
 async def write_large(driver: Driver, count: int) -> tuple[list[Result], list[int]]:
     """Write `count` values at once, of which two fill a step. Their results, and how many versions each step gave."""
     answers, lasts = [new_answer() for _ in range(count)], [driver.replica.log.last]
     driver.after_step.add(lambda: lasts.append(driver.replica.log.last))
     for answer in answers:
-        driver.puts.put(Change(Kind.PUT, "key", bytes(STEP_BYTES // 2)), partial(resolve, answer))
+        put_large(driver, STEP_BYTES // 2, partial(resolve, answer))
     results = [result for result in await asyncio.gather(*answers) if isinstance(result, Result)]
     return results, [after - before for before, after in pairwise(lasts) if after > before]
 
@@ -120,7 +124,7 @@ def test_a_step_that_saves_nothing_is_followed_by_the_next(host: Host) -> None:
     async def refused_after_three_turns() -> int:
         refusals: list[Answer] = []
         for _ in range(5):
-            driver.puts.put(Change(Kind.PUT, "key", bytes(STEP_BYTES // 2 + 1)), refusals.append)
+            put_large(driver, STEP_BYTES // 2 + 1, refusals.append)
         for _ in range(3):
             await asyncio.sleep(0)
         return len(refusals)
@@ -143,7 +147,7 @@ def test_on_a_slow_disk_large_writes_share_one_sync(host: Host, tmp_path: Path) 
 
 def put(driver: Driver, key: str) -> asyncio.Future[Answer]:
     answer = new_answer()
-    driver.puts.put(Change(Kind.PUT, key, b"value"), partial(resolve, answer))
+    assert driver.executor.try_put(key, "value", 100, partial(resolve, answer))
     return answer
 
 
@@ -190,7 +194,11 @@ def test_plain_writes_that_a_slow_disk_holds_up_are_answered_at_their_deadline(h
         shell.execute("ROLLBACK")
         assert [type(answer) for answer in first.result()] == [Result]
         shell.execute("BEGIN IMMEDIATE")  # From now on the node commits in a thread, and its event loop goes on.
-        assert host.run(write("bc")) == [Result(Outcome.UNKNOWN, Reason.TIMEOUT)] * 2
+        in_commit, queued = host.run(write("bc"))
+        assert (in_commit, queued) == (
+            Result(Outcome.UNKNOWN, Reason.TIMEOUT),
+            Result(Outcome.NOT_WRITTEN, Reason.EXPIRED),
+        )
         shell.execute("ROLLBACK")
 
 
@@ -202,4 +210,4 @@ def test_plain_writes_that_wait_for_others_are_answered_when_the_node_stops(host
         await leader.node.driver.stop()
         return await answer
 
-    assert host.run(write()) == Result(Outcome.UNKNOWN, Reason.TIMEOUT)
+    assert host.run(write()).outcome is Outcome.NOT_WRITTEN

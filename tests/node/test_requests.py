@@ -21,7 +21,6 @@ def test_an_answer_that_fails_keeps_nobody_else_from_theirs(caplog: pytest.LogCa
     for token in tokens:
         room.answer(token, DONE)
     assert heard == [DONE, DONE]
-    assert room.count == 0
     (record,) = caplog.records
     assert "this client's fault" in caplog.text
     assert record.message == "an answer could not be given"

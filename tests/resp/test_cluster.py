@@ -106,7 +106,7 @@ def test_writes_without_a_quorum_are_refused_or_unknown(cluster: Cluster, connec
     assert leader("GET", "k") == b"$1\r\n1"
     assert (
         leader("INCR", "k")
-        == b"-BUSY Other writes of the key were in the way until the deadline: nothing was written, try again."
+        == b"-BUSY Earlier writes were still pending at the deadline: nothing was written, try again."
     )
     for name in cluster.names[1:]:
         cluster.resume(name)

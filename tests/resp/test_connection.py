@@ -315,21 +315,21 @@ def test_too_many_pending_writes_are_refused(start_leader: StartLeader, connect:
     assert talk("SET", "busy", "x") == b"+OK"
 
 
-@pytest.mark.parametrize("name", ["SET", "Set"], ids=["short way", "parser"])
-def test_writes_of_one_entry_share_a_slot_and_each_gets_its_own_outcome(
-    host: Host, start_leader: StartLeader, connect: Connect, name: str
+@pytest.mark.parametrize(("name", "count", "slots"), [("SET", 40, 1), ("SET", 42, 42), ("Set", 42, 42)])
+def test_a_pipeline_of_sets_shares_a_slot_unless_they_have_different_outcomes(
+    host: Host, start_leader: StartLeader, connect: Connect, name: str, count: int, slots: int
 ) -> None:
     served = start_leader(max_pending_writes=40)
     talk, connection = both_ends(served, connect)
 
-    async def under_way() -> tuple[int, int]:
-        connection.data_received(b"".join([encoded(name, "shared", n) for n in range(42)]))
-        return len(connection.slots), connection.sharing
+    async def in_flight() -> int:
+        connection.data_received(b"".join([encoded(name, "shared", n) for n in range(count)]))
+        return len(connection.slots)
 
-    assert host.run(under_way()) == (3, 39)
-    assert [talk.reply().split()[0] for _ in range(42)] == [b"+OK"] * 40 + [b"-BUSY"] * 2
+    assert host.run(in_flight()) == slots
+    assert [talk.reply().split()[0] for _ in range(count)] == [b"+OK"] * 40 + [b"-BUSY"] * (count - 40)
     assert talk("GET", "shared") == b"$2\r\n39"
-    assert connection.sharing == 0
+    assert served.node.executor.pending == 0
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ line is a step or, with `expect`, a question and its answer. Node names are `lea
 `kills: NAME ...` names the mutants of the protocol that must not get through the script. With a line `failover: MS`
 the nodes elect a leader when theirs has been silent for so long.
 
-    write ID KEY=VALUE [at=NODE] [if=VERSION] [id=REQUEST]             ask a node to write; `KEY=-` deletes
+    write ID KEY=VALUE [at=NODE] [id=REQUEST]                          ask a node to write; `KEY=-` deletes
     read ID KEY [at=NODE]                                              a strong read
     hold KIND|all [from NODE ..] [to NODE ..] [with VERSION ..]        keep messages back: append, ack, seal, ...
     release | lose                                                     deliver what is held back, or lose it
@@ -35,7 +35,6 @@ import pytest
 from retinue.core.messages import (
     Append,
     Change,
-    Condition,
     ForeignMembers,
     Kind,
     Outcome,
@@ -88,8 +87,7 @@ class Stage(Cluster):
         key, text = pair.split("=")
         given = dict(option.split("=") for option in options)
         change = Change(Kind.DELETE, key) if text == "-" else Change(Kind.PUT, key, text.encode())
-        condition = Condition(version=int(given["if"])) if "if" in given else None
-        write = Write(self.token(label), change, FOREVER, condition=condition, request_id=given.get("id", ""))
+        write = Write(self.token(label), change, FOREVER, request_id=given.get("id", ""))
         self.propose(write, to=given.get("at", "leader"))
 
     def do_read(self, label: str, key: str, at: str = "at=leader") -> None:

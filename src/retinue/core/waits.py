@@ -1,11 +1,10 @@
 """Who waits on a leader, and for what.
 
-A request that a leader cannot answer at once waits in one of three places:
+A request that a leader cannot answer at once waits in one of two places:
 
 | class | who waits there | for what |
 |---|---|---|
 | `PendingVersions` | writes that have a version | for the acknowledgements of followers |
-| `ConditionalWrites` | writes that have none yet | for earlier writes to the keys of their conditions |
 | `StrongReads` | reads that have their value | for followers to confirm that this node still leads |
 
 A deadline ends the waiting of a client, never a write that has a version: that write may still commit.
@@ -24,14 +23,11 @@ from __future__ import annotations
 
 import heapq
 import math
-from collections import deque
-from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 import msgspec
 
 from retinue.core.messages import (
-    Condition,
     Confirm,
     Confirmed,
     Entry,
@@ -121,7 +117,7 @@ class PendingVersions:
         """Answer the clients that have what they wait for, and forget a committed version for which none waits."""
         waiting, pending.waiters = pending.waiters, []
         for waiter in waiting:
-            has_enough = pending.committed if waiter.acks is None else len(pending.acked) >= waiter.acks
+            has_enough = pending.committed if waiter.acks is None else self._has_acks(pending, waiter.acks)
             if has_enough and self.leadership.recovered:
                 self._answer(pending, waiter, Outcome.COMMITTED if pending.committed else Outcome.ACCEPTED, Reason.OK)
             else:
@@ -133,6 +129,10 @@ class PendingVersions:
             elif pending.version not in self.awaited:
                 self.awaited.add(pending.version)
                 heapq.heappush(self._awaited_order, pending.version)
+
+    def _has_acks(self, pending: Pending, acks: int) -> bool:
+        """A client that asks for the write quorum or more also waits for the commit, which may be deferred."""
+        return len(pending.acked) >= acks and (pending.committed or acks < self.leadership.quorum)
 
     def _answer(self, pending: Pending, waiter: Waiter, outcome: Outcome, reason: Reason) -> None:
         leadership, acked = self.leadership, tuple(pending.acked)
@@ -161,107 +161,6 @@ class PendingVersions:
         """Let no client wait any longer. What was assigned may still commit, perhaps under another leader."""
         for pending in list(self.versions.values()):
             self._answer_early(pending, math.inf, reason)
-
-
-# --- writes that wait for their conditions ---
-
-
-class ConditionalWrites:
-    """Compare-and-set: writes whose conditions are checked against committed state, and wait while it is not known.
-
-    A write waits while another write to a key of its conditions is pending, and before the recovery barrier in any
-    case. It has no version yet, so a refusal is certain: nothing was written.
-
-    `blocked`: by key, the writes that wait for a pending write to that key. `recovering`: those that wait for the
-    barrier.
-    """
-
-    def __init__(self, leadership: Leadership) -> None:
-        self.leadership = leadership
-        self.blocked: dict[str, deque[Write]] = {}
-        self.recovering: list[Write] = []
-        self._freed: list[str] = []
-        self._is_unblocking = False
-
-    def may_proceed(self, write: Write) -> bool:
-        """Whether the write's conditions hold. If not, or if that is not known yet, it is answered or waits here."""
-        leadership = self.leadership
-        if not leadership.recovered:
-            self.recovering.append(write)
-            return False
-        conditions = [(key, Condition(version=version)) for key, version in write.unchanged]
-        if write.condition is not None:
-            conditions.append((write.change.key, write.condition))
-        for key, _ in conditions:
-            if leadership.undecided(key):
-                self.blocked.setdefault(key, deque()).append(write)
-                return False
-        for key, condition in conditions:
-            row = leadership.row_for_condition(key)
-            current = 0 if row is None or row.deleted else row.version
-            failure = _failure(condition, current)
-            if failure is not None:
-                leadership.reply(write.token, Result(Outcome.NOT_WRITTEN, failure, current=current))
-                return False
-        return True
-
-    def decided(self, entry: Entry) -> None:
-        """An entry has committed, so its keys may have nothing pending any more."""
-        if self.blocked:
-            self._freed += entry.contents()
-
-    def unblock(self) -> None:
-        """Propose again what waited for keys that have nothing pending any more, until something is pending again.
-
-        A proposal may commit at once and free another key. The loop that is already running takes that key too.
-        """
-        if self._is_unblocking:
-            return
-        self._is_unblocking = True
-        while self._freed:
-            key = self._freed.pop()
-            writes = self.blocked.get(key)
-            while writes and not self.leadership.undecided(key):
-                self.leadership.propose([writes.popleft()])
-            if not writes:
-                self.blocked.pop(key, None)
-        self._is_unblocking = False
-
-    def recover(self) -> None:
-        """The recovery barrier has passed: propose what waited for it."""
-        waiting, self.recovering = self.recovering, []
-        self.leadership.propose(waiting)
-
-    def tick(self) -> None:
-        """Refuse the writes whose deadline has passed."""
-        self.recovering = self._keep(self.recovering)
-        self.blocked = {key: deque(kept) for key, writes in self.blocked.items() if (kept := self._keep(writes))}
-
-    def _keep(self, writes: Iterable[Write]) -> list[Write]:
-        now = self.leadership.replica.now
-        for write in writes:
-            if write.deadline <= now:
-                self.leadership.refuse(write, Reason.EXPIRED)
-        return [write for write in writes if write.deadline > now]
-
-    def end(self) -> None:
-        """The leadership is over."""
-        for writes in (self.recovering, *self.blocked.values()):
-            for write in writes:
-                self.leadership.refuse(write, Reason.NOT_LEADER)
-
-
-def _failure(condition: Condition, current: int) -> Reason | None:
-    """Why a key at version `current` (0: absent) does not meet a condition; `None` if it does."""
-    if condition.present and not current:
-        return Reason.NOT_FOUND
-    if (
-        (condition.absent and current)
-        or condition.version not in (None, current)
-        or (condition.versions is not None and current not in condition.versions)
-    ):
-        return Reason.CONDITION_FAILED
-    return None
 
 
 # --- reads that wait for a round ---

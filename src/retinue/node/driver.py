@@ -3,25 +3,25 @@
 Everything that happens to a node goes through one inbox. In each turn of the event loop, all events that wait there are
 stepped through the core together. What the core wants saved becomes one transaction with one sync (group commit), and
 the other effects are performed, in order, only when that is durable. While a transaction is under way the inbox waits:
-what arrives meanwhile is the next group. A follower steps in the very call that brings it entries. A leader takes
-about `STEP_BYTES` of writes a turn, unless its commits are slow.
+what arrives meanwhile is the next group. A follower steps in the very call that brings it entries.
 
 New entries are the exception: they leave for the followers before this node's own sync, so that all disks work at the
 same time. That is safe because the acknowledgements go through the inbox: nothing counts as committed before this node
 has it too. If this node dies in between, the entry was never committed, like others that a take-over finds.
 
-Plain writes that wait together become one log entry (`puts.py`): one version, one row, one acknowledgement.
+Writes do not pass the inbox. After the events of the inbox, the executor (`executor.py`) runs the commands that wait,
+and the core gets their entries in the same step.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import time
-from bisect import bisect_left
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
-from itertools import accumulate, takewhile
+from itertools import takewhile
 from typing import get_args
 
 import msgspec
@@ -35,7 +35,6 @@ from retinue.core.messages import (
     Fetched,
     Joined,
     OpenLinks,
-    Outcome,
     Paced,
     Proposed,
     RangeCut,
@@ -43,7 +42,6 @@ from retinue.core.messages import (
     Received,
     Replicate,
     Reply,
-    Result,
     Save,
     Send,
     SendRange,
@@ -60,11 +58,12 @@ from retinue.links.network import LinkConditions, Network, NetworkPatch, fixed_d
 from retinue.links.peers import Peers
 from retinue.node.commits import GroupCommit
 from retinue.node.conflicts import ClusterConflicts
+from retinue.node.executor import Executor
 from retinue.node.leaders import Leaders
 from retinue.node.members import identity_of, known_members, refuse_members, with_own_url
-from retinue.node.puts import Puts
 from retinue.node.requests import Requests
 from retinue.node.traces import Traces
+from retinue.node.ttl import now_ms as wall_ms
 from retinue.settings import Settings, names_of
 from retinue.storage.directory import free_bytes
 from retinue.storage.memory import AnyStore
@@ -75,9 +74,6 @@ TICK_S = 0.05
 DISK_CHECK_S = 1.0
 PATIENCE_S = 0.5
 """How long after its deadline a request waits for a slow disk before the driver answers that its outcome is unknown."""
-
-STEP_BYTES = 1 << 20
-"""A step gives versions to about this many bytes of writes, so that followers can begin while the rest waits."""
 
 RANGE_LIMIT_BYTES = 4 << 20
 
@@ -120,7 +116,7 @@ class Driver:
         self.peers.is_offered = self.is_offered
         self.conflicts = ClusterConflicts(self)
         self.waiting = Requests()
-        self.puts = Puts(self)
+        self.executor = Executor(self, self.replica, self.waiting, settings.write_timeout_ms)
         self.started = False
         self.drawn: dict[int, DrawnDelays] = {}
         self.traces: Traces | None = None
@@ -128,7 +124,6 @@ class Driver:
         self.after_step: set[Callable[[], None]] = set()
         self._decided = 0
         self._inbox: list[Event] = []
-        self._writes: list[Write] = []
         self._scheduled = False
         self._commits = GroupCommit(store, self.fail)
         self._disk_checked_s = 0.0
@@ -169,8 +164,8 @@ class Driver:
             self._tick_handle.cancel()
         await self._commits.stop()
         await self.peers.stop()
-        self.puts.close()
         self.waiting.close()
+        self.executor.refuse(Reason.RECOVERING, math.inf)
         self.store.close()
 
     def fail(self, error: RetinueError) -> None:
@@ -200,18 +195,6 @@ class Driver:
             self._run()
         else:
             self.schedule()
-
-    def propose(self, write: Write, *, traced: bool = False) -> None:
-        """Put a write into the inbox, behind the plain writes that came before it."""
-        self.puts.close()
-        self.enqueue(write, self.now_ms, traced=traced)
-
-    def enqueue(self, write: Write, since_ms: float, *, traced: bool = False) -> None:
-        """Put a write that came at `since_ms` into the inbox. It gets its version in one of the next steps."""
-        if self.traces is not None:
-            self.traces.begin(write, since_ms, mine=traced)
-        self._writes.append(write)
-        self.schedule()
 
     def schedule(self) -> None:
         """Step the core at the end of this turn of the event loop, or after the transaction under way."""
@@ -251,20 +234,14 @@ class Driver:
 
     def _run(self) -> None:
         """Step the core through all that waits, commit what it wants saved, and then perform the other effects."""
-        may_step = not (self._commits.busy or self._stopped)
-        if may_step and not self.puts.behind:
-            self.puts.close()
         self._scheduled = False
-        if not (may_step and (self._inbox or self._writes)):
+        if self._commits.busy or self._stopped or not (self._inbox or self.executor.has_work):
             return
-        events, self._inbox = self._inbox, []
         self.started = True
-        if self._writes:
-            events.append(Proposed(self._take_writes()))
         saves: list[Save] = []
         others: list[Effect] = []
         try:
-            for event in events:
+            for event in self._events(others):
                 # Each event has a time of its own: those before a write do not count for the time that it takes.
                 now_ms = self.now_ms
                 effects = self.replica.step(event, now_ms)
@@ -293,25 +270,48 @@ class Driver:
                 # A fault in a door must not close the link that brought this step.
                 log.exception("a door could not follow a step of the core")
 
-    def _take_writes(self) -> list[Write]:
-        """Take the oldest writes until they reach `STEP_BYTES`. The other writes wait for the next step.
-
-        The core gets them all while commits are slow, because each step costs a sync. It also gets them all if more
-        than `max_pending_bytes` wait, so that it refuses the excess.
-        """
-        writes = self._writes
-        totals_bytes = list(accumulate([len(write.change.value) for write in writes]))
-        takes_all = self._commits.is_slow or totals_bytes[-1] > self.settings.max_pending_bytes
-        count = len(writes) if takes_all else bisect_left(totals_bytes, STEP_BYTES) + 1
-        self._writes = writes[count:]
-        if self._writes:
-            self.schedule()
-        return writes[:count]
+    def _events(self, others: list[Effect]) -> Iterator[Event]:
+        """The inbox, and when that is stepped, the executor's writes. Its replies are added to `others`."""
+        events, self._inbox = self._inbox, []
+        yield from events
+        if self.executor.has_work:
+            writes, replies = self.executor.take()
+            others += replies
+            if writes:
+                yield Proposed(writes)
 
     def _committed(self, others: list[Effect]) -> None:
         self._perform(others)
-        if self._inbox or self._writes or self.puts.clients:
+        if self._inbox or self.executor.has_work:
             self.schedule()
+
+    # --- for the executor; see its `Host` ---
+
+    wall_ms = staticmethod(wall_ms)
+
+    @property
+    def separates_writes(self) -> bool:
+        """Each write has its own simulated delays, and the live page follows only writes that are an entry."""
+        return not self.network.quiet or (self.traces is not None and self.traces.lacks_writes())
+
+    @property
+    def commits_are_slow(self) -> bool:
+        """Whether each step costs a slow sync."""
+        return self._commits.is_slow
+
+    def call_later(self, delay_s: float, callback: Callable[[], None]) -> asyncio.TimerHandle:
+        """Set a timer."""
+        return self._loop.call_later(delay_s, callback)
+
+    def on_write(self, write: Write, since_ms: float, traced: bool) -> None:
+        """Let the live page follow a write."""
+        if self.traces is not None:
+            self.traces.begin(write, since_ms, mine=traced)
+
+    def on_refused(self, commands: int) -> None:
+        """Let the live page count refusals."""
+        if self.traces is not None:
+            self.traces.tally.refused += commands
 
     # --- performing ---
 
@@ -319,9 +319,7 @@ class Driver:
         peers, several = self.peers, len(effects) > 1
         for effect in effects:
             if type(effect) is Reply:
-                clients = self.waiting.answer(effect.token, effect.result)
-                if effect.token == self.puts.behind:
-                    self.puts.answered(clients)
+                self.waiting.answer(effect.token, effect.result)
             elif type(effect) is Send:
                 peers.send(effect.to, effect.message, more=several)
             else:
@@ -390,8 +388,8 @@ class Driver:
             self._forget_delays()
         if self.disk_full:
             self._refuse_queued()
+        self.executor.tick()
         if self._commits.busy:
-            self.puts.close()
             self.waiting.expire((now_s - PATIENCE_S) * 1000)
         if not self.disk_full and not any(isinstance(event, Tick) for event in self._inbox[:8]):
             self.post(Tick())
@@ -410,10 +408,7 @@ class Driver:
 
     def _refuse_queued(self) -> None:
         """Refuse the requests that have not reached the core: while the disk is full it stands still."""
-        self.puts.close()
-        writes, self._writes = self._writes, []
-        for write in writes:
-            self.waiting.answer(write.token, Result(Outcome.NOT_WRITTEN, Reason.DISK_LOW))
+        self.executor.refuse(Reason.DISK_LOW, math.inf)
         self._inbox = [event for event in self._inbox if not self.waiting.refuse(event)]
 
     def pace(self) -> None:

@@ -1,43 +1,22 @@
-"""Values that expire: what counts as absent by the wall clock, and how the leader deletes it.
-
-An expiry is part of the value: a moment on the wall clock, in milliseconds since 1970. Every node treats a value whose
-moment has passed on its own clock as absent, so a value is visible too long only by as much as clocks differ. The
-leader removes it with a delete on condition of its version: a newer value of the key stays.
-"""
+"""How the leader deletes expired values. They count as absent before that (`ttl.py`)."""
 
 from __future__ import annotations
 
-import asyncio
 import heapq
-import time
 from collections.abc import Iterator
-from functools import partial
 from itertools import islice
 
-from retinue.core.messages import Change, Condition, Kind, Outcome, Reason, Result, Row, Write
-from retinue.node.driver import Driver
-from retinue.node.requests import Answer
+from retinue.core.messages import Outcome, Result
+from retinue.node.batch import State
+from retinue.node.commands import Lane, Writes
+from retinue.node.executor import Executor
+from retinue.node.linger import Timer
 
 INTERVAL_S = 0.1
 DELETES_AT_ONCE = 1000
 KEYS_PER_LOOK = 20_000
 AGAIN_MS = 1000
 SPARE_ENTRIES = 10_000
-
-
-def now_ms() -> int:
-    """The wall clock, in milliseconds since 1970."""
-    return time.time_ns() // 1_000_000
-
-
-def is_over(row: Row) -> bool:
-    """Whether the row counts as absent now."""
-    return row.expires_ms != 0 and row.expires_ms <= time.time_ns() // 1_000_000
-
-
-def alive(row: Row | None) -> Row | None:
-    """The row, or `None` if it counts as absent now."""
-    return None if row is None or (row.expires_ms and is_over(row)) else row
 
 
 class Expiry:
@@ -47,23 +26,26 @@ class Expiry:
     the heap that disagrees with `_due` is out of date. `deleted` counts the deletes.
     """
 
-    def __init__(self, driver: Driver) -> None:
+    def __init__(self, executor: Executor) -> None:
         self.deleted = 0
-        self._driver = driver
+        self._executor = executor
+        self._replica = executor.replica
+        self._lane = Lane()
         self._due: dict[str, int] = {}
         self._heap: list[tuple[int, str]] = []
         self._under_way = 0
         self._epoch = 0
         self._unseen: Iterator[str] = iter(())
         self._prune_at = SPARE_ENTRIES
-        self._handle: asyncio.TimerHandle | None = None
+        self._handle: Timer | None = None
+        executor.on_ttl = self.watch
 
     def __len__(self) -> int:
         return len(self._due)
 
     def start(self) -> None:
-        """Begin to look at what is due. Called in the event loop."""
-        self._handle = asyncio.get_running_loop().call_later(INTERVAL_S, self.start)
+        """Begin to look at what is due. Called when the driver has started."""
+        self._handle = self._executor.host.call_later(INTERVAL_S, self.start)
         self._look()
 
     def stop(self) -> None:
@@ -81,16 +63,10 @@ class Expiry:
                 self._heap = [(due, each) for each, due in self._due.items()]
                 heapq.heapify(self._heap)
 
-    def remove_if_over(self, key: str) -> None:
-        """Delete the committed value of a key if it is over: so a condition that comes next finds the key absent."""
-        replica = self._driver.replica
-        if replica.serving and (row := replica.read_committed(key)) is not None and is_over(row):
-            self._delete(key, row)
-
     # --- looking ---
 
     def _look(self) -> None:
-        replica = self._driver.replica
+        replica = self._replica
         if not replica.serving:
             self._due.clear()
             self._heap.clear()
@@ -99,6 +75,8 @@ class Expiry:
         if self._epoch != replica.epoch:
             self._epoch = replica.epoch
             self._unseen = iter(list(replica.log.rows))
+            for key in replica.log.versions_of:  # written before this node served, and not trusted yet
+                self.watch(key, 0)
         for key in islice(self._unseen, KEYS_PER_LOOK):
             row = replica.log.rows.find(key)
             if row is not None and row.expires_ms:
@@ -108,7 +86,7 @@ class Expiry:
             self._prune()
 
     def _delete_due(self) -> None:
-        now = now_ms()
+        now = self._executor.host.wall_ms()
         while self._heap and self._heap[0][0] <= now and self._under_way < DELETES_AT_ONCE:
             due, key = heapq.heappop(self._heap)
             if self._due.get(key) == due:
@@ -116,20 +94,20 @@ class Expiry:
                 self._see_to(key, now)
 
     def _see_to(self, key: str, now: int) -> None:
-        leadership = self._driver.replica.leadership
+        leadership = self._replica.leadership
         assert leadership is not None, "only a leader looks"
-        row = self._driver.replica.read_committed(key)
+        row = self._replica.read_committed(key)
         if leadership.undecided(key):
             self.watch(key, now + AGAIN_MS)
         elif row is not None and row.expires_ms:
             if row.expires_ms <= now:
-                self._delete(key, row)
+                self._delete(key)
             else:
                 self.watch(key, row.expires_ms)
 
     def _prune(self) -> None:
         """Forget keys that have been deleted or overwritten since: their moment may be years away."""
-        replica, leadership = self._driver.replica, self._driver.replica.leadership
+        replica, leadership = self._replica, self._replica.leadership
         assert leadership is not None, "only a leader looks"
 
         def may_end(key: str) -> bool:
@@ -143,17 +121,33 @@ class Expiry:
 
     # --- deleting ---
 
-    def _delete(self, key: str, row: Row) -> None:
-        driver = self._driver
-        deadline = driver.now_ms + driver.settings.write_timeout_ms
-        token = driver.waiting.enter(partial(self._deleted, key), deadline=deadline)
+    def _delete(self, key: str) -> None:
         self._under_way += 1
-        driver.propose(Write(token, Change(Kind.DELETE, key), deadline, condition=Condition(version=row.version)))
+        self._executor.submit(self._lane, _DeleteExpired(self, key))
 
-    def _deleted(self, key: str, answer: Answer) -> None:
-        assert isinstance(answer, Result)
+    def on_deleted(self, key: str, *, has_deleted: bool) -> None:
+        """A delete has ended. If it has removed nothing, the key may still hold an expiring value."""
         self._under_way -= 1
-        if answer.outcome is Outcome.COMMITTED:
+        if has_deleted:
             self.deleted += 1
-        elif answer.reason is not Reason.CONDITION_FAILED:
-            self.watch(key, now_ms() + AGAIN_MS)
+        else:
+            self.watch(key, self._executor.host.wall_ms() + AGAIN_MS)
+
+
+class _DeleteExpired:
+    """The command that deletes a key if its value has expired; a newer value stays."""
+
+    reads = True
+
+    def __init__(self, expiry: Expiry, key: str) -> None:
+        self.keys = (key,)
+        self._expiry = expiry
+        self._deletes = False
+
+    def run(self, state: State) -> Writes:
+        row = state.stored(self.keys[0])
+        self._deletes = row is not None and 0 < row.expires_ms <= state.now_ms
+        return [(self.keys[0], None)] if self._deletes else ()
+
+    def finish(self, result: Result) -> None:
+        self._expiry.on_deleted(self.keys[0], has_deleted=self._deletes and result.outcome is Outcome.COMMITTED)

@@ -17,6 +17,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from retinue.core.messages import (
+    ROW_BYTES,
     Change,
     Condition,
     ConfigureRequested,
@@ -30,22 +31,22 @@ from retinue.core.messages import (
     Row,
     SessionRead,
     StrongRead,
-    Write,
-    together,
+    content_of,
 )
 from retinue.errors import (
     ConditionFailed,
     InvalidValue,
     KeyNotFound,
     NotFound,
-    Overloaded,
     RetinueError,
     SettingsConflict,
 )
 from retinue.links.handshake import Member
 from retinue.links.network import NetworkPatch
+from retinue.node.batch import Finish
+from retinue.node.commands import LARGE_BYTES, Lane, SoloWrite
 from retinue.node.driver import Driver
-from retinue.node.expiry import Expiry, alive
+from retinue.node.expiry import Expiry
 from retinue.node.live import Live
 from retinue.node.refusals import (
     lack_of_followers,
@@ -56,6 +57,7 @@ from retinue.node.refusals import (
     write_error,
 )
 from retinue.node.requests import new_answer, resolve
+from retinue.node.ttl import alive, now_ms, read_time
 from retinue.node.versions import check_assigned
 from retinue.node.watches import Watches
 from retinue.settings import Settings
@@ -122,7 +124,8 @@ class Node:
         self.settings = settings
         self.driver = Driver(settings, store, secret)
         self.replica = self.driver.replica
-        self.expiry = Expiry(self.driver)
+        self.executor = self.driver.executor
+        self.expiry = Expiry(self.executor)
         self.watches = Watches(self.driver)
         self.live = Live(self.driver)
         self.started_s = time.monotonic()
@@ -161,26 +164,37 @@ class Node:
         traced = traced and driver.traces is not None
         if not batch and changes[0].kind == _DELETE and condition is None:
             condition = Condition(present=True)
-        if condition is not None:
-            self.expiry.remove_if_over(changes[0].key)
-        begun_ms = driver.now_ms
-        if batch or condition is not None or request_id or acks is not None or timeout_ms is not None or traced:
-            if driver.waiting.count >= self.settings.max_pending_writes:
-                if driver.traces is not None:
-                    driver.traces.tally.refused += 1
-                raise Overloaded("Too many requests wait on this node already: try again in a moment.")
+        begun_ms, answer = driver.now_ms, new_answer()
+        finish = partial(resolve, answer)
+        is_solo = batch or condition is not None or request_id or acks is not None or timeout_ms is not None or traced
+        if is_solo or not self._try_put(changes[0], finish):
             deadline = begun_ms + (self.settings.write_timeout_ms if timeout_ms is None else timeout_ms)
-            token, answer = driver.waiting.enter_future(deadline)
-            driver.propose(Write(token, together(changes), deadline, condition, request_id, acks), traced=traced)
-        else:
-            answer = new_answer()
-            driver.puts.put(changes[0], partial(resolve, answer), told=True)
+            conditions = () if condition is None else ((changes[0].key, condition),)
+            write = SoloWrite(
+                changes,
+                finish,
+                begun_ms,
+                deadline,
+                conditions=conditions,
+                request_id=request_id,
+                acks=acks,
+                traced=traced,
+            )
+            self.executor.submit(Lane(), write)
         result = await answer
         assert isinstance(result, Result)
         if result.reason is not _OK:
             raise self._write_error(result, "" if batch else changes[0].key)
         drawn = driver.drawn.get(result.version)
         return Receipt(result, driver.now_ms - begun_ms, None if drawn is None else drawn.delays_ms or None)
+
+    def _try_put(self, change: Change, finish: Finish) -> bool:
+        """Let a small put share its entry with writes of other keys, if the executor's fast path is open."""
+        key, value = change.key, change.value
+        if len(value) >= LARGE_BYTES or change.expires_ms:
+            return False
+        size_bytes = ROW_BYTES + len(key) + len(value)
+        return self.executor.try_put(key, content_of(value, change.encoding), size_bytes, finish, exclusive=True)
 
     def _write_error(self, result: Result, key: str) -> RetinueError:
         """The error of a failed write. A failed condition reveals the state of `key`, so it has a session token."""
@@ -269,8 +283,9 @@ class Node:
             result = await self._ask(key, SessionRead(0, key, session[0], session[1], deadline))
             if level != "strong":
                 return self._found(key, result, session)
+        at_ms = read_time(replica, key, now_ms())
         result = await self._ask(key, StrongRead(0, key, deadline))
-        return self._found(key, result, session)
+        return self._found(key, result, session, at_ms)
 
     async def _ask(self, key: str, read: StrongRead | SessionRead) -> ReadResult:
         token, answer = self.driver.waiting.enter_future(read.deadline, ReadResult(Reason.TIMEOUT))
@@ -281,9 +296,11 @@ class Node:
             raise read_error(result.reason, self.leader_url())
         return result
 
-    def _found(self, key: str, result: ReadResult, given: tuple[int, int] | None = None) -> ReadAnswer:
+    def _found(
+        self, key: str, result: ReadResult, given: tuple[int, int] | None = None, at_ms: int | None = None
+    ) -> ReadAnswer:
         """What a read found that was `given` a token: the client goes on with that one if it is newer than the row."""
-        row, session = alive(result.row), result.session
+        row, session = alive(self.replica, key, result.row, at_ms), result.session
         if session is not None and given is not None and given[1] > session[1]:
             session = given
         token = "" if session is None else f"{session[0]}.{session[1]}"
@@ -310,7 +327,7 @@ class Node:
         """
         if level == "committed":
             self.check_committed_list()
-        living = (item for item in self.replica.scan(prefix, after) if alive(item[1]) is not None)
+        living = (item for item in self.replica.scan(prefix, after) if alive(self.replica, *item) is not None)
         items = next_page(living, limit)
         more = next(living, None) is not None
         return Page(items, items[-1][0] if more else None, self.replica.log.trusted)
@@ -322,7 +339,8 @@ class Node:
         """
         if self.replica.leadership is not None:
             self._refuse_unrecovered()
-        return (item for item in self.replica.all_rows() if alive(item[1]) is not None)
+        at_ms = now_ms()
+        return (item for item in self.replica.all_rows() if alive(self.replica, *item, at_ms) is not None)
 
     # --- what this node is ---
 

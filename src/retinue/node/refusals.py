@@ -128,10 +128,12 @@ def _plain_refusal(reason: Reason, fields: dict[str, object]) -> RetinueError:
         return DiskLowError("The leader's disk is nearly full: nothing was written. Free some space on it.", **fields)
     if reason is Reason.EXPIRED:
         return NoQuorum(
-            "An earlier write to this key is still waiting for its quorum, so the condition could not be checked "
-            "in time: nothing was written, try again.",
+            "An earlier write was still waiting for its quorum or for the disk, so this one could not begin in time: "
+            "nothing was written, try again.",
             **fields,
         )
+    if reason is Reason.INTERNAL_ERROR:
+        return RetinueError("Internal error; see the node's log. Nothing was written.", **fields)
     if reason is Reason.BUSY:
         return Conflict("Another change of the configuration is under way: try again when it is done.", **fields)
     if reason is Reason.TIMEOUT:

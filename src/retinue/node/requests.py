@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 
 import msgspec
@@ -35,9 +35,10 @@ UNKNOWN = Result(Outcome.UNKNOWN, Reason.TIMEOUT)
 class _Waiting(msgspec.Struct, gc=False):
     """Who gets the answer to a request, its deadline (ms), and the answer if the core is held up until then."""
 
-    answered: Sequence[Answered]
+    answered: Answered
     deadline: float
     late: Answer
+    count: int
 
 
 def new_answer() -> asyncio.Future[Answer]:
@@ -52,25 +53,24 @@ def resolve(future: asyncio.Future[Answer], answer: Answer) -> None:
 
 
 class Requests:
-    """The requests on their way through the core. `count`: how many clients wait for them.
+    """The requests on their way through the core. Their tokens count from 0 by `token_step`.
 
-    `on_answer`, if there is one, is called with the token of each request, its answer, and how many clients get it.
+    `on_answer`, if there is one, is called with the token of each request, its answer, and how many writes it has.
     """
 
-    def __init__(self) -> None:
-        self.count = 0
+    def __init__(self, token_step: int = 1) -> None:
         self.on_answer: Callable[[int, Answer, int], None] | None = None
         self._waiting: dict[int, _Waiting] = {}
         self._token = 0
+        self._token_step = token_step
 
-    def enter(self, *answered: Answered, deadline: float = math.inf, late: Answer = UNKNOWN) -> int:
-        """A token for a request, of one client or of several that have written together.
+    def enter(self, answered: Answered, deadline: float = math.inf, late: Answer = UNKNOWN, count: int = 1) -> int:
+        """A token for a request, which may stand for `count` writes that share an entry.
 
-        Each of `answered` is called once: with `late` if the core stands still at `deadline` (ms).
+        `answered` is called once: with `late` if the core stands still at `deadline` (ms).
         """
-        self._token += 1
-        self._waiting[self._token] = _Waiting(answered, deadline, late)
-        self.count += len(answered)
+        self._token += self._token_step
+        self._waiting[self._token] = _Waiting(answered, deadline, late, count)
         return self._token
 
     def enter_future(self, deadline: float = math.inf, late: Answer = UNKNOWN) -> tuple[int, asyncio.Future[Answer]]:
@@ -78,21 +78,18 @@ class Requests:
         future = new_answer()
         return self.enter(partial(resolve, future), deadline=deadline, late=late), future
 
-    def answer(self, token: int, answer: Answer) -> int:
-        """Answer a request, unless it was answered already. Returns how many clients have their answer now."""
+    def answer(self, token: int, answer: Answer) -> None:
+        """Answer a request, unless it was answered already."""
         waiting = self._waiting.pop(token, None)
         if waiting is None:
-            return 0
-        self.count -= len(waiting.answered)
+            return
         if self.on_answer is not None:
-            self.on_answer(token, answer, len(waiting.answered))
-        for answered in waiting.answered:
-            try:
-                answered(answer)
-            except Exception:
-                # Other requests of the same group commit must still get their answers.
-                log.exception("an answer could not be given")
-        return len(waiting.answered)
+            self.on_answer(token, answer, waiting.count)
+        try:
+            waiting.answered(answer)
+        except Exception:
+            # Other requests of the same group commit must still get their answers.
+            log.exception("an answer could not be given")
 
     def refuse(self, event: Event) -> bool:
         """Answer the request in an event that cannot reach the core: the disk is full. False if it has none."""

@@ -46,7 +46,7 @@ class _Written(NamedTuple):
     """One version: the rows that it wrote, and their size."""
 
     version: int
-    rows: dict[str, Row]
+    rows: list[tuple[str, Row]]
     size_bytes: int
 
 
@@ -119,7 +119,7 @@ class Watches:
             piece = self._next(reached)
             if piece:
                 reached = piece[-1].version
-            changes = [(key, row) for part in piece for key, row in part.rows.items() if key.startswith(prefix)]
+            changes = [(key, row) for part in piece for key, row in part.rows if key.startswith(prefix)]
             if changes or time.monotonic() >= quiet_until_s:
                 yield Told(reached, changes)
                 quiet_until_s = time.monotonic() + self._bookmark_s
@@ -184,7 +184,7 @@ class Watches:
         except StorageError as error:
             self._driver.fail(error)
             raise
-        return [_Written(entry.version, entry.rows(), ROW_BYTES + len(entry.value)) for entry in entries]
+        return [_Written(entry.version, entry.writes(), ROW_BYTES + len(entry.value)) for entry in entries]
 
     def _refuse_compacted(self, after: int) -> None:
         floor = self._driver.replica.log.floor

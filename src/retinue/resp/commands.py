@@ -6,8 +6,7 @@ put examples of its replies into tests/resp/test_commands.py.
 A function takes the client and the arguments, the name of the command first. It returns
 
 * `bytes`, the reply, for a command that reads. Such a command runs when everything before it has been answered;
-* `Changes`, what is to be written, for a write that reads nothing: it is proposed at once, so a pipeline of such writes
-  is one group commit;
+* `Changes`, what is to be written, for a write that reads nothing;
 * `Steps` for a command that reads and writes keys, see `changes.py`;
 * `None` if the reply comes later: the command has called `client.later` or `client.work`.
 """
@@ -21,9 +20,9 @@ from decimal import Decimal, InvalidOperation, localcontext
 from typing import TYPE_CHECKING, NamedTuple
 
 from retinue.core.messages import Change, Encoding, Kind
-from retinue.node.expiry import now_ms
+from retinue.node.ttl import now_ms
 from retinue.resp import info, sentinel
-from retinue.resp.changes import Changes, Held, Steps, Transaction, check_batch
+from retinue.resp.changes import Changes, Held, Steps, check_batch
 from retinue.resp.keys import PATTERN_LIMIT_BYTES, Pattern, find_all, find_some, key_of
 from retinue.resp.outside import MOST_AT_ONCE, OutsideReplica
 from retinue.resp.replies import (
@@ -578,13 +577,12 @@ def multi(client: RespConnection, arguments: list[bytes]) -> bytes:
 @command("exec", 1, PUBLIC)
 def execute(client: RespConnection, arguments: list[bytes]) -> None:
     """EXEC: runs the queued commands, all or none."""
-    transaction, client.transaction = client.transaction, Transaction()
-    if not transaction.begun:
-        client.transaction = transaction
+    if not client.transaction.begun:
         raise CommandError("ERR EXEC without MULTI")
-    if transaction.failed:
+    if client.transaction.failed:
+        client.discard()
         raise CommandError("EXECABORT Transaction discarded because of previous errors.")
-    client.execute(transaction)
+    client.execute()
 
 
 @command("discard", 1, PUBLIC)
@@ -592,7 +590,7 @@ def discard(client: RespConnection, arguments: list[bytes]) -> bytes:
     """DISCARD: forgets what is queued and watched."""
     if not client.transaction.begun:
         raise CommandError("ERR DISCARD without MULTI")
-    client.transaction = Transaction()
+    client.discard()
     return OK
 
 
@@ -613,7 +611,7 @@ def watch(client: RespConnection, arguments: list[bytes]) -> bytes:
 @command("unwatch", 1, READ)
 def unwatch(client: RespConnection, arguments: list[bytes]) -> bytes:
     """UNWATCH: forgets the watched keys."""
-    client.transaction = Transaction()
+    client.discard()
     return OK
 
 

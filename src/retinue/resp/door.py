@@ -15,7 +15,6 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.registry import Collector
 
 from retinue.errors import RetinueError, SettingsError
-from retinue.resp.changes import Queues
 from retinue.resp.commands import COMMANDS
 from retinue.resp.connection import RespConnection
 from retinue.resp.keys import View
@@ -29,8 +28,8 @@ if TYPE_CHECKING:
     from prometheus_client import CollectorRegistry, Metric
 
     from retinue.node.node import Node
-    from retinue.resp.connection import Slot
     from retinue.resp.keys import Work
+    from retinue.resp.slots import Slot
     from retinue.settings import Settings
 
 log = logging.getLogger(__name__)
@@ -65,7 +64,6 @@ class RespDoor(Collector):
         self.node = node
         self.settings = settings
         self.view = View(node)
-        self.queues = Queues(self)
         self.succession = Succession(self)
         self.connections: dict[int, RespConnection] = {}
         self.port = settings.resp_port

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from retinue.core.messages import Row
 from retinue.core.sorted_keys import PLACE_BITS, place_of
-from retinue.node.expiry import alive
+from retinue.node.ttl import alive
 from retinue.resp.replies import LOADING, REPLY_LIMIT_BYTES, CommandError, array, strings, text
 from retinue.settings import KEY_LIMIT_BYTES
 
@@ -48,7 +48,11 @@ class View:
 
     def row(self, raw_key: bytes) -> Row | None:
         """The row of a key; `None` for a key without a value."""
-        return alive(self._row(key_of(raw_key)))
+        return self.find(key_of(raw_key))
+
+    def find(self, key: str) -> Row | None:
+        """The same for a key that is decoded."""
+        return alive(self._replica, key, self._row(key))
 
     def _row(self, key: str) -> Row | None:
         replica = self._replica
@@ -65,7 +69,7 @@ class View:
         return list(self._replica.log.versions_of)
 
     def _exists(self, key: str) -> bool:
-        return alive(self._row(key)) is not None
+        return self.find(key) is not None
 
     def count(self) -> int:
         """How many keys there are. An expired value counts until it is deleted, as in Redis."""

@@ -89,9 +89,9 @@ def page(version: int, value: str) -> bytes:
 LOADING = "LOADING This node is taking over the leadership: try again in a moment."
 UNKNOWN = "UNKNOWN The write quorum did not answer in time; the write may still take effect."
 LOST = "UNKNOWN This node has lost the leadership; the write may still take effect."
-CONTENDED = "BUSY Other writes of the key were in the way until the deadline: nothing was written, try again."
+CONTENDED = "BUSY Earlier writes were still pending at the deadline: nothing was written, try again."
+INTERNAL_ERROR = "ERR internal error, see the log of the node"
 UNBLOCKED = "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"
-OVERLOADED = "BUSY Too many writes wait for their quorum: nothing was written, try again in a moment."
 
 
 def leader_address(node: Node) -> tuple[str, int] | None:
@@ -122,5 +122,7 @@ def refusal(node: Node, result: Result) -> bytes:
         return error(LOADING)
     if reason is Reason.EXPIRED:
         return error(CONTENDED)
+    if reason is Reason.INTERNAL_ERROR:
+        return error(INTERNAL_ERROR)
     told = write_error(result, "", None)
     return error(f"{told.resp_code} {told.detail}")

@@ -24,7 +24,7 @@ To extend it:
 * A mutant takes one rule of the protocol away, to show that the checks would notice. It is a subclass of the part that
   has the rule, with that rule overridden:
 
-      @_mutant("a write is committed on W nodes")
+      @mutant("a write is committed on W nodes")
       class _OneAcknowledgementTooFew(Leadership):
           @property
           def acks_needed(self) -> int:

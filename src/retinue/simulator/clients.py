@@ -29,14 +29,11 @@ from retinue.core.messages import (
     Event,
     Kind,
     Outcome,
-    Proposed,
     ReadResult,
     Reason,
     Result,
     SessionRead,
     StrongRead,
-    Write,
-    together,
 )
 from retinue.core.replica import Replica
 from retinue.simulator.cluster import SimulatedCluster
@@ -273,18 +270,14 @@ class SimulatedClient:
         conditions = unchanged if expected is None else ((next(iter(parts)), expected), *unchanged)
         if conditions:
             self.cluster.oracle.conditions[request_id] = conditions
+        changes = [_change(key, value) for key, value in parts.items()]
+        required = [(key, _condition(version)) for key, version in conditions]
         fate, version, doubtful = Fate.UNKNOWN, 0, False
         for left in reversed(range(self.habits.attempts)):
-            write = Write(
-                token=0,
-                change=together([_change(key, value) for key, value in parts.items()]),
-                deadline=self.time.now_ms + self.habits.timeout_ms,
-                condition=_condition(expected),
-                request_id=request_id,
-                acks=self.time.random.randrange(len(self.cluster.names)) if self.time.chance(0.04) else None,
-                unchanged=unchanged,
-            )
-            answer = yield _Request(self.leader, partial(_proposed, write), request_id)
+            acks = self.time.random.randrange(len(self.cluster.names)) if self.time.chance(0.04) else None
+            deadline = self.time.now_ms + self.habits.timeout_ms
+            request = self.cluster.write_request(self.leader, changes, deadline, request_id, required, acks)
+            answer = yield _Request(self.leader, request, request_id)
             fate, version, again = self._judge(answer, request_id)
             if fate is Fate.UNKNOWN:
                 doubtful = True
@@ -338,17 +331,9 @@ class SimulatedClient:
         return refused
 
 
-def _proposed(write: Write, token: int) -> Proposed:
-    return Proposed([msgspec.structs.replace(write, token=token)])
-
-
 def _change(key: str, value: str | None) -> Change:
     return Change(Kind.DELETE, key) if value is None else Change(Kind.PUT, key, value.encode())
 
 
-def _condition(expected: int | None) -> Condition | None:
-    if expected is None:
-        return None
-    if expected > 0:
-        return Condition(version=expected)
-    return Condition(absent=expected == ABSENT, present=expected == PRESENT)
+def _condition(expected: int) -> Condition:
+    return Condition(present=True) if expected == PRESENT else Condition(version=expected)

@@ -6,18 +6,21 @@ says so.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TypeVar
 
 import msgspec
 
-from retinue.core.messages import Paced
+from retinue.core.messages import Change, Condition, Paced
 from retinue.core.quorum import copies_needed
-from retinue.core.replica import Limits
+from retinue.core.replica import Limits, Replica
 from retinue.errors import ClusterError
 from retinue.links.network import NetworkPatch
+from retinue.node.commands import Lane, SoloWrite
 from retinue.node.driver import RANGE_LIMIT_BYTES, TICK_S
 from retinue.settings import Settings
-from retinue.simulator.network import Calls, Pairs, SimulatedNetwork, Weather
+from retinue.simulator.network import Calls, Pairs, Query, SimulatedNetwork, Weather
 from retinue.simulator.node import SimulatedNode
 from retinue.simulator.oracle import Oracle
 from retinue.simulator.virtual_time import VirtualTime
@@ -32,6 +35,7 @@ class Setup(msgspec.Struct, frozen=True, kw_only=True):
     """What all nodes have in common.
 
     `range_bytes`: limit of one catch-up range. `commit_ms`: bounds of the time that a commit takes.
+    `has_ttls`: clients write values that the leader must delete when they expire.
     """
 
     members: tuple[str, ...]
@@ -40,6 +44,8 @@ class Setup(msgspec.Struct, frozen=True, kw_only=True):
     tick_ms: float
     range_bytes: int
     commit_ms: tuple[float, float]
+    write_timeout_ms: float = Settings.write_timeout_ms
+    has_ttls: bool = False
 
 
 class SimulatedCluster:
@@ -79,6 +85,26 @@ class SimulatedCluster:
         cluster.calls.latency_ms = LOCAL_MS
         cluster.simulate(network)
         return cluster
+
+    def write_request(
+        self,
+        node: str,
+        changes: Sequence[Change],
+        deadline: float,
+        request_id: str,
+        conditions: Sequence[tuple[str, Condition]] = (),
+        acks: int | None = None,
+    ) -> Callable[[int], Query]:
+        """The request for `Calls.send` that gives a write to the executor of a node, as the HTTP server does."""
+
+        def submit(token: int, replica: Replica) -> None:
+            finish, now_ms = partial(self.calls.answer, token), self.time.now_ms
+            write = SoloWrite(
+                changes, finish, now_ms, deadline, conditions=conditions, request_id=request_id, acks=acks
+            )
+            self.nodes[node].executor.submit(Lane(), write)
+
+        return lambda token: partial(submit, token)
 
     # --- who leads ---
 

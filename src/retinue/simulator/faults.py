@@ -56,6 +56,8 @@ class SeedPlan(msgspec.Struct, frozen=True, kw_only=True):
     burst_gap_ms: float
     ambush: float = 0.0
     disaster: bool = False
+    pipelines: int = 0
+    """How many `PipelineClient`s there are beside the `clients`."""
 
     @property
     def elects(self) -> bool:
@@ -123,6 +125,16 @@ class Faults:
         if node.up:
             node.crash()
             self._later(1200, self.cluster.start, node.name)
+
+    def abort_transfer(self) -> None:
+        """A node asks for the leadership, and soon dies: the leader may have begun to hand over, and must go on."""
+        node = self.nodes[self.time.random.choice(self.names)]
+        if node.up and node.leadership is None:
+            node.deliver(
+                PromoteRequested(self.cluster.calls.new_token(), False, self.time.now_ms + PROMOTION_DEADLINE_MS)
+            )
+            self._later(100, self.cluster.kill, node.name)
+            self.time.after(150, self._do, self.cluster.start, node.name)
 
     def pause(self) -> None:
         """A node stands still for a while."""
@@ -576,6 +588,24 @@ def draw_elected(source: random.Random) -> SeedPlan:
     )
 
 
+def draw_pipelined(source: random.Random) -> SeedPlan:
+    """Pipelines, transactions and TTLs on a few keys; in half of the runs with few faults, so that much commits."""
+    plan = draw_mixed(source)
+    is_calm = source.random() < 0.5
+    return _changed(
+        plan,
+        {fault: min(count, 1) for fault, count in plan.faults.items() if is_calm},
+        clients=2,
+        pipelines=source.randint(3, 5),
+        limits=msgspec.structs.replace(plan.limits, retention=100_000, log_bytes=Limits().log_bytes),
+    )
+
+
+def draw_transferring(source: random.Random) -> SeedPlan:
+    """Pipelines, while nodes ask for the leadership and many of them die before they get it."""
+    return _changed(draw_pipelined(source), {"promote": 0, "wipe": 0, "abort_transfer": 12}, fixed_leader=False)
+
+
 _PROFILES = (
     (0.15, draw_scattered),
     (0.25, draw_deserted),
@@ -584,7 +614,9 @@ _PROFILES = (
     (0.45, draw_replaced),
     (0.52, draw_damaged),
     (0.65, draw_elected),
-    (0.90, draw_mixed),
+    (0.78, draw_mixed),
+    (0.88, draw_pipelined),
+    (0.90, draw_transferring),
     (0.95, draw_injected),
     (1.00, draw_refounded),
 )

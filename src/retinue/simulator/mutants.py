@@ -8,11 +8,6 @@ some scenario), otherwise the checks are worth nothing.
 
 from __future__ import annotations
 
-import random
-import re
-from collections.abc import Callable
-from typing import TypeVar
-
 import msgspec
 
 from retinue.core.election import Election
@@ -43,158 +38,111 @@ from retinue.core.messages import (
 from retinue.core.reconfiguration import Reconfiguration
 from retinue.core.replica import Replica
 from retinue.core.takeover import Merge, Takeover
+from retinue.simulator import executor_mutants
 from retinue.simulator.clients import SimulatedClient
 from retinue.simulator.disk import SimulatedDisk
 from retinue.simulator.faults import (
-    SeedPlan,
     draw_damaged,
     draw_deserted,
     draw_disaster,
     draw_elected,
     draw_impatient,
     draw_injected,
-    draw_plan,
     draw_refounded,
     draw_replaced,
     draw_scattered,
 )
+from retinue.simulator.mutant_registry import MUTANTS, mutant
 from retinue.simulator.node import SimulatedNode
-from retinue.simulator.simulation import Simulation
 
-
-class Mutant(msgspec.Struct, frozen=True):
-    """The rule that is broken, the part that breaks it, and the kind of plan under which that shows best."""
-
-    breaks: str
-    part: type
-    draw: Callable[[random.Random], SeedPlan]
-
-    def simulation(self, seed: int, tracing: bool = False) -> Simulation:
-        """The simulation of one seed with this mutant."""
-        return Simulation(seed, mutant=self.part, tracing=tracing, plan=self.draw(random.Random(f"plan {seed}")))
-
-
-MUTANTS: dict[str, Mutant] = {}
-"""Every mutant by its name on the command line."""
-
-_OWNERS: dict[type, tuple[type, str]] = {
-    Merge: (Takeover, "merge_class"),
-    Reconfiguration: (Leadership, "reconfiguration_class"),
-    Takeover: (Replica, "takeover_class"),
-    Leadership: (Replica, "leadership_class"),
-    Follower: (Replica, "follower_class"),
-    Election: (Replica, "election_class"),
-}
-"""The parts of a replica: the class that uses each part, and under which name."""
-
-_Part = TypeVar("_Part", bound=type)
-
-
-def _mutant(breaks: str, draw: Callable[[random.Random], SeedPlan] = draw_plan) -> Callable[[_Part], _Part]:
-    """Let a class be a mutant."""
-
-    def register(part: _Part) -> _Part:
-        name = re.sub(r"(?<=[a-z])(?=[A-Z])", "-", part.__name__.lstrip("_")).lower()
-        MUTANTS[name] = Mutant(breaks, _whole(part), draw)
-        return part
-
-    return register
-
-
-def _whole(part: type) -> type:
-    """The class that a simulation can replace: for a part of the core, a replica that uses this part."""
-    for base, (owner, attribute) in _OWNERS.items():
-        if issubclass(part, base):
-            return _whole(type(f"Mutant{owner.__name__}", (owner,), {attribute: part}))
-    return part
-
+__all__ = ["MUTANTS", "executor_mutants"]
 
 # --- counting ---
 
 
-@_mutant("a take-over needs P promises")
+@mutant("a take-over needs P promises")
 class _OnePromiseTooFew(Replica):
     def promises_needed(self, write_quorum: int) -> int:
         return max(1, super().promises_needed(write_quorum) - 1)
 
 
-@_mutant("a write is committed on W nodes")
+@mutant("a write is committed on W nodes")
 class _OneAcknowledgementTooFew(Leadership):
     @property
     def acks_needed(self) -> int:
         return self.quorum - 1
 
 
-@_mutant("acknowledgements of a node that may not vote count only where a write needs every follower", draw_replaced)
+@mutant("acknowledgements of a node that may not vote count only where a write needs every follower", draw_replaced)
 class _LearnersCount(Leadership):
     @property
     def needs_every_follower(self) -> bool:
         return True
 
 
-@_mutant("a cluster is founded by as many blank nodes as a write needs", draw_refounded)
+@mutant("a cluster is founded by as many blank nodes as a write needs", draw_refounded)
 class _FoundsWithTheFewest(Takeover):
     @property
     def blank_needed(self) -> int:
         return 1
 
 
-@_mutant("a founder stops serving when a member that it has never seen belongs to another cluster", draw_refounded)
+@mutant("a founder stops serving when a member that it has never seen belongs to another cluster", draw_refounded)
 class _SecondClusterServes(Replica):
     def note_foreign(self, names: tuple[str, ...]) -> None:
         pass
 
 
-@_mutant("after a start with a higher write quorum no write is acknowledged at the old one")
+@mutant("after a start with a higher write quorum no write is acknowledged at the old one")
 class _OldQuorumAfterRestart(Leadership):
     def refuse_all(self, writes: list[Write]) -> bool:
         return False
 
 
-@_mutant("a node on a new disk votes only once it was admitted", draw_replaced)
+@mutant("a node on a new disk votes only once it was admitted", draw_replaced)
 class _WipedNodesVote(Replica):
     @property
     def may_vote(self) -> bool:
         return not self.quarantined
 
 
-@_mutant("of the disks of a member, only the disk that the configuration names votes", draw_replaced)
+@mutant("of the disks of a member, only the disk that the configuration names votes", draw_replaced)
 class _AnyDiskVotes(Takeover):
     def votes(self) -> list[Promise]:
         return [answer for _, answer in sorted(self.answers.items()) if answer.voter]
 
 
-@_mutant("a learner's promise counts only if a trusted configuration names its disk", draw_replaced)
+@mutant("a learner's promise counts only if a trusted configuration names its disk", draw_replaced)
 class _AnyLearnerIsAdmitted(Takeover):
     def is_admitted(self, name: str, answer: Promise, voter: Promise) -> bool:
         return answer.is_learner
 
 
-@_mutant("the promise of an admitted disk counts before that disk knows of its admission", draw_replaced)
+@mutant("the promise of an admitted disk counts before that disk knows of its admission", draw_replaced)
 class _AdmittedDisksMustKnow(Takeover):
     def is_admitted(self, name: str, answer: Promise, voter: Promise) -> bool:
         return False
 
 
-@_mutant("acknowledgements of re-proposed entries count in order", draw_scattered)
+@mutant("acknowledgements of re-proposed entries count in order", draw_scattered)
 class _ReproposalsCountInAnyOrder(Leadership):
     def countable(self, versions: list[int]) -> list[int]:
         return versions
 
 
-@_mutant("a person can give new disks a vote when too few old ones are left", draw_disaster)
+@mutant("a person can give new disks a vote when too few old ones are left", draw_disaster)
 class _NoLossAccepted(Reconfiguration):
     def vouch(self, token: int) -> None:
         pass
 
 
-@_mutant("after an accepted loss new disks count once all other voters know of it", draw_disaster)
+@mutant("after an accepted loss new disks count once all other voters know of it", draw_disaster)
 class _NoWitnesses(Reconfiguration):
     def is_witnessed(self, version: int, configuration: Configuration) -> bool:
         return True
 
 
-@_mutant("a promise counts once all its parts are here", draw_scattered)
+@mutant("a promise counts once all its parts are here", draw_scattered)
 class _FirstPartIsAll(Takeover):
     def promised(self, peer: str, message: Promise) -> None:
         super().promised(peer, msgspec.structs.replace(message, more=False))
@@ -203,7 +151,7 @@ class _FirstPartIsAll(Takeover):
 # --- epochs and trust ---
 
 
-@_mutant("a message of a lower epoch is rejected")
+@mutant("a message of a lower epoch is rejected")
 class _NoEpochCheck(Follower):
     def is_stale(self, epoch: int) -> bool:
         return False
@@ -216,13 +164,13 @@ class _NoEpochCheck(Follower):
         replica.promised = promised
 
 
-@_mutant("only entries accepted from the current leader are trusted")
+@mutant("only entries accepted from the current leader are trusted")
 class _TrustsAnyPrefix(Follower):
     def may_trust(self, entry: Entry) -> bool:
         return True
 
 
-@_mutant("an entry that no leader has sent is provisional", draw_injected)
+@mutant("an entry that no leader has sent is provisional", draw_injected)
 class _InjectedEntriesCount(Follower):
     def inject(self, event: Injected) -> None:
         super().inject(event)
@@ -237,7 +185,7 @@ class _InjectedEntriesCount(Follower):
 # --- merging ---
 
 
-@_mutant("of the copies the highest accept epoch wins", draw_scattered)
+@mutant("of the copies the highest accept epoch wins", draw_scattered)
 class _MergeTakesLowestEpoch(Merge):
     def choose(self, candidates: list[Entry]) -> Entry:
         return min(candidates, key=lambda entry: entry.epoch)
@@ -257,25 +205,25 @@ class _KeepsOldEpochs(Follower):
         return entry
 
 
-@_mutant("what is proposed again is accepted in the new epoch")
+@mutant("what is proposed again is accepted in the new epoch")
 class _ReproposalsKeepOldEpoch(Replica):
     takeover_class = _MergesAsFound
     follower_class = _KeepsOldEpochs
 
 
-@_mutant("a version that no node holds becomes a noop", draw_scattered)
+@mutant("a version that no node holds becomes a noop", draw_scattered)
 class _HolesLeftOpen(Merge):
     def entries(self) -> list[Entry]:
         return [entry for entry in super().entries() if entry.kind != Kind.NOOP]
 
 
-@_mutant("an entry is dead if a later epoch began at or below its version")
+@mutant("an entry is dead if a later epoch began at or below its version")
 class _NoGhostRule(Merge):
     def is_ghost(self, entry: Entry) -> bool:
         return entry.epoch == 0
 
 
-@_mutant("a merge keeps one version per request id")
+@mutant("a merge keeps one version per request id")
 class _TwoCopiesOfOneRequest(Merge):
     def one_version_per_request(self, entries: list[Entry]) -> list[Entry]:
         return entries
@@ -284,7 +232,7 @@ class _TwoCopiesOfOneRequest(Merge):
 # --- what a leader shows and believes ---
 
 
-@_mutant("a strong read confirms the leadership", draw_deserted)
+@mutant("a strong read confirms the leadership", draw_deserted)
 class _UnconfirmedReads(Leadership):
     def strong_read(self, read: StrongRead) -> None:
         reason = Reason.OK if self.recovered else Reason.RECOVERING
@@ -292,7 +240,7 @@ class _UnconfirmedReads(Leadership):
         self.replica.out.append(Reply(read.token, ReadResult(reason, row)))
 
 
-@_mutant("nothing is shown before the recovery barrier", draw_deserted)
+@mutant("nothing is shown before the recovery barrier", draw_deserted)
 class _ReadsBeforeRecovery(Leadership):
     def strong_read(self, read: StrongRead) -> None:
         recovered, self.recovered = self.recovered, True
@@ -300,7 +248,7 @@ class _ReadsBeforeRecovery(Leadership):
         self.recovered = recovered
 
 
-@_mutant("nothing commits before what the take-over found")
+@mutant("nothing commits before what the take-over found")
 class _NoRecoveryBarrier(Leadership):
     def _pass_barrier(self) -> None:
         if not self.recovered:
@@ -312,11 +260,8 @@ class _ShowsPending(Leadership):
     def committed_row(self, key: str) -> Row | None:
         return self.log.newest(key)
 
-    def row_for_condition(self, key: str) -> Row | None:
-        return super().committed_row(key)
 
-
-@_mutant("a pending write is invisible")
+@mutant("a pending write is invisible")
 class _DirtyReads(Replica):
     leadership_class = _ShowsPending
 
@@ -324,22 +269,7 @@ class _DirtyReads(Replica):
         return self.read_local(key)
 
 
-@_mutant("conditions are evaluated against committed state")
-class _ConditionsOnPending(Leadership):
-    def undecided(self, key: str) -> bool:
-        return False
-
-    def row_for_condition(self, key: str) -> Row | None:
-        return self.log.newest(key)
-
-
-@_mutant("a transaction fails when a key that it depends on has changed")
-class _WatchedKeysForgotten(Leadership):
-    def propose(self, writes: list[Write]) -> None:
-        super().propose([msgspec.structs.replace(write, unchanged=()) for write in writes])
-
-
-@_mutant("of the versions above its token a session read shows committed ones only")
+@mutant("of the versions above its token a session read shows committed ones only")
 class _SessionsSeePending(Replica):
     def answer_session(self, read: SessionRead) -> ReadResult | None:
         row = self.log.newest(read.key)
@@ -347,7 +277,7 @@ class _SessionsSeePending(Replica):
         return ReadResult(Reason.OK, row, self.session(read.key)) if is_newer else super().answer_session(read)
 
 
-@_mutant("a retry gets the first answer")
+@mutant("a retry gets the first answer")
 class _NoRequestIdCheck(Leadership):
     def _replayed(self, write: Write) -> bool:
         return False
@@ -356,33 +286,33 @@ class _NoRequestIdCheck(Leadership):
 # --- elections ---
 
 
-@_mutant("a node takes over only if enough others miss a leader too", draw_elected)
+@mutant("a node takes over only if enough others miss a leader too", draw_elected)
 class _NoQuestion(Election):
     @property
     def needed(self) -> int:
         return 1
 
 
-@_mutant("an answer counts only in the round in which it was asked for")
+@mutant("an answer counts only in the round in which it was asked for")
 class _OldAnswersCount(Election):
     def answered(self, sender: str, answer: PreVoteAnswer) -> None:
         super().answered(sender, msgspec.structs.replace(answer, round=self.round))
 
 
-@_mutant("a leader that cannot write supports its successor")
+@mutant("a leader that cannot write supports its successor")
 class _LeaderDefendsItself(Leadership):
     @property
     def able(self) -> bool:
         return True
 
 
-@_mutant("a disk that the configuration has replaced gets no support", draw_elected)
+@mutant("a disk that the configuration has replaced gets no support", draw_elected)
 class _ReplacedDisksCampaign(Election):
     def is_replaced(self, name: str, node_id: str, configured: int) -> bool:
         return False
 
 
-@_mutant("a promoted node lets the leader finish what it has begun")
+@mutant("a promoted node lets the leader finish what it has begun")
 class _NoHandOver(Takeover):
     def leader_is_finishing(self) -> bool:
         return False
@@ -391,7 +321,7 @@ class _NoHandOver(Takeover):
 # --- durability ---
 
 
-@_mutant("a promise survives a crash")
+@mutant("a promise survives a crash")
 class _PromiseNotDurable(SimulatedDisk):
     def load(self) -> Image:
         accepted = max(self.epochs, default=0)
@@ -399,13 +329,13 @@ class _PromiseNotDurable(SimulatedDisk):
         return super().load()
 
 
-@_mutant("a node whose disk has lost commits has no vote", draw_damaged)
+@mutant("a node whose disk has lost commits has no vote", draw_damaged)
 class _DamageUnnoticed(SimulatedDisk):
     def notice_loss(self, node_id: str) -> None:
         pass
 
 
-@_mutant("a batch is durable as a whole")
+@mutant("a batch is durable as a whole")
 class _BatchesBreak(SimulatedDisk):
     def load(self) -> Image:
         image = super().load()
@@ -419,13 +349,13 @@ def _with_one_key(entry: Entry) -> Entry:
     return msgspec.structs.replace(entry, value=encode_batch(dict([first])).value)
 
 
-@_mutant("a checkpoint counts once all its slices are there")
+@mutant("a checkpoint counts once all its slices are there")
 class _FirstSliceIsAll(SimulatedDisk):
     def save_slice(self, save: SaveSlice) -> None:
         super().save_slice(msgspec.structs.replace(save, is_last=True))
 
 
-@_mutant("nothing is said before it is durable")
+@mutant("nothing is said before it is durable")
 class _AcknowledgesBeforeDurable(SimulatedNode):
     def _commit(self, saves: list[Save], others: list[Effect]) -> None:
         self._perform(others)
@@ -435,16 +365,16 @@ class _AcknowledgesBeforeDurable(SimulatedNode):
 # --- clients ---
 
 
-@_mutant("a session goes on with the token of what it has read")
+@mutant("a session goes on with the token of what it has read")
 class _ReadsGiveNoToken(SimulatedClient):
     learns_from_reads = False
 
 
-@_mutant("an unanswered write may take effect")
+@mutant("an unanswered write may take effect")
 class _TimeoutIsFailure(SimulatedClient):
     unanswered_is_unknown = False
 
 
-@_mutant("a refused retry says nothing of the first attempt", draw_impatient)
+@mutant("a refused retry says nothing of the first attempt", draw_impatient)
 class _RefusedRetryIsDefinite(SimulatedClient):
     doubt_remains = False

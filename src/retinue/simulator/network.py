@@ -265,7 +265,7 @@ class SimulatedNetwork:
 # --- clients ---
 
 Query = Callable[[Replica], None]
-"""A read that the doors answer from the replica at once, without an event."""
+"""A request that is no event of the core: a read that is answered at once, or a write for the executor."""
 
 
 class NoAnswer(msgspec.Struct, frozen=True):

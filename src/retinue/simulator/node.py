@@ -9,6 +9,7 @@ nothing, but its disk ends the transaction under way.
 from __future__ import annotations
 
 import enum
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, cast, get_args
 
 import msgspec
@@ -38,6 +39,9 @@ from retinue.core.messages import (
     Write,
 )
 from retinue.core.replica import Replica
+from retinue.node.executor import Executor
+from retinue.node.expiry import Expiry
+from retinue.node.requests import Requests
 from retinue.simulator.disk import SimulatedDisk
 from retinue.simulator.network import Query
 from retinue.simulator.oracle import BrokenPromise
@@ -75,6 +79,7 @@ class SimulatedNode:
         self.commit_ms = cluster.setup.commit_ms
         self.inbox: list[Event | Query] = []
         self._scheduled = False
+        self._is_due = False
         self._committing: tuple[list[Save], list[Effect]] | None = None
         self._held: list[Effect] | None = None
 
@@ -119,6 +124,11 @@ class SimulatedNode:
         self.replica = cluster.part(Replica)(
             self.name, setup.members, self.disk.load(), write_quorum=setup.write_quorum, limits=setup.limits
         )
+        # The tokens of the executor are negative, to be told from those of calls.
+        self._requests = Requests(token_step=-1)
+        self.executor = cluster.part(Executor)(_Host(self), self.replica, self._requests, setup.write_timeout_ms)
+        if setup.has_ttls:
+            Expiry(self.executor).start()
         self.deliver(Started(lead, cluster_id=f"{self.name}.{self.life}"))
         self.time.after(self.time.random.random() * setup.tick_ms, self._tick, self.life)
 
@@ -185,8 +195,13 @@ class SimulatedNode:
             self.inbox.append(event)
             self._wake()
 
+    def schedule(self) -> None:
+        """The executor has work for the next step."""
+        self._is_due = True
+        self._wake()
+
     def _wake(self) -> None:
-        if self.inbox and not self._scheduled and self._idle:
+        if (self.inbox or self._is_due) and not self._scheduled and self._idle:
             self._scheduled = True
             self.time.after(0.05, self._run, self.life)
 
@@ -199,6 +214,7 @@ class SimulatedNode:
         if life == self.life:
             self.time.after(self.cluster.setup.tick_ms, self._tick, life)
             if self._idle:
+                self.executor.tick()
                 self.inbox.append(_TICK)
                 self._run(life)
 
@@ -209,10 +225,9 @@ class SimulatedNode:
         self._scheduled = False
         if not self._idle:
             return
-        waiting, self.inbox = self.inbox, []
         saves: list[Save] = []
         others: list[Effect] = []
-        for event in self._in_order(waiting):
+        for event in self._events(others):
             for effect in self._step(event):
                 if type(effect) in _SAVES:
                     saves.append(cast(Save, effect))
@@ -226,21 +241,21 @@ class SimulatedNode:
             self._perform(others)
             self._wake()
 
-    def _in_order(self, waiting: list[Event | Query]) -> list[Event]:
-        """Reads are answered first, from what is durable. Writes that waited together are proposed together."""
-        events: list[Event] = []
-        writes: list[Write] = []
+    def _events(self, others: list[Effect]) -> Iterator[Event]:
+        """Requests that need no event come first, on what is durable. Then the inbox, then the executor's writes."""
         assert self.replica is not None
+        waiting, self.inbox = self.inbox, []
+        self._scheduled = True  # What these requests schedule is done in this step.
         for item in waiting:
-            if type(item) is Proposed:
-                if not writes:
-                    events.append(Proposed(writes))
-                writes.extend(item.writes)
-            elif isinstance(item, msgspec.Struct):
-                events.append(item)
-            else:
+            if not isinstance(item, msgspec.Struct):
                 item(self.replica)
-        return events
+        self._scheduled = self._is_due = False
+        yield from (item for item in waiting if isinstance(item, msgspec.Struct))
+        if self.executor.has_work:
+            writes, replies = self.executor.take()
+            others += replies
+            if writes:
+                yield Proposed(writes)
 
     def _step(self, event: Event) -> list[Effect]:
         replica = self.replica
@@ -287,7 +302,7 @@ class SimulatedNode:
             if isinstance(effect, Send):
                 network.send(self.name, effect.to, effect.message)
             elif isinstance(effect, Reply):
-                self.cluster.calls.answer(effect.token, effect.result)
+                (self._requests if effect.token < 0 else self.cluster.calls).answer(effect.token, effect.result)
             elif isinstance(effect, SendRange):
                 self._send_range(effect)
             elif isinstance(effect, SendSnapshot):
@@ -318,6 +333,53 @@ class SimulatedNode:
             self.deliver(SnapshotLeft(to, snapshot.trusted, whole))
 
 
+class _Timer:
+    """A callback on virtual time that ends with the life of its node."""
+
+    def __init__(self, node: SimulatedNode, delay_ms: float, callback: Callable[[], None]) -> None:
+        self._node, self._life, self._callback = node, node.life, callback
+        node.time.after(delay_ms, self._fire)
+
+    def cancel(self) -> None:
+        self._life = 0
+
+    def _fire(self) -> None:
+        if self._life == self._node.life:
+            self._callback()
+
+
+class _Host:
+    """What the executor needs of a simulated node. The wall clock is the virtual one."""
+
+    commits_are_slow = False
+
+    def __init__(self, node: SimulatedNode) -> None:
+        self._node = node
+
+    @property
+    def now_ms(self) -> float:
+        return self._node.time.now_ms
+
+    @property
+    def separates_writes(self) -> bool:
+        return not self._node.cluster.network.delays.quiet
+
+    def wall_ms(self) -> int:
+        return int(self.now_ms)
+
+    def schedule(self) -> None:
+        self._node.schedule()
+
+    def call_later(self, delay_s: float, callback: Callable[[], None]) -> _Timer:
+        return _Timer(self._node, delay_s * 1000, callback)
+
+    def on_write(self, write: Write, since_ms: float, traced: bool) -> None:
+        """Only the live page asks for this."""
+
+    def on_refused(self, commands: int) -> None:
+        """Only the live page asks for this."""
+
+
 # --- the trace ---
 
 _SHOWN_ITEMS = 6
@@ -328,7 +390,7 @@ def describe(thing: object) -> str:
     if isinstance(thing, Received):
         return f"from {thing.sender}: {describe(thing.message)}"
     if isinstance(thing, Entry):
-        content = " ".join(f"{key}={describe(row.value)}" for key, row in thing.rows().items())
+        content = " ".join(f"{key}={describe(row.value)}" for key, row in thing.writes())
         request = f" <{thing.request_id}>" if thing.request_id else ""
         return f"{thing.version}@{thing.epoch} {Kind(thing.kind).name.lower()} {content}{request};"
     if isinstance(thing, enum.Enum):

@@ -72,6 +72,11 @@ class Oracle:
             self.report("one leader per epoch", f"{name} and {leader} in epoch {epoch}")
 
     @property
+    def last_epoch(self) -> int:
+        """The highest epoch in which a node came to lead."""
+        return max(self._leaders, default=0)
+
+    @property
     def take_overs(self) -> int:
         """How many nodes came to lead, one after another."""
         return len(self._leaders)

@@ -32,6 +32,7 @@ from retinue.simulator.cluster import Setup, SimulatedCluster
 from retinue.simulator.faults import Faults, SeedPlan, draw_plan
 from retinue.simulator.node import SimulatedNode
 from retinue.simulator.oracle import BrokenPromise
+from retinue.simulator.pipelines import KEYS, Ledger, PipelineClient
 
 FOLLOWERS = 5
 TICK_MS = 20.0
@@ -75,6 +76,8 @@ class Simulation:
             tick_ms=TICK_MS,
             range_bytes=RANGE_BYTES,
             commit_ms=plan.commit_ms,
+            write_timeout_ms=plan.habits.timeout_ms,
+            has_ttls=plan.pipelines > 0,
         )
         weather = msgspec.structs.replace(plan.weather)
         self.cluster = SimulatedCluster(setup, seed, weather, mutant=mutant, tracing=tracing)
@@ -84,6 +87,12 @@ class Simulation:
         self.history: list[Operation] = []
         client = self.cluster.part(SimulatedClient)
         self.clients = [client(f"c{number}", self.cluster, self.history, plan.habits) for number in range(plan.clients)]
+        self.ledger = Ledger(self.cluster)
+        pipeline = self.cluster.part(PipelineClient)
+        self.pipelines = [
+            pipeline(f"p{number}", self.cluster, self.ledger, plan.habits.think_ms) for number in range(plan.pipelines)
+        ]
+        self._all_clients: list[SimulatedClient | PipelineClient] = [*self.clients, *self.pipelines]
 
     def run(self) -> SeedReport:
         """Run and check."""
@@ -99,7 +108,7 @@ class Simulation:
             seed=self.seed,
             violations=(*self.oracle.violations, *verdict.violations),
             undecided=verdict.undecided,
-            operations=len(self.history),
+            operations=len(self.history) + len(self.ledger.operations),
             take_overs=self.oracle.take_overs,
             events=self.time.steps,
             virtual_ms=self.time.now_ms,
@@ -111,7 +120,7 @@ class Simulation:
     def _run_with_faults(self) -> None:
         for name in self.nodes:
             self.time.after(20 * self.time.random.random(), self.cluster.start, name)
-        for client in self.clients:
+        for client in self._all_clients:
             self.time.after(40 + 100 * self.time.random.random(), client.begin)
         self.time.run_until(30)
         calls = self.cluster.calls
@@ -140,7 +149,7 @@ class Simulation:
     def _converge(self) -> bool:
         """End all faults, let the clients finish, and wait until all nodes are equal; false if that takes too long."""
         self.faults.end()
-        for client in self.clients:
+        for client in self._all_clients:
             client.stopped = True
         healed_ms = self.time.now_ms
         limit_ms = healed_ms + CONVERGENCE_MS + 3 * self.plan.weather.delays.max_delay_ms
@@ -153,7 +162,7 @@ class Simulation:
                 if self.plan.disaster and self.time.now_ms > healed_ms + _PROMOTE_AGAIN_MS:
                     self.faults.accept_loss()
                 promoted_ms = self.time.now_ms + _PROMOTE_AGAIN_MS
-            if self._equal() and not any(client.busy for client in self.clients):
+            if self._equal() and not any(client.busy for client in self._all_clients):
                 if read_back:
                     self.time.note("", f"converged after {self.time.now_ms - healed_ms:.0f} ms")
                     return True
@@ -204,15 +213,22 @@ class Simulation:
         rows = {key: row.value.decode() for key, row in leader.scan()}
         self.oracle.replay()
         verdict = check_history(history, FIXED_LEADER if self.plan.fixed_leader else STRONG_ONLY)
+        pipelined = self.ledger.check(self.nodes[leader.name].disk.log) if self.pipelines else Judgement()
         violations = [
             *verdict.violations,
+            *pipelined.violations,
             *check_final([_final_node(node) for node in self.nodes.values()], history),
             *check_list(history, LIST_KEY, rows.get(LIST_KEY, "")),
             *check_sums(history, SUM_PREFIX, SUM_TOTAL),
-            *(Violation("phantom", f"no client wrote {key}") for key in sorted(rows.keys() - self._written())),
+            *(
+                Violation("phantom", f"no client wrote {key}")
+                for key in sorted(rows.keys() - {*self._written(), *KEYS})
+            ),
             *self._check_elections(),
         ]
-        return msgspec.structs.replace(verdict, violations=violations)
+        return msgspec.structs.replace(
+            verdict, violations=violations, undecided=verdict.undecided + pipelined.undecided
+        )
 
 
 def _undecided(replica: Replica) -> int:

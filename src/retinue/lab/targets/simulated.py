@@ -22,14 +22,12 @@ from retinue.core.messages import (
     Kind,
     Outcome,
     PromoteRequested,
-    Proposed,
     ReadResult,
     Reason,
     Result,
     Row,
     SessionRead,
     StrongRead,
-    Write,
 )
 from retinue.core.replica import Replica
 from retinue.errors import EXIT_VIOLATION, ClusterError, RetinueError
@@ -153,7 +151,7 @@ class SimulatedTarget(Target):
     ) -> Written:
         """Put a value, or delete a key."""
         change = Change(Kind.DELETE, key) if value is None else Change(Kind.PUT, key, value.encode())
-        condition = Condition(present=True) if value is None else None
+        conditions = [(key, Condition(present=True))] if value is None else []
         begun_ms = self.now_ms()
         if timeout_ms is None:
             timeout_ms = Settings.write_timeout_ms + self._cluster.network.delays.largest_ms
@@ -161,10 +159,7 @@ class SimulatedTarget(Target):
         self._writes += 1
         request_id = request_id or f"simulated write {self._writes}"  # the oracle tells writes apart by it
         acks = None if quorum == self._quorum else quorum
-
-        def request(token: int) -> Proposed:
-            return Proposed([Write(token, change, deadline, condition=condition, request_id=request_id, acks=acks)])
-
+        request = self._cluster.write_request(self._leader, [change], deadline, request_id, conditions, acks)
         answer = await self._call(self._leader, request, timeout_ms, request_id)
         written = self._written(key, begun_ms, answer, acks)
         if written.outcome is not Outcome.COMMITTED:

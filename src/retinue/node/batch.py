@@ -1,0 +1,113 @@
+"""A log entry in the making, and the state that a command sees while it is added to one."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from retinue.core.messages import (
+    Change,
+    Content,
+    Result,
+    Row,
+    Write,
+    encode_batch,
+    encode_parts,
+    encode_single,
+    make_row,
+)
+from retinue.core.replica import Replica
+from retinue.node.ttl import alive
+
+FULL_BYTES = 128 << 10
+"""A batch of this size takes no further command."""
+
+Finish = Callable[[Result], object]
+"""Called once, with the result of a client's writes."""
+
+
+class Batch:
+    """Writes in their order that have no version yet, and the clients that wait for them."""
+
+    __slots__ = (
+        "_part", "_parts", "clients", "commands", "contents", "deadline", "exclusive", "free_bytes", "reads", "since_ms"
+    )  # fmt: skip
+
+    def __init__(self, since_ms: float, deadline: float) -> None:
+        self.since_ms = since_ms
+        """When its first write arrived."""
+        self.deadline = deadline
+        self.clients: list[Finish] = []
+        self.commands = 0
+        """How many commands the clients have in it; a pipeline has several."""
+        self.free_bytes = FULL_BYTES
+        self.contents: dict[str, Content] = {}
+        """The last content of each key."""
+        self.exclusive: set[str] = set()
+        """Keys that no other write may change here: a client gets the version as the ETag of its value."""
+        self.reads: dict[str, int] = {}
+        """See `Write.reads`."""
+        # The writes are kept as dictionaries without a repeated key. Usually there is just one, `contents` itself.
+        self._part = self.contents
+        self._parts: list[dict[str, Content]] = []
+
+    def write(self, key: str, content: Content, size_bytes: int) -> None:
+        """Append a write. An earlier one of the same key stays in the entry, for watches."""
+        if key in self._part:
+            self._parts.append(self._part if self._parts else self._part.copy())
+            self._part = {}
+        self._part[key] = self.contents[key] = content
+        self.free_bytes -= size_bytes
+
+    def to_write(self, token: int) -> Write:
+        """The write that the core gets."""
+        reads = None
+        if self.reads:
+            reads = {key: version for key, version in self.reads.items() if version or key not in self.contents}
+        return Write(token, self._encode(), self.deadline, reads=reads)
+
+    def _encode(self) -> Change:
+        if self._parts:
+            return encode_parts([*self._parts, self._part], self.contents)
+        if len(self.contents) > 1:
+            return encode_batch(self.contents)
+        ((key, content),) = self.contents.items()
+        return encode_single(key, content)
+
+
+class State:
+    """What the commands of one lane read: the batch so far, else committed state, without expired values."""
+
+    __slots__ = ("_replica", "batch", "has_read_batch", "has_written", "now_ms", "reads", "version")
+
+    def __init__(self, replica: Replica, batch: Batch, now_ms: int) -> None:
+        self._replica = replica
+        self.batch = batch
+        self.now_ms = now_ms
+        """The wall clock by which TTLs are judged."""
+        self.reads: dict[str, int] = {}
+        """What was read from committed state; see `Write.reads`."""
+        self.version = 0
+        """The highest committed version that was read."""
+        self.has_read_batch = self.has_written = False
+        """With either of these, the replies hold only if the batch commits."""
+
+    def get(self, key: str) -> Row | None:
+        """The row of a key; `None` if it is absent or has expired. A row of the batch has version 0."""
+        row = self.stored(key)
+        return row if row is None or not row.expires_ms else alive(self._replica, key, row, self.now_ms)
+
+    def stored(self, key: str) -> Row | None:
+        """The same, but a row that has expired is returned too."""
+        contents = self.batch.contents
+        if key in contents:
+            self.has_read_batch = True
+            content = contents[key]
+            return None if content is None else make_row(0, 0, content)
+        row = self._replica.read_committed(key)
+        if row is None:
+            self.reads[key] = 0
+            return None
+        self.reads[key] = row.version if row.expires_ms > self.now_ms else 0
+        if row.version > self.version:
+            self.version = row.version
+        return row

@@ -1,0 +1,115 @@
+"""What the executor runs: commands that share a log entry, and writes that are an entry of their own."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from typing import Protocol
+
+from retinue.core.messages import Change, Condition, Content, Kind, Outcome, Reason, Result, Write, together
+from retinue.node.batch import Batch, Finish, State
+
+LARGE_BYTES = 16 << 10
+"""A value of this size is an entry of its own: encoding and decoding it in a batch would cost more than the entry."""
+
+Writes = Sequence[tuple[str, Content]]
+"""Keys with their new contents, in order; `None` deletes."""
+
+
+class Command(Protocol):
+    """Reads and writes keys as one atomic step."""
+
+    @property
+    def keys(self) -> Sequence[str]:
+        """All keys that it may read or write."""
+
+    @property
+    def reads(self) -> bool:
+        """Whether it depends on what these keys hold."""
+
+    def run(self, state: State) -> Writes:
+        """Return what is to be written, and keep the reply for `finish`. Only the last call counts."""
+
+    def finish(self, result: Result) -> None:
+        """Send the reply if the outcome is `COMMITTED`, else an error. Called exactly once."""
+
+
+class SoloWrite(Batch):
+    """Changes that are a log entry of their own, if all `conditions` hold.
+
+    A write is one of these if it is large, or has a condition, a request id, a write quorum or a timeout of its own.
+    `traced`: the live page is to follow it.
+    """
+
+    __slots__ = ("_change", "acks", "changes", "conditions", "finish", "keys", "request_id", "size_bytes", "traced")
+
+    def __init__(
+        self,
+        changes: Sequence[Change],
+        finish: Finish,
+        since_ms: float,
+        deadline: float,
+        *,
+        conditions: Sequence[tuple[str, Condition]] = (),
+        request_id: str = "",
+        acks: int | None = None,
+        traced: bool = False,
+    ) -> None:
+        super().__init__(since_ms, deadline)
+        self.free_bytes = 0
+        self.changes = changes
+        self.finish = finish
+        self.conditions = conditions
+        self.request_id = request_id
+        self.acks = acks
+        self.traced = traced
+        self.keys = [change.key for change in changes] + [key for key, _ in conditions]
+        self._change = together(changes)
+        self.size_bytes = len(self._change.value)
+
+    def failure(self, state: State) -> Result | None:
+        """The result if a condition does not hold."""
+        for key, condition in self.conditions:
+            row = state.get(key)
+            current = 0 if row is None else row.version
+            if (reason := _unmet(condition, current)) is not None:
+                return Result(Outcome.NOT_WRITTEN, reason, current=current)
+        return None
+
+    def puts(self) -> list[Change]:
+        """The changes that store a value."""
+        return [change for change in self.changes if change.kind == Kind.PUT]
+
+    def to_write(self, token: int) -> Write:
+        """The write that the core gets."""
+        written = {change.key for change in self.changes} if self.reads else ()
+        reads = {key: version for key, version in self.reads.items() if version or key not in written}
+        return Write(token, self._change, self.deadline, self.request_id, self.acks, reads)
+
+
+def _unmet(condition: Condition, current: int) -> Reason | None:
+    """Why a key at version `current` (0: absent) does not meet a condition; `None` if it does."""
+    if condition.present and not current:
+        return Reason.NOT_FOUND
+    if (
+        (condition.absent and current)
+        or condition.version not in (None, current)
+        or (condition.versions is not None and current not in condition.versions)
+    ):
+        return Reason.CONDITION_FAILED
+    return None
+
+
+class Lane:
+    """The commands of one connection that have not run yet, in order."""
+
+    __slots__ = ("commands", "deadline", "is_active", "needs_own_batch")
+
+    def __init__(self) -> None:
+        self.commands: deque[Command | SoloWrite] = deque()
+        self.is_active = False
+        """It is in the executor's queue, or waits for the result of its entry."""
+        self.deadline = 0.0
+        """Until when its first command may wait to run."""
+        self.needs_own_batch = False
+        """Its first command writes too much to share an entry."""

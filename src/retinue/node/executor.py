@@ -1,0 +1,515 @@
+"""The executor: all writes of a node take effect through it, in order. It does no I/O; the simulator runs it too.
+
+The rules, each with a mutant in `simulator/executor_mutants.py`:
+
+1. Commands run in the step of the core that gives their entry its version, and never during a leadership transfer. So
+   no other write gets between what they read and what they write, and nothing is retried.
+2. A command reads the batch that it joins, else committed state. It waits while another entry with a write of its keys
+   is uncommitted, because that write may be dropped.
+3. A connection (`Lane`) has writes in one unanswered entry at most, because versions commit in any order.
+4. A command that waits holds its keys: later writes of these keys queue behind it. Writes of other keys pass.
+5. Every write is logged, also one that the same entry overwrites. A reply waits for the entry, unless the command has
+   neither written nor read the batch.
+6. With simulated delays, commands share an entry only if they share a connection or read a key that it writes.
+7. A put marks the transactions that watch its key (`watched_keys.py`).
+8. A value that a command found present does not expire before that command's entry is trusted (`ttl.py`).
+9. No entry overtakes an earlier one that it would split for a reader (`core/commit_order.py`).
+
+Unconditional puts of an idle connection have a fast path, `try_put`: they join the open batch on arrival.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import Protocol
+
+from retinue.core.leader import Leadership
+from retinue.core.messages import ROW_BYTES, Content, Outcome, Reason, Reply, Result, Row, Special, Write
+from retinue.core.replica import Replica
+from retinue.node.batch import FULL_BYTES, Batch, Finish, State
+from retinue.node.commands import Command, Lane, SoloWrite, Writes
+from retinue.node.linger import Linger, Timer
+from retinue.node.requests import Answer, Requests
+from retinue.node.ttl import is_pinned
+from retinue.node.watched_keys import WatchedKeys, Watchers
+
+log = logging.getLogger(__name__)
+
+STEP_BYTES = 1 << 20
+"""A step runs commands for about this many bytes of writes, so that followers can begin while the rest waits."""
+
+STEP_KEYS = 8192
+"""And for about this many keys, so that the event loop goes on."""
+
+_OVERLOADED = Result(Outcome.NOT_WRITTEN, Reason.OVERLOADED)
+_INTERNAL_ERROR = Result(Outcome.NOT_WRITTEN, Reason.INTERNAL_ERROR)
+
+
+class Host(Protocol):
+    """What the executor needs of the driver of its core."""
+
+    @property
+    def now_ms(self) -> float:
+        """The clock of all deadlines."""
+
+    @property
+    def separates_writes(self) -> bool:
+        """Whether independent writes must not share an entry now."""
+
+    @property
+    def commits_are_slow(self) -> bool:
+        """Whether a step costs so much that it should take all bytes that wait."""
+
+    def wall_ms(self) -> int:
+        """The clock of TTLs."""
+
+    def schedule(self) -> None:
+        """Call `Executor.take` soon."""
+
+    def call_later(self, delay_s: float, callback: Callable[[], None]) -> Timer:
+        """Set a timer."""
+
+    def on_write(self, write: Write, since_ms: float, traced: bool) -> None:
+        """A write that arrived at `since_ms` goes to the core."""
+
+    def on_refused(self, commands: int) -> None:
+        """Commands were refused without reaching the core."""
+
+
+class Executor:
+    """The commands that have not run, and the batches that have no version."""
+
+    batch_class = Batch
+
+    def __init__(self, host: Host, replica: Replica, requests: Requests, timeout_ms: float) -> None:
+        self.host = host
+        self.replica = replica
+        self.timeout_ms = timeout_ms
+        self.pending = 0
+        """Commands without a result; at most `max_pending_writes`."""
+        self.on_ttl: Callable[[str, int], None] = lambda key, expires_ms: None
+        """Called for each value with a TTL that is written."""
+        self.watchers = Watchers()
+        self._requests = requests
+        self._most_pending = replica.limits.max_pending_writes
+        self._linger = Linger(host.call_later, self._wake)
+        self._open: Batch | None = None
+        self._closed: list[Batch] = []
+        self._lanes: list[Lane] = []
+        self._held: set[str] = set()
+        # The rest has a meaning only while commands run.
+        self._owners: dict[str, Batch] = {}  # the last batch of this step that reads or writes each key
+        self._replies: list[Reply] = []
+        self._step_bytes = self._step_keys = 0
+
+    # --- the fast path ---
+
+    def try_put(self, key: str, content: Content, size_bytes: int, finish: Finish, exclusive: bool = False) -> bool:
+        """Add a small put without a TTL to the open batch. If this returns false, it must be submitted instead.
+
+        Its connection must have no other write in flight, and begin none until `finish`. `exclusive`: see `Batch`.
+        """
+        if key in self._held or self.pending >= self._most_pending:
+            return False
+        batch = self._open
+        if batch is None or size_bytes > batch.free_bytes or key in (batch.contents if exclusive else batch.exclusive):
+            batch = self._open_batch()
+        if exclusive:
+            batch.exclusive.add(key)
+        if key in self.watchers:
+            self.watchers.mark(key)
+        batch.write(key, content, size_bytes)
+        batch.clients.append(finish)
+        batch.commands += 1
+        self.pending += 1
+        if len(batch.clients) + len(self._lanes) == self._linger.enough:
+            self._linger.end()
+        return True
+
+    def try_put_all(self, puts: Sequence[tuple[str, Content, int]], finish: Finish) -> bool:
+        """The same for a pipeline of puts, each with its size. They stay in one entry, so they have one result."""
+        if self.pending + len(puts) > self._most_pending:
+            return False
+        if self._held or self.watchers or (self._open is not None and self._open.exclusive):
+            taken = self._held, self.watchers, () if self._open is None else self._open.exclusive
+            if any(key in keys for keys in taken for key, _, _ in puts):
+                return False
+        self.try_put(*puts[0], finish)
+        batch = self._open
+        assert batch is not None
+        for key, content, size_bytes in puts[1:]:
+            batch.write(key, content, size_bytes)
+        batch.commands += len(puts) - 1
+        self.pending += len(puts) - 1
+        return True
+
+    def _open_batch(self) -> Batch:
+        """Close the open batch, and begin the next one."""
+        if self._open is not None:
+            self._linger.follow(self._open)
+            self._close()
+            self.host.schedule()
+        now_ms = self.host.now_ms
+        batch = self._open = self.batch_class(now_ms, now_ms + self.timeout_ms)
+        if self.separates_writes:
+            batch.free_bytes = 0
+            self._linger.end()
+        elif self._lanes and self._closed:  # Or full batches could keep the commands waiting without end.
+            self._linger.end()
+        else:
+            self._linger.begin()
+        return batch
+
+    def _close(self) -> None:
+        if self._open is not None:
+            self._closed.append(self._open)
+            self._open = None
+
+    @property
+    def separates_writes(self) -> bool:
+        """Rule 6."""
+        return self.host.separates_writes
+
+    # --- commands arrive ---
+
+    def submit(self, lane: Lane, command: Command | SoloWrite) -> None:
+        """Run a command after the earlier ones of its lane."""
+        if self.pending >= self._most_pending:
+            self.host.on_refused(1)
+            command.finish(_OVERLOADED)
+            return
+        self.pending += 1
+        lane.commands.append(command)
+        if not lane.is_active:
+            self._enqueue(lane)
+
+    def _enqueue(self, lane: Lane) -> None:
+        first = lane.commands[0]
+        lane.is_active = True
+        self._lanes.append(lane)
+        if isinstance(first, SoloWrite):
+            lane.deadline = first.deadline
+            self._linger.end()
+            return
+        lane.deadline = self.host.now_ms + self.timeout_ms
+        if self._waiting == self._linger.enough or self.separates_writes:
+            self._linger.end()
+        else:
+            self._linger.begin()
+
+    @property
+    def _waiting(self) -> int:
+        """How many clients wait for the next entry."""
+        return len(self._lanes) + (0 if self._open is None else len(self._open.clients))
+
+    @property
+    def has_work(self) -> bool:
+        """Whether `take` may return something."""
+        return bool(self._closed) or (self._linger.behind is None and (self._open is not None or bool(self._lanes)))
+
+    def _wake(self) -> None:
+        if self._open is not None or self._lanes:
+            self.host.schedule()
+
+    # --- commands run ---
+
+    def take(self) -> tuple[list[Write], list[Reply]]:
+        """Run what may run. The core must get the writes as its very next event.
+
+        The replies are for commands that need no entry. They are due when this step is durable.
+        """
+        if self._linger.behind is None:
+            if self._lanes:
+                self._run_lanes()
+            self._close()
+            shared = [batch for batch in self._closed if not isinstance(batch, SoloWrite)]
+            if shared and not self.separates_writes:
+                self._linger.follow(shared[-1])
+            if self._lanes and (self._closed or self._replies):
+                self._linger.begin()
+        batches, self._closed = self._closed, []
+        replies, self._replies = self._replies, []
+        return [self._to_write(batch) for batch in batches], replies
+
+    def _to_write(self, batch: Batch) -> Write:
+        token = self._requests.enter(partial(self._finish_batch, batch), deadline=batch.deadline, count=batch.commands)
+        write = batch.to_write(token)
+        self.host.on_write(write, batch.since_ms, isinstance(batch, SoloWrite) and batch.traced)
+        return write
+
+    def _run_lanes(self) -> None:
+        leadership = self.replica.leadership
+        if leadership is None:
+            why = Reason.RECOVERING if self.replica.is_candidate else Reason.NOT_LEADER
+            self._refuse_lanes(lambda _: True, Result(Outcome.NOT_WRITTEN, why))
+            return
+        if self.transfers_leadership(leadership):
+            self._held = {key for lane in self._lanes for key in lane.commands[0].keys}
+            return
+        lanes, self._lanes, self._held = self._lanes, [], set()
+        for batch in (*self._closed, self._open):
+            if batch is not None:
+                self._owners.update(dict.fromkeys(batch.contents, batch))
+        self._step_bytes, self._step_keys = self._byte_budget(lanes), STEP_KEYS
+        now_ms, is_separate = self.host.wall_ms(), self.separates_writes
+        reachable, quorum = leadership.reachable, leadership.quorum
+        for lane in lanes:
+            first = lane.commands[0]
+            if self._step_bytes <= 0 or self._step_keys <= 0:
+                self.hold(lane)
+            elif isinstance(first, SoloWrite):
+                reason = leadership.reason_to_refuse(first.acks, reachable, quorum) if first.conditions else None
+                self._run_solo(lane, first, leadership, reason, now_ms)
+            elif (reason := leadership.reason_to_refuse(None, reachable, quorum)) is not None:
+                self._refuse_lane(lane, leadership.refusal(reason, quorum))
+            else:
+                self._run_lane(lane, self._batch_for(lane, is_separate), leadership, now_ms)
+        self._owners = {}
+
+    def transfers_leadership(self, leadership: Leadership) -> bool:
+        """Rule 1: the core would keep the entry back, and its keys would not count as undecided."""
+        return bool(leadership.hand_over.heir)
+
+    def _byte_budget(self, lanes: list[Lane]) -> int:
+        """Above `max_pending_bytes` the core gets all that waits, so that it refuses the excess."""
+        waiting_bytes = sum([first.size_bytes for lane in lanes if isinstance(first := lane.commands[0], SoloWrite)])
+        takes_all = self.host.commits_are_slow or waiting_bytes > self.replica.limits.max_pending_bytes
+        return STEP_BYTES + waiting_bytes if takes_all else STEP_BYTES
+
+    def _batch_for(self, lane: Lane, is_separate: bool) -> Batch:
+        """The batch that the commands of a lane would join; a new one has no clients."""
+        batch, first = self._open, lane.commands[0]
+        if is_separate:
+            owners = (self._owners.get(key) for key in first.keys if first.reads)
+            batch = next((owner for owner in owners if owner is not None), None)
+        if batch is not None and batch.free_bytes > 0 and not lane.needs_own_batch:
+            return batch
+        return self.batch_class(lane.deadline - self.timeout_ms, lane.deadline)
+
+    def _run_lane(self, lane: Lane, batch: Batch, leadership: Leadership, now_ms: int) -> None:
+        """Run the commands of a lane into one batch, as far as they may run now."""
+        commands, state, free_bytes = lane.commands, State(self.replica, batch, now_ms), batch.free_bytes
+        ran: list[Command] = []
+        while commands and batch.free_bytes > 0 and self._step_keys > 0:
+            command = commands[0]
+            if isinstance(command, SoloWrite) or self.must_wait(command.keys, command.reads, state, leadership):
+                break
+            self._step_keys -= len(command.keys) or 1
+            command, writes = _execute(command, state)
+            lane.needs_own_batch = not self._append(writes, state)
+            if lane.needs_own_batch:
+                break
+            commands.popleft()
+            ran.append(command)
+        self._step_bytes -= free_bytes - batch.free_bytes
+        if not ran:
+            self.hold(lane)
+        elif self.needs_entry(state):
+            self._join(batch, state, lane, ran)
+        else:
+            self._reply(lane, ran, Result(Outcome.COMMITTED, Reason.OK, state.version))
+
+    def _append(self, writes: Writes, state: State) -> bool:
+        """Add the writes of a command to the batch. False if they need one of their own, to fit into a frame."""
+        batch = state.batch
+        sizes_bytes = [ROW_BYTES + len(key) + _size_of(content) for key, content in writes]
+        if batch.contents and sum(sizes_bytes) > FULL_BYTES:
+            return False
+        for (key, content), size_bytes in zip(writes, sizes_bytes, strict=True):
+            state.has_written = True
+            self._owners[key] = batch
+            batch.write(key, content, size_bytes)
+            if content is not None:
+                self._on_put(key, content.expires_ms if isinstance(content, Special) else 0)
+        return True
+
+    def _run_solo(
+        self, lane: Lane, write: SoloWrite, leadership: Leadership, refusal: Reason | None, now_ms: int
+    ) -> None:
+        """Check the conditions of a write. A retry skips them: the core returns the result of its first attempt."""
+        state = State(self.replica, write, now_ms)
+        if not (write.request_id and self.replica.log.request(write.request_id)):
+            if refusal is not None:
+                self._refuse_lane(lane, leadership.refusal(refusal, max(leadership.quorum, write.acks or 0)))
+                return
+            if self.must_wait(write.keys, bool(write.conditions), state, leadership):
+                self.hold(lane)
+                return
+            if (failure := write.failure(state)) is not None:
+                self._reply(lane, [lane.commands.popleft()], failure)
+                return
+            for change in write.puts():
+                self._on_put(change.key, change.expires_ms)
+            self._owners.update(dict.fromkeys(write.keys, write))
+        self._step_bytes -= write.size_bytes
+        self._step_keys -= len(write.keys)
+        self._join(write, state, lane, [lane.commands.popleft()])
+        self._close()
+
+    def must_wait(self, keys: Sequence[str], reads: bool, state: State, leadership: Leadership) -> bool:
+        """Rules 2 and 4: whether a command on these keys cannot join the batch of `state` now."""
+        batch = state.batch
+        if reads and not leadership.recovered:
+            return True
+        for key in keys:
+            if key in self._held or key in batch.exclusive:
+                return True
+            # A blind write may follow another batch of this step, but not be put before it.
+            if self._owners.get(key, batch) is not batch and (reads or (batch.clients and batch is not self._open)):
+                return True
+            if reads and leadership.log.above and key not in batch.contents and self.is_unsettled(key, state.now_ms):
+                return True
+        return False
+
+    def is_unsettled(self, key: str, now_ms: int) -> bool:
+        """Whether the committed row of a key is about to change: by a pending write, or when its pin ends.
+
+        A command that read a pinned value would pin it again, so the value might never expire.
+        """
+        replica, leadership = self.replica, self.replica.leadership
+        assert leadership is not None
+        if leadership.undecided(key):
+            return True
+        row = replica.read_committed(key) if leadership.commit_order.reads else None
+        return row is not None and 0 < row.expires_ms <= now_ms and is_pinned(replica, key, row)
+
+    def hold(self, lane: Lane) -> None:
+        """Rule 4: a lane waits for the next step."""
+        self._lanes.append(lane)
+        self._held.update(lane.commands[0].keys)
+
+    def needs_entry(self, state: State) -> bool:
+        """Rule 5: whether the replies of a lane's commands must wait for their batch."""
+        return state.has_written or state.has_read_batch
+
+    def _join(self, batch: Batch, state: State, lane: Lane, ran: Sequence[Command | SoloWrite]) -> None:
+        if not batch.clients:
+            self._close()
+            self._open = batch
+        batch.clients.append(partial(self.finish_lane, lane, ran))
+        batch.commands += len(ran)
+        batch.deadline = max(batch.deadline, lane.deadline)
+        if state.reads:
+            batch.reads.update(state.reads)
+            for key in state.reads:
+                self._owners.setdefault(key, batch)
+
+    def _on_put(self, key: str, expires_ms: int) -> None:
+        if key in self.watchers:
+            self.watchers.mark(key)
+        if expires_ms:
+            self.on_ttl(key, expires_ms)
+
+    # --- results ---
+
+    def _reply(self, lane: Lane, commands: Sequence[Command | SoloWrite], result: Result) -> None:
+        """Finish commands that have no entry, when this step is durable."""
+        batch = Batch(0.0, lane.deadline)
+        batch.clients.append(partial(self.finish_lane, lane, commands))
+        batch.commands = len(commands)
+        token = self._requests.enter(partial(self._finish_batch, batch), deadline=self.host.now_ms + self.timeout_ms)
+        self._replies.append(Reply(token, result))
+
+    def _finish_batch(self, batch: Batch, result: Answer) -> None:
+        assert isinstance(result, Result)
+        self.pending -= batch.commands
+        if batch is self._linger.behind:
+            self._linger.finished(len(batch.clients), self._waiting)
+        clients, batch.clients = batch.clients, []  # A solo write is among its own clients: end that cycle.
+        _finish_all(clients, result)
+
+    def finish_lane(self, lane: Lane, commands: Sequence[Command | SoloWrite], result: Result) -> None:
+        """Rule 3: only now may the next commands of this lane run."""
+        _finish_all([command.finish for command in commands], result)
+        lane.is_active = False
+        if lane.commands:
+            self._enqueue(lane)
+
+    # --- refusals ---
+
+    def tick(self) -> None:
+        """Refuse what has waited until its deadline without getting a version."""
+        leadership, now_ms = self.replica.leadership, self.host.now_ms
+        is_leading = leadership is not None and leadership.recovered and not leadership.hand_over.heir
+        self.refuse(Reason.EXPIRED if is_leading else Reason.RECOVERING, now_ms)
+
+    def refuse(self, reason: Reason, until_ms: float) -> None:
+        """Refuse all that has no version and a deadline up to `until_ms`: nothing of it is written."""
+        result = Result(Outcome.NOT_WRITTEN, reason)
+        if self._open is not None and self._open.deadline <= until_ms:
+            self._close()
+        late = [batch for batch in self._closed if batch.deadline <= until_ms]
+        self._closed = [batch for batch in self._closed if batch.deadline > until_ms]
+        for batch in late:
+            self.host.on_refused(batch.commands)
+            self._finish_batch(batch, result)
+        self._refuse_lanes(lambda lane: lane.deadline <= until_ms, result)
+
+    def _refuse_lanes(self, is_refused: Callable[[Lane], bool], result: Result) -> None:
+        refused = [lane for lane in self._lanes if is_refused(lane)]
+        if refused:
+            self._lanes = [lane for lane in self._lanes if not is_refused(lane)]
+            self._held &= {key for lane in self._lanes for key in lane.commands[0].keys}
+            for lane in refused:
+                self._refuse_lane(lane, result)
+
+    def _refuse_lane(self, lane: Lane, result: Result) -> None:
+        commands = list(lane.commands)
+        lane.commands.clear()
+        self.pending -= len(commands)
+        self.host.on_refused(len(commands))
+        self.finish_lane(lane, commands, result)
+
+    # --- WATCH ---
+
+    def watch(self, watched: WatchedKeys, key: str, row: Row | None) -> None:
+        """Watch a key that has this row now. A write that is pending takes effect later, so it counts as a change."""
+        self.watchers.add(watched, key, row, self.replica.epoch)
+        leadership = self.replica.leadership
+        if leadership is not None and (leadership.undecided(key) or leadership.hand_over.held):
+            watched.is_dirty = True
+        if any(batch is not None and key in batch.contents for batch in (*self._closed, self._open)):
+            watched.is_dirty = True
+
+
+class _Failed:
+    """Stands for a command that raised an exception: whatever becomes of the batch, it has written nothing."""
+
+    keys: Sequence[str] = ()
+    reads = False
+
+    def __init__(self, command: Command) -> None:
+        self._command = command
+
+    def run(self, state: State) -> Writes:
+        return ()
+
+    def finish(self, result: Result) -> None:
+        self._command.finish(_INTERNAL_ERROR)
+
+
+def _execute(command: Command, state: State) -> tuple[Command, Writes]:
+    """Run one command. Returns what is to get its result, and its writes."""
+    try:
+        return command, command.run(state)
+    except Exception:
+        # This is a step of the driver: an exception would stop the node.
+        log.exception("a command failed and wrote nothing")
+        return _Failed(command), ()
+
+
+def _size_of(content: Content) -> int:
+    if isinstance(content, str):
+        return len(content)
+    return 0 if content is None else len(content.text) + len(content.base64)
+
+
+def _finish_all(clients: Iterable[Finish], result: Result) -> None:
+    for finish in clients:
+        try:
+            finish(result)
+        except Exception:
+            # The other clients of the entry must still get their results.
+            log.exception("a result could not be delivered")

@@ -1,0 +1,45 @@
+"""When a value with a TTL counts as absent.
+
+A TTL is part of the value: a timestamp on the wall clock, in milliseconds since 1970. Every node treats a value whose
+timestamp has passed on its own clock as absent.
+
+One exception, on the leader: a command that found the value present takes effect only when its entry commits, which may
+be after the timestamp. Readers must not see the value expire before that, or a `PEXPIRE` would bring it back. So the
+value is *pinned* until that entry is trusted.
+"""
+
+from __future__ import annotations
+
+import time
+
+from retinue.core.messages import Row
+from retinue.core.replica import Replica
+
+
+def now_ms() -> int:
+    """The wall clock, in milliseconds since 1970."""
+    return time.time_ns() // 1_000_000
+
+
+def is_pinned(replica: Replica, key: str, row: Row) -> bool:
+    """Whether this value of `key` stays present beyond its TTL for now."""
+    return replica.leadership is not None and replica.leadership.commit_order.pins(key, row.version)
+
+
+def alive(replica: Replica, key: str, row: Row | None, at_ms: int | None = None) -> Row | None:
+    """The row of `key`, or `None` if it has expired at `at_ms` (default: now)."""
+    if row is None or not row.expires_ms or row.expires_ms > (now_ms() if at_ms is None else at_ms):
+        return row
+    return row if is_pinned(replica, key, row) else None
+
+
+def read_time(replica: Replica, key: str, at_ms: int) -> int:
+    """The time by which a strong read that arrives at `at_ms` judges the TTL of `key`.
+
+    The read returns the value of its arrival. By the end of its confirmation round that value may have been replaced in
+    time, so the clock and the pins of that later time say nothing about it.
+    """
+    row = replica.read_committed(key)
+    if row is not None and 0 < row.expires_ms <= at_ms and is_pinned(replica, key, row):
+        return row.expires_ms - 1
+    return at_ms

@@ -1,0 +1,59 @@
+"""The keys that a Redis transaction has watched, and whether one has been written since."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from retinue.core.messages import Row
+
+
+class WatchedKeys:
+    """What one connection has watched.
+
+    Comparing versions finds every change but one: a key that was absent, got a value, and is absent again. For that
+    the executor sets `is_dirty` with each put. A delete does not set it, so the removal of a value that had expired
+    before `WATCH` changes nothing.
+    """
+
+    __slots__ = ("epoch", "is_dirty", "versions")
+
+    def __init__(self) -> None:
+        self.versions: dict[str, int] = {}
+        """The version of each key at `WATCH`; 0 if it was absent."""
+        self.is_dirty = False
+        self.epoch = 0
+        """The epoch at the first `WATCH`. The puts of another leader pass no executor here."""
+
+    def is_broken(self, epoch: int, find: Callable[[str], Row | None]) -> bool:
+        """Whether a key may have been written since it was watched. `find` gives its row now, in this `epoch`."""
+        if self.versions and (self.is_dirty or epoch != self.epoch):
+            return True
+        return any(version != _version_of(find(key)) for key, version in self.versions.items())
+
+
+def _version_of(row: Row | None) -> int:
+    return 0 if row is None else row.version
+
+
+class Watchers(dict[str, set[WatchedKeys]]):
+    """Who watches each key."""
+
+    def add(self, watched: WatchedKeys, key: str, row: Row | None, epoch: int) -> None:
+        """Watch a key that has this row now."""
+        if not watched.versions:
+            watched.epoch = epoch
+        watched.versions[key] = _version_of(row)
+        self.setdefault(key, set()).add(watched)
+
+    def remove(self, watched: WatchedKeys) -> None:
+        """Forget all that a connection has watched."""
+        for key in watched.versions:
+            self[key].remove(watched)
+            if not self[key]:
+                del self[key]
+        watched.versions = {}
+
+    def mark(self, key: str) -> None:
+        """A watched key gets a value."""
+        for watched in self[key]:
+            watched.is_dirty = True

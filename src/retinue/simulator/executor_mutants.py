@@ -1,0 +1,113 @@
+"""Mutants of the executor: one or more for each rule in `node/executor.py`. See `mutants.py`."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+
+from retinue.core.commit_order import CommitOrder
+from retinue.core.leader import Leadership
+from retinue.core.messages import Content, Reply, Row, Write
+from retinue.node.batch import Batch, State
+from retinue.node.commands import Command, Lane, SoloWrite
+from retinue.node.executor import Executor
+from retinue.node.watched_keys import WatchedKeys
+from retinue.simulator.faults import draw_pipelined, draw_transferring
+from retinue.simulator.mutant_registry import mutant
+from retinue.simulator.pipelines import PipelineClient
+
+
+@mutant("commands run in the step that gives their entry its version", draw_pipelined)
+class _VersionsComeLater(Executor):
+    late: Sequence[Write] = ()
+
+    def take(self) -> tuple[list[Write], list[Reply]]:
+        writes, replies = super().take()
+        earlier, self.late = self.late, writes
+        return list(earlier), replies
+
+    @property
+    def has_work(self) -> bool:
+        return bool(self.late) or super().has_work
+
+
+@mutant("no command runs during a leadership transfer", draw_transferring)
+class _RunsDuringTransfer(Executor):
+    def transfers_leadership(self, leadership: Leadership) -> bool:
+        return False
+
+
+@mutant("a command waits for pending writes of the keys that it reads", draw_pipelined)
+class _ConditionsOnPending(Executor):
+    def is_unsettled(self, key: str, now_ms: int) -> bool:
+        return False
+
+
+@mutant("a command waits for the other entries of its own step", draw_pipelined)
+class _ReadsPastClosedBatch(Executor):
+    def must_wait(self, keys: Sequence[str], reads: bool, state: State, leadership: Leadership) -> bool:
+        self._owners.clear()
+        return super().must_wait(keys, reads, state, leadership)
+
+
+@mutant("a connection has writes in one unanswered entry at most", draw_pipelined)
+class _PipelinesOverlap(Executor):
+    def _join(self, batch: Batch, state: State, lane: Lane, ran: Sequence[Command | SoloWrite]) -> None:
+        super()._join(batch, state, Lane(), ran)
+        batch.deadline = max(batch.deadline, lane.deadline)
+        if lane.commands:
+            self.hold(lane)
+
+
+@mutant("a command that waits holds its keys", draw_pipelined)
+class _WaitingHoldsNothing(Executor):
+    def hold(self, lane: Lane) -> None:
+        self._lanes.append(lane)
+
+
+@mutant("every write is logged, also one that its entry overwrites", draw_pipelined)
+class _OnlyLastWriteLogged(Batch):
+    def write(self, key: str, content: Content, size_bytes: int) -> None:
+        self.contents[key] = content
+
+
+@mutant("a reply that depends on the batch waits for its entry", draw_pipelined)
+class _RepliesBeforeEntry(Executor):
+    def needs_entry(self, state: State) -> bool:
+        return state.has_written
+
+
+@mutant("with simulated delays independent commands do not share an entry", draw_pipelined)
+class _DelaysAreShared(Executor):
+    @property
+    def separates_writes(self) -> bool:
+        return False
+
+
+@mutant("a transaction fails when a watched key was written, also if it is absent again", draw_pipelined)
+class _WatchedKeysForgotten(Executor):
+    def watch(self, watched: WatchedKeys, key: str, row: Row | None) -> None:
+        super().watch(watched, key, row)
+        self.watchers[key].remove(watched)
+
+
+@mutant("a value does not expire while a pending entry relies on it", draw_pipelined)
+class _RenewedValuesExpire(CommitOrder):
+    def pins(self, key: str, row_version: int) -> bool:
+        return False
+
+
+@mutant("a strong read judges a TTL at its arrival", draw_pipelined)
+class _StrongReadsJudgeLate(PipelineClient):
+    judges_ttl_on_arrival = False
+
+
+@mutant("no version commits before an earlier batch with one of its keys", draw_pipelined)
+class _OvertakesBatches(CommitOrder):
+    def follows_batch(self, version: int, keys: Collection[str]) -> bool:
+        return False
+
+
+@mutant("no version commits before an earlier entry that has read one of its keys", draw_pipelined)
+class _OvertakesReaders(CommitOrder):
+    def follows_reader(self, version: int, keys: Collection[str]) -> bool:
+        return False

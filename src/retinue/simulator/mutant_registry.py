@@ -1,0 +1,71 @@
+"""The table of mutants, and how a class becomes one. `mutants.py` fills it: import `MUTANTS` from there."""
+
+from __future__ import annotations
+
+import random
+import re
+from collections.abc import Callable
+from typing import TypeVar
+
+import msgspec
+
+from retinue.core.commit_order import CommitOrder
+from retinue.core.election import Election
+from retinue.core.follower import Follower
+from retinue.core.leader import Leadership
+from retinue.core.reconfiguration import Reconfiguration
+from retinue.core.replica import Replica
+from retinue.core.takeover import Merge, Takeover
+from retinue.node.batch import Batch
+from retinue.node.executor import Executor
+from retinue.simulator.faults import SeedPlan, draw_plan
+from retinue.simulator.simulation import Simulation
+
+
+class Mutant(msgspec.Struct, frozen=True):
+    """The rule that is broken, the part that breaks it, and the kind of plan under which that shows best."""
+
+    breaks: str
+    part: type
+    draw: Callable[[random.Random], SeedPlan]
+
+    def simulation(self, seed: int, tracing: bool = False) -> Simulation:
+        """The simulation of one seed with this mutant."""
+        return Simulation(seed, mutant=self.part, tracing=tracing, plan=self.draw(random.Random(f"plan {seed}")))
+
+
+MUTANTS: dict[str, Mutant] = {}
+"""Every mutant by its name on the command line."""
+
+_OWNERS: dict[type, tuple[type, str]] = {
+    Merge: (Takeover, "merge_class"),
+    Reconfiguration: (Leadership, "reconfiguration_class"),
+    Takeover: (Replica, "takeover_class"),
+    Leadership: (Replica, "leadership_class"),
+    Follower: (Replica, "follower_class"),
+    Election: (Replica, "election_class"),
+    CommitOrder: (Leadership, "commit_order_class"),
+    Batch: (Executor, "batch_class"),
+}
+"""The parts of a replica and of an executor: the class that uses each part, and under which name."""
+
+_Part = TypeVar("_Part", bound=type)
+
+
+def mutant(breaks: str, draw: Callable[[random.Random], SeedPlan] = draw_plan) -> Callable[[_Part], _Part]:
+    """Let a class be a mutant."""
+
+    def register(part: _Part) -> _Part:
+        name = re.sub(r"(?<=[a-z])(?=[A-Z])", "-", part.__name__.lstrip("_")).lower()
+        MUTANTS[name] = Mutant(breaks, _whole(part), draw)
+        return part
+
+    return register
+
+
+def _whole(part: type) -> type:
+    """The class that a simulation can replace: for a part of the core, a replica that uses this part."""
+    for base, (owner, attribute) in _OWNERS.items():
+        if issubclass(part, base):
+            return _whole(type(f"Mutant{owner.__name__}", (owner,), {attribute: part}))
+    return part

@@ -1,0 +1,328 @@
+"""Clients that use the executor as Redis connections do: pipelines, transactions, `WATCH` and TTLs on a few keys.
+
+An operation is timed at the node, from its arrival to its result, which is stricter than at the client. A leader that
+was replaced may return old state, as the guarantees say; what it finds without writing is left out of the history.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+
+from retinue.checking.checks import Judgement
+from retinue.checking.transactions import KeyEvent, Transaction, check_transactions
+from retinue.core.messages import (
+    Change,
+    Condition,
+    Entry,
+    Kind,
+    Outcome,
+    ReadResult,
+    Reason,
+    Result,
+    Row,
+    StrongRead,
+    content_of,
+)
+from retinue.core.replica import Replica
+from retinue.node.batch import State
+from retinue.node.commands import Lane, SoloWrite, Writes
+from retinue.node.executor import Executor
+from retinue.node.ttl import alive, read_time
+from retinue.node.watched_keys import WatchedKeys
+from retinue.simulator.cluster import SimulatedCluster
+from retinue.simulator.network import Answer, Call
+
+PREFIX = "pipe/"
+KEYS = tuple(f"{PREFIX}{name}" for name in "abcd")
+TIMEOUT_MS = 700.0
+
+Values = Mapping[str, str | None]
+
+
+def _text(row: Row | None) -> str | None:
+    return None if row is None or row.deleted else row.value.decode()
+
+
+class _Operation:
+    """A command that reads the keys `read`, and makes `wanted` true if `allows` what it has found."""
+
+    def __init__(
+        self, client: PipelineClient, read: Sequence[str], wanted: Values, allows: Callable[[Values], bool]
+    ) -> None:
+        self.client, self.read, self.wanted, self.allows = client, read, wanted, allows
+        self.connection = f"{client.name}/{client.connections}"
+        self.keys = [*read, *wanted]
+        self.reads = bool(read)
+        self.expires_ms = 0
+        self.watched: WatchedKeys | None = None
+        self.watched_at = 0
+        """The last version when its keys were watched."""
+        self.replica: Replica | None = None
+        self.arrived_ms = 0.0
+        self.overtaken_ms: float | None = None
+        """When a later write of its keys first committed while it was waiting to run."""
+        self.has_run = False
+        self.found: Values = {}
+        self.written: Values = {}
+        self.result: Result | None = None
+        self.completed_ms = 0.0
+
+    def run(self, state: State) -> Writes:
+        assert self.replica is not None
+        self.has_run = True
+        self.found = {key: _text(state.get(key)) for key in self.read}
+        is_broken = self.watched is not None and self.watched.is_broken(self.replica.epoch, state.get)
+        self.written = self.wanted if self.allows(self.found) and not is_broken else {}
+        return [
+            (key, None if value is None else content_of(value.encode(), 0, self.expires_ms))
+            for key, value in self.written.items()
+        ]
+
+    def finish(self, result: Result) -> None:
+        self.result, self.completed_ms = result, self.client.time.now_ms
+        self.client.finished(self)
+
+
+class _ConditionalPut(SoloWrite):
+    """A put with `If-Match: *`, which notes what it has found in its operation."""
+
+    __slots__ = ("operation",)
+    operation: _Operation
+
+    def failure(self, state: State) -> Result | None:
+        self.operation.run(state)
+        return super().failure(state)
+
+
+class Ledger:
+    """The operations of all pipeline clients of a run, and the checks of the executor's rules."""
+
+    def __init__(self, cluster: SimulatedCluster) -> None:
+        self.cluster = cluster
+        self.operations: list[_Operation] = []
+        """In the order of their arrival."""
+        self.expiries_ms: dict[str, float] = {}
+        self.waiting: dict[str, _Operation] = {}
+        """The first operation of each client's latest pipeline."""
+        self._clients_of: dict[tuple[int, int], set[str]] = {}
+
+    def is_current(self, replica: Replica) -> bool:
+        """Whether no later leader exists."""
+        return replica.serving and replica.epoch == self.cluster.oracle.last_epoch
+
+    def committed(self, operation: _Operation, result: Result) -> None:
+        """The entry of an operation has committed."""
+        name, oracle = operation.client.name, self.cluster.oracle
+        sharing = self._clients_of.setdefault((result.epoch, result.version), set())
+        if sharing and name not in sharing and not operation.reads and not self.cluster.network.delays.quiet:
+            oracle.report("each write has its own delays", f"{name} shares version {result.version} with {sharing}")
+        sharing.add(name)
+        for other in self.waiting.values():
+            is_passed = other.replica is operation.replica and other.result is None and not other.has_run
+            if is_passed and other.arrived_ms < operation.arrived_ms and operation.written.keys() & set(other.keys):
+                if other.overtaken_ms is None:
+                    other.overtaken_ms = operation.completed_ms
+                elif other.overtaken_ms < operation.arrived_ms:
+                    oracle.report("no command starves", f"{other.client.name} is passed again by {operation.wanted}")
+
+    def check(self, log: Mapping[int, Entry]) -> Judgement:
+        """Judge all operations against the final log of the leader."""
+        entries = {**self.cluster.oracle.decided, **log}  # The leader may have compacted its log.
+        events = [
+            KeyEvent(version, key, _text(row))
+            for version in range(1, max(entries, default=0) + 1)
+            for key, row in entries[version].writes()
+            if key.startswith(PREFIX)
+        ]
+        history = []
+        for each in self.operations:
+            result = each.result
+            if result is not None and result.outcome is Outcome.COMMITTED:
+                history.append(
+                    Transaction(each.connection, each.arrived_ms, each.completed_ms, each.found, each.written)
+                )
+                self._check_watch(each, result.version, events)
+            elif each.written and (result is None or result.outcome is Outcome.UNKNOWN):
+                history.append(Transaction(each.connection, each.arrived_ms, None, each.found, each.written))
+        return check_transactions(history, events, self.expiries_ms)
+
+    def _check_watch(self, operation: _Operation, version: int, events: list[KeyEvent]) -> None:
+        if operation.watched is None or not operation.written:
+            return
+        for event in events:
+            if operation.watched_at < event.version < version and event.key in operation.read and event.value:
+                self.cluster.oracle.report("watched keys", f"{operation.written} was written after {event}")
+
+
+class PipelineClient:
+    """One connection. It sends a few commands at once, and waits for all their results."""
+
+    judges_ttl_on_arrival = True
+    """A rule that a mutant breaks: see `ttl.read_time`."""
+
+    def __init__(self, name: str, cluster: SimulatedCluster, ledger: Ledger, think_ms: float) -> None:
+        self.name, self.cluster, self.ledger, self.think_ms = name, cluster, ledger, think_ms
+        self.time, self.random = cluster.time, cluster.time.random
+        self.stopped = self.busy = False
+        self.connections = 0
+        """A client that has timed out connects anew: what it sent before may still take effect."""
+        self._round = self._values = 0
+        self._unfinished: set[_Operation] = set()
+
+    def begin(self) -> None:
+        """Send the next request to a node that believes it leads."""
+        self.busy = not self.stopped
+        if not self.busy:
+            return
+        self._round += 1
+        self.connections += bool(self._unfinished)
+        self._unfinished = set()
+        self.time.after(TIMEOUT_MS, self._end, self._round)
+        node = self.random.choice(self.cluster.serving() or list(self.cluster.nodes.values()))
+        kinds = (self._pipeline, self._puts, self._read, self._read_strongly, self._watch)
+        kind = self.random.choices(kinds, (5, 3, 6, 2, 1))[0]
+        if node.up:
+            node.deliver(partial(self._arrive, self._round, kind, node.executor))
+        else:
+            self.time.after(20, self._end, self._round)
+
+    def _arrive(self, number: int, send: Callable[[Executor], None], executor: Executor, replica: Replica) -> None:
+        if number == self._round:
+            send(executor)
+
+    def _end(self, number: int) -> None:
+        if number == self._round:
+            self._round += 1
+            self.time.after(self.think_ms * 2 * self.random.random(), self.begin)
+
+    # --- operations ---
+
+    def _new_value(self) -> str:
+        self._values += 1
+        return f"{self.name}.{self._values}"
+
+    def _draw(self) -> _Operation:
+        one, other = self.random.sample(KEYS, 2)
+        value = self._new_value()
+        choices: list[tuple[Sequence[str], Values, Callable[[Values], bool]]] = [
+            ((), {one: value}, lambda _: True),  # SET
+            ((), {one: value, other: self._new_value()}, lambda _: True),  # MSET
+            ((one,), {one: value}, lambda _: True),  # GETSET
+            ((one,), {one: value}, lambda found: found[one] is None),  # SET NX
+            ((one,), {one: value}, lambda found: found[one] is not None),  # SET XX
+            ((one,), {one: None}, lambda found: found[one] is not None),  # GETDEL
+            ((other,), {one: value}, lambda _: True),  # MULTI, GET, SET, EXEC
+        ]
+        operation = _Operation(self, *self.random.choice(choices))
+        if self.time.chance(0.4):
+            operation.expires_ms = int(self.time.now_ms + self.random.choice((10, 40, 200)) * self.random.random()) + 1
+            self.ledger.expiries_ms |= dict.fromkeys(filter(None, operation.wanted.values()), operation.expires_ms)
+        return operation
+
+    def _arrived(self, executor: Executor, operations: list[_Operation]) -> list[_Operation]:
+        for operation in operations:
+            operation.replica, operation.arrived_ms = executor.replica, self.time.now_ms
+        self.ledger.operations += operations
+        self.ledger.waiting[self.name] = operations[0]
+        self._unfinished = set(operations)
+        return operations
+
+    def _pipeline(self, executor: Executor) -> None:
+        lane = Lane()
+        for operation in self._arrived(executor, [self._draw() for _ in range(self.random.randint(1, 4))]):
+            executor.submit(lane, self._as_conditional_put(operation, executor) or operation)
+
+    def _as_conditional_put(self, operation: _Operation, executor: Executor) -> SoloWrite | None:
+        (key, value), *_ = operation.wanted.items()
+        if value is None or operation.read != (key,) or operation.allows({key: None}) or self.time.chance(0.5):
+            return None
+        change, now_ms = Change(Kind.PUT, key, value.encode(), 0, operation.expires_ms), self.time.now_ms
+        conditions = [(key, Condition(present=True))]
+        write = _ConditionalPut([change], operation.finish, now_ms, now_ms + executor.timeout_ms, conditions=conditions)
+        write.operation = operation
+        return write
+
+    def _puts(self, executor: Executor) -> None:
+        """The fast path."""
+        puts = [(self.random.choice(KEYS), self._new_value(), 100) for _ in range(self.random.choice((1, 1, 3)))]
+        operations = self._arrived(
+            executor, [_Operation(self, (), {key: value}, lambda _: True) for key, value, _ in puts]
+        )
+
+        def finish(result: Result) -> None:
+            for operation in operations:
+                operation.finish(result)
+
+        is_taken = executor.try_put_all(puts, finish)
+        lane = Lane()
+        for operation in operations:
+            if is_taken:
+                operation.has_run, operation.written = True, operation.wanted
+            else:
+                executor.submit(lane, operation)
+
+    def _watch(self, executor: Executor) -> None:
+        """`WATCH` a key now, and `EXEC` a little later."""
+        replica, (key, other) = executor.replica, self.random.sample(KEYS, 2)
+        if not replica.serving:
+            self._end(self._round)
+            return
+        operation = _Operation(self, (key,), {other: self._new_value()}, lambda _: True)
+        operation.watched, operation.watched_at = WatchedKeys(), replica.log.last
+        executor.watch(
+            operation.watched, key, alive(replica, key, replica.read_committed(key), executor.host.wall_ms())
+        )
+
+        def execute(executor: Executor) -> None:
+            executor.submit(Lane(), *self._arrived(executor, [operation]))
+
+        node = self.cluster.nodes[replica.name]
+        self.time.after(100 * self.random.random(), node.deliver, partial(self._arrive, self._round, execute, executor))
+
+    def finished(self, operation: _Operation) -> None:
+        """An operation has its result."""
+        result, replica = operation.result, operation.replica
+        assert result is not None
+        assert replica is not None
+        if result.reason is Reason.NOT_FOUND:
+            operation.result = result = Result(Outcome.COMMITTED, Reason.OK)
+        if result.outcome is Outcome.COMMITTED and result.epoch:
+            self.ledger.committed(operation, result)
+        elif result.outcome is Outcome.COMMITTED and not self.ledger.is_current(replica):
+            operation.found = {}
+        if operation in self._unfinished:
+            self._unfinished.remove(operation)
+            if not self._unfinished:
+                self._end(self._round)
+
+    # --- reads ---
+
+    def _read(self, executor: Executor) -> None:
+        """`MGET` of all keys."""
+        replica, now_ms = executor.replica, executor.host.wall_ms()
+        if self.ledger.is_current(replica):
+            self._note(
+                {key: alive(replica, key, replica.read_committed(key), now_ms) for key in KEYS}, self.time.now_ms
+            )
+        self._end(self._round)
+
+    def _read_strongly(self, executor: Executor) -> None:
+        replica, key, number, began_ms = executor.replica, self.random.choice(KEYS), self._round, self.time.now_ms
+        at_ms = read_time(replica, key, executor.host.wall_ms())
+
+        def answered(answer: Answer) -> None:
+            if number == self._round and isinstance(answer, ReadResult) and answer.reason is Reason.OK:
+                judged_ms = at_ms if self.judges_ttl_on_arrival else executor.host.wall_ms()
+                self._note({key: alive(replica, key, answer.row, judged_ms)}, began_ms)
+            self._end(number)
+
+        request = partial(StrongRead, key=key, deadline=began_ms + TIMEOUT_MS)
+        self.cluster.calls.send(Call(replica.name, answered), request, TIMEOUT_MS)
+
+    def _note(self, rows: Mapping[str, Row | None], began_ms: float) -> None:
+        operation = _Operation(self, list(rows), {}, lambda _: True)
+        operation.found = {key: _text(row) for key, row in rows.items()}
+        operation.arrived_ms, operation.completed_ms = began_ms, self.time.now_ms
+        operation.result = Result(Outcome.COMMITTED, Reason.OK)
+        self.ledger.operations.append(operation)
