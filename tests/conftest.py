@@ -22,6 +22,8 @@ os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 # Tests send signals to themselves too, and the run may have been started by a script that ignores them.
 heed_signals()
 
+SKIPS_IN_CI = ("takes minutes", "only root may mount", "in the history of this checkout")
+
 collect_ignore = [] if os.environ.get("RETINUE_CONTAINERS") else ["containers"]
 
 
@@ -32,6 +34,26 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if item.get_closest_marker("long"):
             item.add_marker(skipped)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport():
+    return fail_if_skipped_in_ci((yield))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report():
+    return fail_if_skipped_in_ci((yield))
+
+
+def fail_if_skipped_in_ci(report):
+    """With CI=true, a test may be skipped only for a reason that no installation would remove."""
+    if os.environ.get("CI") == "true" and report.skipped and not hasattr(report, "wasxfail"):
+        reason = report.longrepr[2]
+        if not any(allowed in reason for allowed in SKIPS_IN_CI):
+            report.outcome = "failed"
+            report.longrepr = f"{reason}. With CI=true this is a failure: install what is missing, as .ci/run does."
+    return report
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
