@@ -401,17 +401,44 @@ def test_a_client_that_does_not_read_is_dropped(start_leader: StartLeader) -> No
         wait_until(lambda: not served.door.connections)
 
 
-def test_a_client_that_reads_for_longer_than_the_limit_gets_everything(start_leader: StartLeader) -> None:
-    size = 60_000_000
-    served = start_leader(idle_timeout_s=1.5, value_limit_bytes=size, max_pending_bytes=3 * size)
-    assert served("PUT", "/kv/large", b"a" * size).status == 200
-    with connected(served) as raw:
-        raw.sendall(b"GET /kv/large HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
-        count = 0
-        while piece := raw.recv(size // 30, socket.MSG_WAITALL):
-            count += len(piece)
-            time.sleep(0.1)
-        assert count > size
+class JumpingLoop(asyncio.SelectorEventLoop):
+    """An event loop whose clock a test moves forward."""
+
+    ahead_s = 0.0
+
+    def time(self):
+        return super().time() + self.ahead_s
+
+    async def jump(self, seconds):
+        """Return when the timers have run that the jump makes due."""
+        self.ahead_s += seconds
+        await asyncio.sleep(0.001)
+
+
+def test_a_client_that_reads_for_longer_than_the_limit_gets_everything():
+    size, limit_s, loop = 24_000_000, 600, JumpingLoop()
+    with contextlib.closing(Host(loop)) as host:
+        served = lone_leader(host, idle_timeout_s=limit_s, value_limit_bytes=size, max_pending_bytes=3 * size)
+        assert served("PUT", "/kv/large", b"a" * size).status == 200
+        with connected(served) as raw:
+            raw.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65_536)
+            raw.sendall(b"GET /kv/large HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+            received = bytearray(raw.recv(65_536))
+            (connection,) = (each for each in list(served.door.connections) if each.client == raw.getsockname())
+
+            async def unsent():
+                return connection.transport.get_write_buffer_size()
+
+            wait_until(lambda: host.run(unsent()) > 0)
+            for _ in range(3):
+                before = host.run(unsent())
+                while host.run(unsent()) == before:
+                    if select.select([raw], [], [], 0.01)[0]:
+                        received += raw.recv(1 << 20)
+                host.run(loop.jump(limit_s + 1))
+                assert host.run(unsent()) > 0, "the response was dropped"
+            received += read_all(raw)
+    assert received.count(b"a") >= size
 
 
 def test_a_client_that_pipelines_and_does_not_read_is_dropped_without_a_fault(
