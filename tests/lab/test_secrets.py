@@ -78,7 +78,7 @@ def test_urls_that_fail(run, command):
 
 
 @pytest.mark.parametrize(
-    "command", ["lab", "lab advice --ulr", "lab quorum --preset", "lab loss --on", "lab report", "verify --timeout"]
+    "command", ["lab", "lab quorum --ulr", "lab quorum --preset", "lab loss --on", "lab report", "verify --timeout"]
 )
 def test_a_url_in_the_wrong_place(run, command):
     assert run(*command.split(), f"postgresql://me:SECRET SECRET@{CLOSED}/db")[0] == 2
