@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from retinue.errors import SettingsError
 from retinue.lab.experiments.consistency import CellSample, Consistency, ConsistencySettings, ExpectedLag
 from retinue.lab.theory import Load, delay_law, latency_law
 from retinue.lab.vocabulary import NO, UNDECIDED, YES
@@ -105,3 +106,20 @@ def test_without_delays_there_are_two_looks() -> None:
     samples = run_simulated(Consistency(), settings)
     assert Consistency().report(settings, samples).summary.violations == []
     assert [picture.name for picture in Consistency().report(settings, samples).pictures] == ["consistency-grid"]
+
+
+def test_the_last_keys_are_deleted_after_a_burst_in_mixed_order() -> None:
+    settings = msgspec.structs.replace(SMALL, order="mixed", deletes=2, quorums=(1,), rounds=20)
+    assert sorted(settings.written_keys) == SMALL.written_keys != settings.written_keys
+    found = run_simulated(Consistency(), settings)
+    assert {cell.key for cell in found if not cell.leader_version} == {"key3", "key4"}
+    assert {cell.key for cell in found if cell.state == "extra"} == {"key3", "key4"}
+    summary = Consistency().report(settings, found).summary
+    [row] = rows_of(summary)
+    assert row["expected, lowest"] <= row["cells behind"] <= row["expected, highest"]
+    assert summary.verdicts["replicas_equal"].answer == YES
+
+
+def test_more_deletes_than_keys_are_refused() -> None:
+    with pytest.raises(SettingsError, match="--deletes=3 is above the number of keys"):
+        ConsistencySettings(keys=2, deletes=3)

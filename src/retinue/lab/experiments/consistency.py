@@ -7,9 +7,10 @@ lag: the price of a small quorum. What still differs at the end is divergence, a
 
 from __future__ import annotations
 
+import random
 from collections import Counter
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 import msgspec
 import numpy as np
@@ -26,7 +27,7 @@ from retinue.lab.loads import closed_loop, new_keys
 from retinue.lab.options import LARGEST, Count, Delivery, LargestDelay, SeveralQuorums
 from retinue.lab.reports.figures import INK, Panel, Series, curve, new_figure, plot
 from retinue.lab.settling import Snapshot, replicas_after
-from retinue.lab.targets.contract import Target, Written
+from retinue.lab.targets.contract import Target, Unsuitable, Written
 from retinue.lab.theory import Array, Load, simulated
 from retinue.lab.vocabulary import Latency, Picture, Row, Summary, Verdict, grouped, judged, table
 
@@ -45,6 +46,11 @@ class ConsistencySettings(SeveralQuorums, frozen=True, kw_only=True):
     keys: Annotated[Count, Meta(description="keys of a burst")] = 10
     writes_per_key: Annotated[Count, Meta(description="writes to each key")] = 10
     concurrency: Annotated[Count, Meta(description="writes under way at a time")] = 10
+    order: Annotated[
+        Literal["by-key", "mixed"],
+        Meta(description="order of the writes: by-key (all of one key, then the next) or mixed"),
+    ] = "by-key"
+    deletes: Annotated[int, Meta(ge=0, description="keys, the last ones, that are deleted at the end of a burst")] = 0
     rounds: Annotated[Count, Meta(description="bursts at each quorum")] = 2
     moments: Annotated[int, Meta(ge=2, le=1000, description="comparisons while settling")] = 10
 
@@ -55,6 +61,8 @@ class ConsistencySettings(SeveralQuorums, frozen=True, kw_only=True):
                 f"--keys={self.keys} with --writes-per-key={self.writes_per_key} is not allowed: give at most "
                 f"{LARGEST:,} writes together."
             )
+        if self.deletes > self.keys:
+            raise SettingsError(f"--deletes={self.deletes} is above the number of keys ({self.keys}): give fewer.")
 
     @property
     def moments_ms(self) -> tuple[float, ...]:
@@ -67,9 +75,21 @@ class ConsistencySettings(SeveralQuorums, frozen=True, kw_only=True):
 
     @property
     def written_keys(self) -> list[str]:
-        """The key of each write of a burst: all writes of one key, then the next."""
-        names = [f"key{number:0{len(str(self.keys))}d}" for number in range(1, self.keys + 1)]
-        return [name for name in names for _ in range(self.writes_per_key)]
+        """The key of each put of a burst, in order."""
+        keys = [name for name in self.key_names for _ in range(self.writes_per_key)]
+        if self.order == "mixed":
+            random.Random(f"{self.seed}/1").shuffle(keys)
+        return keys
+
+    @property
+    def deleted_keys(self) -> list[str]:
+        """The keys that are deleted, all at once, when the last put is acknowledged."""
+        return self.key_names[self.keys - self.deletes :]
+
+    @property
+    def key_names(self) -> list[str]:
+        """The keys of a burst."""
+        return [f"key{number:0{len(str(self.keys))}d}" for number in range(1, self.keys + 1)]
 
     def expected(self, quorum: int) -> ExpectedLag | None:
         """The lag after a burst at this write quorum; `None` where it is not known how the links deliver."""
@@ -83,17 +103,27 @@ class ConsistencySettings(SeveralQuorums, frozen=True, kw_only=True):
             in_order=self.delivery is Delivery.IN_ORDER,
             clients=self.concurrency,
         )
-        return ExpectedLag(self.delay_law, keys, load)
+        return ExpectedLag(self.delay_law, keys, load, self.deleted_keys)
 
 
 class ExpectedLag:
-    """The lag after a burst of writes, from many draws of it. `keys`: the key of each write, in their order."""
+    """The lag after a burst of writes, from many draws of it. `keys`: the key of each write, in their order.
 
-    def __init__(self, delay: Any, keys: Sequence[str], load: Load) -> None:
+    The keys in `deleted` are deleted together when all writes are acknowledged.
+    """
+
+    def __init__(self, delay: Any, keys: Sequence[str], load: Load, deleted: Sequence[str] = ()) -> None:
         drawn = simulated(delay, load)
-        last_writes = list({key: number for number, key in enumerate(keys)}.values())
+        arrived_ms, ended_ms = drawn.arrived_ms, drawn.answered_ms.max(axis=1)[:, None, None]
+        if deleted:
+            shares = np.random.default_rng(2).random((len(arrived_ms), len(deleted), load.followers))
+            arrived_ms = np.concatenate([arrived_ms, ended_ms + delay.icdf(shares)], axis=1)
+            if load.in_order:
+                arrived_ms = np.maximum.accumulate(arrived_ms, axis=1)
+            ended_ms = np.sort(arrived_ms[:, len(keys) :], axis=2)[:, :, load.quorum - 1].max(axis=1)[:, None, None]
+        last_writes = list({key: number for number, key in enumerate([*keys, *deleted])}.values())
         # When each cell gets its last write, from the last acknowledgement on: draws x keys x followers.
-        self._left_ms = drawn.arrived_ms[:, last_writes] - drawn.answered_ms.max(axis=1)[:, None, None]
+        self._left_ms = arrived_ms[:, last_writes] - ended_ms
 
     def cells_behind(self, times_ms: Sequence[float] | Array) -> Array:
         """The mean number of cells (follower, key) behind, at each of these times after the last acknowledgement."""
@@ -146,6 +176,8 @@ class Consistency(Experiment[ConsistencySettings, CellSample]):
     async def measure(self, target: Target, settings: ConsistencySettings, run: Run[CellSample]) -> None:
         """Write bursts and compare; see the module."""
         check_target(target, settings.chosen_quorums, "--quorums")
+        if settings.deletes and not target.deletes:
+            raise Unsuitable("This server cannot delete keys: leave out --deletes.")
         await simulate_network(target, settings)
         means_ms = [settings.latency_law(quorum).mean() for quorum in settings.chosen_quorums]
         writing_ms = [len(settings.written_keys) / settings.concurrency * mean_ms for mean_ms in means_ms]
@@ -175,7 +207,7 @@ def _summary(
     name = f"Replicas after the last write: {settings.followers} followers, {settings.delays}"
     equality = _equality(settings, rows)
     first, last = rows[0], rows[-1]
-    left = {quorum: _left(settings, here) for quorum, here in quorums.items()}
+    left = {quorum: diverged_cells(settings, here) for quorum, here in quorums.items()}
     return Summary(
         tables=[
             table(name, rows, *_notes(settings, samples), printed=5),
@@ -197,7 +229,7 @@ def _summary(
         ],
         conclusion=equality.why,
         verdicts={"replicas_equal": equality},
-        violations=[_divergence(quorum, cells) for quorum, cells in left.items() if cells],
+        violations=[_divergence(settings, quorum, cells) for quorum, cells in left.items() if cells],
     )
 
 
@@ -246,7 +278,7 @@ def _row(settings: ConsistencySettings, quorum: int, samples: Sequence[CellSampl
         BEHIND: len(at_first) / len(bursts),
         "expected": float(lag.cells_behind([0.0])[0]) if lag else None,
         "equal after (ms)": equal_ms.mean_ms,
-        FOR_GOOD: len(_left(settings, samples)) if settled else None,
+        FOR_GOOD: len(diverged_cells(settings, samples)) if settled else None,
         "expected equal (ms)": lag and lag.equal_ms,
         "expected, lowest": low,
         "expected, highest": high,
@@ -276,7 +308,7 @@ def _notes(settings: ConsistencySettings, samples: Sequence[CellSample]) -> list
 
 def _equality(settings: ConsistencySettings, rows: Sequence[Row]) -> Verdict:
     """Whether the replicas were equal after every burst."""
-    writes = settings.rounds * len(settings.written_keys)
+    writes = settings.rounds * (len(settings.written_keys) + settings.deletes)
     left = sum(row[FOR_GOOD] or 0 for row in rows)
     return judged(
         (
@@ -291,9 +323,11 @@ def _equality(settings: ConsistencySettings, rows: Sequence[Row]) -> Verdict:
     )
 
 
-def _divergence(quorum: int, left: Sequence[CellSample]) -> str:
+def _divergence(settings: ConsistencySettings, quorum: int, left: Sequence[CellSample]) -> str:
     """The differences that stay, and the usual cause of such a pattern."""
-    states = {sample.state for sample in left}
+    # A key that a follower should have deleted is one of which it has an older state.
+    deleted = set(settings.deleted_keys)
+    states = {"older" if sample.state == "extra" and sample.key in deleted else sample.state for sample in left}
     causes = []
     if states & {"missing", "older"}:
         causes.append(f"{LOST_SENDS}, copies that are not delivered once the quorum is met")
@@ -312,7 +346,7 @@ def _differing(samples: Iterable[CellSample], moment_ms: float) -> list[CellSamp
     return [sample for sample in samples if sample.moment_ms == moment_ms and sample.state != EQUAL]
 
 
-def _left(settings: ConsistencySettings, samples: Sequence[CellSample]) -> list[CellSample]:
+def diverged_cells(settings: ConsistencySettings, samples: Sequence[CellSample]) -> list[CellSample]:
     """The cells that differ at the last look, of bursts that had time to settle."""
     left = []
     for burst in grouped(samples, "round").values():
@@ -396,11 +430,11 @@ class _Burst:
         self._quorum = quorum
         self._number = number
         fresh = new_keys(target)
-        self._names = {short: f"{fresh}{quorum}-{number}-{short}" for short in settings.written_keys}
+        self._names = {short: f"{fresh}{quorum}-{number}-{short}" for short in settings.key_names}
         self._answers: list[Written] = []
 
     async def write(self, run: Run[CellSample]) -> None:
-        """Write all keys."""
+        """Write all keys, then delete some."""
         keys = self._settings.written_keys
 
         async def put(numbered: tuple[int, str]) -> None:
@@ -408,7 +442,11 @@ class _Burst:
             self._answers.append(await self._target.write(self._names[key], f"{key} write {number}", self._quorum))
             run.at(len(self._answers) / len(keys))
 
+        async def delete(key: str) -> None:
+            self._answers.append(await self._target.write(self._names[key], None, self._quorum))
+
         await closed_loop(enumerate(keys, 1), self._settings.concurrency, put)
+        await closed_loop(self._settings.deleted_keys, self._settings.deletes, delete)
 
     def replicas(self) -> AsyncIterator[Snapshot]:
         """All nodes at all moments."""
