@@ -151,6 +151,9 @@ async def test_close_ends_an_asynchronous_watch(start_leader: StartLeader, monke
     monkeypatch.setattr("retinue.client.asynchronous.SILENCE_S", 3600)
     leader = start_leader()
     async with AsyncClient(leader.door.url) as client:
-        change = asyncio.ensure_future(anext(client.watch(), None))
-        await until(lambda: leader.node.watches.count == 1)
+        receipt = await client.put("k", 1)
+        changes = client.watch(since=receipt.version - 1)
+        assert (await anext(changes)).key == "k"
+        change = asyncio.ensure_future(anext(changes, None))
+        await client.status()  # Meanwhile the watch begins to wait.
     assert await asyncio.wait_for(change, 20) is None

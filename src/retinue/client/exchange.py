@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import ssl
 from collections.abc import Mapping
 from functools import cache
@@ -13,6 +12,7 @@ from urllib.parse import quote, urlsplit
 import msgspec
 
 from retinue.errors import BadRequest, QuorumTimeout, RetinueError, SettingsError, Unreachable, from_problem
+from retinue.redaction import redact_url
 
 IDLE_LIMIT_S = 1.0
 """A connection that was idle for longer is not used again. Servers close theirs after two seconds or more, and a
@@ -63,7 +63,7 @@ def parse_address(url: str) -> Address:
         parts, port = urlsplit(""), None
     host, well_formed = parts.hostname or "", is_visible(text) and port != 0
     if parts.scheme not in ("http", "https") or not host or not well_formed or parts.query or parts.fragment:
-        shown = re.sub(r"(?s)^(\s*[\w+.-]+://)?.*@", r"\1***@", url)
+        shown = redact_url(url)
         raise SettingsError(f"{shown!r} is not the address of a server: give one such as http://127.0.0.1:8000.")
     tls = parts.scheme == "https"
     return Address(host, port or (443 if tls else 80), parts.path.rstrip("/"), tls)

@@ -55,6 +55,7 @@ class HttpApp:
         self.guard = Guard(settings)
         self.limits = ConnectionLimits(settings)
         self.held_bytes = 0
+        self._cluster_header: tuple[tuple[bytes, bytes], ...] = ()
         self._methods = _by_address((*routes, *PAGE_ROUTES))
         self.registry = node_registry(node)
         self._metrics = RequestMetrics()
@@ -122,8 +123,10 @@ class HttpApp:
                 "This node failed while it answered, its log says why: ask again, writes with an Idempotency-Key."
             )
             response = _told(request, RetinueError(sentence))
-        if route is not None and route.role is not _PUBLIC and replica.cluster_id:
-            response.raw_headers.append((b"retinue-cluster", replica.cluster_id.encode()))
+        if route is not None and route.role is not _PUBLIC:
+            if not self._cluster_header and replica.cluster_id:
+                self._cluster_header = ((b"retinue-cluster", replica.cluster_id.encode()),)
+            response.raw_headers += self._cluster_header
         return response
 
     def _admit(self, request: NodeRequest) -> HttpRoute | None:

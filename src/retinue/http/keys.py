@@ -73,7 +73,7 @@ async def get_key(request: NodeRequest) -> Response:
         raise _changed(found)
     if b"if-none-match" in request.given and _is_named(found, request.given[b"if-none-match"]):
         response = Response(None, 304, _found_headers(found))
-    elif request.prefers(BYTES):
+    elif b"accept" in request.given and request.prefers(BYTES):
         response = Response(found.row.value, 200, _found_headers(found), BYTES)
     else:
         response = found_answer(found)

@@ -427,7 +427,6 @@ class Node:
             raise not_leader("a change of the write quorum", self.leader_url())
         if quorum > followers:
             raise InvalidValue(f"write_quorum must be a whole number from 0 to {followers}, the number of followers.")
-        self.driver.forget_wanted_quorum()
         token, answer = self.driver.waiting.enter_future()
         self.driver.post(ConfigureRequested(token, quorum, self.driver.now_ms + CONFIGURE_TIMEOUT_MS))
         result = await answer
