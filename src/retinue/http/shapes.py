@@ -158,6 +158,7 @@ class ReplicatedEntry(msgspec.Struct):
     value: Any = UNSET
     encoding: Encoding = None
     delete: bool = False
+    epoch: Annotated[Any, Meta(description="Ignored.", extra_json_schema={"deprecated": True})] = None
 
 
 class ConfigPatch(NetworkPatch):
