@@ -76,12 +76,12 @@ def test_followers_read_and_refuse_writes(cluster: Cluster, connect: Connect) ->
     for command in (("SET", "k", "w"), ("INCR", "n"), ("DEL", "k"), ("MSET", "k", "w"), ("EXPIRE", "k", "1")):
         assert follower(*command) == refused % resp_port(cluster, "leader")
     assert follower("WAIT", "1", "1").startswith(b"-ERR WAIT cannot be used with replica instances.")
+    ports = [str(resp_port(cluster, name)).encode() for name in cluster.names[1:]]
+    wait_until(lambda: all(port in leader("ROLE") for port in ports), "the leader lists the followers that caught up")
     role = follower("ROLE")
     assert role.startswith(b"*5\r\n$5\r\nslave\r\n$9\r\n127.0.0.1\r\n:%d\r\n" % resp_port(cluster, "leader"))
     assert b"role:slave" in follower("INFO", "replication")
-    shown = leader("ROLE")
-    assert shown.startswith(b"*3\r\n$6\r\nmaster\r\n")
-    assert all(str(resp_port(cluster, name)).encode() in shown for name in cluster.names[1:])
+    assert leader("ROLE").startswith(b"*3\r\n$6\r\nmaster\r\n")
     assert b"connected_slaves:2" in leader("INFO", "replication")
 
 

@@ -29,9 +29,9 @@ Section = dict[str, object]
 
 
 def _replicas(node: Node) -> list[tuple[str, int, int, str]]:
-    """Host, port, offset and state of each linked follower; an offset is the version up to which it has everything.
+    """Host, port, offset and state of each follower that answers; an offset is the version up to which it has everything.
 
-    A follower that does not serve the Redis protocol has port 0.
+    A follower that does not serve the Redis protocol, or has not caught up yet, has port 0.
     """
     leadership = node.replica.leadership
     assert leadership is not None, "only the leader has replicas"
@@ -39,7 +39,7 @@ def _replicas(node: Node) -> list[tuple[str, int, int, str]]:
     found = []
     for member in node.members:
         progress = leadership.progress.get(member.name)
-        if progress is not None and progress.linked:
+        if progress is not None and progress.linked and not progress.silent:
             host, port = addresses.get(member.name, (urlsplit(member.http_url).hostname or "", 0))
             state = "online" if progress.live else "wait_bgsave" if progress.snapshot else "send_bulk"
             found.append((host, port, progress.contiguous, state))
@@ -53,7 +53,7 @@ def role(node: Node) -> bytes:
         shown = [strings([host, str(port), str(offset)]) for host, port, offset, _ in _replicas(node)]
         return array([text("master"), integer(replica.log.trusted), array(shown)])
     host, port = leader_address(node) or ("", 0)
-    state = "connect" if replica.leader is None else "connected"
+    state = "connect" if replica.leader is None else "connected" if replica.readiness.ready else "sync"
     return array([text("slave"), text(host), integer(port), text(state), integer(replica.log.trusted)])
 
 
@@ -134,7 +134,7 @@ def _replication(door: RespDoor) -> Section:
             "role": "slave",
             "master_host": host,
             "master_port": port,
-            "master_link_status": "down" if replica.leader is None else "up",
+            "master_link_status": "up" if replica.leader is not None and replica.readiness.ready else "down",
             "slave_repl_offset": replica.log.trusted,
             "slave_read_only": 1,
         }
