@@ -88,7 +88,7 @@ def _against(
 
 
 def all_goals() -> Sequence[Goal]:
-    """Goals 1 to 9, in the order of their numbers."""
+    """Goals 1 to 9 and 14, in the order of their numbers."""
     goals = _against(1, "write in memory / Redis SET, WAIT 3", OURS_MEMORY, "Redis memory", {64: 1.3, 256: 1.5})
     goals += _against(2, "synced write / Redis always, WAIT 3", OURS_SYNCED, "Redis always", {64: 1.3, 256: 1.5})
     for number, ours, peer in ((1, OURS_MEMORY, "Redis memory"), (2, OURS_SYNCED, "Redis always")):
@@ -118,4 +118,14 @@ def all_goals() -> Sequence[Goal]:
     goals += _against(9, "p50 synced / Redis always", OURS_SYNCED, "Redis always", {1: 1.2}, P50)
     goals += _against(9, "p99 in memory / Redis WAIT 3", OURS_MEMORY, "Redis memory", {1: 2.0}, P99)
     goals += _against(9, "p99 synced / Redis always", OURS_SYNCED, "Redis always", {1: 2.0}, P99)
+    goals += [
+        Goal(
+            number=14,
+            what=f"synced INCR / Redis always, WAIT 3, {connections} connections",
+            ours=Side(OURS_SYNCED, connections, "incr"),
+            peer=Side("Redis always", connections, "incr"),
+            bound=1.0,
+        )
+        for connections in (64, 256)
+    ]
     return sorted(goals, key=lambda goal: goal.number)

@@ -33,7 +33,7 @@ from bench.workshop import at_least, console, new_table, run_command, write_pict
 from retinue.errors import EXIT_DONE, EXIT_FAILED, RetinueError
 from retinue.lab.reports.folder import describe_host
 
-LAST_GOAL = 13
+LAST_GOAL = 14
 _COLOURS = {MET: "green", NOT_MET: "red", SKIPPED: "yellow", FAILED: "red"}
 _ALONE: dict[int, Callable[[Tools, Plan], list[Outcome]]] = {
     10: partial(delays.outcomes, 10),

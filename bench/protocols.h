@@ -24,10 +24,21 @@ static size_t build_set(char *to, uint64_t key) {
     return length + want.value_bytes + 2;
 }
 
-static size_t build_set_wait(char *to, uint64_t key) {
-    size_t length = build_set(to, key);
+static size_t build_incr(char *to, uint64_t key) {
+    return sprintf(to, "*2\r\n$4\r\nINCR\r\n$%d\r\nnum:%012llu\r\n", KEY_BYTES, (unsigned long long)key);
+}
+
+static size_t add_wait(char *to, size_t length) {
     return length + sprintf(to + length, "*3\r\n$4\r\nWAIT\r\n$%d\r\n%d\r\n$1\r\n0\r\n", want.replicas > 9 ? 2 : 1,
                             want.replicas);
+}
+
+static size_t build_set_wait(char *to, uint64_t key) {
+    return add_wait(to, build_set(to, key));
+}
+
+static size_t build_incr_wait(char *to, uint64_t key) {
+    return add_wait(to, build_incr(to, key));
 }
 
 static size_t build_set_waitaof(char *to, uint64_t key) {
@@ -124,6 +135,16 @@ static const char *resp_reply(struct connection *c, const char *from, const char
     return next;
 }
 
+/* Any number to an INCR. */
+static const char *incr_reply(struct connection *c, const char *from, const char *end) {
+    return *from == ':' ? line_end(from, end) : resp_reply(c, from, end);
+}
+
+/* The same, and then the reply to its WAIT. */
+static const char *incr_wait_reply(struct connection *c, const char *from, const char *end) {
+    return (c->unanswered % 2 ? resp_reply : incr_reply)(c, from, end);
+}
+
 static const char *chunks_end(const char *from, const char *end) {
     for (;;) {
         const char *next = line_end(from, end);
@@ -161,6 +182,8 @@ static const struct mode modes[] = {
     {"resp-set", build_set, resp_reply, 1},
     {"resp-set-wait", build_set_wait, resp_reply, 2},
     {"resp-set-waitaof", build_set_waitaof, resp_reply, 3},
+    {"resp-incr", build_incr, incr_reply, 1},
+    {"resp-incr-wait", build_incr_wait, incr_wait_reply, 2},
     {"resp-get", build_get, resp_reply, 1},
     {"http-put", build_http_put, http_reply, 1},
     {"http-put-bytes", build_http_put_bytes, http_reply, 1},

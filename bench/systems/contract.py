@@ -31,7 +31,7 @@ _numbers = itertools.count(1)
 
 
 class Work(msgspec.Struct, frozen=True, kw_only=True):
-    """What a system shall do in one round, whatever protocol it speaks; `what` is `write` or `read`."""
+    """What a system shall do in one round, whatever protocol it speaks; `what` is `write`, `read` or `incr`."""
 
     what: str
     connections: int

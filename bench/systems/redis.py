@@ -27,7 +27,7 @@ class Redis(Engine):
         servers = ValkeyServers(REPLICAS, options=options, server=self.server, parent=tools.data)
         super().__init__(tools, f"{name} {'always' if synced else 'memory'}", servers)
         self.configuration = (
-            f"1 primary, 5 replicas, `SET` and `{self.wait}` in one packet, "
+            f"1 primary, 5 replicas, each write and `{self.wait}` in one packet, "
             + ("appendonly yes, appendfsync always, no rewrites" if synced else "appendonly no")
             + ", no snapshots, diskless sync, no output limit for replicas"
         )
@@ -39,7 +39,8 @@ class Redis(Engine):
 
     def measure(self, work: Work) -> LoadResult:
         """Write with the quorum, or read from the primary."""
-        return self.load(work, "resp-get" if work.what == "read" else self.write_mode, self.servers.ports[0])
+        modes = {"read": "resp-get", "write": self.write_mode, "incr": "resp-incr-wait"}
+        return self.load(work, modes[work.what], self.servers.ports[0])
 
 
 class Valkey(Redis):

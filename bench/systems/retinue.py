@@ -48,4 +48,4 @@ class Retinue(System):
         """Write with the quorum, or read what is committed from the leader."""
         if self.door == "http":
             return self.load(work, "http-put", self.port)
-        return self.load(work, "resp-get" if work.what == "read" else "resp-set", self.port)
+        return self.load(work, {"read": "resp-get", "write": "resp-set", "incr": "resp-incr"}[work.what], self.port)

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from bench.generator import Load, build, run
 from retinue.cluster.local import Cluster
@@ -89,3 +90,9 @@ def test_missing_keys_are_errors(generator: Path, resp_port: int) -> None:
 def test_nobody_there_is_said_in_a_sentence(generator: Path) -> None:
     with pytest.raises(ClusterError, match="cannot connect"):
         run(generator, load("resp-set", free_ports(1)[0]))
+
+
+@pytest.mark.parametrize(("mode", "replicas"), [("resp-incr", 10**6), ("resp-incr-wait", 1)])
+def test_it_counts_and_takes_no_counter_for_a_number_of_replicas(generator, resp_port, mode, replicas):
+    counting = run(generator, replace(load(mode, resp_port), replicas=replicas))
+    assert (counting.count > 0, counting.errors) == (True, {})

@@ -29,7 +29,7 @@ Section = dict[str, object]
 
 
 def _replicas(node: Node) -> list[tuple[str, int, int, str]]:
-    """Host, port, offset and state of each follower that answers; an offset is the version up to which it has everything.
+    """Host, port, offset and state of each follower that responds. It has every version up to its offset.
 
     A follower that does not serve the Redis protocol, or has not caught up yet, has port 0.
     """
