@@ -613,3 +613,11 @@ def test_a_follower_that_cannot_be_reached_is_sent_nothing() -> None:
     assert only(cluster.step(L, Proposed([write(1)])), Replicate)[0].to == [F1, F2, F3, F4]
     cluster.now += 5000
     assert receivers(cluster.step(L, Tick()), Heartbeat) == [F1, F2, F3, F4]
+
+
+def test_a_key_is_undecided_while_a_write_to_it_is_pending() -> None:
+    cluster = silent()
+    cluster.propose(write(1, "a"))
+    assert (cluster.leading().undecided("a"), cluster.leading().undecided("b")) == (True, False)
+    cluster.release()
+    assert not cluster.leading().undecided("a")

@@ -382,8 +382,7 @@ class Driver:
             self._disk_checked_s = now_s
             self._check_disk()
         if self._wanted_quorum is not None and self.replica.wanted_quorum is None:
-            self._log_ignored_quorum()
-            self.forget_wanted_quorum()
+            self._record_quorum_setting()
         if self.drawn:
             self._forget_delays()
         if self.disk_full:
@@ -445,17 +444,13 @@ class Driver:
     def _given_quorum(self) -> str:
         return str(self.settings.write_quorum) if "write_quorum" in self.settings.explicit else ""
 
-    def _log_ignored_quorum(self) -> None:
+    def _record_quorum_setting(self) -> None:
+        """The core has applied or dropped the new write quorum: at the next start the cluster's counts."""
         if self.settings.role == "leader" and self.replica.leadership is None:
             log.warning(
                 "write_quorum=%d is not applied by this node, because %s leads: set it there with PATCH /config.",
                 *(self._wanted_quorum, self.replica.leader or "another node"),
             )
-
-    def forget_wanted_quorum(self) -> None:
-        """The write quorum of the settings is in force, or another was set since: from now on the cluster's counts."""
-        if self._wanted_quorum is None:
-            return
         self._wanted_quorum = None
         try:
             self.store.set_meta("write_quorum", self._given_quorum)
