@@ -119,7 +119,7 @@ install() { # REQUIREMENTS PYTHON
 run_retinue() {
     ensure_installed requirements.txt
     case ${1:-} in
-    lab | verify) ensure_installed requirements-lab.txt ;;
+    lab | verify | bench) ensure_installed requirements-lab.txt ;;
     esac
     case " $* " in
     ' lab advice '* | ' lab loss '* | ' lab '*' --on'[\ =]*) ensure_installed requirements-engines.txt ;;

@@ -289,10 +289,11 @@ def _show(arguments: argparse.Namespace, name: str, rows: Iterable[Mapping[str, 
 
 
 def _compare(arguments: argparse.Namespace) -> int:
+    from retinue.lab.experiments.legacy import comparable
     from retinue.lab.reports.page import REPORT, Compared, compare, draw_comparison, write_page
 
     a, b = (
-        Compared(label, given.resolve(), folders.read_record(given))
+        Compared(label, given.resolve(), comparable(folders.read_record(given)))
         for label, given in (("A", arguments.a), ("B", arguments.b))
     )
     tables = compare(a, b)
@@ -343,13 +344,12 @@ def _loss(arguments: argparse.Namespace) -> int:
 
 
 def _report(arguments: argparse.Namespace) -> int:
+    from retinue.lab.experiments.legacy import restore
     from retinue.lab.measuring import report
     from retinue.lab.reports.page import REPORT
 
     record = folders.read_record(arguments.folder)
-    experiment = load(record.experiment)
-    settings = folders.settings_from(experiment.settings_type, record.settings)
-    samples = folders.from_table(experiment.sample_type, record.samples)
+    experiment, settings, samples = restore(record)
     if not samples:
         raise SettingsError(f"{arguments.folder} holds no samples: measure again.")
     report(arguments.folder, record, experiment, settings, samples)

@@ -18,6 +18,7 @@ from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, T
 from retinue.cluster import processes
 from retinue.errors import RetinueError, SettingsError
 from retinue.lab.experiments.contract import Experiment, Run
+from retinue.lab.experiments.key_figures import key_figures
 from retinue.lab.options import Delivery, ExperimentSettings
 from retinue.lab.reports import folder as folders
 from retinue.lab.reports.folder import Record, describe_host, describe_versions, write_record
@@ -105,7 +106,8 @@ def report(
     samples: Sequence[msgspec.Struct],
 ) -> None:
     """Sum up the samples and write that beside them, then draw the pictures and write the page."""
-    record.summary, pictures = experiment.report(settings, samples)
+    summary, pictures = experiment.report(settings, samples)
+    record.summary = msgspec.structs.replace(summary, key_figures=key_figures(experiment.name, settings, samples))
     write_record(folder, record)
     write_report(folder, record, pictures)
 

@@ -121,7 +121,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     `reading`: two sentences on the first picture; with `conclusion` they open the report. `conclusion`: one sentence,
     printed below the first table: what that does not show.
     `verdicts`: by name, such as `replicas_equal`; only questions that this run asked. `violations`: broken promises,
-    one sentence each; any of them ends the command with exit code 7.
+    one sentence each; any of them ends the command with exit code 7. `key_figures`: see the module of that name.
     """
 
     tables: list[Table]
@@ -129,6 +129,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     conclusion: str = ""
     verdicts: dict[str, Verdict] = {}
     violations: list[str] = []
+    key_figures: dict[str, float | None] = {}
 
 
 class Picture(msgspec.Struct, frozen=True):

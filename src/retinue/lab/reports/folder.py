@@ -12,7 +12,7 @@ import io
 import os
 import platform
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -64,7 +64,7 @@ class Record(msgspec.Struct, kw_only=True):
     state: str
     samples: Samples
     versions: dict[str, str]
-    host: dict[str, str | int]
+    host: Mapping[str, str | int | None]
     summary: Summary = Summary(tables=[], reading=[])
     preset: str = ""
     note: str = ""

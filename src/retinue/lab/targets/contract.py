@@ -47,6 +47,7 @@ class Written(msgspec.Struct, frozen=True, kw_only=True):
     `absent`: there was no key to delete, which counts as committed.
     `acked_by`: in order of arrival. `delays_ms`: the simulated delay that was drawn for each follower.
     `session`: the token with which a read sees this write. `detail`: what a failure said, one sentence.
+    `status`: the HTTP status of the response.
     """
 
     outcome: Outcome
@@ -58,6 +59,7 @@ class Written(msgspec.Struct, frozen=True, kw_only=True):
     delays_ms: Mapping[str, float] | None = None
     session: str = ""
     detail: str = ""
+    status: int = 0
 
     @property
     def latency_ms(self) -> float:
@@ -69,6 +71,7 @@ class Seen(msgspec.Struct, frozen=True, kw_only=True):
     """The answer to a read. `cell` is `None` for an absent key; `answered` is false when the node gave no answer.
 
     `session`: the token with which later reads see at least this, where the target has sessions.
+    `status`: the HTTP status of a failure.
     """
 
     begun_ms: float
@@ -77,6 +80,7 @@ class Seen(msgspec.Struct, frozen=True, kw_only=True):
     cell: Cell | None = None
     session: str = ""
     detail: str = ""
+    status: int = 0
 
 
 class Action(enum.Enum):

@@ -138,6 +138,7 @@ def written_from(
         delays_ms=delays if isinstance(delays, dict) else None,
         session=session if isinstance(session, str) else "",
         detail=detail,
+        status=reply.status,
     )
 
 
@@ -160,7 +161,7 @@ def seen_from(reply: Response, begun_ms: float, key: str) -> Seen:
     try:
         cell = None if reply.status == 404 else _found(_decoded(reply), key)
     except ValueError as error:
-        return Seen(begun_ms=begun_ms, ended_ms=ended_ms, answered=False, detail=str(error))
+        return Seen(begun_ms=begun_ms, ended_ms=ended_ms, answered=False, detail=str(error), status=reply.status)
     return Seen(begun_ms=begun_ms, ended_ms=ended_ms, answered=True, cell=cell, session=session)
 
 
