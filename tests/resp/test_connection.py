@@ -401,6 +401,20 @@ def test_a_set_waits_while_its_client_does_not_read(
     assert talk.reply() == b"+OK\r\n"
 
 
+@pytest.mark.parametrize("behind", [[], ["INCR n"], ["GET n"], ["NOSUCH"]], ids=str)
+def test_a_write_that_came_alone_is_replied_to_before_what_follows_it(host, start_leader, connect, behind):
+    talk, connection = both_ends(start_leader(), connect)
+
+    async def receive():
+        for command in ("INCRBY n 7", *behind):
+            connection.data_received(encoded(*command.split()))
+
+    host.run(receive())
+    assert talk.reply() == b":7\r\n"
+    assert all(talk.reply().startswith((b":8", b"$1\r\n7", b"-ERR unknown")) for _ in behind)
+    assert (talk("PING"), connection.written > 0) == (b"+PONG", True)
+
+
 @pytest.mark.parametrize("behind", [[], [encoded("PING")]], ids=["stays alone", "another command follows"])
 def test_wait_knows_the_version_of_a_set_that_came_alone(
     host: Host, start_leader: StartLeader, connect: Connect, behind: list[bytes]

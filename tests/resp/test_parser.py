@@ -9,7 +9,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from retinue.core.messages import content_of
-from retinue.resp.parser import RequestParser, lone_get, lone_set, only_sets, split_line
+from retinue.resp.parser import RequestParser, lone_command, lone_get, lone_set, only_sets, split_line
 from tests.resp.serving import encoded
 
 PING = b"*1\r\n$4\r\nPING\r\n"
@@ -222,4 +222,15 @@ def test_only_one_whole_read_is_taken_as_coming_alone(name: bytes, key: bytes, c
     if found is not None:
         assert data in (encoded("GET", found), encoded("get", found))
     elif name != b"DEL" and len(key) < 1000 and b"\r\n" not in key:
+        assert data != whole
+
+
+@given(st.lists(words, max_size=4), st.integers(0, 3), st.sampled_from([b"", b"*", b"\r\n", b"$1\r\nx\r\n", PING]))
+def test_only_one_whole_request_is_taken_as_coming_alone(arguments, cut, more):
+    whole = encoded(*arguments)
+    data = whole[: len(whole) - cut] + more
+    found = lone_command(data)
+    if found is not None:
+        assert data == encoded(*found)
+    elif arguments and not any(b"\r\n" in argument for argument in arguments):
         assert data != whole

@@ -21,7 +21,7 @@ Unconditional puts of an idle connection have a fast path, `try_put`: they join 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Protocol
 
@@ -44,6 +44,7 @@ STEP_KEYS = 8192
 """And for about this many keys, so that the event loop goes on."""
 
 _OVERLOADED = Result(Outcome.NOT_WRITTEN, Reason.OVERLOADED)
+_UNDELIVERED = "a result could not be delivered"
 _INTERNAL_ERROR = Result(Outcome.NOT_WRITTEN, Reason.INTERNAL_ERROR)
 
 
@@ -194,12 +195,11 @@ class Executor:
             self._linger.end()
             return
         lane.deadline = self.host.now_ms + self.timeout_ms
-        if self._waiting == self._linger.enough or self.separates_writes:
+        if self._linger.enough and self._waiting() == self._linger.enough:
             self._linger.end()
         else:
             self._linger.begin()
 
-    @property
     def _waiting(self) -> int:
         """How many clients wait for the next entry."""
         return len(self._lanes) + (0 if self._open is None else len(self._open.clients))
@@ -255,6 +255,7 @@ class Executor:
         self._step_bytes, self._step_keys = self._byte_budget(lanes), STEP_KEYS
         now_ms, is_separate = self.host.wall_ms(), self.separates_writes
         reachable, quorum = leadership.reachable, leadership.quorum
+        refusal = leadership.reason_to_refuse(None, reachable, quorum)
         for lane in lanes:
             first = lane.commands[0]
             if self._step_bytes <= 0 or self._step_keys <= 0:
@@ -262,8 +263,8 @@ class Executor:
             elif isinstance(first, SoloWrite):
                 reason = leadership.reason_to_refuse(first.acks, reachable, quorum) if first.conditions else None
                 self._run_solo(lane, first, leadership, reason, now_ms)
-            elif (reason := leadership.reason_to_refuse(None, reachable, quorum)) is not None:
-                self._refuse_lane(lane, leadership.refusal(reason, quorum))
+            elif refusal is not None:
+                self._refuse_lane(lane, leadership.refusal(refusal, quorum))
             else:
                 self._run_lane(lane, self._batch_for(lane, is_separate), leadership, now_ms)
         self._owners = {}
@@ -280,8 +281,9 @@ class Executor:
 
     def _batch_for(self, lane: Lane, is_separate: bool) -> Batch:
         """The batch that the commands of a lane would join; a new one has no clients."""
-        batch, first = self._open, lane.commands[0]
+        batch = self._open
         if is_separate:
+            first = lane.commands[0]
             owners = (self._owners.get(key) for key in first.keys if first.reads)
             batch = next((owner for owner in owners if owner is not None), None)
         if batch is not None and batch.free_bytes > 0 and not lane.needs_own_batch:
@@ -297,7 +299,12 @@ class Executor:
             if isinstance(command, SoloWrite) or self.must_wait(command.keys, command.reads, state, leadership):
                 break
             self._step_keys -= len(command.keys) or 1
-            command, writes = _execute(command, state)
+            try:
+                writes = command.run(state)
+            except Exception:
+                # This is a step of the driver: an exception would stop the node.
+                log.exception("a command failed and wrote nothing")
+                command, writes = _Failed(command), ()
             lane.needs_own_batch = not self._append(writes, state)
             if lane.needs_own_batch:
                 break
@@ -313,16 +320,20 @@ class Executor:
 
     def _append(self, writes: Writes, state: State) -> bool:
         """Add the writes of a command to the batch. False if they need one of their own, to fit into a frame."""
-        batch = state.batch
-        sizes_bytes = [ROW_BYTES + len(key) + _size_of(content) for key, content in writes]
-        if batch.contents and sum(sizes_bytes) > FULL_BYTES:
+        batch, size_bytes = state.batch, 0
+        for key, content in writes:
+            size_bytes += ROW_BYTES + len(key) + (len(content) if type(content) is str else _size_of(content))
+        if size_bytes > FULL_BYTES and batch.contents:
             return False
-        for (key, content), size_bytes in zip(writes, sizes_bytes, strict=True):
+        batch.free_bytes -= size_bytes
+        for key, content in writes:
             state.has_written = True
             self._owners[key] = batch
-            batch.write(key, content, size_bytes)
-            if content is not None:
-                self._on_put(key, content.expires_ms if isinstance(content, Special) else 0)
+            batch.write(key, content, 0)
+            if isinstance(content, Special):
+                self._on_put(key, content.expires_ms)
+            elif content is not None and key in self.watchers:
+                self.watchers.mark(key)
         return True
 
     def _run_solo(
@@ -416,13 +427,21 @@ class Executor:
         assert isinstance(result, Result)
         self.pending -= batch.commands
         if batch is self._linger.behind:
-            self._linger.finished(len(batch.clients), self._waiting)
+            self._linger.finished(len(batch.clients), self._waiting())
         clients, batch.clients = batch.clients, []  # A solo write is among its own clients: end that cycle.
-        _finish_all(clients, result)
+        for finish in clients:
+            try:
+                finish(result)
+            except Exception:  # The other clients of the entry must still get their results.
+                log.exception(_UNDELIVERED)
 
     def finish_lane(self, lane: Lane, commands: Sequence[Command | SoloWrite], result: Result) -> None:
         """Rule 3: only now may the next commands of this lane run."""
-        _finish_all([command.finish for command in commands], result)
+        for command in commands:
+            try:
+                command.finish(result)
+            except Exception:
+                log.exception(_UNDELIVERED)
         lane.is_active = False
         if lane.commands:
             self._enqueue(lane)
@@ -490,26 +509,5 @@ class _Failed:
         self._command.finish(_INTERNAL_ERROR)
 
 
-def _execute(command: Command, state: State) -> tuple[Command, Writes]:
-    """Run one command. Returns what is to get its result, and its writes."""
-    try:
-        return command, command.run(state)
-    except Exception:
-        # This is a step of the driver: an exception would stop the node.
-        log.exception("a command failed and wrote nothing")
-        return _Failed(command), ()
-
-
 def _size_of(content: Content) -> int:
-    if isinstance(content, str):
-        return len(content)
-    return 0 if content is None else len(content.text) + len(content.base64)
-
-
-def _finish_all(clients: Iterable[Finish], result: Result) -> None:
-    for finish in clients:
-        try:
-            finish(result)
-        except Exception:
-            # The other clients of the entry must still get their results.
-            log.exception("a result could not be delivered")
+    return len(content.text) + len(content.base64) if isinstance(content, Special) else len(content or "")

@@ -103,6 +103,11 @@ class StepsCommand(Slot):
 
     def run(self, state: State) -> Writes:
         """Run the step on each key."""
+        if len(self.keys) == 1:
+            key = self.keys[0]
+            before = held_in(state.get(key))
+            self.outcome, after = self._step(before)
+            return () if after is before else ((key, content_for(after)),)
         replies, writes = [], []
         for key in self.keys:
             before = held_in(state.get(key))
@@ -143,7 +148,7 @@ class _Chunk(StepsCommand):
 def commands_for(connection: RespConnection, steps: Steps) -> list[StepsCommand]:
     """One atomic command; several if there are more keys than `batch_limit`."""
     if len(steps.keys) == 1:
-        return [StepsCommand(connection, *steps)]
+        return [StepsCommand(connection, steps.keys, steps.step)]
     keys, limit = list(dict.fromkeys(steps.keys)), connection.node.settings.batch_limit
     if len(keys) <= limit:
         return [StepsCommand(connection, keys, steps.step)]

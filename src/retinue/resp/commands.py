@@ -445,7 +445,7 @@ def incr(client: RespConnection, arguments: list[bytes]) -> Steps:
         if not INTEGER_MIN <= number <= INTEGER_MAX:
             return error("ERR increment or decrement would overflow"), held
         # A number that was written as JSON stays one.
-        return integer(number), before._replace(value=b"%d" % number)
+        return integer(number), Held(b"%d" % number, before.encoding, before.expires_ms)
 
     return Steps([key_of(arguments[1])], step)
 

@@ -33,7 +33,9 @@ class Slot:
 
     def settle(self, result: Result, reply: bytes = OK, count: int = 1) -> None:
         """A write has ended: `reply` if it has committed, else its error. `count` commands share this slot."""
-        if result.outcome is _COMMITTED:
-            self.fill(reply * count, result.version)
-        else:
+        if result.outcome is not _COMMITTED:
             self.fill(refusal(self.connection.node, result) * count)
+        elif self.connection.lone_slot is self:
+            self.connection.reply_at_once(reply, result.version)
+        else:
+            self.fill(reply * count, result.version)
