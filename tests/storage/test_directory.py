@@ -10,7 +10,9 @@ import sys
 from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 
+import psutil
 import pytest
 
 from retinue.core.messages import (
@@ -245,6 +247,17 @@ def test_the_write_ahead_log_stays_short(tmp_path: Path, group: int) -> None:
             store.commit([SaveEntries(puts(first, group, bytes([1]) * 10_000))])
         assert (tmp_path / "retinue.db-wal").stat().st_size < 8 << 20
         assert (tmp_path / "retinue.db").stat().st_size > 10 << 20
+
+
+def test_a_network_file_system_is_warned_of(tmp_path: Path, monkeypatch, caplog: pytest.LogCaptureFixture) -> None:
+    types = {"/": "ext4", tmp_path / "shared": "nfs4", tmp_path / "shared" / "local": "xfs"}
+    mounts = [SimpleNamespace(mountpoint=str(place), fstype=kind) for place, kind in types.items()]
+    monkeypatch.setattr(psutil, "disk_partitions", lambda all: mounts)
+    load(tmp_path / "shared-not")
+    load(tmp_path / "shared" / "local" / "data")
+    assert not caplog.messages
+    load(tmp_path / "shared" / "data")
+    assert "is on a network file system (nfs4)" in caplog.text
 
 
 # --- for people ---

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 import msgspec
+import psutil
 
 from retinue.errors import DataDirError, DiskFull, StorageError, SyncFailed
 from retinue.storage import format3
@@ -40,6 +41,9 @@ WAL_KEPT_BYTES = 64 << 20
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 _LOCK_BYTES = 256
 _PROBE_BYTES = 256 << 10
+_NETWORK_FILE_SYSTEMS = frozenset(
+    {"9p", "afs", "ceph", "ceph-fuse", "cifs", "glusterfs", "lustre", "nfs", "nfs4", "s3fs", "smb3", "smbfs", "sshfs"}
+)
 _NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 
 
@@ -428,6 +432,17 @@ def damaged(where: str, what: str) -> DataDirError:
         f"{where} is damaged ({what}): move the data directory away and start the node again, so that it comes back"
         " blank and copies everything from the others; nothing was repaired or skipped."
     )
+
+
+def network_file_system(data_dir: Path) -> str | None:
+    """The type of the file system under a directory, if it is a network file system."""
+    try:
+        place, mounts = data_dir.resolve(), psutil.disk_partitions(all=True)
+    except (OSError, psutil.Error):
+        return None
+    types = {Path(mount.mountpoint): mount.fstype.removeprefix("fuse.") for mount in mounts}
+    found = next((types[folder] for folder in (place, *place.parents) if folder in types), None)
+    return found if found in _NETWORK_FILE_SYSTEMS else None
 
 
 def free_bytes(data_dir: Path) -> int:

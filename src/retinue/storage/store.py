@@ -54,6 +54,7 @@ from retinue.storage.directory import (
     damaged,
     is_blank,
     is_out_of_space,
+    network_file_system,
     read_format,
     storage_error,
 )
@@ -124,6 +125,13 @@ class Store:
         self._turn = threading.Lock()
         self._directory = DataDirectory(data_dir)
         self._where = str(self._directory.database)
+        if file_system := network_file_system(data_dir):
+            log.warning(
+                "%s is on a network file system (%s), where SQLite's write-ahead log is not safe: move it to a"
+                " local disk.",
+                data_dir,
+                file_system,
+            )
         self._connect = connect
         self._reader: Database | None = None
         self._closed = self._broken = self._loaded = False
