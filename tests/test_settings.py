@@ -166,7 +166,7 @@ def test_two_names_may_agree_but_not_contradict() -> None:
         ({"RETINUE_PEER_PORT": "0"}, ("RETINUE_PEER_PORT=0", "1 to 65535")),
         ({"RETINUE_MEMORY": "perhaps"}, ("RETINUE_MEMORY=perhaps", "true or false")),
         ({"RETINUE_LOSS": "1.5"}, ("RETINUE_LOSS=1.5", "0 to 1")),
-        ({"RETINUE_BATCH_LIMIT": "1025"}, ("RETINUE_BATCH_LIMIT=1025", "1 to 1024")),
+        ({"RETINUE_BATCH_LIMIT": "0"}, ("RETINUE_BATCH_LIMIT=0", "use a whole number")),
         ({"FOLLOWERS": FIVE, "RETINUE_TOKEN_FILE": "t"}, ("RETINUE_TOKEN_FILE=t", "peer_secret_file")),
     ],
 )
@@ -242,16 +242,33 @@ def test_settings_can_be_made_directly_and_are_checked() -> None:
 
 def test_the_longest_delay() -> None:
     assert Settings(max_delay_ms=3_600_000).max_delay_ms == 3_600_000
-    with pytest.raises(SettingsError, match="max_delay_ms=3600001"):
-        Settings(max_delay_ms=3_600_001)
+    with pytest.raises(SettingsError, match="max_delay_ms=86400001"):
+        Settings(max_delay_ms=86_400_001)
 
 
 def test_distances_are_a_list_in_a_file_too(tmp_path: Path) -> None:
     file = tmp_path / "node.toml"
     file.write_text('distances_ms = [1, 2.5]\nrole = "follower"\n')
     assert load({}, {}, file).distances_ms == (1.0, 2.5)
-    with pytest.raises(SettingsError, match="distances_ms=5 is not allowed: use numbers with commas"):
-        Settings(distances_ms=5)  # type: ignore[arg-type]
+    with pytest.raises(SettingsError, match="distances_ms=True is not allowed: use a number"):
+        Settings(distances_ms=True)
+
+
+@pytest.mark.parametrize(
+    ("name", "given", "used"),
+    [
+        ("batch_limit", 1025, 1024),
+        ("batch_limit", 1_000_000, 1024),
+        ("batch_limit_bytes", 64 << 20, 12 << 20),
+        ("max_delay_ms", 86_400_000, 3_600_000),
+    ],
+)
+def test_a_limit_that_an_earlier_release_took_is_lowered_with_a_warning(name: str, given: int, used: int) -> None:
+    variable = f"RETINUE_{name.upper()}"
+    settings = load({}, {variable: str(given)})
+    assert getattr(settings, name) == used
+    assert settings.warnings == [f"{variable}={given} is above the limit of this release: {used} is used instead."]
+    assert load({}, {variable: str(used)}).warnings == []
 
 
 def test_the_largest_value_may_wait() -> None:

@@ -1,6 +1,6 @@
 """Every setting once: name, default, environment names, allowed values, meaning.
 
-A value comes from a flag, else the environment, else a TOML file, else the default. Each environment name that
+A value comes from a flag, else the environment, else a TOML or env file, else the default. Each environment name that
 `Setting.environment` lists means the same setting; two of them with different values are refused.
 Defaults that depend on other settings are filled in when a `Settings` is made.
 
@@ -13,18 +13,39 @@ from __future__ import annotations
 import dataclasses
 import difflib
 import ipaddress
-import json
-import math
 import re
 import socket
 import tomllib
-from collections.abc import Callable, Mapping
+from codecs import BOM_UTF16_BE, BOM_UTF16_LE
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal, get_args
 from urllib.parse import urlsplit
 
 from retinue.errors import SettingsError
+from retinue.parsing import (
+    PERCENT,
+    Parse,
+    choice,
+    cleaned,
+    host_name,
+    host_names,
+    integer,
+    member_name,
+    milliseconds,
+    node_url,
+    node_urls,
+    number,
+    numbers,
+    optional,
+    path,
+    seconds,
+    size,
+    switch,
+)
+from retinue.parsing import is_ip_address as is_ip_address
+from retinue.parsing import join_address as join_address
 
 PREFIX = "RETINUE_"
 PEER_PORT_OFFSET = 1000
@@ -49,138 +70,7 @@ MAKE_SECRET = "(umask 077; head -c 32 /dev/urandom | base64 > peer-secret)"  # n
 _OTHER_VARIABLES = ("TOKEN", "URL", "FOLLOWER_COUNT", "IMAGE", "LONG", "CONTAINERS", "CONTAINER_SETUP")
 _INJECTED_NAME = re.compile(r"_SERVICE_(HOST|PORT)|_PORT_[0-9]+_(TCP|UDP)|_ENV_|RETINUE_NAME$")
 
-Parse = Callable[[object], object]
-"""Reads one value, from text or as it stands in a TOML file; `ValueError` has a phrase that says what to use.
-
-Reading a value that was read before returns it unchanged.
-"""
-
-_ON, _OFF = ("1", "true", "yes", "on"), ("0", "false", "no", "off")
-_NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
-_HOST_PATTERN = re.compile(r"[A-Za-z0-9._:%-]{1,255}")
-
-
-def integer(low: int, high: int) -> Parse:
-    """A whole number from `low` to `high`."""
-
-    def parse(raw: object) -> int:
-        text = "" if isinstance(raw, bool) else str(raw).strip()
-        if not re.fullmatch(r"[+-]?[0-9]{1,20}", text) or not low <= int(text) <= high:
-            raise ValueError(f"use a whole number from {low} to {high}")
-        return int(text)
-
-    return parse
-
-
-def number(low: float, high: float) -> Parse:
-    """A finite number from `low` to `high`, fractions allowed."""
-
-    def parse(raw: object) -> float:
-        try:
-            value = math.nan if isinstance(raw, bool) else float(str(raw))
-        except ValueError:
-            value = math.nan
-        if not low <= value <= high:
-            raise ValueError(f"use a number from {low:g} to {high:g}")
-        return value
-
-    return parse
-
-
-def numbers(low: float, high: float) -> Parse:
-    """Numbers from `low` to `high`: a list, or text with commas."""
-    one = number(low, high)
-
-    def parse(raw: object) -> tuple[object, ...]:
-        items = [item for item in raw.split(",") if item.strip()] if isinstance(raw, str) else raw
-        if not isinstance(items, list | tuple):
-            raise ValueError("use numbers with commas between them")
-        return tuple(map(one, items))
-
-    return parse
-
-
-def choice(*names: str) -> Parse:
-    """One of these words, in any case."""
-
-    def parse(raw: object) -> str:
-        for name in names:
-            if str(raw).strip().lower() == name.lower():
-                return name
-        raise ValueError(f"use one of {', '.join(names)}")
-
-    return parse
-
-
-def switch(raw: object) -> bool:
-    """On or off."""
-    word = str(raw).strip().lower()
-    if word not in _ON + _OFF:
-        raise ValueError("use true or false")
-    return word in _ON
-
-
-def path(raw: object) -> Path:
-    """A path; `~` means the home directory."""
-    if not isinstance(raw, str | Path) or not str(raw).strip() or "\0" in str(raw):
-        raise ValueError("use a path")
-    return Path(raw).expanduser()
-
-
-def optional(parse: Parse) -> Parse:
-    """What `parse` takes, or nothing."""
-    return lambda raw: None if raw is None else parse(raw)
-
-
-def host_name(raw: object) -> str:
-    """A host name or an IP address, without a port."""
-    text = str(raw).strip().removeprefix("[").removesuffix("]")
-    if not _HOST_PATTERN.fullmatch(text) or (":" in text and not is_ip_address(text)):
-        raise ValueError("use a host name or an IP address, without a port")
-    return text
-
-
-def member_name(raw: object) -> str:
-    """The name of a follower: letters, digits, dot, dash, underscore; a bare number counts as `follower<number>`."""
-    text = str(raw).strip()
-    if text.isascii() and text.isdigit() and 1 <= int(text) <= 9999:
-        return f"follower{int(text)}"
-    if text and not _NAME_PATTERN.fullmatch(text):
-        raise ValueError("use a number from 1 on, or a name of letters, digits, dots, dashes and underscores")
-    return text
-
-
-def node_url(raw: object) -> str:
-    """The HTTP address of a node: scheme, host and port; `http://` is added where there is no scheme."""
-    text = str(raw).strip().rstrip("/")
-    if "://" not in text:
-        text = f"http://{text}"
-    try:
-        parts = urlsplit(text)
-        port = parts.port
-    except ValueError:
-        raise ValueError(_URL_CURE) from None
-    more = parts.path or parts.query or parts.fragment or "@" in parts.netloc
-    if more or parts.scheme not in ("http", "https") or not parts.hostname:
-        raise ValueError(_URL_CURE)
-    name = host_name(parts.hostname)
-    return f"{parts.scheme}://{join_address(name, port)}"
-
-
-_URL_CURE = "use addresses such as http://127.0.0.1:8001, without path or password"
-
-
-def node_urls(raw: object) -> tuple[str, ...]:
-    """Addresses of nodes, each once."""
-    urls = tuple(node_url(item) for item in _items(raw))
-    if len(set(urls)) != len(urls):
-        raise ValueError("an address stands there twice: name each follower once")
-    return urls
-
-
-def host_names(raw: object) -> tuple[str, ...]:
-    """Host names or addresses."""
-    return tuple(host_name(item) for item in _items(raw))
+_ASSIGNMENT = re.compile(r"(?:export\s+)?([\w-]+)\s*=\s*(\"[^\"]*\"|'[^']*'|[^\"'\s].*?)?(?:\s+#.*)?")
 
 
 def is_loopback(name: str) -> bool:
@@ -188,37 +78,18 @@ def is_loopback(name: str) -> bool:
     return name.lower() == "localhost" or (is_ip_address(name) and ipaddress.ip_address(name).is_loopback)
 
 
-def is_ip_address(text: str) -> bool:
-    """Whether this is an IPv4 or IPv6 address, without brackets or port."""
-    try:
-        ipaddress.ip_address(text)
-    except ValueError:
-        return False
-    return True
-
-
-def _items(raw: object) -> list[str]:
-    """The items of a list, a JSON list, or text with commas."""
-    items: object = raw
-    if isinstance(raw, str) and raw.lstrip().startswith("["):
-        try:
-            items = json.loads(raw)
-        except ValueError:
-            raise ValueError("this is no valid JSON list") from None
-    elif isinstance(raw, str):
-        items = raw.split(",")
-    if not isinstance(items, list | tuple) or not all(isinstance(item, str) for item in items):
-        raise ValueError("use a list of addresses")
-    return [item.strip() for item in items if item.strip()]
-
-
-_ROLE = choice("leader", "follower")
-_SECONDS = number(0.01, 86_400)
+_ROLE = choice(
+    "leader", "follower", primary="leader", master="leader", replica="follower", secondary="follower", slave="follower"
+)
+_SECONDS = seconds(0.01, 86_400)
 
 
 @dataclass(frozen=True)
 class Setting:
-    """The definition of one setting. `default_text` replaces the default in documentation where that is computed."""
+    """The definition of one setting. `default_text` replaces the default in documentation where that is computed.
+
+    `ceiling`: a larger value that `parse` takes, because an earlier release did, is lowered to it with a warning.
+    """
 
     name: str
     parse: Parse
@@ -228,6 +99,20 @@ class Setting:
     default: object
     default_text: str
     derive: Callable[[Settings], object] | None
+    ceiling: float | None
+
+    def read(self, called: str, raw: object) -> Any:
+        """The value that the user gave under the name `called`. Raises `SettingsError`."""
+        try:
+            return self.parse(raw)
+        except ValueError as error:
+            raise SettingsError(f"{called}={str(raw).strip()} is not allowed: {error}.") from None
+
+    def warning(self, called: str, value: Any) -> str:
+        """What to tell the user about a value that is lowered; empty for any other."""
+        if self.ceiling is None or value <= self.ceiling:
+            return ""
+        return f"{called}={value:.10g} is above the limit of this release: {self.ceiling:.10g} is used instead."
 
     @property
     def environment(self) -> tuple[str, ...]:
@@ -255,8 +140,9 @@ def _setting(
     aliases: tuple[str, ...] = (),
     default_text: str = "",
     derive: Callable[[Settings], object] | None = None,
+    ceiling: float | None = None,
 ) -> Any:
-    definition = Setting("", parse, help_text, unit, aliases, default, default_text, derive)
+    definition = Setting("", parse, help_text, unit, aliases, default, default_text, derive, ceiling)
     return field(default=default, metadata={"setting": definition})
 
 
@@ -265,6 +151,7 @@ class Settings:
     """The settings of one node. Making one checks every value; `SettingsError` names what is wrong and the cure.
 
     `sources` has, for each setting that was given and not left at its default, how the user called it.
+    `warnings` tell of values that were lowered.
     """
 
     role: str = _setting(_ROLE, "what this node starts as", "leader", aliases=("ROLE", "NODE_ROLE"))
@@ -296,7 +183,7 @@ class Settings:
     )
     followers: tuple[str, ...] = _setting(
         node_urls,
-        "HTTP addresses of the followers, separated by commas or as a JSON list; needed on the leader only",
+        "HTTP addresses of the followers, separated by commas; needed on the leader only",
         (),
         aliases=("FOLLOWERS", "FOLLOWER_HOSTS", "FOLLOWER_URLS"),
         default_text="none",
@@ -341,27 +228,29 @@ class Settings:
         derive=lambda s: min(DEFAULT_WRITE_QUORUM, len(s.followers)) if s.role == "leader" else DEFAULT_WRITE_QUORUM,
     )
     min_delay_ms: float = _setting(
-        number(0, DELAY_MAX_MS),
+        milliseconds(0, MS_MAX),
         "smallest simulated delay of a replicated entry",
         0.0,
         unit="ms",
         aliases=("MIN_DELAY", "MIN_DELAY_MS"),
+        ceiling=float(DELAY_MAX_MS),
     )
     max_delay_ms: float = _setting(
-        number(0, DELAY_MAX_MS),
+        milliseconds(0, MS_MAX),
         "largest simulated delay of a replicated entry",
         0.0,
         unit="ms",
         aliases=("MAX_DELAY", "MAX_DELAY_MS"),
+        ceiling=float(DELAY_MAX_MS),
     )
     delay_distribution: str = _setting(
-        choice(*get_args(Distribution)),
+        choice(*get_args(Distribution), constant="fixed", exp="exponential"),
         "law of the delays: `uniform` between the smallest and the largest, `fixed` at the largest, `exponential` with "
         "the largest as its mean, or `lognormal` with its median halfway",
         "uniform",
     )
     distances_ms: tuple[float, ...] = _setting(
-        numbers(0, DELAY_MAX_MS),
+        numbers(milliseconds(0, DELAY_MAX_MS)),
         "fixed delay of the entries to each follower, separated by commas, in place of random ones: near and far "
         "data centres",
         (),
@@ -369,7 +258,11 @@ class Settings:
         aliases=("DISTANCES", "DISTANCES_MS"),
         default_text="none",
     )
-    loss: float = _setting(number(0, 1), "share of the frames on a link that the simulated network loses", 0.0)
+    loss: float = _setting(
+        number(0, 1, PERCENT, ", or a percentage such as 5%"),
+        "share of the frames on a link that the simulated network loses",
+        0.0,
+    )
     in_order_delivery: bool = _setting(
         switch, "let no replicated entry overtake another on a link with simulated delays", default=False
     )
@@ -377,13 +270,13 @@ class Settings:
         optional(integer(0, 2**63 - 1)), "makes the simulated network draw the same delays again", default_text="random"
     )
     write_timeout_ms: float = _setting(
-        number(1, MS_MAX), "a write without a quorum after this long is answered as `unknown`", 4000.0, unit="ms"
+        milliseconds(1, MS_MAX), "a write without a quorum after this long is answered as `unknown`", 4000.0, unit="ms"
     )
     peer_timeout_ms: float = _setting(
-        number(10, MS_MAX), "a link that is silent for this long is closed and dialled again", 10_000.0, unit="ms"
+        milliseconds(10, MS_MAX), "a link that is silent for this long is closed and dialled again", 10_000.0, unit="ms"
     )
     failover_ms: float = _setting(
-        number(0, MS_MAX),
+        milliseconds(0, MS_MAX),
         "how long a leader may be silent before the others elect another; 0: a person promotes one",
         1500.0,
         unit="ms",
@@ -391,13 +284,15 @@ class Settings:
     leader_returns: bool = _setting(
         switch, "after a start, the node with `role=leader` takes the leadership back from an elected one", default=True
     )
-    heartbeat_ms: float = _setting(number(1, MS_MAX), "time between two heartbeats on a link", 100.0, unit="ms")
-    value_limit_bytes: int = _setting(integer(1, 64 * MIB), "largest value", MIB, unit="bytes")
-    batch_limit: int = _setting(integer(1, 1024), "most writes in one batch", 1000)
-    batch_limit_bytes: int = _setting(integer(1, 12 * MIB), "largest body of one batch", 4 * MIB, unit="bytes")
+    heartbeat_ms: float = _setting(milliseconds(1, MS_MAX), "time between two heartbeats on a link", 100.0, unit="ms")
+    value_limit_bytes: int = _setting(size(1, 64 * MIB), "largest value", MIB, unit="bytes")
+    batch_limit: int = _setting(integer(1, 1_000_000), "most writes in one batch, up to 1024", 1000, ceiling=1024)
+    batch_limit_bytes: int = _setting(
+        size(1, 64 * MIB), "largest body of one batch, up to 12 MiB", 4 * MIB, unit="bytes", ceiling=12 * MIB
+    )
     max_pending_writes: int = _setting(integer(1, COUNT_MAX), "writes that may wait at once; more are refused", 65_536)
     max_pending_bytes: int = _setting(
-        integer(1, BYTES_MAX),
+        size(1, BYTES_MAX),
         "bytes of values that may wait at once; more are refused",
         unit="bytes",
         default_text="`67108864`, or room for two of the largest values or batches",
@@ -407,7 +302,7 @@ class Settings:
         integer(0, COUNT_MAX), "versions of history to keep for catching up and for retries", 100_000, unit="versions"
     )
     min_free_bytes: int = _setting(
-        integer(0, BYTES_MAX), "writes are refused while the disk has less free space than this", 64 * MIB, unit="bytes"
+        size(0, BYTES_MAX), "writes are refused while the disk has less free space than this", 64 * MIB, unit="bytes"
     )
     max_connections: int = _setting(integer(1, 1_000_000), "client connections that may be open at once", 1000)
     header_timeout_s: float = _setting(_SECONDS, "time a client may take to send headers", 5.0, unit="s")
@@ -431,29 +326,27 @@ class Settings:
         default_text="loopback and the node's own addresses",
     )
     log_level: str = _setting(
-        choice("debug", "info", "warning", "error"),
+        choice("debug", "info", "warning", "error", warn="warning", err="error"),
         "least level of what is logged: debug, info, warning or error",
         "info",
     )
 
     sources: Mapping[str, str] = field(default_factory=dict)
+    warnings: list[str] = field(default_factory=list, init=False, compare=False)
 
     def __post_init__(self) -> None:
         """Normalise every value, fill in the defaults that depend on others, check them together."""
         for definition in DEFINITIONS:
             value = getattr(self, definition.name)
             if value is None and definition.derive is not None:
-                object.__setattr__(self, definition.name, definition.derive(self))
+                value = definition.derive(self)
             else:
-                object.__setattr__(self, definition.name, self._parsed(definition, value))
+                value = definition.read(self._called(definition.name), value)
+            if warning := definition.warning(self._called(definition.name), value):
+                self.warnings.append(warning)
+                value = definition.ceiling
+            object.__setattr__(self, definition.name, value)
         self._check()
-
-    def _parsed(self, definition: Setting, value: object) -> object:
-        try:
-            return definition.parse(value)
-        except ValueError as error:
-            name = self.sources.get(definition.name, definition.name)
-            raise SettingsError(f"{name}={value} is not allowed: {error}.") from None
 
     @property
     def explicit(self) -> frozenset[str]:
@@ -562,48 +455,67 @@ def load(flags: Mapping[str, object], environ: Mapping[str, str], toml_path: Pat
 def collect(
     flags: Mapping[str, object], environ: Mapping[str, str], toml_path: Path | None = None
 ) -> tuple[dict[str, Any], dict[str, str]]:
-    """The values that were given, and how the user called each; checked by themselves only if from the environment."""
+    """The values that were given, each checked by itself, and how the user called each."""
     values: dict[str, Any] = {}
     sources: dict[str, str] = {}
-    in_file = _read_toml(toml_path) if toml_path is not None else {}
+    in_file = _read_file(toml_path) if toml_path is not None else []
     for definition in DEFINITIONS:
-        found = _from_environment(definition, environ)
+        found = _agreed(definition, _from_environment(definition, environ))
         if flags.get(definition.name) is not None:
-            found = (definition.flag, flags[definition.name])
-        elif found is None and definition.name in in_file:
-            found = (definition.name, in_file[definition.name])
+            found = _agreed(definition, [(definition.flag, flags[definition.name])])
+        elif found is None:
+            found = _agreed(definition, [(name, value) for name, value in in_file if named(name) is definition])
         if found is not None:
             sources[definition.name], values[definition.name] = found
     return values, sources
 
 
-def _from_environment(definition: Setting, environ: Mapping[str, str]) -> tuple[str, object] | None:
-    """The name used and the value; a variable that is empty counts as not set."""
-    given = [(name, environ[name]) for name in definition.environment if environ.get(name, "").strip()]
-    given = [(name, text) for name, text in given if not (name.startswith(PREFIX) and _is_injected(name, text))]
-    parsed = []
-    for name, text in given:
-        try:
-            parsed.append(definition.parse(text))
-        except ValueError as error:
-            raise SettingsError(f"{name}={text} is not allowed: {error}.") from None
-        if parsed[-1] != parsed[0]:
-            first_name, first_text = given[0]
-            both = f"{first_name}={first_text} and {name}={text} contradict each other"
+def named(name: str) -> Setting | None:
+    """The setting with this name or environment name, in any case and also with dashes."""
+    wanted = name.upper().replace("-", "_")
+    return next((d for d in DEFINITIONS if wanted in d.environment or PREFIX + wanted in d.environment), None)
+
+
+def _from_environment(definition: Setting, environ: Mapping[str, str]) -> list[tuple[str, object]]:
+    """The variables that give a setting, with their values; one that is empty counts as not set."""
+    given = [(name, environ[name]) for name in definition.environment if cleaned(environ.get(name, ""))]
+    return [(name, text) for name, text in given if not (name.startswith(PREFIX) and _is_injected(name, text))]
+
+
+def _agreed(definition: Setting, given: Sequence[tuple[str, object]]) -> tuple[str, object] | None:
+    """The first of these names of one setting, and the value that all of them have."""
+    parsed = [definition.read(name, raw) for name, raw in given]
+    for (name, raw), value in zip(given, parsed, strict=True):
+        if value != parsed[0]:
+            both = f"{given[0][0]}={given[0][1]} and {name}={raw} contradict each other"
             raise SettingsError(f"{both}: both mean {definition.name}, so set one.")
     return (given[0][0], parsed[0]) if given else None
 
 
-def _read_toml(toml_path: Path) -> dict[str, object]:
+def _read_file(file: Path) -> list[tuple[str, object]]:
+    """The names and values in a TOML file, or in an env file: that differs in needing no quotes."""
     try:
-        table = tomllib.loads(toml_path.read_text(encoding="utf-8"))
+        content = file.read_bytes()
+        text = content.decode("utf-16" if content.startswith((BOM_UTF16_LE, BOM_UTF16_BE)) else "utf-8-sig")
     except OSError as error:
-        raise SettingsError(f"The settings file {toml_path} cannot be read: {error.strerror}.") from None
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
-        raise SettingsError(f"The settings file {toml_path} is not valid TOML: {error}.") from None
-    for name in table.keys() - {definition.name for definition in DEFINITIONS}:
-        raise SettingsError(f"The settings file {toml_path} has {name}, which is no setting: see `retinue settings`.")
-    return table
+        raise SettingsError(f"The settings file {file} cannot be read: {error.strerror}.") from None
+    except UnicodeDecodeError as error:
+        raise SettingsError(f"The settings file {file} is not valid TOML: {error}. Save it as UTF-8.") from None
+    try:
+        given: list[tuple[str, object]] = list(tomllib.loads(text).items())
+    except tomllib.TOMLDecodeError as error:
+        lines = [line for line in map(str.strip, text.splitlines()) if line and not line.startswith("#")]
+        # Only a variable may be left empty.
+        matches = [match for match in map(_ASSIGNMENT.fullmatch, lines) if match and (match[2] or match[1].isupper())]
+        if len(matches) < len(lines):
+            raise SettingsError(f"The settings file {file} is not valid TOML: {error}.") from None
+        given = [(match[1], match[2] or "") for match in matches]
+    for name, _ in given:
+        if named(name) is None:
+            near = difflib.get_close_matches(name.lower(), [definition.name for definition in DEFINITIONS], 1)
+            cure = f"did you mean {near[0]}?" if near else "see `retinue settings`."
+            raise SettingsError(f"The settings file {file} has {name}, which is no setting: {cure}")
+    return [(name, value) for name, value in given if cleaned(value)]
 
 
 def names_of(followers: int) -> tuple[str, ...]:
@@ -635,12 +547,6 @@ def peer_address(url: str) -> tuple[str, int]:
     parts = urlsplit(url)
     default_port = 443 if parts.scheme == "https" else 80
     return parts.hostname or "", (default_port if parts.port is None else parts.port) + PEER_PORT_OFFSET
-
-
-def join_address(host: str, port: int | None) -> str:
-    """Host and port as a URL has them, with brackets around an IPv6 address."""
-    name = f"[{host}]" if ":" in host else host
-    return name if port is None else f"{name}:{port}"
 
 
 def _plain(value: object) -> object:

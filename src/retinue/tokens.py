@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from retinue.errors import SettingsError
+from retinue.parsing import unquoted
 
 log = logging.getLogger("retinue.tokens")
 
@@ -45,7 +46,7 @@ SECRET_LEAST_BYTES = 32
 
 def from_environment() -> str:
     """The token that a client presents, in `RETINUE_TOKEN`; empty without. Raises `SettingsError` as `checked` does."""
-    return checked(os.environ.get("RETINUE_TOKEN", ""))
+    return checked(unquoted(os.environ.get("RETINUE_TOKEN", "")))
 
 
 def checked(token: str) -> str:

@@ -16,10 +16,23 @@ from retinue.settings import DEFINITIONS, Setting
 _INTRODUCTION = """\
 # Settings
 
-A value comes from a flag of `retinue serve`, else from the environment, else from a TOML file (`--config FILE`, one
-`name = value` a line), else the default holds. All environment names of one setting mean the same; two that
-contradict each other stop the start. An empty variable counts as not set. A misspelt `RETINUE_` variable is told with
-the name that may have been meant; those that Kubernetes and Docker set for a service called retinue are ignored.
+A value comes from a flag of `retinue serve`, else from the environment, else from a file (`--config FILE`: TOML or an
+env file, one `name = value` a line), else the default holds. All environment names of one setting mean the same; two
+that contradict each other stop the start. An empty variable counts as not set. A misspelt `RETINUE_` variable is told
+with the name that may have been meant; those that Kubernetes and Docker set for a service called retinue are ignored.
+
+| kind of value | examples | |
+|---|---|---|
+| duration | `250`, `250ms`, `1.5s`, `2 min`, `1m30s` | a bare number has the unit in the name of the setting |
+| size | `4096`, `512kB`, `2MB`, `2MiB`, `1G` | all units are powers of 1024 |
+| count | `100000`, `100_000`, `100,000`, `100k` | |
+| share | `0.05`, `5%` | |
+| switch | `true`, `yes`, `on`, `1`; `false`, `no`, `off`, `0` | |
+| word | `warning`, `WARN`; `follower`, `replica` | in any case |
+| list | `a,b`, `a; b`, `a b`, `["a", "b"]` | |
+
+Quotes around a value are dropped, and so is a `# comment` after anything but a path. A number with two likely
+meanings, such as the duration `1,500`, is refused.
 """
 
 _CLUSTER = """\
@@ -27,6 +40,18 @@ A local cluster (`./run.sh start`, `retinue start`, `retinue up`) takes the same
 gives each node the rest. `PORT` is the leader's port there and followers count up; `DATA_DIR` (default `.retinue`) gets
 a folder for each node; `FOLLOWER_COUNT` (at most 99) says how many followers there are, by default 5 or as many as the
 data there was made with.
+
+## The data directory
+
+A node keeps its data in one SQLite file, `retinue.db`, with a write-ahead log beside it.
+
+- **Use a local disk.** SQLite's write-ahead log does not work on a network file system (NFS, SMB, CephFS, sshfs), and a
+  node warns when it starts on one. A block device that is attached over a network is fine.
+- **Other programs may only read the file** while the node runs: `sqlite3 -readonly retinue.db 'select * from kvstore'`.
+  SQLite 3.7.0 to 3.51.2 can lose commits when a second connection writes or checkpoints (the WAL-reset bug). Litestream
+  does both, and a shell without `-readonly` can. The node itself writes through one connection.
+- **A full disk or a used-up quota** stops writes until there is room again; the node keeps running. `min_free_bytes`
+  sees the free space of the disk, not that of a user's quota. Any error during a sync stops the node.
 """
 
 

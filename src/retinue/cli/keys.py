@@ -18,6 +18,7 @@ from retinue.client.rules import KeyValue, WriteReceipt
 from retinue.client.watching import KeyChange
 from retinue.cluster.local import addresses
 from retinue.errors import EXIT_DONE, BadRequest, KeyNotFound
+from retinue.settings import named
 
 PROMOTE_TIMEOUT_S = 30.0
 _STATES = {"catching_up": "catching up", "snapshot": "gets a snapshot"}
@@ -215,7 +216,9 @@ def _config(parsed: argparse.Namespace) -> int:
         try:
             changes[name] = json.loads(text)
         except ValueError:
-            changes[name] = text
+            setting = named(name)
+            value = text if setting is None else setting.read(name, text)
+            changes[name] = value if isinstance(value, int | float | str) else text
     with _client(parsed) as client:
         config = client.request("PATCH", "/config", changes) if changes else client.request("GET", "/config")
     return output.result(parsed, config, lambda: output.show_mapping(config))

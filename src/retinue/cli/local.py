@@ -28,7 +28,8 @@ from retinue.cluster.local import (
 from retinue.cluster.state import STATE_FILE
 from retinue.dashboard import process as dashboard
 from retinue.errors import EXIT_DONE, EXIT_FAILED, ClusterError, RetinueError, SettingsError
-from retinue.settings import HTTP_PORT_MAX, PREFIX, RANDOM_DELAYS, collect, integer, load, path
+from retinue.parsing import cleaned, integer, path
+from retinue.settings import DEFINITIONS, HTTP_PORT_MAX, PREFIX, RANDOM_DELAYS, collect, load
 
 DEFAULT_PORT = 8000
 DEFAULT_FOLLOWERS = 5
@@ -43,7 +44,7 @@ _GIVEN_BY_CLUSTER = PER_NODE - {"port", "data_dir"}
 def register(verbs: Verbs[argparse.ArgumentParser]) -> None:
     """Add these verbs."""
     serve = add_verb(verbs, "serve", _serve, "run one node in the foreground", with_json=False)
-    serve.add_argument("--config", metavar="FILE", type=Path, help="a TOML file with settings")
+    serve.add_argument("--config", metavar="FILE", type=Path, help="a TOML or env file with settings")
     add_setting_options(serve)
     start = add_verb(verbs, "start", _start, "start a local cluster in the background, or what is missing of it")
     restart = add_verb(verbs, "restart", _restart, "stop and start with the same data and settings")
@@ -111,17 +112,23 @@ class ClusterOptions:
             return self.names["port"]
         if self.followers is not None and self.followers != len(running.ports) - 1:
             return "FOLLOWER_COUNT"
-        different = (name for name, text in self.settings.items() if running.settings.get(name) != text)
-        return next((self.names[name] for name in different), "")
+        for setting in DEFINITIONS:
+            text, before = self.settings.get(setting.name), running.settings.get(setting.name)
+            if text not in (None, before) and (before is None or setting.parse(before) != setting.parse(text)):
+                return self.names[setting.name]
+        return ""
 
 
 def read_options(parsed: argparse.Namespace, environ: Mapping[str, str]) -> ClusterOptions:
     """The options that the user has given. Raises `SettingsError`."""
     warn_of_unknown_variables(environ)
     values, names = collect(given_settings(parsed), environ)
+    for setting in DEFINITIONS:
+        if setting.name in values and (warning := setting.warning(names[setting.name], values[setting.name])):
+            output.complain(warning)
     counts = [
         ("--follower-count", parsed.follower_count),
-        *((name, environ.get(name, "").strip()) for name in FOLLOWER_COUNT_NAMES),
+        *((name, cleaned(environ.get(name, ""))) for name in FOLLOWER_COUNT_NAMES),
     ]
     count_name, count = next((pair for pair in counts if pair[1]), ("FOLLOWER_COUNT", None))
     followers = _whole_number(count_name, count, 0, MAX_FOLLOWERS)

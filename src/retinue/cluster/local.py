@@ -7,6 +7,7 @@ nodes and their processes. So any program can manage a cluster that another one 
 from __future__ import annotations
 
 import os
+import re
 import signal
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -26,6 +27,7 @@ from retinue.cluster import state as cluster_state
 from retinue.cluster.ports import taken_port
 from retinue.cluster.state import ClusterState, NodeRecord
 from retinue.errors import ClusterError, RetinueError, SettingsError
+from retinue.parsing import cleaned, path, unquoted
 from retinue.settings import DEFINITIONS, PEER_PORT_OFFSET, PREFIX, Settings, join_address, names_of
 
 START_TIMEOUT_S = 30.0
@@ -280,7 +282,7 @@ class Cluster:
         # Only the object that has started a process knows its exit code.
         process = self._children.get((record.pid, record.started_s))
         if process is None:
-            process = processes.find(record.pid, record.started_s)
+            process = processes.find(record.pid, record.start_time_s)
             # The state file may have come with a download, and could name any process.
             if process is None or not processes.was_given(process, "retinue"):
                 return None
@@ -449,7 +451,8 @@ def read_end(file: Path, count: int) -> tuple[list[str], int]:
 
 def data_dir_from(environ: Mapping[str, str]) -> str | Path:
     """The directory of the local cluster: from the environment, else the default."""
-    return environ.get(f"{PREFIX}DATA_DIR") or environ.get("DATA_DIR") or DEFAULT_DATA_DIR
+    given = (environ.get(name, "") for name in (f"{PREFIX}DATA_DIR", "DATA_DIR"))
+    return next(filter(cleaned, given), DEFAULT_DATA_DIR)
 
 
 def addresses(given: str | None, environ: Mapping[str, str]) -> tuple[str, ...]:
@@ -459,8 +462,8 @@ def addresses(given: str | None, environ: Mapping[str, str]) -> tuple[str, ...]:
     directory that the environment names, or in the checkout of this program.
     """
     named = given or environ.get(f"{PREFIX}URL") or ""
-    urls = tuple(_as_url(text.strip()) for text in named.split(",") if text.strip())
-    return urls or _running(Path(data_dir_from(environ))) or _running(_CHECKOUT / DEFAULT_DATA_DIR) or (DEFAULT_URL,)
+    urls = tuple(_as_url(url) for text in re.split(r"[,;\s]+", unquoted(named)) if (url := unquoted(text)))
+    return urls or _running(data_dir_from(environ)) or _running(_CHECKOUT / DEFAULT_DATA_DIR) or (DEFAULT_URL,)
 
 
 def _as_url(text: str) -> str:
@@ -468,12 +471,13 @@ def _as_url(text: str) -> str:
     return (text if "://" in text else f"http://{text}").rstrip("/")
 
 
-def _running(data_dir: Path) -> tuple[str, ...]:
+def _running(directory: str | Path) -> tuple[str, ...]:
     """The nodes of the cluster in this directory, running ones first; empty if no node runs.
 
     The directory must belong to this user, because another user could name any address in it.
     """
     try:
+        data_dir = path(directory)
         owned = data_dir.stat().st_uid == os.getuid()
     except (OSError, ValueError):
         return ()

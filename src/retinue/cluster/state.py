@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fcntl
+import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -17,12 +18,22 @@ _DIRECTORY_MODE, _FILE_MODE = 0o700, 0o600
 
 
 class NodeRecord(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One node: its name, its HTTP port, and the process that runs it (`pid` 0: none), see `processes.find`."""
+    """One node: its name, its HTTP port, and the process that runs it (`pid` 0: none), see `processes.find`.
+
+    The first release wrote `started`, as "boot id/clock ticks", in place of `started_s`.
+    """
 
     name: str
     port: int
     pid: int = 0
     started_s: float = 0.0
+    started: str = ""
+
+    @property
+    def start_time_s(self) -> float:
+        """When the process started, in seconds since the machine did."""
+        ticks = self.started.rpartition("/")[2]
+        return round(int(ticks) / os.sysconf("SC_CLK_TCK"), 2) if ticks.isdecimal() else self.started_s
 
 
 class ClusterState(msgspec.Struct, frozen=True):

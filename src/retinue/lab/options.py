@@ -19,6 +19,7 @@ from msgspec import Meta
 
 from retinue.errors import SettingsError
 from retinue.links.network import LARGEST_DRAW, Delay, LinkConditions, NetworkPatch, fixed_delays
+from retinue.parsing import BYTES, MILLISECONDS, SECONDS, number_items, quantity
 from retinue.settings import Distribution
 
 # A copy that is missing this long after the longest delay is not late but lost.
@@ -248,6 +249,7 @@ def check_quorums(quorums: Sequence[int], option: str, followers: int) -> None:
 
 _RANGE = re.compile(r"(\d+)\.\.(\d+)")
 _LONGEST_RANGE = 1000
+_UNITS = {"ms": MILLISECONDS, "s": SECONDS, "duration": SECONDS, "bytes": BYTES}
 
 
 # What distances put in the place of defaults and presets. Many clients of near followers would measure the machine.
@@ -295,15 +297,26 @@ def given_options(parsed: argparse.Namespace, settings_type: type[ExperimentSett
 def parse(option: str, text: str | bool, wanted: Any) -> Any:
     """The value that an option gives; `wanted` is its type. Lists are "1,2,3"; those of whole numbers also "1..5"."""
     given: Any = text
-    if isinstance(text, str) and get_origin(_kind(wanted)) is tuple:
-        parts = [part.strip() for part in text.split(",") if part.strip()]
-        given = [number for part in parts for number in _range(part)]
+    try:
+        if isinstance(text, str) and get_origin(_kind(wanted)) is tuple:
+            given = [_without_unit(option, item) for part in number_items(text) for item in _range(str(part))]
+        elif isinstance(text, str):
+            given = _without_unit(option, text)
+    except ValueError as error:
+        raise SettingsError(f"{option}={text} is not allowed: {error}.") from None
     try:
         return msgspec.convert(given, wanted, strict=False)
     except msgspec.ValidationError as error:
         reason = str(error).partition(" - at")[0].replace("`int`", "a whole number").replace("`float`", "a number")
         about = f" ({_description(wanted)})" if _description(wanted) else ""
         raise SettingsError(f"{option}={text} is not allowed: {reason[:1].lower()}{reason[1:]}{about}.") from None
+
+
+def _without_unit(option: str, text: str) -> str:
+    """A duration or size as a number in the unit that the name of the option ends in; other text stays as it is."""
+    units = _UNITS.get(option.rpartition("-")[2])
+    value = None if units is None or option.endswith("-per-s") else quantity(text, units, whole=units is BYTES)
+    return text if value is None else f"{value.normalize():f}"
 
 
 def _range(part: str) -> list[str]:

@@ -1,0 +1,43 @@
+"""`retinue start` with settings as people type them, and with the state file of the first release."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+
+from retinue import cli
+from retinue.cluster.local import Cluster
+from retinue.cluster.ports import free_ports
+
+
+def test_start_takes_units_and_quotes_and_warns_of_a_lowered_limit(tmp_path: Path, monkeypatch, capsys) -> None:
+    variables = {"DATA_DIR": f'"{tmp_path}"', "PORT": f"'{free_ports(1)[0]}'", "FOLLOWER_COUNT": '"0"'}
+    variables |= {"MAX_DELAY": "1s", "RETINUE_LOG_LEVEL": "WARN", "RETINUE_BATCH_LIMIT": "5,000"}
+    for name, text in variables.items():
+        monkeypatch.setenv(name, text)
+    try:
+        assert cli.main(["start", "leader", "--write-quorum", '"0"', "--value-limit-bytes", "2MB"]) == 0
+        assert "RETINUE_BATCH_LIMIT=5000 is above the limit" in capsys.readouterr().err
+        assert cli.main(["start", "leader", "--max-delay-ms", "1000", "--value-limit-bytes", "2048k"]) == 0
+        assert cli.main(["config", "min_delay_ms=0.5s"]) == 0
+        cluster = Cluster.load(tmp_path)
+        config = cluster.request("leader", "GET", "/config").told
+        expected = {"min_delay_ms": 500, "max_delay_ms": 1000, "value_limit_bytes": 2 << 20, "batch_limit": 1024}
+        assert {name: config[name] for name in expected} == expected
+        assert "1024 is used instead" in cluster.log_file("leader").read_text()
+    finally:
+        assert cli.main(["stop"]) == 0
+    assert not cluster.running("leader")
+
+
+@pytest.mark.skipif(not Path("/proc/self/stat").exists(), reason="the first release ran on Linux only")
+def test_a_node_that_the_first_release_started_is_found(start_cluster) -> None:
+    cluster = start_cluster(followers=0)
+    file, pid = cluster.data_dir / "cluster.json", cluster.pid("leader")
+    state = json.loads(file.read_text())
+    ticks = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[19]
+    state["nodes"] = [{"name": "leader", "port": cluster.ports[0], "pid": pid, "started": f"boot-id/{ticks}"}]
+    file.write_text(json.dumps(state))
+    assert Cluster.load(cluster.data_dir).pid("leader") == pid
