@@ -28,6 +28,7 @@ LABORATORY = {
     "simulate": ("retinue.simulator.command", "run whole clusters on virtual time and check every promise"),
     "verify": ("retinue.lab.verify", "compare every node of a running cluster with its leader"),
     "lab": ("retinue.lab.command", "experiments: what a write quorum costs, and what it saves"),
+    "bench": ("retinue.cli.bench", "measure latency and throughput of a cluster; see also `lab throughput`"),
 }
 """The verbs of the laboratory: their modules have `add_arguments(parser)` and `run(parsed) -> int`."""
 

@@ -11,10 +11,12 @@ from __future__ import annotations
 import asyncio
 import itertools
 import math
+import re
 import time
+from collections import Counter
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing
-from typing import Annotated, Any, Final, Literal
+from typing import Annotated, Any, Final, Literal, NamedTuple
 
 import msgspec
 from msgspec import Meta
@@ -26,7 +28,7 @@ from retinue.lab.experiments.contract import Experiment, Report, Run, check_targ
 from retinue.lab.loads import closed_loop, new_keys, open_loop
 from retinue.lab.options import SeveralQuorums, some_quorums
 from retinue.lab.reports.figures import Panel, Series, plot, points
-from retinue.lab.targets.contract import Target, Unsuitable, Written
+from retinue.lab.targets.contract import Seen, Target, Unsuitable, Written
 from retinue.lab.targets.redis import RedisConnection
 from retinue.lab.vocabulary import NO, YES, Latency, Picture, Row, Summary, Verdict, all_succeeded, grouped, table
 
@@ -145,7 +147,7 @@ class LoadSample(Case, frozen=True, kw_only=True):
     `clients` is 0 in the open loop, `rate_per_s` 0 in the closed one. Latencies are of the `count` requests that
     succeeded, 0 without any; in the open loop they count from the intended start. `first_failure`: why the first of the
     `failures` had no success. `client_cpu`: what share of one processor the load generator itself used; 0 on virtual
-    time (`virtual`).
+    time (`virtual`). `failure_kinds`: how many there were of each `Failure.kind`.
     """
 
     mode: str
@@ -162,6 +164,7 @@ class LoadSample(Case, frozen=True, kw_only=True):
     max_ms: float = 0.0
     client_cpu: float = 0.0
     virtual: bool = False
+    failure_kinds: tuple[tuple[str, int], ...] = ()
 
     @property
     def per_second(self) -> float:
@@ -169,10 +172,20 @@ class LoadSample(Case, frozen=True, kw_only=True):
         return self.count / self.duration_s
 
 
+class Failure(NamedTuple):
+    """Why a request did not succeed. `kind`: the HTTP status, the first word of a Redis error, or `NO_RESPONSE`."""
+
+    kind: str
+    detail: str
+
+
+NO_RESPONSE = "no answer"
+_REDIS_ERROR = re.compile(r"^([A-Z]{3,})\b")
+
 Rows = Mapping[str, Sequence[Row]]
 """Measurements of the closed loop, by sort of requests."""
 
-Request = Callable[[], Coroutine[Any, Any, float | str]]
+Request = Callable[[], Coroutine[Any, Any, float | Failure]]
 """Sends one request; its latency in ms, or why it did not succeed."""
 
 
@@ -191,7 +204,7 @@ class Throughput(Experiment[ThroughputSettings, LoadSample]):
         if RESP in settings.door and (target.redis is None or target.settings is None):
             raise Unsuitable("The Redis protocol cannot be measured here: leave out --door=resp.")
         await simulate_network(target, settings)
-        meter = _Meter(target, settings.duration_s)
+        meter = Meter(target, settings.duration_s)
         cases = list(settings.cases())
         fractions = () if settings.quick else settings.fractions
         run.expect(len(cases) * len(settings.chosen_clients) + len(fractions))
@@ -372,10 +385,17 @@ def _reading(virtual: bool, opened: Sequence[Row]) -> list[str]:
 # --- measuring ---
 
 
-class _Meter:
-    """Sends requests to keys of its own, and measures them; on virtual time each measurement has few requests."""
+class Meter:
+    """Sends requests to keys of its own, and measures them; on virtual time each measurement has few requests.
 
-    def __init__(self, target: Target, duration_s: float) -> None:
+    `readers`: the nodes to which reads over HTTP go in turn; all by default.
+    """
+
+    def __init__(
+        self, target: Target, duration_s: float, warm_up_s: float = WARM_UP_S, readers: Sequence[str] = ()
+    ) -> None:
+        self._warm_up_s = warm_up_s
+        self._readers = readers or target.nodes
         self._target = target
         self._duration_s = duration_s
         fresh = new_keys(target)
@@ -398,7 +418,7 @@ class _Meter:
             if self._target.virtual:
                 most = max(MAX_VIRTUAL_REQUESTS, clients * VIRTUAL_REQUESTS_PER_CLIENT)
             else:
-                await _run(lanes, WARM_UP_S, math.inf)
+                await _run(lanes, self._warm_up_s, math.inf)
             begun_ms, cpu_s = self._target.now_ms(), time.process_time()
             found = await _run(lanes, self._duration_s, most)
         return self._sample(case, found, begun_ms, cpu_s, mode=CLOSED, clients=clients)
@@ -408,7 +428,7 @@ class _Meter:
         most = MAX_VIRTUAL_REQUESTS if self._target.virtual else MAX_OPEN_LOOP_WRITES
         count = min(max(1, round(rate_per_s * self._duration_s)), most)
         begun_ms, cpu_s = self._target.now_ms(), time.process_time()
-        found: list[float | str] = []
+        found: list[float | Failure] = []
 
         async def write(number: int, intended_ms: float) -> None:
             written = await self._target.write(self._keys[number % KEYS], "x" * case.value_bytes, case.quorum)
@@ -418,12 +438,12 @@ class _Meter:
         return self._sample(case, found, begun_ms, cpu_s, mode=OPEN, rate_per_s=round(rate_per_s, 2))
 
     def _sample(
-        self, case: Case, found: Sequence[float | str], begun_ms: float, cpu_s: float, **known: Any
+        self, case: Case, found: Sequence[float | Failure], begun_ms: float, cpu_s: float, **known: Any
     ) -> LoadSample:
         """The sample of the requests since `begun_ms` on the target's clock and `cpu_s` of processor time."""
         duration_s, cpu_s = (self._target.now_ms() - begun_ms) / 1000, time.process_time() - cpu_s
-        latencies_ms = [each for each in found if not isinstance(each, str)]
-        failures = [each for each in found if isinstance(each, str)]
+        latencies_ms = [each for each in found if not isinstance(each, Failure)]
+        failures = [each for each in found if isinstance(each, Failure)]
         seen = Latency.of(latencies_ms or [0.0])
         return LoadSample(
             **msgspec.structs.asdict(case),
@@ -431,22 +451,23 @@ class _Meter:
             duration_s=round(duration_s, 6),
             count=len(latencies_ms),
             failures=len(failures),
-            first_failure=failures[0] if failures else "",
+            first_failure=failures[0].detail if failures else "",
+            failure_kinds=tuple(Counter(failure.kind for failure in failures).most_common()),
             **{name: round(getattr(seen, name), 4) for name in ("mean_ms", "p50_ms", "p95_ms", "p99_ms", "max_ms")},
             client_cpu=0.0 if self._target.virtual else round(cpu_s / duration_s, 3),
             virtual=self._target.virtual,
         )
 
     def _http(self, case: Case) -> Request:
-        """Sends the next request by the target's own way; reads go to all nodes in turn."""
+        """Sends the next request by the target's own way."""
         target, value = self._target, "x" * case.value_bytes
 
-        async def request() -> float | str:
+        async def request() -> float | Failure:
             turn = next(self._turns)
             key = self._keys[turn % KEYS]
             if case.kind == READ:
-                seen = await target.read(target.nodes[turn % len(target.nodes)], key)
-                return seen.ended_ms - seen.begun_ms if seen.answered else seen.detail
+                seen = await target.read(self._readers[turn % len(self._readers)], key)
+                return seen.ended_ms - seen.begun_ms if seen.answered else _http_failure(seen)
             written = await target.write(key, value, case.quorum)
             return _latency_ms(written, written.begun_ms)
 
@@ -456,28 +477,33 @@ class _Meter:
         """Sends the next request over this connection."""
         words = ("GET",) if case.kind == READ else ("SET", "x" * case.value_bytes)
 
-        async def request() -> float | str:
+        async def request() -> float | Failure:
             key = self._keys[next(self._turns) % KEYS]
             begun_ms = self._target.now_ms()
             try:
                 await connection.ask(words[0], key, *words[1:])
             except ClusterError as error:
-                return error.detail
+                code = _REDIS_ERROR.search(error.detail)
+                return Failure(code[1] if code else NO_RESPONSE, error.detail)
             return self._target.now_ms() - begun_ms
 
         return request
 
 
-def _latency_ms(written: Written, begun_ms: float) -> float | str:
+def _latency_ms(written: Written, begun_ms: float) -> float | Failure:
     """How long a write took since then, or why it did not commit."""
-    return written.ended_ms - begun_ms if written.outcome is Outcome.COMMITTED else written.detail
+    return written.ended_ms - begun_ms if written.outcome is Outcome.COMMITTED else _http_failure(written)
 
 
-async def _run(lanes: Sequence[Request], duration_s: float, most: float) -> list[float | str]:
+def _http_failure(response: Seen | Written) -> Failure:
+    return Failure(str(response.status or NO_RESPONSE), response.detail)
+
+
+async def _run(lanes: Sequence[Request], duration_s: float, most: float) -> list[float | Failure]:
     """Let all lanes send for this time, or until `most` requests are sent. Returns a latency or an error for each."""
     loop = asyncio.get_running_loop()
     until_s = loop.time() + duration_s
-    found: list[float | str] = []
+    found: list[float | Failure] = []
     sent = 0
 
     async def client(request: Request) -> None:
@@ -485,7 +511,7 @@ async def _run(lanes: Sequence[Request], duration_s: float, most: float) -> list
         while loop.time() < until_s and sent < most:
             sent += 1
             found.append(await request())
-            if isinstance(found[-1], str):
+            if isinstance(found[-1], Failure):
                 await asyncio.sleep(FAILURE_PAUSE_S)
 
     await closed_loop(lanes, len(lanes), client)
