@@ -61,8 +61,9 @@ REQUESTS = [
 ]
 TRANSPORT_HEADERS = {"content-length", "transfer-encoding", "connection", "keep-alive", "date"}
 
-COMMANDS = ["put a 1", "get a", "scan", "delete a", "get a", "status", "config", "nodes", "verify", "settings"]
+COMMANDS = ["put a 1", "get a", "scan", "delete a", "get a", "status", "config", "nodes", "settings"]
 COMMANDS += ["version", "token create --role read --file tokens", "lab presets", "simulate --seeds 1"]
+COMMANDS += ["verify --timeout 0.5 --quiet 0.1"]  # finds the provisional entry of /replicate
 
 
 def fields(value, path=""):
@@ -211,7 +212,8 @@ def running_cluster(port):
         yield from routes(port)
         yield from responses(port)
         yield from redis_protocol(port)
-        for command in COMMANDS:
+        bench = f"bench --url http://127.0.0.1:{port} --clients 1 --duration 0.1"
+        for command in [*COMMANDS, *([bench, f"{bench} --quick"] if "bench" in cli.LABORATORY else [])]:
             output = json.loads(printed([*command.split(), "--json"]))
             yield from (f"output {command.partition(' --')[0]} {name}" for name in fields(output))
     finally:

@@ -19,7 +19,8 @@ import subprocess
 import sys
 import tarfile
 import tempfile
-from contextlib import closing
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 from tests.releases.workload import consecutive_ports, last_writes, observe, replay, request, write_history
@@ -51,7 +52,7 @@ Compaction.__init__ = lambda self, log, retention, *_: initialize(self, log, ret
 class Release:
     def __init__(self, commit: str, scratch: Path) -> None:
         self.scratch = scratch
-        source = subprocess.run(["git", "archive", commit, "src"], check=True, capture_output=True).stdout
+        source = subprocess.run(["git", "archive", commit, "src", "examples"], check=True, capture_output=True).stdout
         subprocess.run(["tar", "-x", "-C", scratch], input=source, check=True)
         if (scratch / "src/retinue/core/compaction.py").exists():
             (scratch / "src/sitecustomize.py").write_text(EARLY_CHECKPOINTS)
@@ -106,10 +107,29 @@ def record_cluster(release: Release) -> Path:
     return folder
 
 
-def record_results(release: Release) -> Path:
+@contextmanager
+def runs_with_violations(release: Release) -> Iterator[dict[str, str]]:
+    """Experiments on the naive server of the examples, which runs meanwhile."""
+    port = consecutive_ports(6)
+    urls = [f"http://127.0.0.1:{port + number}" for number in range(6)]
+    where = f"--url {urls[0]} --followers {','.join(urls[1:])} --dialect set --write-quorum 3 --seed 1"
+    command = [sys.executable, release.scratch / "examples" / "naive_server.py"]
+    with subprocess.Popen(command, env={"PORT": str(port), "MAX_DELAY_MS": "50"}, stdout=subprocess.PIPE) as server:
+        try:
+            server.stdout.readline()
+            yield {
+                "faults-naive": f"faults {where} --duration-s 1 --quiet-s 0.5 --probe-keys 5",
+                "quorum-naive": f"quorum {where} --writes 20 --max-delay-ms 50",
+            }
+        finally:
+            server.kill()
+
+
+def record_results(release: Release, more_runs: dict[str, str]) -> Path:
     folder = release.scratch / "recorded"
-    for name, words in (RUNS | OPTIONAL_RUNS).items():
-        if printed := release.retinue(f"lab {words} --json", check=name in RUNS):
+    for name, words in (RUNS | OPTIONAL_RUNS | more_runs).items():
+        printed = release.retinue(f"lab {words} --json", check=name in RUNS)
+        if printed or name not in OPTIONAL_RUNS:
             record = json.loads((release.scratch / json.loads(printed)["folder"] / "results.json").read_text())
             record["host"] |= {"cpu": "x86_64", "kernel": "Linux"}
             (folder / name).mkdir(parents=True)
@@ -134,7 +154,8 @@ def main(commit: str) -> None:
     with tempfile.TemporaryDirectory() as scratch:
         release = Release(commit, Path(scratch))
         pack(record_cluster(release), HERE / commit / "cluster.tar.xz")
-        pack(record_results(release), HERE / commit / "results.tar.xz")
+        with runs_with_violations(release) as runs:
+            pack(record_results(release, runs), HERE / commit / "results.tar.xz")
         interface = release.python(str(HERE / "interface.py"), str(consecutive_ports(2)))
         (HERE / commit / "interface.txt").write_text(interface)
 
