@@ -44,8 +44,9 @@ For readers who know Raft or Paxos
 | round of a strong read | read index | |
 | learner | learner, non-voting member | learner |
 
-Two things differ from Raft. Versions commit in any order, so that a slow message delays only itself. And a candidate
-need not have the best log: it collects what it lacks from the nodes that promise.
+Two things differ from Raft. Versions commit in any order, so that a slow message delays only itself
+(`commit_order.py` has the exceptions). And a candidate need not have the best log: it collects what it lacks from the
+nodes that promise.
 
 How it is written
 -----------------

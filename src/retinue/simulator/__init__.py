@@ -3,11 +3,11 @@
 How a run works (`simulation`):
 
 1. The seed draws a plan (`faults`): the write quorum, how bad the network is, and how often each fault happens.
-2. A cluster of six nodes starts (`cluster`). Each node steps the core (`node`), commits to a disk in memory (`disk`)
-   and sends messages (`network`). Everything happens in the order of one heap of actions (`virtual_time`). So a run
-   takes no longer than its computing, and a seed always gives the same run.
-3. Clients read and write (`clients`) while the faults happen. An oracle sees all disks at once and notes every broken
-   promise the moment it happens (`oracle`).
+2. A cluster of six nodes starts (`cluster`). Each node steps the core and the executor (`node`), commits to a disk in
+   memory (`disk`) and sends messages (`network`). Everything happens in the order of one heap of actions
+   (`virtual_time`). So a run takes no longer than its computing, and a seed always gives the same run.
+3. Clients read and write (`clients`, `pipelines`) while the faults happen. An oracle sees all disks at once and notes
+   every broken promise the moment it happens (`oracle`).
 4. All faults end. Six seconds of virtual time later, and more where delays are long, all nodes must hold the same.
    Then the checks of `retinue.checking` judge what the clients saw.
 
