@@ -109,7 +109,12 @@ def test_files(tmp_path: Path, content: str, encoding: str) -> None:
 
 @pytest.mark.parametrize(
     ("content", "message"),
-    [("port = 1\nport = 2", "contradict"), ('data_dir = "a', "not valid TOML"), ("quorum = 1", "write_quorum?")],
+    [
+        ("role = ''", "role= is not allowed"),
+        ("port = 1\nport = 2", "contradict"),
+        ('data_dir = "a', "not valid TOML"),
+        ("quorum = 1", "did you mean write_quorum"),
+    ],
 )
 def test_files_that_are_refused(tmp_path: Path, content: str, message: str) -> None:
     (tmp_path / "file").write_text(content)

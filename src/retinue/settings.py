@@ -515,7 +515,7 @@ def _read_file(file: Path) -> list[tuple[str, object]]:
             near = difflib.get_close_matches(name.lower(), [definition.name for definition in DEFINITIONS], 1)
             cure = f"did you mean {near[0]}?" if near else "see `retinue settings`."
             raise SettingsError(f"The settings file {file} has {name}, which is no setting: {cure}")
-    return [(name, value) for name, value in given if cleaned(value)]
+    return [(name, value) for name, value in given if cleaned(value) or not name.isupper()]
 
 
 def names_of(followers: int) -> tuple[str, ...]:
