@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import re
+import struct
 import time
 from pathlib import Path
 
 import pytest
 
-from retinue.resp.commands import COMMANDS, Command
+from retinue.resp.commands import COMMANDS, SUBCOMMANDS, Command
 from retinue.resp.door import NO_TOKENS
 from tests.resp.outside import VALKEY, outside_server, port_of
 from tests.resp.serving import Connect, Raw
@@ -149,11 +150,11 @@ CONVERSATION: list[tuple[str, str]] = [
     ("CLIENT SETINFO FOO 1", "-ERR Unrecognized option 'FOO'"),
     ("CLIENT NO-EVICT ON", "+OK"),
     ("CLIENT REPLY ON", "+OK"),
-    ("OBJECT FOO k", "-ERR unknown subcommand or wrong number of arguments for 'FOO'. Try OBJECT HELP."),
-    ("CLIENT FOO", "-ERR unknown subcommand or wrong number of arguments for 'FOO'. Try CLIENT HELP."),
+    ("OBJECT FOO k", "-ERR unknown subcommand 'FOO'. Try OBJECT HELP."),
+    ("CLIENT FOO", "-ERR unknown subcommand 'FOO'. Try CLIENT HELP."),
     ("CONFIG GET save", "*2\r\n$4\r\nsave\r\n$0\r\n"),
     ("CONFIG GET appendonly databases", "*4\r\n$10\r\nappendonly\r\n$2\r\nno\r\n$9\r\ndatabases\r\n$1\r\n1"),
-    ("CONFIG SET a b", "-ERR unknown subcommand or wrong number of arguments for 'SET'. Try CONFIG HELP."),
+    ("CONFIG SET a b", "-ERR unknown subcommand 'SET'. Try CONFIG HELP."),
     ("WAIT 0 0", ":0"),
     ("WAIT x 0", f"-{INT}"),
     ("WAIT 1 -1", "-ERR timeout is negative"),
@@ -195,8 +196,6 @@ OUR_OWN = {
     "SELECT 1": "one database",
     "INCRBYFLOAT c:i 1.5": "more digits",
     "MEMORY USAGE c:a": "other memory",
-    "OBJECT FOO k": "one sentence for an unknown subcommand and a wrong number of arguments",
-    "CLIENT FOO": "the same",
     "CONFIG GET appendonly databases": "one database",
     "CONFIG SET a b": "not there",
     "FLUSHALL a b": "not there",
@@ -223,8 +222,8 @@ def test_the_help_that_errors_name_is_there(talk: Raw, command: str) -> None:
     refused = talk(command, "FOO")
     assert refused.endswith(f"Try {command} HELP.".encode())
     shown = talk(*refused.decode().removesuffix(".").split()[-2:])
-    assert shown.startswith(b"*1\r\n$")
-    assert command.encode() in shown
+    assert shown.startswith(b"*")
+    assert f"\r\n+{command} ".encode() in shown
 
 
 def test_version_three_has_its_own_nulls_maps_sets_and_texts(talk: Raw) -> None:
@@ -293,6 +292,8 @@ def test_info_has_what_tools_look_at(talk: Raw) -> None:
     fields = dict(line.split(":", 1) for line in shown.split("\r\n") if ":" in line)
     assert fields["redis_version"].startswith("7.")
     assert fields["role"] == "master"
+    assert (fields["cluster_enabled"], fields["evicted_keys"]) == ("0", "0")
+    assert int(fields["arch_bits"]) == 8 * struct.calcsize("P")
     assert int(fields["used_memory"]) > 1_000_000
     assert int(fields["total_commands_processed"]) > 0
     assert int(fields["connected_clients"]) >= 1
@@ -330,12 +331,18 @@ def test_every_command_is_described(talk: Raw) -> None:
     assert [name for name in names if not re.search(rf"`{name}\b", page)] == []
 
 
-@pytest.mark.parametrize("known", COMMANDS.values(), ids=lambda known: known.name)
+EVERY_COMMAND = [known for table in (COMMANDS, *SUBCOMMANDS.values()) for known in table.values()]
+
+
+@pytest.mark.parametrize("known", EVERY_COMMAND, ids=lambda known: known.full_name)
 def test_a_wrong_number_of_arguments_is_told(talk: Raw, known: Command) -> None:
-    fewest = abs(known.arity) - 1
+    words = known.full_name.split("|")
+    fewest = abs(known.arity) - len(words)
     for count in {fewest - 1, fewest + 1 if known.arity > 0 else fewest - 1} - {-1}:
+        start = "EXECABORT Transaction discarded because of:" if known.name == "exec" else "ERR"
         assert (
-            talk(known.name, *["1"] * count) == b"-ERR wrong number of arguments for '%b' command" % known.name.encode()
+            talk(*words, *["1"] * count).decode()
+            == f"-{start} wrong number of arguments for '{known.full_name}' command"
         )
 
 

@@ -95,6 +95,7 @@ def test_a_tool_that_saves_the_keys_in_a_file_gets_them(start_leader: StartLeade
     assert tool("REPLCONF", "rdb-only", "1") == b"+OK"
     tool.send(b"SYNC\r\n")
     assert file_of(tool) == {b"k": (b"v", 0)}
+    assert tool.rest() == b""
 
 
 def test_a_copy_is_refused_where_it_could_not_be_read(alone: Served, connect: Connect) -> None:

@@ -67,7 +67,7 @@ def test_what_cannot_be_understood_ends_the_connection_with_the_error_of_redis(
     assert reading.held_bytes == 0
 
 
-@pytest.mark.parametrize("nothing", [b"*0\r\n*-1\r\n\r\n  \r\n", b"*0\r\n", b"*0\r\n*0\r\n", b"*-1\r\n", b"\r\n"])
+@pytest.mark.parametrize("nothing", [b"*0\r\n*-1\r\n\r\n  \r\n", b"*0\r\n", b"*0\r\n*0\r\n", b"*-10\r\n", b"\r\n"])
 def test_requests_of_no_arguments_are_passed_over(nothing: bytes) -> None:
     assert parser().feed(nothing) == []
     assert parser().feed(nothing + PING) == [[b"PING"]]

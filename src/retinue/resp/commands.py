@@ -1,7 +1,8 @@
 """Every Redis command of a node.
 
 To add a command, write one function here: its decorator says everything else. Name the command in docs/redis.md, and
-put examples of its replies into tests/resp/test_commands.py.
+put examples of its replies into tests/resp/test_commands.py. A subcommand is a function of its own, named as in
+Redis: `client|id`.
 
 A function takes the client and the arguments, the name of the command first. It returns
 
@@ -16,13 +17,13 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Callable
-from decimal import Decimal, InvalidOperation, localcontext
 from typing import TYPE_CHECKING, NamedTuple
 
 from retinue.core.messages import Change, Encoding, Kind
 from retinue.node.ttl import now_ms
 from retinue.resp import info, sentinel
 from retinue.resp.changes import Changes, Held, Steps, check_batch
+from retinue.resp.floats import add_floats, parse_float
 from retinue.resp.keys import PATTERN_LIMIT_BYTES, Pattern, find_all, find_some, key_of
 from retinue.resp.outside import MOST_AT_ONCE, OutsideReplica
 from retinue.resp.replies import (
@@ -65,10 +66,12 @@ class Command(NamedTuple):
     """One command.
 
     `arity` is the number of arguments with the name; a negative one is the least number. `role` is what a client
-    needs; a command that needs `WRITE` returns changes or steps. `summary` begins with the syntax.
+    needs; a command that needs `WRITE` returns changes or steps. `summary` begins with the syntax. `name` is the first
+    word of a request; `full_name` has the subcommand too.
     """
 
     name: str
+    full_name: str
     arity: int
     role: Role
     keys: tuple[int, int, int]
@@ -80,40 +83,76 @@ class Command(NamedTuple):
         if role < self.role:
             raise CommandError(f"NOPERM this user has no permissions to run the '{self.name}' command")
 
+    def takes(self, arguments: list[bytes]) -> bool:
+        """Whether a request has the right number of arguments."""
+        return len(arguments) == self.arity or len(arguments) >= -self.arity > 0
+
+    def keys_in(self, arguments: list[bytes]) -> list[bytes]:
+        """The keys among the arguments of a request."""
+        first, last, step = self.keys
+        return arguments[first : last + 1 or None : step] if first else []
+
 
 COMMANDS: dict[bytes, Command] = {}
+SUBCOMMANDS: dict[str, dict[bytes, Command]] = {}
 
 
 def command(names: str, arity: int, role: Role, keys: tuple[int, int, int] = NO_KEY) -> Callable[[Run], Run]:
     """Make a function the command of these names. The first line of its docstring is shown to clients."""
 
     def add(run: Run) -> Run:
-        for name in names.split():
+        for full_name in names.split():
+            name, _, subcommand = full_name.partition("|")
+            table = SUBCOMMANDS.setdefault(name, {}) if subcommand else COMMANDS
             summary = (run.__doc__ or "").partition("\n")[0]
-            COMMANDS[name.encode()] = Command(name, arity, role, keys, summary, run)
+            table[(subcommand or name).encode()] = Command(name, full_name, arity, role, keys, summary, run)
         return run
 
     return add
 
 
+# What a subscriber may send in version 2, where it could not tell other replies from messages.
+WHILE_SUBSCRIBED = frozenset({"subscribe", "psubscribe", "unsubscribe", "punsubscribe", "ping", "quit", "reset"})
+
+
 def find(client: RespConnection, arguments: list[bytes]) -> Command:
     """The command that a client asks for. Raises `CommandError` if it is not known or not allowed."""
+    found = client.fast_commands.get(arguments[0].lower())
+    # The fast path, with `Command.takes` inlined.
+    if found is not None and client.role >= found.role:  # noqa: SIM102
+        if len(arguments) == found.arity or len(arguments) >= -found.arity > 0:
+            return found
     found = COMMANDS.get(arguments[0].lower())
-    if found is not None and client.role >= found.role:
-        if len(arguments) != found.arity and not len(arguments) >= -found.arity > 0:
-            raise CommandError(f"ERR wrong number of arguments for '{found.name}' command")
-        return found
-    if client.role == PUBLIC:
+    if client.role == PUBLIC and (found is None or found.role != PUBLIC):
         raise CommandError("NOAUTH Authentication required.")
-    if found is not None:
-        found.allow(client.role)
-    client.door.calls["unknown"] += 1
+    if found is None:
+        client.door.calls["unknown"] += 1
+        raise _unknown_command(arguments)
+    found.allow(client.role)
+    if (found := _subcommand(found, arguments)) is None:
+        raise CommandError(f"ERR unknown subcommand '{_shown(arguments[1])}'. Try {word_of(arguments[0])} HELP.")
+    if not found.takes(arguments):
+        raise CommandError(f"ERR wrong number of arguments for '{found.full_name}' command")
+    if client.in_subscriber_mode and found.name not in WHILE_SUBSCRIBED:
+        raise CommandError(
+            f"ERR Can't execute '{found.full_name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are "
+            "allowed in this context"
+        )
+    return found
+
+
+def _subcommand(known: Command, words: list[bytes]) -> Command | None:
+    """The subcommand that the second word names, `None` if it is unknown; without one, the command itself."""
+    return SUBCOMMANDS[known.name].get(words[1].lower()) if known.name in SUBCOMMANDS and words[1:] else known
+
+
+def _unknown_command(arguments: list[bytes]) -> CommandError:
     given = ""
     for argument in arguments[1:]:
         if len(given) >= NAME_SHOWN_BYTES:
             break
         given += f"'{_shown(argument[: NAME_SHOWN_BYTES - len(given)])}' "
-    raise CommandError(f"ERR unknown command '{_shown(arguments[0])}', with args beginning with: {given}")
+    return CommandError(f"ERR unknown command '{_shown(arguments[0])}', with args beginning with: {given}")
 
 
 def _shown(raw: bytes) -> str:
@@ -137,21 +176,31 @@ def integer_of(raw: bytes, otherwise: str = NO_INTEGER) -> int:
     raise CommandError(otherwise)
 
 
+def integer_between(raw: bytes, least: int, most: int) -> int:
+    """A whole number within these bounds. Raises `CommandError`."""
+    if not least <= (number := integer_of(raw)) <= most:
+        raise CommandError(f"ERR value is out of range, value must between {least} and {most}")
+    return number
+
+
 def word_of(raw: bytes) -> str:
     """A word of a command's syntax, in capitals."""
     return raw.decode("latin-1").upper()
 
 
-def options_of(arguments: list[bytes], flags: tuple[str, ...], valued: tuple[str, ...]) -> dict[str, bytes]:
-    """The options that a client gives, each at most once: `flags` are empty, `valued` have a value."""
-    given: dict[str, bytes] = {}
+def options_of(arguments: list[bytes], flags: tuple[str, ...], valued: tuple[str, ...]) -> list[tuple[str, bytes]]:
+    """The options that a client gives, in order: `flags` are empty, `valued` have a value. Raises `CommandError`.
+
+    An option may be repeated, as in Redis; its last value counts.
+    """
+    given = []
     words = iter(arguments)
     for raw in words:
         word = word_of(raw)
         value = next(words, None) if word in valued else b""
-        if word in given or value is None or word not in flags + valued:
+        if value is None or word not in flags + valued:
             raise CommandError(SYNTAX_ERROR)
-        given[word] = value
+        given.append((word, value))
     return given
 
 
@@ -162,14 +211,12 @@ def limited(client: RespConnection, value: bytes) -> bytes:
     return value
 
 
-def other_subcommand(arguments: list[bytes]) -> bytes:
-    """HELP shows the syntax. Raises `CommandError` for an unknown subcommand, or a wrong number of arguments."""
-    name = word_of(arguments[0])
-    if word_of(arguments[1]) == "HELP" and len(arguments) == 2:
-        return strings([COMMANDS[arguments[0].lower()].summary])
-    raise CommandError(
-        f"ERR unknown subcommand or wrong number of arguments for '{_shown(arguments[1])}'. Try {name} HELP."
-    )
+@command("client config memory object", -2, READ)
+@command("client|help command|help config|help memory|help object|help", 2, READ)
+def help_(client: RespConnection, arguments: list[bytes]) -> bytes:
+    """HELP: lists the subcommands of this command."""
+    summaries = {known.summary for known in SUBCOMMANDS[arguments[0].lower().decode()].values()}
+    return array([status(summary) for summary in sorted(summaries)])
 
 
 # --- reading values ---
@@ -231,19 +278,18 @@ def ttl(client: RespConnection, arguments: list[bytes]) -> bytes:
     if row is None or not row.expires_ms:
         return integer(-2 if row is None else -1)
     unit_ms = _unit_ms(word)
-    if word.endswith("TTL"):
-        return integer((max(row.expires_ms - now_ms(), 0) + unit_ms // 2) // unit_ms)
-    return integer(row.expires_ms // unit_ms)
+    since_ms = now_ms() if word.endswith("TTL") else 0
+    return integer((max(row.expires_ms - since_ms, 0) + unit_ms // 2) // unit_ms)
 
 
-@command("object", -2, READ, (2, 2, 1))
+@command("object|encoding object|refcount object|idletime object|freq", 3, READ, (2, 2, 1))
 def object_(client: RespConnection, arguments: list[bytes]) -> bytes:
     """OBJECT ENCODING | REFCOUNT | IDLETIME | FREQ key: about the value of a key."""
     word = word_of(arguments[1])
-    if len(arguments) != 3 or word not in ("ENCODING", "REFCOUNT", "IDLETIME", "FREQ"):
-        return other_subcommand(arguments)
     if client.view.row(arguments[2]) is None:
         return NULLS[client.version]
+    if word == "FREQ":
+        raise CommandError("ERR An LFU maxmemory policy is not selected, access frequency not tracked.")
     return text("raw") if word == "ENCODING" else integer(word == "REFCOUNT")
 
 
@@ -251,11 +297,12 @@ def object_(client: RespConnection, arguments: list[bytes]) -> bytes:
 ROW_OVERHEAD_BYTES = 250
 
 
-@command("memory", -2, READ, (2, 2, 1))
+@command("memory|usage", -3, READ, (2, 2, 1))
 def memory(client: RespConnection, arguments: list[bytes]) -> bytes:
     """MEMORY USAGE key [SAMPLES n]: how much memory a key takes."""
-    if word_of(arguments[1]) != "USAGE" or len(arguments) not in (3, 5):
-        return other_subcommand(arguments)
+    # Only the elements of a collection are sampled, so any valid number gives the same reply.
+    if any(integer_of(raw) < 0 for _, raw in options_of(arguments[3:], (), ("SAMPLES",))):
+        raise CommandError(SYNTAX_ERROR)
     row = client.view.row(arguments[2])
     if row is None:
         return NULLS[client.version]
@@ -264,7 +311,7 @@ def memory(client: RespConnection, arguments: list[bytes]) -> bytes:
 
 # --- finding keys ---
 
-SCAN_COUNT = b"10"
+SCAN_COUNT = 10
 SCAN_COUNT_MAX = 100_000
 
 
@@ -280,10 +327,11 @@ def scan(client: RespConnection, arguments: list[bytes]) -> bytes | None:
     # A cursor is a number of 64 bits, as in Redis.
     if not arguments[1].isdigit() or len(arguments[1]) > 20 or (cursor := int(arguments[1])) >= 1 << 64:
         raise CommandError("ERR invalid cursor")
-    given = options_of(arguments[2:], (), ("MATCH", "COUNT", "TYPE"))
-    count = integer_of(given.get("COUNT", SCAN_COUNT))
-    if count < 1:
-        raise CommandError(SYNTAX_ERROR)
+    options = options_of(arguments[2:], (), ("MATCH", "COUNT", "TYPE"))
+    count, given = SCAN_COUNT, dict(options)
+    for word, raw in options:
+        if word == "COUNT" and (count := integer_of(raw)) < 1:
+            raise CommandError(SYNTAX_ERROR)
     pattern = Pattern(given.get("MATCH", b"*"))
     if word_of(given.get("TYPE", b"string")) != "STRING":
         return array([text("0"), array([])])
@@ -308,6 +356,9 @@ def randomkey(client: RespConnection, arguments: list[bytes]) -> bytes:
 
 _MOMENTS = ("EX", "PX", "EXAT", "PXAT")
 
+# Stands for every expiry time that has already passed when its command begins; 0 would mean "never".
+_PAST = 1
+
 
 def _unit_ms(word: str) -> int:
     """The unit of a command or option about expiry: those in milliseconds begin with a P."""
@@ -317,11 +368,16 @@ def _unit_ms(word: str) -> int:
 def moment_of(raw: bytes, word: str, name: bytes, *, positive: bool = True) -> int:
     """The wall-clock time in ms that `raw` means to the option or command `word`. Raises `CommandError` for others."""
     number = integer_of(raw)
-    moment = number * _unit_ms(word) + (0 if word.endswith("AT") else now_ms())
-    if (positive and number <= 0) or not INTEGER_MIN <= moment <= INTEGER_MAX:
+    given_ms, current_ms = number * _unit_ms(word), now_ms()
+    moment = given_ms + (0 if word.endswith("AT") else current_ms)
+    if (positive and number <= 0) or given_ms < INTEGER_MIN or moment > INTEGER_MAX:
         raise CommandError(f"ERR invalid expire time in '{word_of(name).lower()}' command")
-    # A moment before 1970 has passed like any other; 0 would mean "never".
-    return max(moment, 1)
+    return moment if moment > current_ms else _PAST
+
+
+def _with_expiry(held: Held, expires_ms: int) -> Held | None:
+    """The same value with another expiry time (0: none). A time in the past deletes it."""
+    return None if expires_ms == _PAST else held._replace(expires_ms=expires_ms)
 
 
 def _old(client: RespConnection, held: Held | None) -> bytes:
@@ -334,9 +390,12 @@ def set_(client: RespConnection, arguments: list[bytes]) -> Changes | Steps:
     key, value = key_of(arguments[1]), limited(client, arguments[2])
     if len(arguments) == 3:
         return (Change(_PUT, key, value),)
-    given = options_of(arguments[3:], ("NX", "XX", "GET", "KEEPTTL"), ("IFEQ", *_MOMENTS))
+    options = options_of(arguments[3:], ("NX", "XX", "GET", "KEEPTTL"), ("IFEQ", *_MOMENTS))
+    given = dict(options)
     timed = [word for word in _MOMENTS if word in given]
-    if len(timed) + ("KEEPTTL" in given) > 1 or len({"NX", "XX", "IFEQ"} & given.keys()) > 1:
+    # Unlike NX and XX, IFEQ may not be repeated.
+    conditions = ("NX" in given) + ("XX" in given) + [word for word, _ in options].count("IFEQ")
+    if len(timed) + ("KEEPTTL" in given) > 1 or conditions > 1:
         raise CommandError(SYNTAX_ERROR)
     expires_ms = moment_of(given[timed[0]], timed[0], arguments[0]) if timed else 0
     if len(given) == len(timed):
@@ -450,37 +509,20 @@ def incr(client: RespConnection, arguments: list[bytes]) -> Steps:
     return Steps([key_of(arguments[1])], step)
 
 
-# More than Redis keeps, so that whole numbers of 64 bits stay exact.
-FLOAT_DIGITS = 34
-
-
 @command("incrbyfloat", 3, WRITE, ONE_KEY)
 def incrbyfloat(client: RespConnection, arguments: list[bytes]) -> Steps:
     """INCRBYFLOAT key number: adds a decimal number."""
-    amount = _decimal(arguments[2])
+    amount = parse_float(arguments[2])
 
     def step(held: Held | None) -> tuple[bytes, Held | None]:
         before = held or Held(b"0")
         try:
-            with localcontext(prec=FLOAT_DIGITS):
-                shown = f"{_decimal(before.value) + amount:f}"
+            value = limited(client, add_floats(parse_float(before.value), amount))
         except CommandError as failed:
             return error(str(failed)), held
-        value = (shown.rstrip("0").rstrip(".") if "." in shown else shown).encode()
         return bulk(value), before._replace(value=value)
 
     return Steps([key_of(arguments[1])], step)
-
-
-def _decimal(raw: bytes) -> Decimal:
-    try:
-        number = Decimal(raw.decode("ascii"))
-    except (InvalidOperation, UnicodeDecodeError):
-        number = Decimal("NaN")
-    # A double has no number beyond this either; and it would be written with as many digits.
-    if not number.is_finite() or abs(number.adjusted()) > 300 or raw != raw.strip() or b"_" in raw:
-        raise CommandError("ERR value is not a valid float")
-    return number
 
 
 # --- when a value expires ---
@@ -489,14 +531,15 @@ def _decimal(raw: bytes) -> Decimal:
 @command("expire pexpire expireat pexpireat", -3, WRITE, ONE_KEY)
 def expire(client: RespConnection, arguments: list[bytes]) -> Steps:
     """[P]EXPIRE key time [NX | XX | GT | LT]: a value expires after this time. [P]EXPIREAT: at this time since 1970."""
-    moment = moment_of(arguments[2], word_of(arguments[0]), arguments[0], positive=False)
     given = set(map(word_of, arguments[3:]))
-    for word in sorted(given - {"NX", "XX", "GT", "LT"}):
-        raise CommandError(f"ERR Unsupported option {word}")
+    for raw in arguments[3:]:
+        if word_of(raw) not in ("NX", "XX", "GT", "LT"):
+            raise CommandError(f"ERR Unsupported option {_shown(raw)}")
     if "NX" in given and len(given) > 1:
         raise CommandError("ERR NX and XX, GT or LT options at the same time are not compatible")
     if {"GT", "LT"} <= given:
         raise CommandError("ERR GT and LT options at the same time are not compatible")
+    moment = moment_of(arguments[2], word_of(arguments[0]), arguments[0], positive=False)
 
     def step(held: Held | None) -> tuple[bytes, Held | None]:
         if held is None:
@@ -508,7 +551,7 @@ def expire(client: RespConnection, arguments: list[bytes]) -> Steps:
             or ("GT" in given and (not before or moment <= before))
             or ("LT" in given and before and moment >= before)
         )
-        return (ZERO, held) if refused else (ONE, held._replace(expires_ms=moment))
+        return (ZERO, held) if refused else (ONE, _with_expiry(held, moment))
 
     return Steps([key_of(arguments[1])], step)
 
@@ -526,15 +569,15 @@ def persist(client: RespConnection, arguments: list[bytes]) -> Steps:
 @command("getex", -2, WRITE, ONE_KEY)
 def getex(client: RespConnection, arguments: list[bytes]) -> Steps:
     """GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]: returns a value and sets when it expires."""
-    given = options_of(arguments[2:], ("PERSIST",), _MOMENTS)
+    given = dict(options_of(arguments[2:], ("PERSIST",), _MOMENTS))
     if len(given) > 1:
         raise CommandError(SYNTAX_ERROR)
     moments = [0 if word == "PERSIST" else moment_of(raw, word, arguments[0]) for word, raw in given.items()]
 
     def step(held: Held | None) -> tuple[bytes, Held | None]:
-        if held is None or moments in ([], [held.expires_ms]):
+        if held is None or not moments or not (moments[0] or held.expires_ms):
             return _old(client, held), held
-        return bulk(held.value), held._replace(expires_ms=moments[0])
+        return bulk(held.value), _with_expiry(held, moments[0])
 
     return Steps([key_of(arguments[1])], step)
 
@@ -627,12 +670,12 @@ def wait(client: RespConnection, arguments: list[bytes]) -> None:
 @command("waitaof", 4, READ)
 def waitaof(client: RespConnection, arguments: list[bytes]) -> None:
     """WAITAOF numlocal numreplicas timeout: as WAIT, because followers acknowledge only what is on their disks."""
-    local, on_disk = integer_of(arguments[1]), not client.node.settings.memory
-    if not 0 <= local <= 1:
-        raise CommandError("ERR value is out of range, value must between 0 and 1")
+    local, on_disk = integer_between(arguments[1], 0, 1), not client.node.settings.memory
+    not_positive = "ERR value is out of range, must be positive"
+    if (needed := integer_of(arguments[2], not_positive)) < 0:
+        raise CommandError(not_positive)
     if local and not on_disk:
         raise CommandError("ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.")
-    needed = integer_of(arguments[2])
     _wait(client, arguments, needed, lambda copies: array([integer(on_disk), integer(copies)]))
 
 
@@ -648,15 +691,33 @@ def _wait(client: RespConnection, arguments: list[bytes], needed: int, reply: Ca
     client.wait_for_followers(needed, timeout_ms, reply)
 
 
-@command("replconf", -3, READ)
+@command("replconf", -1, READ)
 def replconf(client: RespConnection, arguments: list[bytes]) -> bytes:
     """REPLCONF option value [option value ...]: what a server says of itself that copies this node."""
-    if word_of(arguments[1]) == "ACK":
-        if client.outside_replica is not None:
-            client.outside_replica.has_loaded.set()
-        return b""
-    given = list(zip(map(word_of, arguments[1::2]), map(word_of, arguments[2::2]), strict=False))
-    client.reads_to_mark |= ("CAPA", "EOF") in given
+    if len(arguments) % 2 == 0:
+        raise CommandError(SYNTAX_ERROR)
+    for option, value in zip(arguments[1::2], arguments[2::2], strict=True):
+        match word_of(option):
+            case "ACK":
+                if client.outside_replica is not None:
+                    client.outside_replica.has_loaded.set()
+                return b""
+            case "GETACK":  # Only a primary may ask; Redis sends anyone else no reply.
+                return b""
+            case "CAPA":
+                client.reads_to_mark |= word_of(value) == "EOF"
+            case "RDB-ONLY":
+                client.rdb_only = bool(integer_between(value, 0, 1))
+            case "RDB-FILTER-ONLY":
+                raise CommandError(f"ERR Unsupported rdb-filter-only option: {_shown(value)}")
+            case "RDB-NO-COMPRESS" | "RDB-NO-CHECKSUM":  # The file never has either.
+                integer_between(value, 0, 1)
+            case "LISTENING-PORT":
+                integer_of(value)
+            case "IP-ADDRESS" | "VERSION":  # These and the port describe the replica, and ask for nothing.
+                pass
+            case _:
+                raise CommandError(f"ERR Unrecognized REPLCONF option: {_shown(option)}")
     return OK
 
 
@@ -691,8 +752,12 @@ def sentinel_(client: RespConnection, arguments: list[bytes]) -> bytes | None:
         return text(client.node.replica.node_id)
     if word == "MASTERS" and not given:
         return sentinel.ask(client, sentinel.masters)
+    if word == "HELP" and not given:
+        return strings([COMMANDS[b"sentinel"].summary])
     if word not in sentinel.ABOUT_MASTER or len(given) != 1:
-        return other_subcommand(arguments)
+        raise CommandError(
+            f"ERR unknown subcommand or wrong number of arguments for '{_shown(arguments[1])}'. Try SENTINEL HELP."
+        )
     if given[0] == sentinel.MASTER.encode():
         return sentinel.ask(client, sentinel.ABOUT_MASTER[word])
     if word == "GET-MASTER-ADDR-BY-NAME":
@@ -716,13 +781,19 @@ def readonly(client: RespConnection, arguments: list[bytes]) -> bytes:
 @command("subscribe psubscribe", -2, READ)
 def subscribe(client: RespConnection, arguments: list[bytes]) -> bytes:
     """SUBSCRIBE channel [channel ...], PSUBSCRIBE pattern [pattern ...]: tells when the leader changes."""
-    return sentinel.subscribe(client, arguments[0].lower(), arguments[1:])
+    try:
+        return sentinel.subscribe(client, arguments[0].lower(), arguments[1:])
+    finally:
+        client.update_fast_paths()
 
 
 @command("unsubscribe punsubscribe", -1, READ)
 def unsubscribe(client: RespConnection, arguments: list[bytes]) -> bytes:
     """UNSUBSCRIBE [channel ...], PUNSUBSCRIBE [pattern ...]: ends subscriptions."""
-    return sentinel.unsubscribe(client, arguments[0].lower(), arguments[1:])
+    try:
+        return sentinel.unsubscribe(client, arguments[0].lower(), arguments[1:])
+    finally:
+        client.update_fast_paths()
 
 
 # --- connections ---
@@ -733,6 +804,8 @@ def ping(client: RespConnection, arguments: list[bytes]) -> bytes:
     """PING [message]: returns PONG, or the message."""
     if len(arguments) > 2:
         raise CommandError("ERR wrong number of arguments for 'ping' command")
+    if client.in_subscriber_mode:
+        return array([text("pong"), bulk(b"".join(arguments[1:]))])
     return b"+PONG\r\n" if len(arguments) == 1 else bulk(arguments[1])
 
 
@@ -745,7 +818,7 @@ def echo(client: RespConnection, arguments: list[bytes]) -> bytes:
 @command("select", 2, READ)
 def select(client: RespConnection, arguments: list[bytes]) -> bytes:
     """SELECT 0: chooses the only database."""
-    if integer_of(arguments[1]) != 0:
+    if integer_between(arguments[1], -(1 << 31), (1 << 31) - 1) != 0:
         raise CommandError("ERR DB index is out of range")
     return OK
 
@@ -767,6 +840,8 @@ def reset(client: RespConnection, arguments: list[bytes]) -> bytes:
 @command("auth", -2, PUBLIC)
 def auth(client: RespConnection, arguments: list[bytes]) -> bytes:
     """AUTH [user] token: shows a token."""
+    if len(arguments) > 3:
+        raise CommandError(SYNTAX_ERROR)
     client.show(arguments[1] if len(arguments) == 3 else None, arguments[-1])
     return OK
 
@@ -779,16 +854,18 @@ def hello(client: RespConnection, arguments: list[bytes]) -> bytes:
         version = integer_of(arguments[1], "ERR Protocol version is not an integer or out of range")
         if version not in (2, 3):
             raise CommandError("NOPROTO unsupported protocol version")
-    options = arguments[2:]
+    options, credentials = arguments[2:], None
     while options:
         option = options.pop(0)
         word = word_of(option)
         if word == "AUTH" and len(options) > 1:
-            client.show(options.pop(0), options.pop(0))
+            credentials = options.pop(0), options.pop(0)
         elif word == "SETNAME" and options:
             name = _client_word(options.pop(0), "Client names")
         else:
             raise CommandError(f"ERR Syntax error in HELLO option '{_shown(option)}'")
+    if credentials is not None:
+        client.show(*credentials)
     if client.role == PUBLIC:
         raise CommandError(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH "
@@ -796,6 +873,7 @@ def hello(client: RespConnection, arguments: list[bytes]) -> bytes:
             "same time"
         )
     client.version, client.name = version, name
+    client.update_fast_paths()
     facts = {
         "server": text("redis"),
         "version": text(info.REDIS_VERSION),
@@ -808,38 +886,76 @@ def hello(client: RespConnection, arguments: list[bytes]) -> bytes:
     return mapping(version, facts)
 
 
-@command("client", -2, READ)
-def client_(client: RespConnection, arguments: list[bytes]) -> bytes:
-    """CLIENT ID, INFO, LIST, GETNAME, SETNAME name, SETINFO option text, NO-EVICT ON, NO-TOUCH ON or REPLY ON."""
-    word, given = word_of(arguments[1]), arguments[2:]
-    if word == "LIST":
-        return page(client.version, "".join([each.described() for each in client.door.connections.values()]))
-    match word, len(given):
-        case "ID", 0:
-            return integer(client.number)
-        case "INFO", 0:
-            return page(client.version, client.described())
-        case "GETNAME", 0:
-            return text(client.name) if client.name else NULLS[client.version]
-        case "SETNAME", 1:
-            client.name = _client_word(given[0], "Client names")
-            return OK
-        case "SETINFO", 2:
-            return _set_info(client, given)
-        case "NO-EVICT" | "NO-TOUCH", 1 if word_of(given[0]) in ("ON", "OFF"):
-            return OK
-        case "REPLY", 1:
-            if word_of(given[0]) != "ON":
-                raise CommandError("ERR every command is answered here: CLIENT REPLY takes ON only")
-            return OK
-    return other_subcommand(arguments)
+@command("client|id", 2, READ)
+def client_id(client: RespConnection, arguments: list[bytes]) -> bytes:
+    """CLIENT ID: the number of this connection."""
+    return integer(client.number)
 
 
-def _set_info(client: RespConnection, given: list[bytes]) -> bytes:
-    option, value = word_of(given[0]), _client_word(given[1], word_of(given[0]).lower())
+@command("client|info", 2, READ)
+def client_info(client: RespConnection, arguments: list[bytes]) -> bytes:
+    """CLIENT INFO: describes this connection."""
+    return page(client.version, client.described())
+
+
+# The flag in CLIENT LIST of each type of client. No connection is to a primary: nodes replicate on another port.
+CLIENT_TYPES = {"NORMAL": "N", "PUBSUB": "P", "REPLICA": "S", "SLAVE": "S", "MASTER": "M", "PRIMARY": "M"}
+
+
+@command("client|list", -2, READ)
+def client_list(client: RespConnection, arguments: list[bytes]) -> bytes:
+    """CLIENT LIST [TYPE NORMAL | PUBSUB | REPLICA | MASTER] or [ID id [id ...]]: describes connections."""
+    connections = client.door.connections
+    word, given = word_of(b"".join(arguments[2:3])), arguments[3:]
+    if len(arguments) == 2:
+        listed = list(connections.values())
+    elif word == "TYPE" and len(given) == 1:
+        if (flag := CLIENT_TYPES.get(word_of(given[0]))) is None:
+            raise CommandError(f"ERR Unknown client type '{_shown(given[0])}'")
+        listed = [each for each in connections.values() if each.type_flag == flag]
+    elif word == "ID" and given:
+        numbers = dict.fromkeys([integer_of(raw, "ERR Invalid client ID") for raw in given])
+        listed = [connections[number] for number in numbers if number in connections]
+    else:
+        raise CommandError(SYNTAX_ERROR)
+    return page(client.version, "".join([each.described() for each in listed]))
+
+
+@command("client|getname", 2, READ)
+def client_getname(client: RespConnection, arguments: list[bytes]) -> bytes:
+    """CLIENT GETNAME: the name of this connection."""
+    return text(client.name) if client.name else NULLS[client.version]
+
+
+@command("client|setname", 3, READ)
+def client_setname(client: RespConnection, arguments: list[bytes]) -> bytes:
+    """CLIENT SETNAME name: names this connection."""
+    client.name = _client_word(arguments[2], "Client names")
+    return OK
+
+
+@command("client|setinfo", 4, READ)
+def client_setinfo(client: RespConnection, arguments: list[bytes]) -> bytes:
+    """CLIENT SETINFO LIB-NAME | LIB-VER text: names the client library."""
+    option = word_of(arguments[2])
     if option not in client.library:
-        raise CommandError(f"ERR Unrecognized option '{_shown(given[0])}'")
-    client.library[option] = value
+        raise CommandError(f"ERR Unrecognized option '{_shown(arguments[2])}'")
+    client.library[option] = _client_word(arguments[3], _shown(arguments[2]))
+    return OK
+
+
+@command("client|no-evict client|no-touch", 3, READ)
+def client_no_evict(client: RespConnection, arguments: list[bytes]) -> bytes:
+    """CLIENT NO-EVICT | NO-TOUCH ON | OFF: change nothing, because there is no eviction policy."""
+    options_of(arguments[2:], ("ON", "OFF"), ())
+    return OK
+
+
+@command("client|reply", 3, READ)
+def client_reply(client: RespConnection, arguments: list[bytes]) -> bytes:
+    """CLIENT REPLY ON: changes nothing; OFF and SKIP are refused."""
+    if "ON" not in dict(options_of(arguments[2:], ("ON", "OFF", "SKIP"), ())):
+        raise CommandError("ERR every command is answered here: CLIENT REPLY takes ON only")
     return OK
 
 
@@ -858,17 +974,17 @@ def info_(client: RespConnection, arguments: list[bytes]) -> bytes:
     return page(client.version, info.sections(client.door, {word_of(raw).lower() for raw in arguments[1:]}))
 
 
-@command("config", -2, READ)
+@command("config|get", -3, READ)
 def config(client: RespConnection, arguments: list[bytes]) -> bytes:
     """CONFIG GET pattern [pattern ...]: settings, as clients of Redis ask for them."""
-    if word_of(arguments[1]) != "GET" or len(arguments) < 3:
-        return other_subcommand(arguments)
     if sum(map(len, arguments)) + len(arguments) > PATTERN_LIMIT_BYTES:
         raise CommandError(f"ERR the patterns have more than {PATTERN_LIMIT_BYTES} bytes")
     patterns = [Pattern(raw.lower()) for raw in arguments[2:]]
     known = info.redis_settings(client.door)
     wanted = [name for name in known if any(pattern.fits(name.encode()) for pattern in patterns)]
-    return mapping(client.version, {name: text(known[name]) for name in wanted})
+    # A setting that is asked for by name comes back in the client's spelling.
+    spellings = {_shown(raw.lower()): _shown(raw) for raw in arguments[2:]}
+    return mapping(client.version, {spellings.get(name, name): text(known[name]) for name in wanted})
 
 
 @command("time", 1, READ)
@@ -878,31 +994,92 @@ def time_(client: RespConnection, arguments: list[bytes]) -> bytes:
     return strings([str(seconds), str(microseconds)])
 
 
+def _named(name: bytes) -> Command | None:
+    """The command with this full name."""
+    words = name.lower().split(b"|")
+    known = COMMANDS.get(words[0])
+    found = None if known is None else _subcommand(known, words)
+    return found if found is not None and found.full_name.encode() == name.lower() else None
+
+
 @command("command", -1, READ)
-def command_(client: RespConnection, arguments: list[bytes]) -> bytes:
-    """COMMAND [COUNT | LIST | INFO [name ...] | DOCS [name ...]]: the commands of this node."""
-    word = word_of(arguments[1]) if len(arguments) > 1 else "INFO"
-    wanted = [COMMANDS.get(raw.lower()) for raw in arguments[2:] or COMMANDS]
-    if word == "COUNT" and len(arguments) == 2:
-        return integer(len(COMMANDS))
-    if word == "LIST" and len(arguments) == 2:
-        return strings([known.name for known in COMMANDS.values()])
-    if word == "INFO":
-        return array([NULLS[client.version] if known is None else _facts(client, known) for known in wanted])
-    if word == "DOCS":
-        shown = {
-            known.name: {"summary": known.summary, "since": "1.0.0", "group": "generic"} for known in wanted if known
-        }
-        docs = {
-            name: mapping(client.version, {key: text(facts[key]) for key in facts}) for name, facts in shown.items()
-        }
-        return mapping(client.version, docs)
-    return other_subcommand(arguments)
+@command("command|info", -2, READ)
+def command_info(client: RespConnection, arguments: list[bytes]) -> bytes:
+    """COMMAND [INFO [name ...]]: the arity, flags and key positions of commands."""
+    wanted = map(_named, arguments[2:] or COMMANDS)
+    return array([NULLS[client.version] if known is None else _facts(client, known) for known in wanted])
+
+
+@command("command|count", 2, READ)
+def command_count(client: RespConnection, arguments: list[bytes]) -> bytes:
+    """COMMAND COUNT: the number of commands."""
+    return integer(len(COMMANDS))
+
+
+@command("command|list", -2, READ)
+def command_list(client: RespConnection, arguments: list[bytes]) -> bytes:
+    """COMMAND LIST [FILTERBY PATTERN pattern | MODULE name]: the names of commands and subcommands."""
+    names = [known.full_name for table in (COMMANDS, *SUBCOMMANDS.values()) for known in table.values()]
+    match [word_of(raw) for raw in arguments[2:]]:
+        case []:
+            return strings(names)
+        case ["FILTERBY", "PATTERN", _]:
+            pattern = Pattern(arguments[4].lower())
+            return strings([name for name in names if pattern.fits(name.encode())])
+        case ["FILTERBY", "MODULE", _]:
+            return array([])
+    raise CommandError(SYNTAX_ERROR)
+
+
+@command("command|getkeys", -3, READ)
+def command_getkeys(client: RespConnection, arguments: list[bytes]) -> bytes:
+    """COMMAND GETKEYS command [argument ...]: the keys among the arguments of a request."""
+    request = arguments[2:]
+    known = COMMANDS.get(request[0].lower())
+    if known is None or (known := _subcommand(known, request)) is None:
+        raise CommandError("ERR Invalid command specified")
+    if known.keys == NO_KEY:
+        raise CommandError("ERR The command has no key arguments")
+    if not known.takes(request):
+        raise CommandError("ERR Invalid number of arguments specified for command")
+    return array([bulk(key) for key in known.keys_in(request)])
+
+
+@command("command|docs", -2, READ)
+def command_docs(client: RespConnection, arguments: list[bytes]) -> bytes:
+    """COMMAND DOCS [name ...]: a summary of each command."""
+    constant = {"since": text("1.0.0"), "group": text("generic")}
+    wanted = filter(None, map(_named, arguments[2:] or COMMANDS))
+    docs = {each.full_name: mapping(client.version, {"summary": text(each.summary), **constant}) for each in wanted}
+    return mapping(client.version, docs)
+
+
+# They read keys without naming any.
+_KEYSPACE_READS = frozenset({"keys", "scan", "dbsize", "randomkey"})
 
 
 def _facts(client: RespConnection, known: Command) -> bytes:
-    kind = "write" if known.role == WRITE else "readonly"
-    category = "@write" if known.role == WRITE else "@read"
-    flags, categories = statuses(client.version, [kind, "fast"]), statuses(client.version, [category])
-    numbers = [integer(number) for number in known.keys]
-    return array([text(known.name), integer(known.arity), flags, *numbers, categories, array([]), array([]), array([])])
+    """The entry of COMMAND INFO. Clients send a command to a replica if it is `readonly`."""
+    flags, categories = [], []
+    if known.role == WRITE:
+        flags, categories = ["write"], ["@write"]
+    elif known.name in _KEYSPACE_READS or (known.keys != NO_KEY and known.name != "watch"):
+        flags, categories = ["readonly"], ["@read"]
+    if known.name not in NOT_INSIDE:
+        flags.append("fast")
+    return array(
+        [
+            text(known.full_name),
+            integer(known.arity),
+            statuses(client.version, flags),
+            *map(integer, known.keys),
+            statuses(client.version, categories),
+            array([]),
+            array([]),
+            array([_facts(client, each) for each in SUBCOMMANDS.get(known.full_name, {}).values()]),
+        ]
+    )
+
+
+# What `find` may return without looking at a subcommand.
+FAST_COMMANDS = {word: known for word, known in COMMANDS.items() if known.name not in SUBCOMMANDS}

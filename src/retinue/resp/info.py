@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import resource
+import sys
 import time
 from collections.abc import Callable, Collection
 from pathlib import Path
@@ -59,10 +60,13 @@ def role(node: Node) -> bytes:
 
 def _server(door: RespDoor) -> Section:
     uptime_s = int(time.monotonic() - door.node.started_s)
+    system = os.uname()
     return {
         "redis_version": REDIS_VERSION,
         "redis_mode": "standalone",
         "retinue_version": __version__,
+        "os": f"{system.sysname} {system.release} {system.machine}",
+        "arch_bits": sys.maxsize.bit_length() + 1,
         "process_id": os.getpid(),
         "run_id": door.node.replica.node_id,
         "tcp_port": door.port,
@@ -76,19 +80,25 @@ def _clients(door: RespDoor) -> Section:
     return {
         "connected_clients": len(door.connections),
         "maxclients": door.settings.max_connections,
+        "pubsub_clients": sum([bool(client.subscriptions) for client in door.connections.values()]),
+        "tracking_clients": 0,
         "blocked_clients": sum([client.waiting is not None for client in door.connections.values()]),
     }
 
 
 def _memory(door: RespDoor) -> Section:
     used = int(Path("/proc/self/statm").read_text(encoding="ascii").split()[1]) * _PAGE_BYTES
-    peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
+    peak = max(resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024, used)
     return {
         "used_memory": used,
         "used_memory_human": f"{used / 1_048_576:.2f}M",
         "used_memory_rss": used,
-        "used_memory_peak": max(peak, used),
+        "used_memory_rss_human": f"{used / 1_048_576:.2f}M",
+        "used_memory_peak": peak,
+        "used_memory_peak_human": f"{peak / 1_048_576:.2f}M",
+        "mem_fragmentation_ratio": "1.00",  # By definition `used_memory_rss` over `used_memory`.
         "maxmemory": 0,
+        "maxmemory_human": "0B",
         "maxmemory_policy": "noeviction",
     }
 
@@ -104,6 +114,7 @@ def _persistence(door: RespDoor) -> Section:
     return {
         "loading": int(loading),
         **({"loading_eta_seconds": TAKEOVER_S} if loading else {}),
+        "async_loading": 0,
         "rdb_bgsave_in_progress": 0,
         "aof_enabled": int(not door.settings.memory),
         "aof_rewrite_in_progress": 0,
@@ -112,12 +123,17 @@ def _persistence(door: RespDoor) -> Section:
 
 
 def _stats(door: RespDoor) -> Section:
+    subscriptions = {each for client in door.connections.values() for each in client.subscriptions}
+    patterns = sum([kind == b"pmessage" for kind, _ in subscriptions])
     return {
         "total_connections_received": door.accepted,
         "total_commands_processed": door.commands_processed,
         "instantaneous_ops_per_sec": round(door.commands_per_s),
         "rejected_connections": door.refused,
         "expired_keys": door.node.expiry.deleted,
+        "evicted_keys": 0,
+        "pubsub_channels": len(subscriptions) - patterns,
+        "pubsub_patterns": patterns,
     }
 
 
@@ -136,7 +152,9 @@ def _replication(door: RespDoor) -> Section:
             "master_port": port,
             "master_link_status": "up" if replica.leader is not None and replica.readiness.ready else "down",
             "slave_repl_offset": replica.log.trusted,
+            "master_sync_in_progress": int(replica.leader is not None and not replica.readiness.ready),
             "slave_read_only": 1,
+            "connected_slaves": 0,
         }
     return shown | {
         "master_replid": replica.cluster_id,
@@ -165,6 +183,8 @@ _SECTIONS: dict[str, Callable[[RespDoor], Section]] = {
     "Stats": _stats,
     "Replication": _replication,
     "CPU": _cpu,
+    "Modules": lambda _: {},
+    "Cluster": lambda _: {"cluster_enabled": 0},
     "Keyspace": _keyspace,
 }
 
@@ -187,12 +207,14 @@ def redis_settings(door: RespDoor) -> dict[str, str]:
         "appendfsync": {"FULL": "always", "NORMAL": "everysec", "OFF": "no"}[settings.synchronous],
         "appendonly": "no" if settings.memory else "yes",
         "bind": settings.host,
+        "cluster-enabled": "no",
         "databases": "1",
         "dir": "" if settings.memory else str(settings.data_dir),
         "maxclients": str(settings.max_connections),
         "maxmemory": "0",
         "maxmemory-policy": "noeviction",
         "min-replicas-to-write": str(door.node.write_quorum),
+        "notify-keyspace-events": "",
         "port": str(door.port),
         "proto-max-bulk-len": str(settings.value_limit_bytes),
         "save": "",

@@ -70,9 +70,10 @@ class OutsideReplica:
         log.info("the server at %s copies this node: %d keys", client.address, len(self._rows))
         try:
             await self._send_file()
-            await self.has_loaded.wait()
-            log.info("the server at %s has the keys, and is told all changes from now on", client.address)
-            await self._send_changes()
+            if not client.rdb_only:
+                await self.has_loaded.wait()
+                log.info("the server at %s has the keys, and is told all changes from now on", client.address)
+                await self._send_changes()
         except RetinueError as error:
             log.warning("the server at %s must copy this node anew: %s", client.address, error.detail)
         except Exception:

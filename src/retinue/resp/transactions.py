@@ -56,6 +56,11 @@ class Transaction:
         self.held_bytes += size_bytes
 
     @property
+    def queued(self) -> int:
+        """The number of queued commands."""
+        return len(self._commands)
+
+    @property
     def writes(self) -> bool:
         """Whether one of the commands may write."""
         return any(command.role is Role.WRITE for command, _ in self._commands)
@@ -64,8 +69,7 @@ class Transaction:
         """The keys that are watched, or named by a command."""
         keys = dict.fromkeys(self._watched.versions)
         for command, arguments in self._commands:
-            first, last, step = command.keys
-            for raw in arguments[first : last + 1 or None : step] if first else ():
+            for raw in command.keys_in(arguments):
                 with suppress(CommandError):  # The command will reply with this error.
                     keys[key_of(raw)] = None
         return list(keys)
