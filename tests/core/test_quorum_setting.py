@@ -15,7 +15,7 @@ ELECTIONS = Limits(failover_ms=1500)
 def restarted(quorum: int, *absent: str, limits: Limits | None = None) -> Cluster:
     """The cluster had the write quorum 3; all nodes but the absent ones have started again."""
     nodes = Cluster(limits=limits)
-    nodes.propose(write(1))
+    nodes.propose(write(1, request_id="first"))
     nodes.advance(100, 3)
     nodes.stop(L, *FOLLOWERS)
     nodes.start(*(name for name in FOLLOWERS if name not in absent))
@@ -48,6 +48,14 @@ def test_without_the_followers_for_it_writes_are_refused_and_the_leader_is_not_r
     nodes.assert_refused(2, Reason.NO_QUORUM)
     assert (nodes.result(2).required, nodes.result(2).reach.missing) == (5, (F5,))
     assert (nodes[L].role, nodes[L].promised) == ("leader", epoch)
+
+
+def test_the_retry_of_a_committed_write_gets_its_result_while_new_writes_are_refused():
+    nodes = restarted(5, F5)
+    nodes.propose(write(2, request_id="first"), write(3, request_id="new"))
+    assert (nodes.result(2).replayed, nodes.result(2).version) == (True, 1)
+    nodes.assert_committed(2)
+    nodes.assert_refused(3, Reason.NO_QUORUM)
 
 
 def test_a_write_during_recovery_is_not_committed_at_the_old_quorum() -> None:

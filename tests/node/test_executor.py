@@ -19,7 +19,7 @@ from retinue.core.messages import (
     Special,
 )
 from retinue.core.replica import Limits
-from retinue.node.batch import FULL_BYTES
+from retinue.node.batch import FULL_BYTES, PIPELINE_BYTES
 from retinue.node.commands import Lane, SoloWrite
 from retinue.node.executor import STEP_KEYS, Executor
 from retinue.node.linger import AGAIN_MOST_S
@@ -154,9 +154,25 @@ def test_a_command_waits_for_a_pending_write_holds_its_keys_and_lets_others_pass
     assert bench.step() == [[("n", "6"), ("n", "0")]]
 
 
+def test_blind_writes_wait_for_one_command_only_however_many_wait_for_their_key():
+    bench = Bench(silent())
+    bench.fast("k")
+    bench.step()
+    for number in range(3):
+        bench.solo("k", ("k", Condition(present=True)), value=b"if %d" % number)
+        bench.solo("k", value=b"blind")
+    assert bench.step() == []
+    bench.cluster.ack(QUORUM, 1)
+    assert [value for ((_, value),) in bench.step()] == ["if 0", "blind", "blind", "blind"]
+    bench.solo("k", value=b"blind")
+    assert bench.step() == []
+    bench.cluster.ack(QUORUM, 2, 3, 4, 5)
+    assert [value for ((_, value),) in bench.step()] == ["if 1", "blind"]
+
+
 def test_a_connection_has_one_unanswered_entry():
     bench = Bench(silent())
-    bench.submit(put("data", "x" * FULL_BYTES), put("flag"))
+    bench.submit(put("data", "x" * PIPELINE_BYTES), put("flag"))
     assert [len(entry) for entry in bench.step()] == [1]
     assert bench.step() == []
     bench.cluster.release()
@@ -304,6 +320,16 @@ def test_a_value_stays_while_a_pending_entry_relies_on_it_and_no_longer():
     assert later.found == [None]
 
 
+def test_a_value_that_the_batch_has_expired_is_absent_while_a_reader_of_its_key_is_pending():
+    bench = Bench(silent())
+    bench.cluster.now = 60
+    bench.submit(Command(["k"], ["other"]))
+    bench.step()
+    _, reader = bench.submit(put("k", Special("v", expires_ms=1)), Command(["k"]))
+    bench.step()
+    assert reader.found == [None]
+
+
 # --- WATCH ---
 
 
@@ -348,7 +374,7 @@ def test_a_step_runs_a_bounded_number_of_commands():
 def test_a_command_with_a_large_result_gets_an_entry_of_its_own():
     bench = Bench(Cluster())
     bench.fast("small")
-    bench.submit(Command(["k"], ["k"], lambda _: "x" * FULL_BYTES))
+    bench.submit(Command(["k"], ["k"], lambda _: "x" * PIPELINE_BYTES))
     assert bench.step() == [[("small", "fast")]]
     bench.fast("small")
     assert [[key for key, _ in entry] for entry in bench.step()] == [["small"], ["k"]]

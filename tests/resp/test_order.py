@@ -54,6 +54,16 @@ def test_a_pipeline_keeps_its_order_while_another_client_changes_its_first_key(c
     assert watched(leader, since, 3) == [("put", "data"), ("put", "data"), ("put", "flag")]
 
 
+def test_a_pipeline_of_large_values_does_not_take_a_round_trip_for_each(cluster, connect):
+    leader = cluster.leader
+    talk, since = connect(leader), leader.last_version
+    with no_acknowledgements(cluster):
+        talk.send(b"".join([encoded("SET", f"large{number}", "x" * 20_000) for number in range(30)]))
+        wait_until(lambda: sum(len(connection.slots) for connection in list(leader.resp.connections.values())) == 30)
+    assert [talk.reply() for _ in range(30)] == [b"+OK\r\n"] * 30
+    assert leader.last_version - since <= 2
+
+
 def test_commands_that_undo_each_other_wait_for_the_quorum_and_are_watched(cluster, connect):
     leader = cluster.leader
     talk, since = connect(leader), leader.last_version

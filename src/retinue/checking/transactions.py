@@ -55,7 +55,7 @@ def check_transactions(
 
     `events` is the whole watch of these keys. `expiries_ms` has the earliest expiry of each value with a TTL.
     """
-    violations = list(_check_replay(history, events))
+    violations = [*_check_replay(history, events), *_check_watch_order(history, events)]
     if violations:
         return Judgement(violations)
     search = _Search(history, events, expiries_ms)
@@ -82,6 +82,20 @@ def _check_replay(history: Sequence[Transaction], events: Sequence[KeyEvent]) ->
         elif shown and min(shown) < last[each.connection]:
             yield Violation(REPLAY, f"an earlier write of its connection comes after {each}")
         last[each.connection] = max([last[each.connection], *shown])
+
+
+def _check_watch_order(history: Sequence[Transaction], events: Sequence[KeyEvent]) -> Iterator[Violation]:
+    """Versions never go back, and no put is shown after one that began when it had been acknowledged."""
+    writers = {value: each for each in history for value in each.values}
+    version, invoked_ms = 0, -math.inf
+    for event in events:
+        if event.version < version:
+            yield Violation(REPLAY, f"{event} comes after version {version}")
+        version = event.version
+        if (each := writers.get(event.value or "")) is not None:
+            if each.completed_ms is not None and each.completed_ms < invoked_ms:
+                yield Violation(REPLAY, f"a write that began later comes before {each}")
+            invoked_ms = max(invoked_ms, each.invoked_ms)
 
 
 class _State(NamedTuple):

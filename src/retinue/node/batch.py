@@ -19,7 +19,10 @@ from retinue.core.replica import Replica
 from retinue.node.ttl import alive
 
 FULL_BYTES = 128 << 10
-"""A batch of this size takes no further command."""
+"""A batch of this size takes no further client."""
+
+PIPELINE_BYTES = 1 << 20
+"""One connection may add about this much to a batch, because it waits for a round trip after each."""
 
 Finish = Callable[[Result], object]
 """Called once, with the result of a client's writes."""

@@ -10,7 +10,7 @@ from retinue.core.messages import Change, Condition, Content, Kind, Outcome, Rea
 from retinue.node.batch import Batch, Finish, State
 
 LARGE_BYTES = 16 << 10
-"""A value of this size is an entry of its own: encoding and decoding it in a batch would cost more than the entry."""
+"""A lone put of this size is an entry of its own: encoding and decoding it in a batch would cost more than that."""
 
 Writes = Sequence[tuple[str, Content]]
 """Keys with their new contents, in order; `None` deletes."""

@@ -7,7 +7,8 @@ The rules, each with a mutant in `simulator/executor_mutants.py`:
 2. A command reads the batch that it joins, else committed state. It waits while another entry with a write of its keys
    is uncommitted, because that write may be dropped.
 3. A connection (`Lane`) has writes in one unanswered entry at most, because versions commit in any order.
-4. A command that waits holds its keys: later writes of these keys queue behind it. Writes of other keys pass.
+4. A command that waits holds its keys: later writes of these keys queue behind it, blind ones only until the first
+   waiting command has run. Writes of other keys pass.
 5. Every write is logged, also one that the same entry overwrites. A reply waits for the entry, unless the command has
    neither written nor read the batch.
 6. With simulated delays, commands share an entry only if they share a connection or read a key that it writes.
@@ -28,7 +29,7 @@ from typing import Protocol
 from retinue.core.leader import Leadership
 from retinue.core.messages import ROW_BYTES, Content, Outcome, Reason, Reply, Result, Row, Special, Write
 from retinue.core.replica import Replica
-from retinue.node.batch import FULL_BYTES, Batch, Finish, State
+from retinue.node.batch import PIPELINE_BYTES, Batch, Finish, State
 from retinue.node.commands import Command, Lane, SoloWrite, Writes
 from retinue.node.linger import Linger, Timer
 from retinue.node.requests import Answer, Requests
@@ -195,12 +196,12 @@ class Executor:
             self._linger.end()
             return
         lane.deadline = self.host.now_ms + self.timeout_ms
-        if self._linger.enough and self._waiting() == self._linger.enough:
+        if self._linger.enough and self.waiting() == self._linger.enough:
             self._linger.end()
         else:
             self._linger.begin()
 
-    def _waiting(self) -> int:
+    def waiting(self) -> int:
         """How many clients wait for the next entry."""
         return len(self._lanes) + (0 if self._open is None else len(self._open.clients))
 
@@ -294,7 +295,7 @@ class Executor:
         """Run the commands of a lane into one batch, as far as they may run now."""
         commands, state, free_bytes = lane.commands, State(self.replica, batch, now_ms), batch.free_bytes
         ran: list[Command] = []
-        while commands and batch.free_bytes > 0 and self._step_keys > 0:
+        while commands and free_bytes - batch.free_bytes < PIPELINE_BYTES and self._step_keys > 0:
             command = commands[0]
             if isinstance(command, SoloWrite) or self.must_wait(command.keys, command.reads, state, leadership):
                 break
@@ -323,7 +324,7 @@ class Executor:
         batch, size_bytes = state.batch, 0
         for key, content in writes:
             size_bytes += ROW_BYTES + len(key) + (len(content) if type(content) is str else _size_of(content))
-        if size_bytes > FULL_BYTES and batch.contents:
+        if size_bytes > PIPELINE_BYTES and batch.contents:
             return False
         batch.free_bytes -= size_bytes
         for key, content in writes:
@@ -365,7 +366,8 @@ class Executor:
         if reads and not leadership.recovered:
             return True
         for key in keys:
-            if key in self._held or key in batch.exclusive:
+            # A blind write delays no waiting command further if this step has an entry on its key anyway.
+            if (key in self._held and (reads or key not in self._owners)) or key in batch.exclusive:
                 return True
             # A blind write may follow another batch of this step, but not be put before it.
             if self._owners.get(key, batch) is not batch and (reads or (batch.clients and batch is not self._open)):
@@ -427,7 +429,7 @@ class Executor:
         assert isinstance(result, Result)
         self.pending -= batch.commands
         if batch is self._linger.behind:
-            self._linger.finished(len(batch.clients), self._waiting())
+            self._linger.finished(len(batch.clients), self.waiting())
         clients, batch.clients = batch.clients, []  # A solo write is among its own clients: end that cycle.
         for finish in clients:
             try:

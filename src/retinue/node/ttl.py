@@ -23,7 +23,8 @@ def now_ms() -> int:
 
 def is_pinned(replica: Replica, key: str, row: Row) -> bool:
     """Whether this value of `key` stays present beyond its TTL for now."""
-    return replica.leadership is not None and replica.leadership.commit_order.pins(key, row.version)
+    # A row of a batch that has no version yet cannot have been found by an earlier entry.
+    return row.version > 0 and replica.leadership is not None and replica.leadership.commit_order.pins(key, row.version)
 
 
 def alive(replica: Replica, key: str, row: Row | None, at_ms: int | None = None) -> Row | None:

@@ -60,8 +60,10 @@ class _Operation:
         """The last version when its keys were watched."""
         self.replica: Replica | None = None
         self.arrived_ms = 0.0
-        self.overtaken_ms: float | None = None
-        """When a later write of its keys first committed while it was waiting to run."""
+        self.passed_ms = 0.0
+        """Its arrival, or when a later write of its keys last committed while it was waiting to run."""
+        self.passes_left = 0
+        """Writes may pass it once for each client that was waiting before it."""
         self.has_run = False
         self.found: Values = {}
         self.written: Values = {}
@@ -120,10 +122,9 @@ class Ledger:
         sharing.add(name)
         for other in self.waiting.values():
             is_passed = other.replica is operation.replica and other.result is None and not other.has_run
-            if is_passed and other.arrived_ms < operation.arrived_ms and operation.written.keys() & set(other.keys):
-                if other.overtaken_ms is None:
-                    other.overtaken_ms = operation.completed_ms
-                elif other.overtaken_ms < operation.arrived_ms:
+            if is_passed and other.passed_ms < operation.arrived_ms and operation.written.keys() & set(other.keys):
+                other.passed_ms, other.passes_left = operation.completed_ms, other.passes_left - 1
+                if other.passes_left < 0:
                     oracle.report("no command starves", f"{other.client.name} is passed again by {operation.wanted}")
 
     def check(self, log: Mapping[int, Entry]) -> Judgement:
@@ -216,13 +217,16 @@ class PipelineClient:
         ]
         operation = _Operation(self, *self.random.choice(choices))
         if self.time.chance(0.4):
-            operation.expires_ms = int(self.time.now_ms + self.random.choice((10, 40, 200)) * self.random.random()) + 1
+            operation.expires_ms = (
+                int(self.time.now_ms + self.random.choice((-10, 10, 40, 200)) * self.random.random()) + 1
+            )
             self.ledger.expiries_ms |= dict.fromkeys(filter(None, operation.wanted.values()), operation.expires_ms)
         return operation
 
     def _arrived(self, executor: Executor, operations: list[_Operation]) -> list[_Operation]:
         for operation in operations:
-            operation.replica, operation.arrived_ms = executor.replica, self.time.now_ms
+            operation.replica, operation.passes_left = executor.replica, executor.waiting() + 1
+            operation.arrived_ms = operation.passed_ms = self.time.now_ms
         self.ledger.operations += operations
         self.ledger.waiting[self.name] = operations[0]
         self._unfinished = set(operations)
