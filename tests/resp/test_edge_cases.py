@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.resp.outside import VALKEY, outside_server, port_of
-from tests.resp.serving import Connect, Raw, encoded
+from tests.resp.serving import Connect, Raw
 from tests.serving import StartLeader
 
 SYNTAX = "-ERR syntax error"
@@ -16,7 +16,6 @@ NOT_AN_INTEGER = "-ERR value is not an integer or out of range"
 NOT_A_FLOAT = "-ERR value is not a valid float"
 NOT_FINITE = "-ERR increment would produce NaN or Infinity"
 ABORTED = "-EXECABORT Transaction discarded because of previous errors."
-ONLY = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
 
 # Commands on a new connection, without the key `edge`; the reply to the last one, with spaces for its line ends.
 CASES = [
@@ -92,14 +91,9 @@ CASES = [
     ("REPLCONF rdb-filter-only foo", "-ERR Unsupported rdb-filter-only option: foo"),
     ("SUBSCRIBE a; PING", "*2 $4 pong $0 "),
     ("PSUBSCRIBE a; PING alive", "*2 $4 pong $5 alive"),
-    ("SUBSCRIBE a; GET edge", f"-ERR Can't execute 'get': {ONLY}"),
-    ("SUBSCRIBE a; SET edge 1", f"-ERR Can't execute 'set': {ONLY}"),
-    ("SUBSCRIBE a; CLIENT ID", f"-ERR Can't execute 'client|id': {ONLY}"),
-    ("SUBSCRIBE a; SET edge 1; UNSUBSCRIBE; GET edge", "$-1"),
     ("SUBSCRIBE a; RESET; PING", "+PONG"),
     ("HELLO 3; SUBSCRIBE a; PING", "+PONG"),
     ("HELLO 3; SUBSCRIBE a; SET edge 1; GET edge", "$1 1"),
-    ("HELLO 3; SUBSCRIBE a; HELLO 2; GET edge", f"-ERR Can't execute 'get': {ONLY}"),
 ]
 
 # Where "What differs from Redis" in docs/redis.md applies.
@@ -136,10 +130,9 @@ def test_valkey_agrees(tmp_path: Path) -> None:
         assert last_replies(port_of(server), CASES) == CASES
 
 
-def test_a_pipeline_of_sets_is_refused_while_subscribed(talk: Raw) -> None:
+def test_a_subscriber_may_send_any_command_unlike_in_redis(talk: Raw) -> None:
     talk("SUBSCRIBE", "a")
-    talk.send(encoded("SET", "subscribed", "1") * 3)
-    assert [talk.line().decode() for _ in range(3)] == [f"-ERR Can't execute 'set': {ONLY}"] * 3
+    assert (talk("SET", "subscribed", "1"), talk("GET", "subscribed")) == (b"+OK", b"$1\r\n1")
 
 
 def test_a_float_keeps_to_the_value_limit(start_leader: StartLeader, connect: Connect) -> None:

@@ -111,13 +111,9 @@ def command(names: str, arity: int, role: Role, keys: tuple[int, int, int] = NO_
     return add
 
 
-# What a subscriber may send in version 2, where it could not tell other replies from messages.
-WHILE_SUBSCRIBED = frozenset({"subscribe", "psubscribe", "unsubscribe", "punsubscribe", "ping", "quit", "reset"})
-
-
 def find(client: RespConnection, arguments: list[bytes]) -> Command:
     """The command that a client asks for. Raises `CommandError` if it is not known or not allowed."""
-    found = client.fast_commands.get(arguments[0].lower())
+    found = FAST_COMMANDS.get(arguments[0].lower())
     # The fast path, with `Command.takes` inlined.
     if found is not None and client.role >= found.role:  # noqa: SIM102
         if len(arguments) == found.arity or len(arguments) >= -found.arity > 0:
@@ -133,11 +129,6 @@ def find(client: RespConnection, arguments: list[bytes]) -> Command:
         raise CommandError(f"ERR unknown subcommand '{_shown(arguments[1])}'. Try {word_of(arguments[0])} HELP.")
     if not found.takes(arguments):
         raise CommandError(f"ERR wrong number of arguments for '{found.full_name}' command")
-    if client.in_subscriber_mode and found.name not in WHILE_SUBSCRIBED:
-        raise CommandError(
-            f"ERR Can't execute '{found.full_name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are "
-            "allowed in this context"
-        )
     return found
 
 
@@ -781,19 +772,13 @@ def readonly(client: RespConnection, arguments: list[bytes]) -> bytes:
 @command("subscribe psubscribe", -2, READ)
 def subscribe(client: RespConnection, arguments: list[bytes]) -> bytes:
     """SUBSCRIBE channel [channel ...], PSUBSCRIBE pattern [pattern ...]: tells when the leader changes."""
-    try:
-        return sentinel.subscribe(client, arguments[0].lower(), arguments[1:])
-    finally:
-        client.update_fast_paths()
+    return sentinel.subscribe(client, arguments[0].lower(), arguments[1:])
 
 
 @command("unsubscribe punsubscribe", -1, READ)
 def unsubscribe(client: RespConnection, arguments: list[bytes]) -> bytes:
     """UNSUBSCRIBE [channel ...], PUNSUBSCRIBE [pattern ...]: ends subscriptions."""
-    try:
-        return sentinel.unsubscribe(client, arguments[0].lower(), arguments[1:])
-    finally:
-        client.update_fast_paths()
+    return sentinel.unsubscribe(client, arguments[0].lower(), arguments[1:])
 
 
 # --- connections ---
@@ -873,7 +858,6 @@ def hello(client: RespConnection, arguments: list[bytes]) -> bytes:
             "same time"
         )
     client.version, client.name = version, name
-    client.update_fast_paths()
     facts = {
         "server": text("redis"),
         "version": text(info.REDIS_VERSION),
