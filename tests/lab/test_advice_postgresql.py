@@ -81,6 +81,11 @@ async def test_the_prediction_comes_true_and_nothing_is_left(tmp_path: Path) -> 
             await advise(guest, 1)
         await sql(primary, refused.value.detail.partition("or run ")[2].removesuffix("."))
         assert (await advise(guest, 1)).write_quorum == 2
+        for level in ("on", "local"):  # Either hides the level of the server, by which the application commits.
+            await sql(primary, f'ALTER ROLE "app-ro" SET synchronous_commit = {level}')
+            unsure = await advise(guest, 1)
+            assert (unsure.write_quorum, list(unsure.settings)) == (None, [])
+            assert "sets its own synchronous_commit" in unsure.withheld
         several = primary.replace("@", f"@127.0.0.1:{servers.ports[1]},").replace("postgresql:", "postgresql+psycopg:")
         assert (await advise(several, 1)).cluster.endswith(f":{servers.ports[0]}")
         with pytest.raises(ClusterError, match='password authentication failed for user "stranger"'):

@@ -49,7 +49,9 @@ _SETTINGS = """
 SELECT setting, current_setting('synchronous_commit'),
   source = 'command line' OR current_setting('allow_alter_system', true) IS NOT DISTINCT FROM 'off',
   ARRAY(SELECT DISTINCT split_part(item, '=', 2) FROM pg_db_role_setting, unnest(setconfig) AS item
-        WHERE split_part(item, '=', 1) = 'synchronous_commit')
+        WHERE split_part(item, '=', 1) = 'synchronous_commit'),
+  (SELECT source IN ('database', 'user', 'database user', 'client', 'session')
+   FROM pg_settings WHERE name = 'synchronous_commit')
 FROM pg_settings WHERE name = 'synchronous_standby_names'
 """
 
@@ -148,8 +150,9 @@ async def _replication(connection: Any) -> Replication:
     rows = await _query(connection, _RECEIVERS)
     if any(state is None for _, _, state, *_ in rows):
         raise ClusterError(f"{user} may not see the standbys: use another user, or run GRANT pg_monitor TO {user}.")
-    ((setting, level, fixed, overrides),) = await _query(connection, _SETTINGS)
+    ((setting, level, fixed, overrides, is_own_level),) = await _query(connection, _SETTINGS)
     receivers = [Receiver(pid, name, _role(*facts)) for pid, name, *facts in rows if facts[0] != "backup"]
+    level = None if is_own_level else level
     replication = Replication(receivers=receivers, setting=setting, level=level, overrides=overrides, fixed=fixed)
     if not replication.standbys:
         others = f" It sends WAL only to {', '.join(map(str, receivers))}." if receivers else ""

@@ -64,13 +64,14 @@ class StandbyNames(NamedTuple):
 class Replication:
     """How a primary replicates.
 
-    `setting`: `synchronous_standby_names`. `level`: `synchronous_commit`. `overrides`: its values for single roles or
-    databases. `fixed`: whether `ALTER SYSTEM` cannot change the setting.
+    `setting`: `synchronous_standby_names`. `level`: the server's `synchronous_commit`; `None` if this connection has
+    its own, which hides it. `overrides`: its values for single roles or databases. `fixed`: whether `ALTER SYSTEM`
+    cannot change the setting.
     """
 
     receivers: list[Receiver]
     setting: str
-    level: str
+    level: str | None
     overrides: list[str]
     fixed: bool
 
@@ -95,7 +96,9 @@ class Replication:
         wanted = self.wanted
         if self.level in _NOT_WAITING or not wanted.names:
             return 0
-        if self.counted != self.standbys or (wanted.by_priority and wanted.needed < len(self.standbys)):
+        if self.level is None or self.counted != self.standbys:
+            return None
+        if wanted.by_priority and wanted.needed < len(self.standbys):
             return None
         return wanted.needed
 
@@ -103,12 +106,14 @@ class Replication:
         """Where commits behave otherwise than the table suggests."""
         found = []
         others = [receiver for receiver in self.receivers if receiver.role is not Role.STANDBY]
-        if self.write_quorum is None:
+        if self.level is None:
+            found.append("This connection has its own synchronous_commit: what other commits wait for is not known.")
+        elif self.write_quorum is None:
             found.append(
                 f"No row describes the present setting, {self.setting}. Of what is connected, it counts "
                 f"{_listed(self.counted) or 'nothing'}."
             )
-        if self.write_quorum != 0 and len(self.counted) < self.wanted.needed:
+        if self.level is not None and self.write_quorum != 0 and len(self.counted) < self.wanted.needed:
             found.append(f"Commits hang now: they need {self.wanted.needed}, and only {len(self.counted)} can confirm.")
         if self.write_quorum != 0 and (stand_ins := [each for each in others if each in self.counted]):
             found.append(f"A commit can be confirmed by {_listed(stand_ins)} in place of a standby.")
@@ -127,6 +132,11 @@ class Replication:
         return self._why_other_settings_interfere() or self._why_names_are_unsafe() or self._why_more_would_change()
 
     def _why_other_settings_interfere(self) -> str:
+        if self.level is None:
+            return (
+                "This role, database or connection sets its own synchronous_commit, which hides the server's. With "
+                "remote_apply there, a line could stall commits. Connect without such a setting."
+            )
         if self.level in _NOT_WAITING:
             return f"synchronous_commit is {self.level}, so commits wait for no standby. Set it to on first."
         if "remote_apply" in (self.level, *map(str.lower, self.overrides)):
