@@ -135,3 +135,20 @@ def test_the_options_of_the_laboratory() -> None:
     assert parse("--quorums", "1..2; 5", tuple[int, ...]) == (1, 2, 5)
     with pytest.raises(SettingsError, match="--writes-per-s=1m is not allowed"):
         parse("--writes-per-s", "1m", float)
+
+
+@pytest.mark.parametrize(
+    ("content", "message"),
+    [
+        ("RETINUE_DATA_DIR=$HOME/data", "not expanded"),
+        ("RETINUE_DATA_DIR=${HOME}/data", "not expanded"),
+        ("MAX_CONNECTIONS=1.000", "may mean 1000 or 1"),
+        ("PORT=80,00", "whole number"),
+        ("FOLLOWERS=http://me:SECRET@127.0.0.1:8001", "without path or password"),
+    ],
+)
+def test_a_file_is_not_misread_and_its_passwords_are_not_shown(tmp_path, content, message):
+    (tmp_path / "file").write_text(content)
+    with pytest.raises(SettingsError, match=message) as refused:
+        load({}, {}, tmp_path / "file")
+    assert "SECRET" not in refused.value.detail

@@ -95,5 +95,13 @@ def test_usage_errors_are_redacted(words, capsys):
     with pytest.raises(SystemExit):
         parser.parse_args(words)
     printed = capsys.readouterr().err
-    assert "***" in printed
+    assert "***" in printed or "--password ..." in printed
     assert "SECRET" not in printed
+
+
+@pytest.mark.parametrize("words", [["-p", "SECRET"], ["-aSECRET"], ["--pw=SECRET"]])
+def test_the_value_of_an_unknown_option_is_not_quoted(words, capsys):
+    with pytest.raises(SystemExit):
+        RedactingParser().parse_args(words)
+    message = capsys.readouterr().err
+    assert (f"unrecognized arguments: {words[0][:2]}" in message, "SECRET" in message) == (True, False)

@@ -99,6 +99,8 @@ def _decimal(text: str, *, whole: bool) -> Decimal | None:
         raise ValueError(f"{text} may mean {plain} or {float(text.replace(',', '.')):g}, so write one of those")
     if grouped := _GROUPED.fullmatch(text):
         text = text.replace(grouped[1], "")
+    if whole and "," in text:
+        return None
     try:
         return Decimal(text.replace(",", "."))
     except ArithmeticError:

@@ -133,6 +133,15 @@ class RedactingParser(argparse.ArgumentParser):
         self._arguments = [] if args is None else list(args)
         return super().parse_known_args(None if args is None else self._arguments, namespace)
 
+    def parse_args(self, args: Iterable[str] | None = None, namespace: Any = None) -> Any:
+        """Parse as usual. What follows an unknown option is not quoted: it may be a password for another program."""
+        parsed, unknown = self.parse_known_args(args, namespace)
+        if unknown:
+            option = re.match(r"--[\w-]+|-\w", unknown[0])
+            shown = option[0] if option else unknown[0]
+            self.error(f"unrecognized arguments: {shown}{'' if [shown] == unknown else ' ...'}")
+        return parsed
+
     def error(self, message: str) -> NoReturn:
         """Print the usage and the redacted message, and exit."""
         super().error(redact(message, self._arguments))

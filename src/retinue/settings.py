@@ -46,6 +46,7 @@ from retinue.parsing import (
 )
 from retinue.parsing import is_ip_address as is_ip_address
 from retinue.parsing import join_address as join_address
+from retinue.redaction import redact_url
 
 PREFIX = "RETINUE_"
 PEER_PORT_OFFSET = 1000
@@ -106,7 +107,7 @@ class Setting:
         try:
             return self.parse(raw)
         except ValueError as error:
-            raise SettingsError(f"{called}={str(raw).strip()} is not allowed: {error}.") from None
+            raise SettingsError(f"{called}={_shown(raw)} is not allowed: {error}.") from None
 
     def warning(self, called: str, value: Any) -> str:
         """What to tell the user about a value that is lowered; empty for any other."""
@@ -487,9 +488,20 @@ def _agreed(definition: Setting, given: Sequence[tuple[str, object]]) -> tuple[s
     parsed = [definition.read(name, raw) for name, raw in given]
     for (name, raw), value in zip(given, parsed, strict=True):
         if value != parsed[0]:
-            both = f"{given[0][0]}={given[0][1]} and {name}={raw} contradict each other"
+            both = f"{given[0][0]}={_shown(given[0][1])} and {name}={_shown(raw)} contradict each other"
             raise SettingsError(f"{both}: both mean {definition.name}, so set one.")
     return (given[0][0], parsed[0]) if given else None
+
+
+def _shown(raw: object) -> str:
+    """A value as the user gave it, without the password of a URL."""
+    text = str(raw).strip()
+    return redact_url(text) if "@" in text else text
+
+
+def _toml_float(text: str) -> object:
+    """`1.000` stays text: as a whole number it is ambiguous."""
+    return text if re.fullmatch(r"[1-9][0-9]{0,2}\.[0-9]{3}", text) else float(text)
 
 
 def _read_file(file: Path) -> list[tuple[str, object]]:
@@ -502,7 +514,7 @@ def _read_file(file: Path) -> list[tuple[str, object]]:
     except UnicodeDecodeError as error:
         raise SettingsError(f"The settings file {file} is not valid TOML: {error}. Save it as UTF-8.") from None
     try:
-        given: list[tuple[str, object]] = list(tomllib.loads(text).items())
+        given: list[tuple[str, object]] = list(tomllib.loads(text, parse_float=_toml_float).items())
     except tomllib.TOMLDecodeError as error:
         lines = [line for line in map(str.strip, text.splitlines()) if line and not line.startswith("#")]
         # Only a variable may be left empty.
@@ -510,6 +522,11 @@ def _read_file(file: Path) -> list[tuple[str, object]]:
         if len(matches) < len(lines):
             raise SettingsError(f"The settings file {file} is not valid TOML: {error}.") from None
         given = [(match[1], match[2] or "") for match in matches]
+        for name, value in given:
+            if re.search(r"\$[{(A-Za-z_]", cleaned(value)):
+                raise SettingsError(
+                    f"The settings file {file} has a $ variable in {name}, which is not expanded: write its value."
+                ) from None
     for name, _ in given:
         if named(name) is None:
             near = difflib.get_close_matches(name.lower(), [definition.name for definition in DEFINITIONS], 1)
