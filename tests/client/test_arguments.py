@@ -7,7 +7,8 @@ import math
 import uuid
 from collections.abc import Callable, Iterator
 from contextlib import closing
-from datetime import timedelta
+from datetime import date, timedelta
+from pathlib import PurePosixPath
 
 import pytest
 
@@ -39,6 +40,12 @@ def test_prefixes(client: Client, prefix: object) -> None:
         assert next(changes).key == "near/a"
 
 
+@pytest.mark.parametrize("prefix", [2024, uuid.UUID(int=7), PurePosixPath("near/path"), date(2024, 1, 2)])
+def test_what_an_earlier_release_took_as_text_or_as_true_still_works(client, prefix):
+    client.put(f"{prefix}/a", 1, if_absent="yes")
+    assert [item.key for item in client.scan(prefix, after=prefix, limit=math.inf)] == [f"{prefix}/a"]
+
+
 def test_versions_ids_and_buffers(client: Client) -> None:
     request_id = uuid.uuid4()
     version = client.put("typed", memoryview(b"\xfe"), request_id=request_id, timeout_ms="5000").version
@@ -64,7 +71,7 @@ def test_versions_ids_and_buffers(client: Client) -> None:
         lambda client: client.batch(["ab", "cd"]),
         lambda client: client.batch({1: 2}),
         lambda client: client.batch({}, deletes=7),
-        lambda client: client.scan(7),
+        lambda client: client.scan(["near/"]),
         lambda client: client.scan(limit=2.5),
         lambda client: next(client.watch(since="now")),
     ],

@@ -120,7 +120,7 @@ def test_importing_the_client_brings_in_neither_a_store_nor_a_server() -> None:
         "print(*sorted(rooms), 'sqlite3' in sys.modules, 'uvicorn' in sys.modules, 'starlette' in sys.modules)"
     )
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True, cwd=Path("/"))
-    assert done.stdout.split() == ["client", "errors", "redaction", "tokens", "False", "False", "False"]
+    assert done.stdout.split() == ["client", "errors", "parsing", "redaction", "tokens", "False", "False", "False"]
 
 
 @pytest.mark.parametrize(("page", "printed"), [("README.md", "blue\n"), ("docs/python.md", "blue\n10\n")])

@@ -48,21 +48,25 @@ def test_the_tag_of_a_lost_write_does_not_name_its_successor(host: Host) -> None
         old("PUT", "/kv/stock?w=all", {"value": 10}).checked()
         old("PATCH", "/config", {"min_delay_ms": 50_000, "max_delay_ms": 50_000}).checked()
         lost = {}
-        with Client(old.door.url) as reader:
+        with Client([old.door.url, new.door.url]) as reader:
             for _ in range(5):  # The next leader takes some versions for entries of its own.
                 tag = old("PUT", "/kv/stock?w=0", {"value": 9}).checked().headers["ETag"]
                 assert old("GET", "/kv/stock?read=local").headers["ETag"] == tag
                 found = reader.get("stock", read="local")
-                lost[found.version] = found.version, tag
+                assert (type(found.version), found.etag) == (int, tag)
+                lost[found.version] = tag
         replace_leader(cluster, new)
         new("PATCH", "/config", {"min_delay_ms": 0, "max_delay_ms": 0}).checked()
         while (version := new("PUT", "/kv/stock", {"value": 500}).checked().json()["version"]) < min(lost):
             pass
-        provisional, tag = lost[version]
+        tag = lost[version]
         assert new("GET", "/kv/stock", headers={"If-None-Match": tag}).status == 200
         assert new("PUT", "/kv/stock", {"value": 8}, {"If-Match": tag}).status == 412
         with Client(new.door.url) as writer, pytest.raises(ConditionFailed):
-            writer.put("stock", 8, if_version=provisional)
+            writer.put("stock", 8, if_version=tag)
+        cluster.host.stop(old)
+        with reader, pytest.raises(ConditionFailed):
+            reader.put("stock", 8, if_version=version)
     finally:
         cluster.stop()
 
@@ -76,6 +80,15 @@ def test_the_tag_of_an_uncommitted_write_holds_once_it_commits(cluster: Cluster)
     assert leader("PUT", "/kv/early", {"value": 2}, {"If-Match": tag}).status == 200
     with Client(leader.door.url) as client:
         assert client.put("early", 4, if_version=client.put("early", 3, w=0).version).committed
+
+
+def test_a_follower_accepts_the_tag_of_a_commit_that_it_has_not_heard_of(cluster):
+    leader, follower = cluster.leader, cluster.followers[0]
+    for number in range(10):
+        written = leader("PUT", "/kv/fresh?w=all", {"value": number})
+        tag, in_session = written.headers["ETag"], f"/kv/fresh?min_version={written.json()['session']}"
+        assert follower("GET", in_session, headers={"If-None-Match": tag}).status == 304
+        assert follower("GET", "/kv/fresh", headers={"If-Match": tag}).status == 200
 
 
 def test_a_replaced_leader_does_not_deny_a_committed_version(host: Host) -> None:

@@ -1,6 +1,6 @@
 """Arguments of the clients. One of a near type is converted where its meaning is clear, and refused otherwise.
 
-Nothing here falls back to `str()`: that would turn `b"a"` into the key `b'a'`, and `None` into the key `None`.
+Nothing here blindly falls back to `str()`: that would turn `b"a"` into the key `b'a'`, and `None` into the key `None`.
 """
 
 from __future__ import annotations
@@ -10,11 +10,13 @@ import re
 import uuid
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from datetime import date
+from pathlib import PurePath
 from typing import Any
 
 from retinue.client.exchange import Address, is_visible, parse_address
-from retinue.client.results import ProvisionalVersion
 from retinue.errors import BadRequest, SettingsError
+from retinue.parsing import switch
 
 BYTES_TYPES = (bytes, bytearray, memoryview)
 MAX_TIMEOUT_S = 1e7
@@ -72,8 +74,11 @@ def whole_number(given: Any, name: str) -> int:
 
 
 def flag(given: object, name: str) -> bool:
-    """A truth value. A string is refused, because `"false"` would count as true."""
+    """A truth value. A string must mean true: `"false"` is refused, because in Python it counts as true."""
     if given and isinstance(given, (str, *BYTES_TYPES)):
+        with suppress(ValueError):
+            if switch(given):
+                return True
         raise BadRequest(f"{name} must be True or False, not {given!r}.")
     return bool(given)
 
@@ -89,9 +94,11 @@ def key_text(given: object, name: str = "A key") -> str:
         raise BadRequest(f"{name} must be UTF-8 text: write other bytes into the value.") from None
 
 
-def prefix_text(given: object) -> str:
-    """A prefix; `None` means all keys."""
-    return "" if given is None else key_text(given, "prefix")
+def prefix_text(given: object, name: str = "prefix") -> str:
+    """A place among the keys, which may also be a number, a UUID or a path; `None` means all keys."""
+    if isinstance(given, int | float | uuid.UUID | PurePath | date):
+        return str(given)
+    return "" if given is None else key_text(given, name)
 
 
 def key_list(given: object) -> list[str]:
@@ -127,8 +134,6 @@ def session_token(given: object) -> str:
 
 def entity_tag(version: object) -> str:
     """The `If-Match` header for the value of `if_version`: a version, or the `ETag` of a response."""
-    if isinstance(version, ProvisionalVersion):
-        return version.etag
     if isinstance(version, str) and (tag := _ENTITY_TAG.fullmatch(version)):
         return f'"{tag[2]}"'
     return f'"{whole_number(version, "if_version")}"'

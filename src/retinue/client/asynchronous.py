@@ -81,7 +81,7 @@ class AsyncClient:
         key: str,
         value: object,
         *,
-        if_version: int | None = None,
+        if_version: int | str | None = None,
         if_absent: bool = False,
         **options: Unpack[WriteOptions],
     ) -> WriteReceipt:
@@ -92,7 +92,9 @@ class AsyncClient:
         """As `Client.get`."""
         return await self._read(self._rules.get(key, read=read, min_version=min_version))
 
-    async def delete(self, key: str, *, if_version: int | None = None, **options: Unpack[WriteOptions]) -> WriteReceipt:
+    async def delete(
+        self, key: str, *, if_version: int | str | None = None, **options: Unpack[WriteOptions]
+    ) -> WriteReceipt:
         """As `Client.delete`."""
         return await self._write(self._rules.delete(key, if_version=if_version, **options))
 

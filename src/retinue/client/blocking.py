@@ -66,7 +66,7 @@ class Client:
         key: str,
         value: object,
         *,
-        if_version: int | None = None,
+        if_version: int | str | None = None,
         if_absent: bool = False,
         **options: Unpack[WriteOptions],
     ) -> WriteReceipt:
@@ -87,7 +87,7 @@ class Client:
         """
         return self._perform(self._rules.get(key, read=read, min_version=min_version))
 
-    def delete(self, key: str, *, if_version: int | None = None, **options: Unpack[WriteOptions]) -> WriteReceipt:
+    def delete(self, key: str, *, if_version: int | str | None = None, **options: Unpack[WriteOptions]) -> WriteReceipt:
         """Remove a key. Raises `KeyNotFound` when it has no value. The options are those of `put`."""
         return self._perform(self._rules.delete(key, if_version=if_version, **options))
 

@@ -3,18 +3,12 @@
 from __future__ import annotations
 
 import base64
+from collections import OrderedDict
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-
-class ProvisionalVersion(int):
-    """The version of a write that is not known to be committed. If it is lost, another write gets the same number.
-
-    As `if_version` it stands for its `etag`, which names only this write.
-    """
-
-    etag: str
+MAX_PROVISIONAL_TAGS = 10_000
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -28,6 +22,8 @@ class KeyValue:
     value: Any
     version: int
     answer: Mapping[str, Any] = field(repr=False)
+    etag: str = field(default="", repr=False, compare=False)
+    """From `get` only. As `if_version` it names this very value, also if that is not committed."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -61,16 +57,32 @@ class WriteReceipt:
     required_quorum: int
     session: str
     answer: Mapping[str, Any] = field(repr=False)
+    etag: str = field(default="", repr=False, compare=False)
+    """As `if_version` it names this very write, also if that is not committed."""
 
 
-def version_in(fields: Mapping[str, Any], etag: str = "") -> int:
-    """The version in a response, which has this `ETag`."""
-    version: int = fields.get("version", 0)
-    if fields.get("committed", True) or not etag:
-        return version
-    provisional = ProvisionalVersion(version)
-    provisional.etag = etag
-    return provisional
+class ProvisionalTags:
+    """The ETags of the newest uncommitted values that a client has returned, by key and version.
+
+    If such a write is lost, another one gets its version. So as `if_version`, that version stands for the ETag.
+    """
+
+    def __init__(self) -> None:
+        self._tags: OrderedDict[tuple[str, int], str] = OrderedDict()
+
+    def note(self, key: str, fields: Mapping[str, Any], etag: str) -> None:
+        """A response has shown a version of `key`, with this `ETag`."""
+        place = key, fields.get("version", 0)
+        if fields.get("committed", True) or not etag:
+            self._tags.pop(place, None)
+            return
+        self._tags[place] = etag
+        if len(self._tags) > MAX_PROVISIONAL_TAGS:
+            self._tags.popitem(last=False)
+
+    def resolve(self, key: str, version: object) -> object:
+        """The ETag for a version that was provisional; any other `if_version` as it is."""
+        return self._tags.get((key, version), version) if type(version) is int else version
 
 
 def key_value(told: Mapping[str, Any], etag: str = "") -> KeyValue:
@@ -78,4 +90,4 @@ def key_value(told: Mapping[str, Any], etag: str = "") -> KeyValue:
     value = told.get("value")
     if told.get("encoding") == "base64" and isinstance(value, str):
         value = base64.b64decode(value)
-    return KeyValue(key=told.get("key", ""), value=value, version=version_in(told, etag), answer=told)
+    return KeyValue(key=told.get("key", ""), value=value, version=told.get("version", 0), answer=told, etag=etag)

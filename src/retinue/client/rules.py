@@ -22,6 +22,7 @@ from __future__ import annotations
 
 import base64
 import json
+import math
 import random
 import secrets
 import time
@@ -45,9 +46,9 @@ from retinue.client.exchange import (
 )
 from retinue.client.results import KeyValue as KeyValue
 from retinue.client.results import Listing as Listing
+from retinue.client.results import ProvisionalTags
 from retinue.client.results import WriteReceipt as WriteReceipt
 from retinue.client.results import key_value as key_value
-from retinue.client.results import version_in
 from retinue.client.session import CLUSTER_HEADER, Session, SessionState, cluster_header, newer, version_of
 from retinue.errors import (
     UNKNOWN,
@@ -121,6 +122,7 @@ class Rules:
         self.named = arguments.addresses(nodes)
         self.timeout_s = arguments.seconds(timeout_s)
         self.seen = Session()
+        self._tags = ProvisionalTags()
         self._shows_token = shows_token
         self._retry = arguments.flag(retry, "retry")
         self._leader = self._reader = self.named[0]
@@ -138,7 +140,7 @@ class Rules:
         key: str,
         value: object,
         *,
-        if_version: int | None = None,
+        if_version: int | str | None = None,
         if_absent: bool = False,
         **options: Unpack[WriteOptions],
     ) -> Steps[WriteReceipt]:
@@ -151,13 +153,15 @@ class Rules:
             body, headers = _json({"value": value}), {"Content-Type": JSON}
         if if_absent:
             headers["If-None-Match"] = "*"
-        return self._write("PUT", arguments.key_text(key), body, headers | _if_match(if_version), **options)
+        key = arguments.key_text(key)
+        return self._write("PUT", key, body, headers | _if_match(self._tags.resolve(key, if_version)), **options)
 
     def delete(
-        self, key: str, *, if_version: int | None = None, **options: Unpack[WriteOptions]
+        self, key: str, *, if_version: int | str | None = None, **options: Unpack[WriteOptions]
     ) -> Steps[WriteReceipt]:
         """Remove a key. Raises `KeyNotFound` when it has no value."""
-        return self._write("DELETE", arguments.key_text(key), None, _if_match(if_version), **options)
+        key = arguments.key_text(key)
+        return self._write("DELETE", key, None, _if_match(self._tags.resolve(key, if_version)), **options)
 
     def batch(
         self, puts: Mapping[str, object], deletes: Iterable[str] = (), **options: Unpack[WriteOptions]
@@ -191,14 +195,17 @@ class Rules:
                 raise
             # A version of the old cluster names no value here. No key has version 0, so this is a failed condition.
             response = yield from send(headers | _if_match(0))
-        told = _fields(response, key, QuorumTimeout)
+        told, etag = _fields(response, key, QuorumTimeout), response.headers.get("etag", "")
+        if key is not None:
+            self._tags.note(key, told, etag)
         receipt = WriteReceipt(
-            version=version_in(told, response.headers.get("etag", "")),
+            version=told.get("version", 0),
             committed=told.get("committed", True),
             acks=told.get("acks", 0),
             required_quorum=told.get("required_quorum", 0),
             session=told.get("session", ""),
             answer=told,
+            etag=etag,
         )
         # A version that is not committed may be lost, and no node could ever show it then.
         self.seen.learn(sent, response.cluster, receipt.session if receipt.committed else "")
@@ -218,16 +225,17 @@ class Rules:
         except KeyNotFound as absent:
             _check_key(absent.fields, key)
             return None
-        fields = _fields(response, key)
+        fields, etag = _fields(response, key), response.headers.get("etag", "")
+        self._tags.note(key, fields, etag)
         self.seen.learn(sent, response.cluster, response.headers.get("retinue-session"))
-        return key_value(fields, response.headers.get("etag", ""))
+        return key_value(fields, etag)
 
     def scan(self, prefix: str = "", *, after: str | None = "", limit: int | None = None) -> Steps[Listing]:
         """List keys, page by page, from a state that has this client's own writes."""
-        limit = None if limit is None else arguments.whole_number(limit, "limit")
+        limit = None if limit is None or limit == math.inf else arguments.whole_number(limit, "limit")
         if limit is not None and limit < 1:
             raise BadRequest("The limit of a list must be a whole number from 1 on.")
-        after = None if after is None else arguments.key_text(after, "after")
+        after = None if after is None else arguments.prefix_text(after, "after")
         return self._in_session(partial(self._scan, arguments.prefix_text(prefix), after, limit))
 
     def _scan(self, prefix: str, following: str | None, limit: int | None, sent: SessionState) -> Steps[Listing]:
@@ -485,7 +493,7 @@ def _final(error: RetinueError, in_doubt: bool) -> RetinueError:
     )
 
 
-def _if_match(version: int | None) -> dict[str, str]:
+def _if_match(version: object) -> dict[str, str]:
     return {} if version is None else {"If-Match": arguments.entity_tag(version)}
 
 

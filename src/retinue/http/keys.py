@@ -16,7 +16,7 @@ from starlette.responses import Response
 from retinue.core.messages import Change, Encoding, Kind, Outcome
 from retinue.errors import BadRequest, ConditionFailed, InvalidValue, KeyNotFound
 from retinue.http.answers import BYTES, LINES, JsonAnswer, encode_json, streamed
-from retinue.http.etags import entity_tag, matches, provisional_tag
+from retinue.http.etags import entity_tag, matches, parse_tags, provisional_tag
 from retinue.http.requests import checked_key
 from retinue.http.shapes import (
     PAGE_LIMIT,
@@ -69,9 +69,13 @@ async def delete_key(request: NodeRequest) -> Response:
 async def get_key(request: NodeRequest) -> Response:
     """Read a value, as JSON or as its bytes."""
     found = await read_one(request, request.key_in_path(), ReadQuery)
-    if b"if-match" in request.given and not _is_named(found, request.given[b"if-match"]):
-        raise _changed(found)
-    if b"if-none-match" in request.given and _is_named(found, request.given[b"if-none-match"]):
+    if b"if-match" in request.given and not _is_named(request, found, b"if-match"):
+        if not found.session and (found.row.version, None) in parse_tags(request.given[b"if-match"]):
+            # The tag is of a committed version, and this node does not know yet whether its row is that one.
+            found = await request.node.read(found.key, "local", session=(0, found.row.version))
+        if not _is_named(request, found, b"if-match"):
+            raise _changed(found)
+    if b"if-none-match" in request.given and _is_named(request, found, b"if-none-match"):
         response = Response(None, 304, _found_headers(found))
     elif b"accept" in request.given and request.prefers(BYTES):
         response = Response(found.row.value, 200, _found_headers(found), BYTES)
@@ -81,8 +85,10 @@ async def get_key(request: NodeRequest) -> Response:
     return response
 
 
-def _is_named(found: ReadAnswer, header: bytes) -> bool:
-    return matches(header, found.row.version, found.row.epoch, committed=bool(found.session))
+def _is_named(request: NodeRequest, found: ReadAnswer, header: bytes) -> bool:
+    """Whether a header names the value. A session read shows no uncommitted value but the write of its token."""
+    is_certain = bool(found.session) or "min_version" in request.query(ReadQuery)
+    return matches(request.given[header], found.row.version, found.row.epoch, committed=is_certain)
 
 
 def _changed(found: ReadAnswer) -> ConditionFailed:
