@@ -88,7 +88,7 @@ def test_pictures_are_written_where_they_are_wanted(tmp_path: Path) -> None:
     [
         (peers.main, ["--rounds", "0"]),
         (peers.main, ["--seconds", "soon"]),
-        (peers.main, ["--goals", "14"]),
+        (peers.main, ["--goals", "15"]),
         (scaling.main, ["--keys", "10"]),
         (scaling.main, ["--seconds", "inf"]),
     ],
