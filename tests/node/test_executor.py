@@ -228,6 +228,26 @@ def test_commands_that_read_wait_for_the_recovery_barrier_until_their_deadline()
     assert patient[0].outcome is Outcome.COMMITTED
 
 
+@pytest.mark.parametrize("obstacle", ["none", "pending", "watched", "exclusive", "delays"])
+def test_an_update_takes_the_fast_path_only_where_no_rule_concerns_its_key(obstacle):
+    bench, command, watched = Bench(silent()), incr("n"), WatchedKeys()
+    command.key, command.update = "n", lambda value: "fast"
+    bench.separates_writes = obstacle == "delays"
+    if obstacle == "watched":
+        bench.executor.watch(watched, "n", None)
+    if obstacle in ("pending", "exclusive"):
+        bench.executor.try_put("n", "0", 1, print, exclusive=True)
+    if obstacle == "pending":
+        bench.step()
+    assert bench.executor.try_update(command)
+    bench.step()
+    bench.cluster.release()
+    bench.step()
+    assert (command.result.outcome, bench.executor.pending) == (Outcome.COMMITTED, 0)
+    assert bench.cluster.value(L, "n") == (b"fast" if obstacle == "none" else b"1")
+    assert watched.is_dirty is (obstacle == "watched")
+
+
 # --- conditions and retries ---
 
 
@@ -390,9 +410,10 @@ def test_a_command_that_raises_writes_nothing_and_harms_no_other(caplog):
 
 def test_what_has_no_version_can_be_refused_for_certain():
     bench = Bench(Cluster())
-    results, command = bench.fast("a"), bench.submit(incr("b"))
+    results, command, update = bench.fast("a"), bench.submit(incr("b")), incr("c")
+    assert bench.executor.try_update(update)
     bench.executor.refuse(Reason.DISK_LOW, math.inf)
-    assert {results[0].outcome, command.result.outcome} == {Outcome.NOT_WRITTEN}
+    assert {results[0].outcome, command.result.outcome, update.result.outcome} == {Outcome.NOT_WRITTEN}
     assert (bench.step(), bench.executor.pending) == ([], 0)
 
 

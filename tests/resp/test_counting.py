@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.resp.serving import Connect, encoded, in_threads, scanned
 from tests.serving import Client, Served
 
@@ -178,3 +180,16 @@ def test_a_scan_and_a_count_see_what_was_just_written(slow: Served, connect: Con
             noisy.reply()
     count = int(talk("DBSIZE")[1:])
     assert count == int(talk("KEYS", "*").split(b"\r\n")[0][1:])
+
+
+@pytest.mark.parametrize("start", [None, "0", "41", "-3", "007", "", "1.5", "9" * 18, str(2**63 - 1), "7 EX 100"])
+@pytest.mark.parametrize("request_", ["INCR", "incrby 0", "INCRBY 07", "INCRBY -1", "INCRBY " + "9" * 18])
+def test_the_fast_path_of_a_counter_agrees_with_the_ordinary_command(talk, start, request_):
+    def outcome(key, spell):
+        name, *amount = request_.split()
+        talk("DEL", key)
+        if start is not None:
+            talk("SET", key, *start.split(" "))
+        return talk(spell(name), key, *amount), talk("GET", key), talk("TTL", key) == b":-1"
+
+    assert outcome("lone:fast", str) == outcome("lone:ordinary", str.title)

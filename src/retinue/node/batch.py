@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from retinue.core.messages import (
+    ROW_BYTES,
     Change,
     Content,
     Result,
@@ -16,7 +18,11 @@ from retinue.core.messages import (
     make_row,
 )
 from retinue.core.replica import Replica
+from retinue.core.table import Table
 from retinue.node.ttl import alive
+
+if TYPE_CHECKING:
+    from retinue.node.commands import Update
 
 FULL_BYTES = 128 << 10
 """A batch of this size takes no further client."""
@@ -60,6 +66,20 @@ class Batch:
             self._part = {}
         self._part[key] = self.contents[key] = content
         self.free_bytes -= size_bytes
+
+    def try_update(self, command: Update, rows: Table) -> bool:
+        """Append an update, on this batch or else on `rows`. False if its value is special, or the batch is full."""
+        key = command.key
+        row = make_row(0, 0, self.contents[key]) if key in self.contents else rows.find(key)
+        if self.free_bytes <= 0 or (row is not None and (row.expires_ms or row.encoding or row.deleted)):
+            return False
+        content = command.update(None if row is None else row.value)
+        if content is None:
+            return False
+        self.write(key, content, ROW_BYTES + len(key))
+        self.clients.append(command.finish)
+        self.commands += 1
+        return True
 
     def to_write(self, token: int) -> Write:
         """The write that the core gets."""

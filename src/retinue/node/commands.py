@@ -34,6 +34,36 @@ class Command(Protocol):
         """Send the reply if the outcome is `COMMITTED`, else an error. Called exactly once."""
 
 
+class Update(Command, Protocol):
+    """A command that computes the next text of one key from its present value, for `Executor.try_update`."""
+
+    key: str
+
+    def update(self, value: bytes | None) -> str | None:
+        """The next value, of a few bytes; keep the reply for `finish`. `None`: `run` is to be called instead.
+
+        `value` has no TTL and no encoding; it is `None` for an absent key. This must not raise.
+        """
+
+
+class FailedCommand:
+    """Stands for a command that raised an exception: whatever becomes of the batch, it has written nothing."""
+
+    keys: Sequence[str] = ()
+    reads = False
+
+    def __init__(self, command: Command) -> None:
+        self._command = command
+
+    def run(self, state: State) -> Writes:
+        """Nothing."""
+        return ()
+
+    def finish(self, result: Result) -> None:
+        """Report the exception as an internal error."""
+        self._command.finish(Result(Outcome.NOT_WRITTEN, Reason.INTERNAL_ERROR))
+
+
 class SoloWrite(Batch):
     """Changes that are a log entry of their own, if all `conditions` hold.
 

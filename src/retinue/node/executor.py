@@ -16,7 +16,8 @@ The rules, each with a mutant in `simulator/executor_mutants.py`:
 8. A value that a command found present does not expire before that command's entry is trusted (`ttl.py`).
 9. No entry overtakes an earlier one that it would split for a reader (`core/commit_order.py`).
 
-Unconditional puts of an idle connection have a fast path, `try_put`: they join the open batch on arrival.
+An idle connection has two fast paths, which need no lane. Unconditional puts join the open batch on arrival
+(`try_put`). A counter is updated when the batch leaves, if none of the rules concerns its key (`try_update`).
 """
 
 from __future__ import annotations
@@ -24,14 +25,14 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Protocol
 
 from retinue.core.leader import Leadership
 from retinue.core.messages import ROW_BYTES, Content, Outcome, Reason, Reply, Result, Row, Special, Write
 from retinue.core.replica import Replica
 from retinue.node.batch import PIPELINE_BYTES, Batch, Finish, State
-from retinue.node.commands import Command, Lane, SoloWrite, Writes
-from retinue.node.linger import Linger, Timer
+from retinue.node.commands import Command, FailedCommand, Lane, SoloWrite, Update, Writes
+from retinue.node.host import Host
+from retinue.node.linger import Linger
 from retinue.node.requests import Answer, Requests
 from retinue.node.ttl import is_pinned
 from retinue.node.watched_keys import WatchedKeys, Watchers
@@ -46,38 +47,6 @@ STEP_KEYS = 8192
 
 _OVERLOADED = Result(Outcome.NOT_WRITTEN, Reason.OVERLOADED)
 _UNDELIVERED = "a result could not be delivered"
-_INTERNAL_ERROR = Result(Outcome.NOT_WRITTEN, Reason.INTERNAL_ERROR)
-
-
-class Host(Protocol):
-    """What the executor needs of the driver of its core."""
-
-    @property
-    def now_ms(self) -> float:
-        """The clock of all deadlines."""
-
-    @property
-    def separates_writes(self) -> bool:
-        """Whether independent writes must not share an entry now."""
-
-    @property
-    def commits_are_slow(self) -> bool:
-        """Whether a step costs so much that it should take all bytes that wait."""
-
-    def wall_ms(self) -> int:
-        """The clock of TTLs."""
-
-    def schedule(self) -> None:
-        """Call `Executor.take` soon."""
-
-    def call_later(self, delay_s: float, callback: Callable[[], None]) -> Timer:
-        """Set a timer."""
-
-    def on_write(self, write: Write, since_ms: float, traced: bool) -> None:
-        """A write that arrived at `since_ms` goes to the core."""
-
-    def on_refused(self, commands: int) -> None:
-        """Commands were refused without reaching the core."""
 
 
 class Executor:
@@ -100,13 +69,15 @@ class Executor:
         self._open: Batch | None = None
         self._closed: list[Batch] = []
         self._lanes: list[Lane] = []
+        self._updates: list[Update] = []
+        self._updates_deadline = 0.0
         self._held: set[str] = set()
         # The rest has a meaning only while commands run.
         self._owners: dict[str, Batch] = {}  # the last batch of this step that reads or writes each key
         self._replies: list[Reply] = []
         self._step_bytes = self._step_keys = 0
 
-    # --- the fast path ---
+    # --- the fast paths ---
 
     def try_put(self, key: str, content: Content, size_bytes: int, finish: Finish, exclusive: bool = False) -> bool:
         """Add a small put without a TTL to the open batch. If this returns false, it must be submitted instead.
@@ -126,7 +97,7 @@ class Executor:
         batch.clients.append(finish)
         batch.commands += 1
         self.pending += 1
-        if len(batch.clients) + len(self._lanes) == self._linger.enough:
+        if len(batch.clients) + len(self._lanes) + len(self._updates) == self._linger.enough:
             self._linger.end()
         return True
 
@@ -147,6 +118,44 @@ class Executor:
         self.pending += len(puts) - 1
         return True
 
+    def try_update(self, command: Update) -> bool:
+        """Run a command without a lane if possible. The caller has the same duties as with `try_put`."""
+        if self.pending >= self._most_pending or not self.replica.serving:
+            return False
+        self.pending += 1
+        self._updates.append(command)
+        if len(self._updates) == 1:
+            self._updates_deadline = self.host.now_ms + self.timeout_ms
+            self._linger.begin()
+        if self.waiting() == self._linger.enough:
+            self._linger.end()
+        return True
+
+    def _run_updates(self) -> None:
+        """Add the updates to the open batch. Those that a rule may concern become ordinary commands."""
+        updates, self._updates = self._updates, []
+        leadership, deadline = self.replica.leadership, self._updates_deadline
+        batch = self._open or self.batch_class(deadline - self.timeout_ms, deadline)
+        may_run = leadership is not None and self._has_no_obstacle(leadership)
+        special = self._held | batch.exclusive
+        pending = self.replica.log.versions_of
+        for command in updates:
+            key = command.key
+            is_free = may_run and key not in special and key not in pending and key not in self.watchers
+            if not (is_free and batch.try_update(command, self.replica.log.rows)):
+                lane = Lane()
+                lane.commands.append(command)
+                lane.is_active, lane.deadline = True, deadline
+                self._lanes.append(lane)
+        if batch.clients:
+            self._open = batch
+
+    def _has_no_obstacle(self, leadership: Leadership) -> bool:
+        """Whether this step may have one shared entry, and the core will give it a version."""
+        if self._closed or self.separates_writes or not leadership.recovered or self.transfers_leadership(leadership):
+            return False
+        return leadership.reason_to_refuse(None, leadership.reachable, leadership.quorum) is None
+
     def _open_batch(self) -> Batch:
         """Close the open batch, and begin the next one."""
         if self._open is not None:
@@ -158,7 +167,9 @@ class Executor:
         if self.separates_writes:
             batch.free_bytes = 0
             self._linger.end()
-        elif self._lanes and self._closed:  # Or full batches could keep the commands waiting without end.
+        elif (
+            self._lanes or self._updates
+        ) and self._closed:  # Or full batches could keep the commands waiting without end.
             self._linger.end()
         else:
             self._linger.begin()
@@ -203,15 +214,15 @@ class Executor:
 
     def waiting(self) -> int:
         """How many clients wait for the next entry."""
-        return len(self._lanes) + (0 if self._open is None else len(self._open.clients))
+        return len(self._lanes) + len(self._updates) + (0 if self._open is None else len(self._open.clients))
 
     @property
     def has_work(self) -> bool:
         """Whether `take` may return something."""
-        return bool(self._closed) or (self._linger.behind is None and (self._open is not None or bool(self._lanes)))
+        return bool(self._closed) or (self._linger.behind is None and self.waiting() > 0)
 
     def _wake(self) -> None:
-        if self._open is not None or self._lanes:
+        if self._open is not None or self._lanes or self._updates:
             self.host.schedule()
 
     # --- commands run ---
@@ -222,6 +233,8 @@ class Executor:
         The replies are for commands that need no entry. They are due when this step is durable.
         """
         if self._linger.behind is None:
+            if self._updates:
+                self._run_updates()
             if self._lanes:
                 self._run_lanes()
             self._close()
@@ -305,7 +318,7 @@ class Executor:
             except Exception:
                 # This is a step of the driver: an exception would stop the node.
                 log.exception("a command failed and wrote nothing")
-                command, writes = _Failed(command), ()
+                command, writes = FailedCommand(command), ()
             lane.needs_own_batch = not self._append(writes, state)
             if lane.needs_own_batch:
                 break
@@ -459,6 +472,11 @@ class Executor:
     def refuse(self, reason: Reason, until_ms: float) -> None:
         """Refuse all that has no version and a deadline up to `until_ms`: nothing of it is written."""
         result = Result(Outcome.NOT_WRITTEN, reason)
+        if self._updates and self._updates_deadline <= until_ms:
+            lane = Lane()
+            lane.commands += self._updates
+            self._updates = []
+            self._refuse_lane(lane, result)
         if self._open is not None and self._open.deadline <= until_ms:
             self._close()
         late = [batch for batch in self._closed if batch.deadline <= until_ms]
@@ -493,22 +511,6 @@ class Executor:
             watched.is_dirty = True
         if any(batch is not None and key in batch.contents for batch in (*self._closed, self._open)):
             watched.is_dirty = True
-
-
-class _Failed:
-    """Stands for a command that raised an exception: whatever becomes of the batch, it has written nothing."""
-
-    keys: Sequence[str] = ()
-    reads = False
-
-    def __init__(self, command: Command) -> None:
-        self._command = command
-
-    def run(self, state: State) -> Writes:
-        return ()
-
-    def finish(self, result: Result) -> None:
-        self._command.finish(_INTERNAL_ERROR)
 
 
 def _size_of(content: Content) -> int:

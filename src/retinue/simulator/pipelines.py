@@ -53,6 +53,7 @@ class _Operation:
         self.client, self.read, self.wanted, self.allows = client, read, wanted, allows
         self.connection = f"{client.name}/{client.connections}"
         self.keys = [*read, *wanted]
+        self.key = next(iter(wanted), "")
         self.reads = bool(read)
         self.expires_ms = 0
         self.watched: WatchedKeys | None = None
@@ -80,6 +81,14 @@ class _Operation:
             (key, None if value is None else content_of(value.encode(), 0, self.expires_ms))
             for key, value in self.written.items()
         ]
+
+    def update(self, value: bytes | None) -> str | None:
+        self.has_run, self.found, self.written = (
+            True,
+            {self.key: None if value is None else value.decode()},
+            self.wanted,
+        )
+        return self.wanted[self.key]
 
     def finish(self, result: Result) -> None:
         self.result, self.completed_ms = result, self.client.time.now_ms
@@ -181,8 +190,8 @@ class PipelineClient:
         self._unfinished = set()
         self.time.after(TIMEOUT_MS, self._end, self._round)
         node = self.random.choice(self.cluster.serving() or list(self.cluster.nodes.values()))
-        kinds = (self._pipeline, self._puts, self._read, self._read_strongly, self._watch)
-        kind = self.random.choices(kinds, (5, 3, 6, 2, 1))[0]
+        kinds = (self._pipeline, self._puts, self._update, self._read, self._read_strongly, self._watch)
+        kind = self.random.choices(kinds, (5, 3, 2, 6, 2, 1))[0]
         if node.up:
             node.deliver(partial(self._arrive, self._round, kind, node.executor))
         else:
@@ -248,7 +257,7 @@ class PipelineClient:
         return write
 
     def _puts(self, executor: Executor) -> None:
-        """The fast path."""
+        """The fast path of puts."""
         puts = [(self.random.choice(KEYS), self._new_value(), 100) for _ in range(self.random.choice((1, 1, 3)))]
         operations = self._arrived(
             executor, [_Operation(self, (), {key: value}, lambda _: True) for key, value, _ in puts]
@@ -265,6 +274,13 @@ class PipelineClient:
                 operation.has_run, operation.written = True, operation.wanted
             else:
                 executor.submit(lane, operation)
+
+    def _update(self, executor: Executor) -> None:
+        """The fast path of counters."""
+        key = self.random.choice(KEYS)
+        (operation,) = self._arrived(executor, [_Operation(self, (key,), {key: self._new_value()}, lambda _: True)])
+        if not executor.try_update(operation):
+            executor.submit(Lane(), operation)
 
     def _watch(self, executor: Executor) -> None:
         """`WATCH` a key now, and `EXEC` a little later."""

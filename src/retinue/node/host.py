@@ -1,0 +1,40 @@
+"""What the executor needs of its driver. The real driver and the simulated one both provide it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Protocol
+
+from retinue.core.messages import Write
+from retinue.node.linger import Timer
+
+
+class Host(Protocol):
+    """Clocks, timers, and the hooks of the live page."""
+
+    @property
+    def now_ms(self) -> float:
+        """The clock of all deadlines."""
+
+    @property
+    def separates_writes(self) -> bool:
+        """Whether independent writes must not share an entry now."""
+
+    @property
+    def commits_are_slow(self) -> bool:
+        """Whether a step costs so much that it should take all bytes that wait."""
+
+    def wall_ms(self) -> int:
+        """The clock of TTLs."""
+
+    def schedule(self) -> None:
+        """Call `Executor.take` soon."""
+
+    def call_later(self, delay_s: float, callback: Callable[[], None]) -> Timer:
+        """Set a timer."""
+
+    def on_write(self, write: Write, since_ms: float, traced: bool) -> None:
+        """A write that arrived at `since_ms` goes to the core."""
+
+    def on_refused(self, commands: int) -> None:
+        """Commands were refused without reaching the core."""

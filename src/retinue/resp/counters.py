@@ -1,0 +1,60 @@
+"""The fast path of `INCR` and `INCRBY`, for an idle connection and a small natural number."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from retinue.node.batch import State
+from retinue.node.commands import Writes
+from retinue.resp.changes import Steps, StepsCommand
+from retinue.resp.commands import incr
+
+if TYPE_CHECKING:
+    from retinue.resp.connection import RespConnection
+
+_ARITIES = {b"INCR": 2, b"incr": 2, b"INCRBY": 3, b"incrby": 3}
+_DIGITS = 18
+"""The sum of two numbers of this length fits into 64 bits."""
+
+
+def _is_small(digits: bytes) -> bool:
+    return digits.isdigit() and len(digits) <= _DIGITS and (digits[0] != 48 or digits == b"0")  # 48 is "0"
+
+
+class Increment(StepsCommand):
+    """An `Update` of the executor. Where `update` does not apply, it runs as the ordinary command."""
+
+    __slots__ = ("_amount", "_arguments", "key")
+
+    def __init__(self, connection: RespConnection, arguments: list[bytes], amount: int) -> None:
+        self.connection = connection
+        self.reply = None
+        self.key = arguments[1].decode()
+        self.keys = [self.key]
+        self.outcome = b""
+        self._arguments = arguments
+        self._amount = amount
+
+    def update(self, value: bytes | None) -> str | None:
+        """The next value of the counter."""
+        if value is not None and not _is_small(value):
+            return None
+        number = int(value or 0) + self._amount
+        self.outcome = b":%d\r\n" % number
+        return str(number)
+
+    def run(self, state: State) -> Writes:
+        """Run as the ordinary command."""
+        steps = incr(self.connection, self._arguments)
+        assert isinstance(steps, Steps)
+        self._step = steps.step
+        return super().run(state)
+
+
+def increment_of(connection: RespConnection, arguments: list[bytes]) -> Increment | None:
+    """The command, if this request from `lone_command` is fit for the fast path."""
+    if _ARITIES.get(arguments[0]) != len(arguments) or not arguments[1] or not arguments[1].isascii():
+        return None
+    if len(arguments) == 2:
+        return Increment(connection, arguments, 1)
+    return Increment(connection, arguments, int(arguments[2])) if _is_small(arguments[2]) else None
