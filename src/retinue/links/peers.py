@@ -123,11 +123,16 @@ class Peer:
         self.refused_s = 0.0
         self.sent_bytes = self.received_bytes = 0
 
+    def refusal(self, now_s: float) -> str:
+        """Why the last link was refused, if that is recent."""
+        if self.dialer is not None:
+            return self.dialer.refused
+        return self.refused if now_s - self.refused_s < REFUSAL_SHOWN_S else ""
+
     def status(self, now_s: float) -> PeerStatus:
         """As this node sees the peer now; `now_s` on the clock of `time.monotonic`."""
         links = [link for link in (self.dialed, self.accepted) if link is not None]
         round_trips = [link.round_trip_ms for link in links if link.round_trip_ms is not None]
-        recent = self.refused if now_s - self.refused_s < REFUSAL_SHOWN_S else ""
         return PeerStatus(
             connected=bool(links),
             last_heard_ms=(now_s - max(link.heard_s for link in links)) * 1000 if links else None,
@@ -135,7 +140,7 @@ class Peer:
             queued_bytes=sum(link.queued_bytes for link in links),
             sent_bytes=self.sent_bytes + sum(link.sent_bytes for link in links),
             received_bytes=self.received_bytes + sum(link.received_bytes for link in links),
-            refused=recent if self.dialer is None else self.dialer.refused,
+            refused=self.refusal(now_s),
             unreachable="" if self.dialer is None else self.dialer.unreachable,
             protocol=links[0].protocol if links else None,
         )
@@ -341,6 +346,12 @@ class Peers:
         """Every other node that is a member or has called."""
         own_name, now_s = self.identity().name, time.monotonic()
         return {name: peer.status(now_s) for name, peer in self._peers.items() if name != own_name}
+
+    def refusals(self) -> dict[str, str]:
+        """The same for the nodes without a link alone, and only why that was refused. This is cheap."""
+        now_s = time.monotonic()
+        unlinked = [(name, peer) for name, peer in self._peers.items() if peer.dialed is None and peer.accepted is None]
+        return {name: refusal for name, peer in unlinked if (refusal := peer.refusal(now_s))}
 
     def serve_redis(self, port: int) -> None:
         """Tell the other nodes where this one serves the Redis protocol from now on; 0 for nowhere."""

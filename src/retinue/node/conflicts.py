@@ -29,11 +29,11 @@ class ClusterConflicts:
         self._logged: str | None = None
 
     def poll(self) -> None:
-        """Report changes to the core and the log. Called a few times a second."""
+        """Report changes to the core and the log. Called at each tick."""
         driver, foreign = self._driver, {}
-        for name, peer in driver.peers.status().items():
-            found = _CLUSTER_IDS.search(peer.refused)
-            if found and not peer.connected and driver.replica.cluster_id in found.groups():
+        for name, refusal in driver.peers.refusals().items():
+            found = _CLUSTER_IDS.search(refusal)
+            if found and name != driver.name and driver.replica.cluster_id in found.groups():
                 foreign[name] = found[2] if found[1] == driver.replica.cluster_id else found[1]
         if foreign != self.foreign:
             self.foreign = foreign

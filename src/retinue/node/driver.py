@@ -241,7 +241,8 @@ class Driver:
         saves: list[Save] = []
         others: list[Effect] = []
         try:
-            for event in self._events(others):
+            events, self._inbox = self._inbox, []
+            for event in self._with_writes(events, others) if self.executor.pending else events:
                 # Each event has a time of its own: those before a write do not count for the time that it takes.
                 now_ms = self.now_ms
                 effects = self.replica.step(event, now_ms)
@@ -270,9 +271,8 @@ class Driver:
                 # A fault in a door must not close the link that brought this step.
                 log.exception("a door could not follow a step of the core")
 
-    def _events(self, others: list[Effect]) -> Iterator[Event]:
-        """The inbox, and when that is stepped, the executor's writes. Its replies are added to `others`."""
-        events, self._inbox = self._inbox, []
+    def _with_writes(self, events: list[Event], others: list[Effect]) -> Iterator[Event]:
+        """The events, and when they are stepped, the executor's writes. Its replies are added to `others`."""
         yield from events
         if self.executor.has_work:
             writes, replies = self.executor.take()
@@ -282,7 +282,7 @@ class Driver:
 
     def _committed(self, others: list[Effect]) -> None:
         self._perform(others)
-        if self._inbox or self.executor.has_work:
+        if self._inbox or (self.executor.pending and self.executor.has_work):
             self.schedule()
 
     # --- for the executor; see its `Host` ---

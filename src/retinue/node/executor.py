@@ -84,20 +84,21 @@ class Executor:
 
         Its connection must have no other write in flight, and begin none until `finish`. `exclusive`: see `Batch`.
         """
-        if key in self._held or self.pending >= self._most_pending:
+        if (self._held and key in self._held) or self.pending >= self._most_pending:
             return False
         batch = self._open
         if batch is None or size_bytes > batch.free_bytes or key in (batch.contents if exclusive else batch.exclusive):
             batch = self._open_batch()
         if exclusive:
             batch.exclusive.add(key)
-        if key in self.watchers:
+        if self.watchers and key in self.watchers:
             self.watchers.mark(key)
         batch.write(key, content, size_bytes)
         batch.clients.append(finish)
         batch.commands += 1
         self.pending += 1
-        if len(batch.clients) + len(self._lanes) + len(self._updates) == self._linger.enough:
+        # Each waiting client has a pending command, so the first test spares most writes the second.
+        if 0 < self._linger.enough <= self.pending and self.waiting() == self._linger.enough:
             self._linger.end()
         return True
 
@@ -441,14 +442,17 @@ class Executor:
     def _finish_batch(self, batch: Batch, result: Answer) -> None:
         assert isinstance(result, Result)
         self.pending -= batch.commands
-        if batch is self._linger.behind:
-            self._linger.finished(len(batch.clients), self.waiting())
+        waiting = self.waiting()
         clients, batch.clients = batch.clients, []  # A solo write is among its own clients: end that cycle.
         for finish in clients:
             try:
                 finish(result)
             except Exception:  # The other clients of the entry must still get their results.
                 log.exception(_UNDELIVERED)
+        if batch is self._linger.behind:  # Only now: sending hundreds of replies would use up the wait.
+            self._linger.finished(len(clients), waiting)
+            if self.waiting() >= self._linger.enough > 0:
+                self._linger.end()
 
     def finish_lane(self, lane: Lane, commands: Sequence[Command | SoloWrite], result: Result) -> None:
         """Rule 3: only now may the next commands of this lane run."""
@@ -465,6 +469,8 @@ class Executor:
 
     def tick(self) -> None:
         """Refuse what has waited until its deadline without getting a version."""
+        if not self.pending:
+            return
         leadership, now_ms = self.replica.leadership, self.host.now_ms
         is_leading = leadership is not None and leadership.recovered and not leadership.hand_over.heir
         self.refuse(Reason.EXPIRED if is_leading else Reason.RECOVERING, now_ms)

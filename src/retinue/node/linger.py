@@ -54,7 +54,7 @@ class Linger:
             self._timer = self._call_later(IN_FLIGHT_S, self.end)
 
     def finished(self, clients: int, waiting: int) -> None:
-        """The entry `behind` returns its result to `clients` now; `waiting` others have written meanwhile."""
+        """The entry `behind` has returned its result to `clients`; `waiting` others had written before."""
         if clients > 1:
             self._stop_timer()
             self.enough = waiting + clients - 1

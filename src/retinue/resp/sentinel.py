@@ -34,6 +34,9 @@ if TYPE_CHECKING:
     from retinue.resp.door import RespDoor
 
 # The name in the sentinel.conf of Redis, and in the examples of most clients.
+ANNOUNCE_MS = 250.0
+"""How often subscribers hear of replicas that come and go."""
+
 MASTER = "mymaster"
 
 # How long a question about the leader waits while none is known. Clients pause longer before they ask again.
@@ -180,7 +183,7 @@ class Succession:
             if self._address is not None:
                 self._publish(b"+switch-master", " ".join(map(str, (MASTER, *self._address, *new))))
             self._leader, self._address = replica.leader, new
-        if replica.election.ran_ms != self._checked_ms:  # Once a tick.
+        if replica.election.ran_ms >= self._checked_ms + ANNOUNCE_MS:
             self._checked_ms = replica.election.ran_ms
             self._announce_replicas()
 
