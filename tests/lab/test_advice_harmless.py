@@ -128,7 +128,13 @@ async def test_a_line_changes_nothing_but_the_number(servers, setting, now, said
 @in_loop
 async def test_no_line_where_commits_wait_for_something_else(servers, level, now):
     await configure(servers.address(), "synchronous_standby_names", ALL)
-    advice = await advise(f"{servers.address()}&options=-csynchronous_commit%3D{level}", 1)
+    own = await advise(f"{servers.address()}&options=-csynchronous_commit%3D{level}", 1)
+    assert (own.settings, own.write_quorum) == ([], None), "the level of one connection says nothing of the others"
+    await configure(servers.address(), "synchronous_commit", level)
+    try:
+        advice = await advise(servers.address(), 1)
+    finally:
+        await configure(servers.address(), "synchronous_commit", "on")
     assert (advice.settings, advice.write_quorum) == ([], now)
     assert level in advice.withheld
 
