@@ -348,7 +348,7 @@ class Peers:
         return {name: peer.status(now_s) for name, peer in self._peers.items() if name != own_name}
 
     def refusals(self) -> dict[str, str]:
-        """The same for the nodes without a link alone, and only why that was refused. This is cheap."""
+        """Why each node without a link was refused, if it was. Cheaper than `status`."""
         now_s = time.monotonic()
         unlinked = [(name, peer) for name, peer in self._peers.items() if peer.dialed is None and peer.accepted is None]
         return {name: refusal for name, peer in unlinked if (refusal := peer.refusal(now_s))}

@@ -168,9 +168,8 @@ class Executor:
         if self.separates_writes:
             batch.free_bytes = 0
             self._linger.end()
-        elif (
-            self._lanes or self._updates
-        ) and self._closed:  # Or full batches could keep the commands waiting without end.
+        elif (self._lanes or self._updates) and self._closed:
+            # Otherwise a stream of full batches could keep the queued commands waiting forever.
             self._linger.end()
         else:
             self._linger.begin()

@@ -33,10 +33,10 @@ if TYPE_CHECKING:
     from retinue.resp.connection import RespConnection
     from retinue.resp.door import RespDoor
 
-# The name in the sentinel.conf of Redis, and in the examples of most clients.
 ANNOUNCE_MS = 250.0
 """How often subscribers hear of replicas that come and go."""
 
+# The name in the sentinel.conf of Redis, and in the examples of most clients.
 MASTER = "mymaster"
 
 # How long a question about the leader waits while none is known. Clients pause longer before they ask again.
