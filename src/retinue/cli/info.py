@@ -18,8 +18,8 @@ _INTRODUCTION = """\
 
 A value comes from a flag of `retinue serve`, else from the environment, else from a file (`--config FILE`: TOML or an
 env file, one `name = value` a line), else the default holds. All environment names of one setting mean the same; two
-that contradict each other stop the start. An empty variable counts as not set. A misspelt `RETINUE_` variable is told
-with the name that may have been meant; those that Kubernetes and Docker set for a service called retinue are ignored.
+that contradict each other stop the start. An empty variable counts as not set. A misspelt `RETINUE_` variable is
+reported with the closest name; those that Kubernetes and Docker set for a service called retinue are ignored.
 
 | kind of value | examples | |
 |---|---|---|
