@@ -90,7 +90,7 @@ class PutCommand(Slot):
 class StepsCommand(Slot):
     """Reads each of its keys once, and may write it."""
 
-    __slots__ = ("_step", "keys", "outcome")
+    __slots__ = ("_step", "commit_reply", "keys")
     reads = True
 
     def __init__(self, connection: RespConnection, keys: list[str], step: KeyStep) -> None:
@@ -98,7 +98,7 @@ class StepsCommand(Slot):
         self.reply = None
         self.keys = keys
         self._step = step
-        self.outcome = b""
+        self.commit_reply = b""
         """The reply if the entry commits."""
 
     def run(self, state: State) -> Writes:
@@ -106,7 +106,7 @@ class StepsCommand(Slot):
         if len(self.keys) == 1:
             key = self.keys[0]
             before = held_in(state.get(key))
-            self.outcome, after = self._step(before)
+            self.commit_reply, after = self._step(before)
             return () if after is before else ((key, content_for(after)),)
         replies, writes = [], []
         for key in self.keys:
@@ -115,12 +115,12 @@ class StepsCommand(Slot):
             replies.append(reply)
             if after is not before:
                 writes.append((key, content_for(after)))
-        self.outcome = sum_of(replies)
+        self.commit_reply = sum_of(replies)
         return writes
 
     def finish(self, result: Result) -> None:
         """Reply."""
-        self.settle(result, self.outcome)
+        self.settle(result, self.commit_reply)
 
 
 class _Chunk(StepsCommand):
@@ -136,13 +136,13 @@ class _Chunk(StepsCommand):
     def finish(self, result: Result) -> None:
         """Reply with the sum, or with an error if a part has failed."""
         ended = self._ended
-        ended.append((result, self.outcome))
+        ended.append((result, self.commit_reply))
         if len(ended) < self._count:
             self.fill(b"", result.version if result.outcome is Outcome.COMMITTED else 0)
         elif failures := [each for each, _ in ended if each.outcome is not Outcome.COMMITTED]:
             self.settle(failures[0])
         else:
-            self.settle(result, sum_of([outcome for _, outcome in ended]))
+            self.settle(result, sum_of([reply for _, reply in ended]))
 
 
 def commands_for(connection: RespConnection, steps: Steps) -> list[StepsCommand]:

@@ -31,7 +31,7 @@ class Increment(StepsCommand):
         self.reply = None
         self.key = arguments[1].decode()
         self.keys = [self.key]
-        self.outcome = b""
+        self.commit_reply = b""
         self._arguments = arguments
         self._amount = amount
 
@@ -40,7 +40,7 @@ class Increment(StepsCommand):
         if value is not None and not _is_small(value):
             return None
         number = int(value or 0) + self._amount
-        self.outcome = b":%d\r\n" % number
+        self.commit_reply = b":%d\r\n" % number
         return str(number)
 
     def run(self, state: State) -> Writes:

@@ -104,24 +104,24 @@ class Transaction:
 class ExecCommand(Slot):
     """The EXEC of a transaction that writes."""
 
-    __slots__ = ("_outcome", "_transaction", "keys")
+    __slots__ = ("_commit_reply", "_transaction", "keys")
     reads = True
 
     def __init__(self, connection: RespConnection, transaction: Transaction) -> None:
         super().__init__(connection)
         self.keys = transaction.keys()
         self._transaction = transaction
-        self._outcome = b""
+        self._commit_reply = b""
 
     def run(self, state: State) -> Writes:
         """Run all commands."""
-        self._outcome, writes = self._transaction.run(self.connection, state)
+        self._commit_reply, writes = self._transaction.run(self.connection, state)
         return writes
 
     def finish(self, result: Result) -> None:
         """Reply."""
         self._transaction.unwatch()
-        self.settle(result, self._outcome)
+        self.settle(result, self._commit_reply)
 
 
 class _Draft(View):
