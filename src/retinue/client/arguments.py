@@ -148,5 +148,5 @@ def idempotency_key(given: object) -> str:
     elif isinstance(given, uuid.UUID) or type(given) is int:
         given = str(given)
     if not isinstance(given, str) or not is_visible(given):
-        raise BadRequest("An id must be 1 to 255 visible ASCII characters.")
+        raise BadRequest("request_id must be a UUID, an integer, or 1 to 255 visible ASCII characters without spaces.")
     return key_text(given)
