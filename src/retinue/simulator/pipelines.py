@@ -83,11 +83,9 @@ class _Operation:
         ]
 
     def update(self, value: bytes | None) -> str | None:
-        self.has_run, self.found, self.written = (
-            True,
-            {self.key: None if value is None else value.decode()},
-            self.wanted,
-        )
+        self.has_run = True
+        self.found = {self.key: None if value is None else value.decode()}
+        self.written = self.wanted
         return self.wanted[self.key]
 
     def finish(self, result: Result) -> None:
