@@ -163,8 +163,10 @@ def test_etcd_lets_no_member_lead_that_lacks_a_write(capsys: pytest.CaptureFixtu
     assert "it elects its leader itself, and none that lacks a write" in capsys.readouterr().err
 
 
+@pytest.mark.parametrize("confirm_ms", [valkey.CONFIRM_MS, 2000], ids=["default", "one wait spans the snapshot"])
 @in_loop
-async def test_all_replicas_of_valkey_follow_from_the_beginning(tmp_path: Path) -> None:
+async def test_all_replicas_of_valkey_follow_from_the_beginning(tmp_path, monkeypatch, confirm_ms):
+    monkeypatch.setattr(valkey, "CONFIRM_MS", confirm_ms)
     async with started(valkey.cluster(ExperimentSettings(followers=5, memory=True), tmp_path)) as target:
         written = await target.write("key", "value", 5, timeout_ms=400)
         assert written.outcome is Outcome.COMMITTED, written.detail

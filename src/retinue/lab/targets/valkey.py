@@ -76,7 +76,11 @@ class ValkeyServers(Servers):
             connection = await RedisConnection.dial(HOST, self.ports[0])
             with closing(connection):
                 message, wait = ("PUBLISH", "retinue-lab", ""), ("WAIT", str(replicas), str(CONFIRM_MS))
-                return (await connection.ask_at_once(message, wait))[1] == replicas
+                # The first message may be covered by a replica's snapshot. Only the stream can deliver the second.
+                for _ in range(2):
+                    if (await connection.ask_at_once(message, wait))[1] != replicas:
+                        return False
+                return True
         except ClusterError:
             return False
 
