@@ -16,6 +16,7 @@ import msgspec
 
 from retinue.core.messages import Change, ConfigureRequested, DiskLow, Injected, Kind, PromoteRequested
 from retinue.core.replica import Limits
+from retinue.core.takeover import Stage
 from retinue.links.network import LinkConditions
 from retinue.simulator.clients import Habits
 from retinue.simulator.cluster import SimulatedCluster
@@ -356,11 +357,21 @@ class Faults:
                 node.start()
 
     def ensure_leader(self) -> None:
-        """If no node leads, promote a voter; in a cluster with a fixed leader, the configured one."""
+        """If no node leads, promote a voter; in a cluster with a fixed leader, the configured one.
+
+        Like an operator, this does not interrupt a candidate that is still receiving entries.
+        """
         voters = self._voters()
         fixed = self.nodes[self.names[0]]
-        if voters and not self.cluster.serving():
+        if voters and not self.cluster.serving() and not any(map(self._is_receiving_entries, voters)):
             self._promote(fixed if self.plan.fixed_leader and fixed in voters else self.time.random.choice(voters))
+
+    def _is_receiving_entries(self, node: SimulatedNode) -> bool:
+        takeover = None if node.replica is None else node.replica.takeover
+        if takeover is None:
+            return False
+        has_moved = self.time.now_ms < takeover.moved_ms + self.plan.limits.seal_retry_ms
+        return takeover.stage is Stage.FETCHING or (bool(takeover.parts) and has_moved)
 
     def _voters(self) -> list[SimulatedNode]:
         return [node for node in self.nodes.values() if self._has_a_vote(node)]
