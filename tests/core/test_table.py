@@ -29,6 +29,7 @@ def test_a_table_has_what_was_written_and_a_copy_stays_as_it_was(entries: list[t
         assert (table, len(table)) == (expected, len(expected))
         assert [key in table for key in "abc"] == [key in expected for key in "abc"]
         assert [*table.order.among("", None)] == sorted(expected)
+        assert table.may_expire or not any(row.expires_ms for row in expected.values())
         assert table.size_bytes() == sum(len(key) + len(row.value) for key, row in expected.items())
 
 

@@ -5,7 +5,7 @@ line is a step or, with `expect`, a question and its answer. Node names are `lea
 `kills: NAME ...` names the mutants of the protocol that must not get through the script. With a line `failover: MS`
 the nodes elect a leader when theirs has been silent for so long.
 
-    write ID KEY=VALUE [at=NODE] [id=REQUEST]                          ask a node to write; `KEY=-` deletes
+    write ID KEY=VALUE [at=NODE] [id=REQUEST] [expires=MS]             ask a node to write; `KEY=-` deletes
     read ID KEY [at=NODE]                                              a strong read
     hold KIND|all [from NODE ..] [to NODE ..] [with VERSION ..]        keep messages back: append, ack, seal, ...
     release | lose                                                     deliver what is held back, or lose it
@@ -86,7 +86,8 @@ class Stage(Cluster):
     def do_write(self, label: str, pair: str, *options: str) -> None:
         key, text = pair.split("=")
         given = dict(option.split("=") for option in options)
-        change = Change(Kind.DELETE, key) if text == "-" else Change(Kind.PUT, key, text.encode())
+        put = Change(Kind.PUT, key, text.encode(), expires_ms=int(given.get("expires", 0)))
+        change = Change(Kind.DELETE, key) if text == "-" else put
         write = Write(self.token(label), change, FOREVER, request_id=given.get("id", ""))
         self.propose(write, to=given.get("at", "leader"))
 

@@ -14,7 +14,7 @@ from retinue.simulator.mutants import MUTANTS
 from retinue.simulator.simulation import Simulation
 
 LONG = os.environ.get("RETINUE_LONG") == "1"
-SEEDS = 10_000 if LONG else 180
+SEEDS = 20_000 if LONG else 180
 CHUNK = 200 if LONG else 20
 
 MUTANT_SEEDS = 400
@@ -74,6 +74,7 @@ ONLY_SCENARIOS = frozenset(
         "learners-count",
         "no-ghost-rule",
         "no-hand-over",
+        "no-opening-entry",
         "no-witnesses",
         "old-answers-count",
         "old-quorum-after-restart",
@@ -96,6 +97,11 @@ def test_no_seed_breaks_a_promise(first: int) -> None:
         assert not report.violations, f"./run.sh retinue simulate --seed {seed} --trace: {report.violations[:3]}"
         assert report.operations, f"seed {seed}: nothing happened"
     assert undecided <= CHUNK // 20
+
+
+@pytest.mark.parametrize("seed", [6618, 9998])
+def test_a_take_over_of_hundreds_of_round_trips_converges(seed: int) -> None:
+    assert not Simulation(seed).run().violations
 
 
 @pytest.mark.timeout(600)

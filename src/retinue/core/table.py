@@ -19,8 +19,10 @@ _SHORT_CHARACTERS = 256  # Each read copies such a text, even to ask whether it 
 class Table(Mapping[str, Row]):
     """The keys that exist, each with its row. `order` has them for lists and scans."""
 
-    def __init__(self, rows: dict[str, Row | bytes]) -> None:
+    def __init__(self, rows: dict[str, Row | bytes], may_expire: bool = False) -> None:
         self._rows = rows
+        self.may_expire = may_expire
+        """False only if no row has a TTL. It stays true when the last such row is gone."""
         self.order = SortedKeys(rows)
 
     def find(self, key: str) -> Row | None:
@@ -47,7 +49,7 @@ class Table(Mapping[str, Row]):
 
     def copy(self) -> Table:
         """The table now; what is written later does not change it."""
-        return Table(self._rows.copy())
+        return Table(self._rows.copy(), self.may_expire)
 
     def size_bytes(self) -> int:
         """The size of all keys and values. It takes a pass over them."""
@@ -65,4 +67,6 @@ class Table(Mapping[str, Row]):
                 rows.pop(key, None)
                 self.order.discard(key)
             else:
-                rows[key] = make_row(entry.version, entry.epoch, content)
+                row = rows[key] = make_row(entry.version, entry.epoch, content)
+                if row.expires_ms:
+                    self.may_expire = True

@@ -469,7 +469,10 @@ class Takeover:
             merge = self.merge_class(
                 self.epoch, self.base, self.votes(), replica.log.requests, replica.limits.retention
             )
-            replica.lead(self, merge.entries())
+            entries = merge.entries()
+            if self.needs_opening_entry(entries):
+                entries.append(Entry((entries[-1].version if entries else self.base) + 1, self.epoch, Kind.NOOP))
+            replica.lead(self, entries)
             return
         holders = self._holders()
         able = sorted(name for name in holders if self._is_here(name))
@@ -479,6 +482,16 @@ class Takeover:
             self._ask_donor()
         else:
             self._do_without(holders)
+
+    def needs_opening_entry(self, merged: list[Entry]) -> bool:
+        """Whether the recovery barrier must include a noop of the new epoch, as a term begins in Raft.
+
+        An entry that this take-over missed becomes a ghost only when `W` nodes know where the new epoch starts. Until
+        then a later leader may commit it, which is harmless as long as only writes change what readers see. An expiry
+        does so without a write: the missed entry may renew a value that this leader has already shown as expired.
+        """
+        rows = (row for entry in merged for row in entry.rows().values())
+        return self.replica.log.rows.may_expire or any(row.expires_ms for row in rows)
 
     def _holders(self) -> list[str]:
         """Members whose answers count and that trust everything up to the base.

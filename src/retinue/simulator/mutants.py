@@ -223,6 +223,12 @@ class _NoGhostRule(Merge):
         return entry.epoch == 0
 
 
+@mutant("a new leader commits an entry before it lets a value expire")
+class _NoOpeningEntry(Takeover):
+    def needs_opening_entry(self, merged: list[Entry]) -> bool:
+        return False
+
+
 @mutant("a merge keeps one version per request id")
 class _TwoCopiesOfOneRequest(Merge):
     def one_version_per_request(self, entries: list[Entry]) -> list[Entry]:
