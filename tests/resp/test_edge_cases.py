@@ -89,6 +89,7 @@ CASES = [
     ("REPLCONF foo 1", "-ERR Unrecognized REPLCONF option: foo"),
     ("REPLCONF listening-port x", NOT_AN_INTEGER),
     ("REPLCONF rdb-filter-only foo", "-ERR Unsupported rdb-filter-only option: foo"),
+    ("REPLCONF rdb-filter-only ", "+OK"),
     ("SUBSCRIBE a; PING", "*2 $4 pong $0 "),
     ("PSUBSCRIBE a; PING alive", "*2 $4 pong $5 alive"),
     ("SUBSCRIBE a; RESET; PING", "+PONG"),

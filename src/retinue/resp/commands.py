@@ -699,6 +699,8 @@ def replconf(client: RespConnection, arguments: list[bytes]) -> bytes:
                 client.reads_to_mark |= word_of(value) == "EOF"
             case "RDB-ONLY":
                 client.rdb_only = bool(integer_between(value, 0, 1))
+            case "RDB-FILTER-ONLY" if not value:
+                client.rdb_without_keys = True
             case "RDB-FILTER-ONLY":
                 raise CommandError(f"ERR Unsupported rdb-filter-only option: {_shown(value)}")
             case "RDB-NO-COMPRESS" | "RDB-NO-CHECKSUM":  # The file never has either.

@@ -50,7 +50,8 @@ class OutsideReplica:
         self.may_send.set()
         replica_log = client.node.replica.log
         # A copy of the table: what is written later does not change it.
-        self._rows, self._version = replica_log.rows.copy(), replica_log.trusted
+        self._rows = Table({}) if client.rdb_without_keys else replica_log.rows.copy()
+        self._version = replica_log.trusted
         if with_offset:
             # A history of its own: no other server, and not this one later, can go on in the middle of it.
             client.answer(b"+FULLRESYNC %b 0\r\n" % secrets.token_hex(20).encode())
