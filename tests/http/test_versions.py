@@ -71,6 +71,29 @@ def test_the_tag_of_a_lost_write_does_not_name_its_successor(host: Host) -> None
         cluster.stop()
 
 
+@pytest.mark.parametrize("reads_again", [False, True])
+def test_the_version_of_a_lost_batch_names_no_other_write(host, reads_again):
+    cluster = Cluster(host, write_quorum=1, failover_ms=0, write_timeout_ms=200)
+    old, new = cluster.leader, cluster.followers[0]
+    try:
+        old("PATCH", "/config", {"min_delay_ms": 50_000, "max_delay_ms": 50_000}).checked()
+        with Client(f"{old.door.url},{new.door.url}") as client:
+            lost = [client.batch({"stock": 9}, w=0).version for _ in range(5)]
+            assert old("GET", "/kv/stock?read=local", headers={"If-Match": f'"{lost[-1]}"'}).status == 412
+            replace_leader(cluster, new)
+            new("PATCH", "/config", {"min_delay_ms": 0, "max_delay_ms": 0}).checked()
+            while (version := new("PUT", "/kv/stock", {"value": 500}).checked().json()["version"]) < lost[0]:
+                pass
+            cluster.host.stop(old)
+            if reads_again:
+                assert client.get("stock", read="committed").version == version
+            with pytest.raises(ConditionFailed):
+                client.put("stock", 8, if_version=version)
+            assert client.put("stock", 499, if_version=client.get("stock", read="committed").version).committed
+    finally:
+        cluster.stop()
+
+
 def test_the_tag_of_an_uncommitted_write_holds_once_it_commits(cluster: Cluster) -> None:
     leader = cluster.leader
     accepted = leader("PUT", "/kv/early?w=0", {"value": 1})

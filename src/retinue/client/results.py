@@ -65,24 +65,33 @@ class ProvisionalTags:
     """The ETags of the newest uncommitted values that a client has returned, by key and version.
 
     If such a write is lost, another one gets its version. So as `if_version`, that version stands for the ETag.
+
+    When the client has returned two writes under one version, a number cannot say which is meant. So the older tag
+    stays until it has been used once: that write fails its condition, and its caller reads again.
     """
 
     def __init__(self) -> None:
-        self._tags: OrderedDict[tuple[str, int], str] = OrderedDict()
+        # The tags of each version, oldest first, each with whether it has been used. "" is a committed value.
+        self._tags: OrderedDict[tuple[str, int], dict[str, bool]] = OrderedDict()
 
     def note(self, key: str, fields: Mapping[str, Any], etag: str) -> None:
         """A response has shown a version of `key`, with this `ETag`."""
-        place = key, fields.get("version", 0)
-        if fields.get("committed", True) or not etag:
-            self._tags.pop(place, None)
-            return
-        self._tags[place] = etag
-        if len(self._tags) > MAX_PROVISIONAL_TAGS:
-            self._tags.popitem(last=False)
+        place, tag = (key, fields.get("version", 0)), "" if fields.get("committed", True) else etag
+        if tag or place in self._tags:
+            unused = {older: False for older, is_used in self._tags.get(place, {}).items() if not is_used}
+            self._tags[place] = unused | {tag: False}
+            if len(self._tags) > MAX_PROVISIONAL_TAGS:
+                self._tags.popitem(last=False)
 
     def resolve(self, key: str, version: object) -> object:
         """The ETag for a version that was provisional; any other `if_version` as it is."""
-        return self._tags.get((key, version), version) if type(version) is int else version
+        tags = self._tags.get((key, version)) if type(version) is int else None
+        if not tags:
+            return version
+        *_, newest = tags
+        tag = next((older for older, is_used in tags.items() if not is_used), newest)
+        tags[tag] = True
+        return tag or version
 
 
 def key_value(told: Mapping[str, Any], etag: str = "") -> KeyValue:

@@ -167,9 +167,17 @@ class Rules:
         self, puts: Mapping[str, object], deletes: Iterable[str] = (), **options: Unpack[WriteOptions]
     ) -> Steps[WriteReceipt]:
         """Write several keys as one."""
-        writes = [{"key": key, **_member(value)} for key, value in arguments.key_value_pairs(puts)]
+        pairs = list(arguments.key_value_pairs(puts))
+        writes = [{"key": key, **_member(value)} for key, value in pairs]
         writes += [{"key": key, "delete": True} for key in arguments.key_list(deletes)]
-        return self._write("POST", None, _json({"writes": writes}), {"Content-Type": JSON}, **options)
+        steps = self._write("POST", None, _json({"writes": writes}), {"Content-Type": JSON}, **options)
+        return self._noting_tags(steps, [key for key, _ in pairs])
+
+    def _noting_tags(self, steps: Steps[WriteReceipt], keys: list[str]) -> Steps[WriteReceipt]:
+        receipt = yield from steps
+        for key in keys:
+            self._tags.note(key, receipt.answer, receipt.etag)
+        return receipt
 
     def _write(
         self,

@@ -70,8 +70,9 @@ async def get_key(request: NodeRequest) -> Response:
     """Read a value, as JSON or as its bytes."""
     found = await read_one(request, request.key_in_path(), ReadQuery)
     if b"if-match" in request.given and not _is_named(request, found, b"if-match"):
-        if not found.session and (found.row.version, None) in parse_tags(request.given[b"if-match"]):
-            # The tag is of a committed version, and this node does not know yet whether its row is that one.
+        is_uncertain = not found.session and found.role != "leader"
+        if is_uncertain and (found.row.version, None) in parse_tags(request.given[b"if-match"]):
+            # The tag is of a committed version, and this follower does not know yet whether its row is that one.
             found = await request.node.read(found.key, "local", session=(0, found.row.version))
         if not _is_named(request, found, b"if-match"):
             raise _changed(found)
