@@ -1,0 +1,123 @@
+"""Names and encodings that derive from Python identifiers, so that a rename could change them by accident."""
+
+import json
+from pathlib import Path
+from typing import get_args
+
+import msgspec
+
+from retinue import errors
+from retinue.core.messages import (
+    Ack,
+    Append,
+    Configuration,
+    Confirm,
+    Confirmed,
+    Diverged,
+    Entry,
+    Fetch,
+    Fetched,
+    HandedOver,
+    HandOverRequest,
+    HardState,
+    Heartbeat,
+    PreVote,
+    PreVoteAnswer,
+    Promise,
+    Rejected,
+    Row,
+    Seal,
+    Slice,
+    Snapshot,
+    Special,
+)
+from retinue.http.openapi import describe
+from retinue.http.routes import ROUTES
+from retinue.links.frames import Frame, Ping, Pong, SnapshotEnd, SnapshotHead, SnapshotSlice, encode_frame
+from retinue.simulator.mutants import MUTANTS
+
+HERE = Path(__file__).parent
+
+ENTRY = Entry(version=1, epoch=2, kind=1, key="k", value=b"v", encoding=0, request_id="id", expires_ms=3)
+CONFIGURATION = Configuration(write_quorum=1, members={"a": "b"}, witnesses=("a",))
+SLICE = Slice(rows={"k": Row(version=1, epoch=2, value=b"v", encoding=1, expires_ms=3)}, requests={"id": (1, 2)})
+SNAPSHOT = Snapshot(epoch=1, start=2, trusted=3, chain=4, configuration=CONFIGURATION, configuration_version=5)
+
+FRAMES = [
+    Seal(epoch=2, cluster_id="s3", birth="s4", tail=True, write_quorum=6, after=7, mode="s8"),
+    Append(epoch=2, start=3, commit=4, entries=[ENTRY]),
+    Heartbeat(epoch=2, start=3, commit=4, chain=5, able=True),
+    Confirm(epoch=2, round=3),
+    Fetch(epoch=2, after=3),
+    Snapshot(
+        epoch=2, start=3, trusted=4, chain=5, configuration=CONFIGURATION, configuration_version=7, slices=[SLICE]
+    ),
+    PreVote(round=2, node_id="s3", configured=4),
+    HandOverRequest(epoch=2),
+    Promise(
+        epoch=2,
+        node_id="s3",
+        voter=True,
+        trusted=5,
+        chain=6,
+        floor=7,
+        contiguous=8,
+        epochs={10: 11},
+        configuration=CONFIGURATION,
+        entries=[ENTRY],
+        after=16,
+        more=False,
+    ),
+    Ack(epoch=2, versions=[4], contiguous=5, trusted=6),
+    Confirmed(epoch=2, round=3),
+    Fetched(epoch=2, after=3, entries=[ENTRY]),
+    Rejected(epoch=2, promised=3, foreign=True),
+    Diverged(epoch=2, trusted=3),
+    PreVoteAnswer(round=2, willing=True, voter=False, node_id="s5", promised=6, configured=7),
+    HandedOver(epoch=2),
+    Ping(sent_ns=2, redis_ports={"s4": 5}, delays=None),
+    Pong(sent_ns=2, redis_port=3),
+    SnapshotHead(stream=2, head=SNAPSHOT),
+    SnapshotSlice(stream=2, slice=b"b3"),
+    SnapshotEnd(stream=2, count=3, crc=4),
+]
+
+
+def test_schemas_operations_errors_and_mutants_keep_their_names():
+    api = json.loads(describe(ROUTES))
+    classes = [each for each in vars(errors).values() if isinstance(each, type)]
+    names = {
+        *(f"schema {name}" for name in api["components"]["schemas"]),
+        *(f"operation {each['operationId']}" for path in api["paths"].values() for each in path.values()),
+        *(f"error {each.problem_type()}" for each in classes if issubclass(each, errors.RetinueError)),
+        *(f"mutant {name}" for name in MUTANTS),
+    }
+    assert set((HERE / "derived_names.txt").read_text().splitlines()) - names == set()
+
+
+def test_every_message_keeps_its_encoding():
+    assert {type(frame) for frame in FRAMES} == set(get_args(Frame))
+    assert [encode_frame(frame).hex() for frame in FRAMES] == (HERE / "frames.txt").read_text().split()
+
+
+def test_stored_json_keeps_its_fields():
+    state = HardState(node_id="n", configuration=CONFIGURATION, founder=True, births={"a": "b"})
+    assert json.loads(msgspec.json.encode(state)) == {
+        "node_id": "n",
+        "name": "",
+        "nodes": 0,
+        "cluster_id": "",
+        "promised": 0,
+        "trusted": 0,
+        "floor": 0,
+        "chain": 0,
+        "configuration": {"write_quorum": 1, "members": {"a": "b"}, "witnesses": ["a"]},
+        "configuration_version": 0,
+        "voter": False,
+        "founder": True,
+        "births": {"a": "b"},
+        "quarantined": False,
+        "lost_commits": False,
+    }
+    value = Special(text="t", base64=b"b", encoding=1, expires_ms=2)
+    assert json.loads(msgspec.json.encode(value)) == {"text": "t", "base64": "Yg==", "encoding": 1, "expires_ms": 2}
