@@ -1,27 +1,39 @@
 """retinue: a key-value store that one leader replicates to its followers, with a write quorum you choose.
 
-`retinue.Client` and `retinue.AsyncClient` talk to a cluster; `retinue.errors` has what they raise.
+The public API is `__all__` and the exceptions of `retinue.errors`; docs/python.md is its reference.
 """
 
 from __future__ import annotations
 
+import importlib
+import sys
 from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from retinue.client.asynchronous import AsyncClient as AsyncClient
-    from retinue.client.blocking import Client as Client
+from retinue._moved import OldPathFinder
 
+if TYPE_CHECKING:
+    from retinue.client.asynchronous import AsyncClient
+    from retinue.client.blocking import Client
+    from retinue.client.results import KeyValue, Listing, WriteReceipt
+    from retinue.client.watching import KeyChange
+
+__all__ = ["AsyncClient", "Client", "KeyChange", "KeyValue", "Listing", "WriteReceipt", "__version__"]
 __version__ = "0.1.0"
+
+_CLIENT_MODULES = {
+    "AsyncClient": "asynchronous",
+    "Client": "blocking",
+    "KeyChange": "watching",
+    "KeyValue": "results",
+    "Listing": "results",
+    "WriteReceipt": "results",
+}
+
+sys.meta_path.insert(0, OldPathFinder())
 
 
 def __getattr__(name: str) -> object:
-    """The clients are imported when they are first used: the core must not bring in sockets."""
-    if name == "Client":
-        from retinue.client.blocking import Client
-
-        return Client
-    if name == "AsyncClient":
-        from retinue.client.asynchronous import AsyncClient
-
-        return AsyncClient
-    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    """Import the client on first use, so that importing the core brings in no sockets."""
+    if name not in _CLIENT_MODULES:
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return getattr(importlib.import_module(f"retinue.client.{_CLIENT_MODULES[name]}"), name)

@@ -1,0 +1,96 @@
+"""Old import paths. Each resolves to its current module or object, with a `DeprecationWarning`.
+
+Paths are relative to `retinue`. In `NAMES`, the module of an old name may itself be a key of `MODULES`, and a new name
+may have moved again.
+"""
+
+from __future__ import annotations
+
+import importlib
+import sys
+import warnings
+from collections.abc import Sequence
+from functools import partial
+from importlib.machinery import ModuleSpec, PathFinder
+from types import ModuleType
+from typing import Any
+
+MODULES: dict[str, str] = {
+    "ports": "cluster.ports",
+}
+
+NAMES: dict[str, str] = {
+    "cluster.Cluster": "cluster.local.Cluster",
+}
+
+_PACKAGE = "retinue."
+
+
+def _with_current_module(path: str) -> str:
+    module, _, name = path.rpartition(".")
+    return f"{MODULES.get(module, module)}.{name}"
+
+
+_CURRENT = {_with_current_module(old): _with_current_module(new) for old, new in NAMES.items()}
+_WITH_OLD_NAMES = {path.rpartition(".")[0] for path in (*_CURRENT, *MODULES)}
+
+
+def _warn(old: str, new: str) -> None:
+    """Warn at the caller's line; `warnings` skips the frames of importlib."""
+    warnings.warn(f"{_PACKAGE}{old} is deprecated: use {_PACKAGE}{new}", DeprecationWarning, stacklevel=3)
+
+
+def _old_attribute(module: str, name: str) -> object:
+    """The `__getattr__` of a module that has lost or renamed something."""
+    old = new = f"{module}.{name}"
+    if old in MODULES:
+        return importlib.import_module(_PACKAGE + old)
+    if old not in _CURRENT:
+        raise AttributeError(f"module {_PACKAGE + module!r} has no attribute {name!r}")
+    while new in _CURRENT:
+        new = _CURRENT[new]
+    _warn(old, new)
+    module, _, name = new.rpartition(".")
+    return getattr(importlib.import_module(_PACKAGE + module), name)
+
+
+class _AliasLoader:
+    """Makes an old module path a second name of the current module."""
+
+    def create_module(self, spec: ModuleSpec) -> None:
+        return None
+
+    def exec_module(self, module: ModuleType) -> None:
+        old = module.__name__.removeprefix(_PACKAGE)
+        _warn(old, MODULES[old])
+        sys.modules[module.__name__] = importlib.import_module(_PACKAGE + MODULES[old])
+
+
+class _OldNamesLoader:
+    """Wraps the loader of a current module, and gives that module a `__getattr__` for its old names."""
+
+    def __init__(self, loader: Any) -> None:
+        self._loader = loader
+
+    def __getattr__(self, name: str) -> object:
+        return getattr(self._loader, name)
+
+    def exec_module(self, module: ModuleType) -> None:
+        self._loader.exec_module(module)
+        vars(module)["__getattr__"] = partial(_old_attribute, module.__name__.removeprefix(_PACKAGE))
+
+
+class OldPathFinder:
+    """The entry of `sys.meta_path` that applies both tables. It leaves all other modules to the next finder."""
+
+    def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
+        """The spec of an old module, or of a current one with old names."""
+        if not name.startswith(_PACKAGE):
+            return None
+        module = name.removeprefix(_PACKAGE)
+        if module in MODULES:
+            return ModuleSpec(name, _AliasLoader())  # type: ignore[arg-type]  # a loader needs no base class
+        spec = PathFinder.find_spec(name, path, target) if module in _WITH_OLD_NAMES else None
+        if spec is not None:
+            spec.loader = _OldNamesLoader(spec.loader)  # type: ignore[assignment]
+        return spec
