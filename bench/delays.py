@@ -36,7 +36,7 @@ import uvloop
 from bench.rounds import Outcome, Plan, at_most
 from bench.systems.contract import Tools
 from bench.workshop import PLACE, at_least, console, new_table, run_command, write_picture
-from retinue.core.messages import Outcome as Answered
+from retinue.core.events import Outcome as Answered
 from retinue.errors import EXIT_DONE, ClusterError
 from retinue.lab.options import ExperimentSettings, NetworkConditions
 from retinue.lab.targets.contract import Written

@@ -22,24 +22,9 @@ from rich import box
 from rich.table import Table
 
 from bench.workshop import console
-from retinue.core.messages import (
-    Ack,
-    Append,
-    Change,
-    Entry,
-    Event,
-    HardState,
-    Image,
-    LinkUp,
-    Promise,
-    Proposed,
-    Received,
-    SaveEntries,
-    Seal,
-    Started,
-    Write,
-    together,
-)
+from retinue.core.entries import Change, Entry, HardState, Image, together
+from retinue.core.events import Event, LinkUp, Proposed, Received, SaveEntries, Started, Write
+from retinue.core.messages import Ack, Append, Promise, Seal
 from retinue.core.replica import Replica
 from retinue.storage.store import Store
 

@@ -11,7 +11,8 @@ import pytest
 from retinue import tokens
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
-from retinue.core.messages import Ack, Append, Configuration, Entry, Fetch, Heartbeat, Kind, Snapshot
+from retinue.core.entries import Configuration, Entry, Kind
+from retinue.core.messages import Ack, Append, Fetch, Heartbeat, Snapshot
 from retinue.links.frames import FrameReader, Ping, SnapshotHead, encode_frame
 from retinue.links.handshake import (
     HANDSHAKE_LIMIT_BYTES,

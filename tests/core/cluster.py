@@ -13,10 +13,7 @@ from typing import get_args
 
 import msgspec
 
-from retinue.core.leader import Leadership
-from retinue.core.messages import (
-    Ack,
-    Append,
+from retinue.core.events import (
     CallerGone,
     CloseLinks,
     ConfigureRequested,
@@ -24,7 +21,6 @@ from retinue.core.messages import (
     Event,
     LinkDown,
     LinkUp,
-    Message,
     OpenLinks,
     Outcome,
     PromoteRequested,
@@ -45,6 +41,8 @@ from retinue.core.messages import (
     Tick,
     Write,
 )
+from retinue.core.leader import Leadership
+from retinue.core.messages import Ack, Append, Message
 from retinue.core.replica import Limits, Replica
 from retinue.simulator.disk import SimulatedDisk
 from tests.core.parts import F1, F2, F3, F4, F5, FOLLOWERS, L, names, value, write

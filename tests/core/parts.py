@@ -7,34 +7,23 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from retinue.core.messages import (
-    Ack,
-    Append,
-    Change,
-    Configuration,
+from retinue.core.entries import Change, Configuration, Entry, HardState, Image, Kind, Row, together
+from retinue.core.events import (
     Effect,
-    Entry,
-    HardState,
-    Heartbeat,
-    Image,
-    Kind,
     LinkUp,
-    Message,
     Outcome,
-    Promise,
     PromoteRequested,
     ReadResult,
     Reason,
     Received,
     Reply,
     Result,
-    Row,
     Send,
     Started,
     Tick,
     Write,
-    together,
 )
+from retinue.core.messages import Ack, Append, Heartbeat, Message, Promise
 from retinue.core.replica import Limits, Replica
 
 FOREVER = float("inf")

@@ -2,7 +2,8 @@
 
 import pytest
 
-from retinue.core.messages import Change, Kind, Outcome, Write, together
+from retinue.core.entries import Change, Kind, together
+from retinue.core.events import Outcome, Write
 from tests.core.cluster import silent
 from tests.core.parts import F1, F2, F3, FOREVER, L, write
 

@@ -5,30 +5,22 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from retinue.core.messages import (
+from retinue.core.entries import Configuration, Image
+from retinue.core.events import (
     CallerGone,
     CloseLinks,
-    Configuration,
     DiskLow,
     Effect,
     Event,
-    Fetch,
-    HandedOver,
-    HandOverRequest,
-    Heartbeat,
-    Image,
     LinkDown,
     LinkUp,
     OpenLinks,
     Outcome,
-    PreVote,
-    PreVoteAnswer,
     Reason,
     Received,
-    Request,
-    Seal,
     SnapshotArriving,
 )
+from retinue.core.messages import Fetch, HandedOver, HandOverRequest, Heartbeat, PreVote, PreVoteAnswer, Request, Seal
 from retinue.core.replica import Limits
 from tests.core.cluster import Cluster
 from tests.core.parts import (

@@ -5,7 +5,8 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from retinue.core.messages import HandedOver, LinkUp, Outcome, Reason
+from retinue.core.events import LinkUp, Outcome, Reason
+from retinue.core.messages import HandedOver
 from retinue.core.replica import Limits
 from tests.core.cluster import Cluster
 from tests.core.parts import F1, F2, FOLLOWERS, L, write

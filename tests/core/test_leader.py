@@ -4,44 +4,34 @@ from __future__ import annotations
 
 import pytest
 
-from retinue.core.messages import (
-    Ack,
-    Append,
-    Change,
+from retinue.core.entries import Change, Configuration, Kind, together
+from retinue.core.events import (
     CloseLinks,
-    Configuration,
     ConfigureRequested,
     DiskLow,
-    Diverged,
-    Heartbeat,
-    Kind,
     LinkFull,
     LinkUp,
     Outcome,
     Paced,
-    Promise,
     PromoteRequested,
     Proposed,
     RangeCut,
     ReadResult,
     Reason,
     Received,
-    Rejected,
     Replicate,
     Result,
     SaveEntries,
     SaveEpoch,
-    Seal,
     SendRange,
     SendSnapshot,
-    Snapshot,
     SnapshotArriving,
     SnapshotLeft,
     StrongRead,
     Tick,
     Write,
-    together,
 )
+from retinue.core.messages import Ack, Append, Diverged, Heartbeat, Promise, Rejected, Seal, Snapshot
 from retinue.core.progress import Progress
 from retinue.core.replica import Limits
 from tests.core.cluster import Cluster, silent

@@ -8,22 +8,9 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from retinue.core.compaction import Compaction
+from retinue.core.entries import Change, Configuration, Entry, HardState, Image, Kind, Row, Slice
+from retinue.core.events import DropLog, Install, SaveEntries, SaveSlice, SaveState
 from retinue.core.log import Log
-from retinue.core.messages import (
-    Change,
-    Configuration,
-    DropLog,
-    Entry,
-    HardState,
-    Image,
-    Install,
-    Kind,
-    Row,
-    SaveEntries,
-    SaveSlice,
-    SaveState,
-    Slice,
-)
 from retinue.simulator.disk import SimulatedDisk
 from tests.core.parts import batch, config, delete, member_image, noop, only, put, value
 

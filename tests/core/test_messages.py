@@ -8,7 +8,7 @@ import msgspec
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
-from retinue.core.messages import (
+from retinue.core.entries import (
     CACHED_BATCH_BYTES,
     CACHED_BATCHES,
     Encoding,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from retinue.core.messages import Reason
+from retinue.core.events import Reason
 from retinue.core.replica import Limits
 from tests.core.cluster import Cluster
 from tests.core.parts import F1, F2, F4, F5, FOLLOWERS, L, write

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from retinue.core.messages import Append, Heartbeat, SnapshotArriving
+from retinue.core.events import SnapshotArriving
+from retinue.core.messages import Append, Heartbeat
 from retinue.core.replica import Limits
 from tests.core.cluster import Cluster
 from tests.core.parts import F1, F2, F5, FOLLOWERS, L, write

@@ -5,24 +5,9 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from retinue.core.messages import (
-    Ack,
-    Append,
-    Configuration,
-    Diverged,
-    HardState,
-    Heartbeat,
-    Kind,
-    LinkUp,
-    Message,
-    Outcome,
-    Promise,
-    Reach,
-    Reason,
-    Received,
-    Result,
-    Seal,
-)
+from retinue.core.entries import Configuration, HardState, Kind
+from retinue.core.events import LinkUp, Outcome, Reach, Reason, Received, Result
+from retinue.core.messages import Ack, Append, Diverged, Heartbeat, Message, Promise, Seal
 from tests.core.cluster import Cluster, recovering, silent
 from tests.core.parts import F1, F2, F3, F4, F5, FOLLOWERS, QUORUM, L, config, member_image, put, write
 

@@ -4,22 +4,20 @@ from __future__ import annotations
 
 import pytest
 
-from retinue.core.messages import (
+from retinue.core.entries import Kind, Row
+from retinue.core.events import (
     ConfigureRequested,
     DropLog,
-    Heartbeat,
     Joined,
-    Kind,
     Outcome,
     ReadResult,
     Reason,
     Received,
-    Row,
     SaveState,
-    Seal,
     SessionRead,
     Tick,
 )
+from retinue.core.messages import Heartbeat, Seal
 from retinue.core.replica import Limits
 from tests.core.cluster import Cluster, recovering, silent
 from tests.core.parts import (

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from retinue.core.messages import Change, Kind, Row, encode_batch, together
+from retinue.core.entries import Change, Kind, Row, encode_batch, together
 from retinue.core.table import Table
 
 keys, numbers = st.sampled_from("abc"), st.integers(0, 2**53 - 1)

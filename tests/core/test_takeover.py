@@ -7,37 +7,27 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from retinue.core.messages import (
-    Ack,
+from retinue.core.entries import Configuration, Entry, Image, Kind
+from retinue.core.events import (
     CloseLinks,
-    Configuration,
-    Diverged,
     Effect,
-    Entry,
-    Fetch,
-    Fetched,
-    Image,
-    Kind,
     LinkDown,
     LinkUp,
     OpenLinks,
     Outcome,
-    Promise,
     Proposed,
     ReadResult,
     Reason,
     Received,
-    Rejected,
     Result,
     SaveEntries,
     SaveEpoch,
     SaveState,
-    Seal,
-    Snapshot,
     SnapshotArriving,
     Started,
     StrongRead,
 )
+from retinue.core.messages import Ack, Diverged, Fetch, Fetched, Promise, Rejected, Seal, Snapshot
 from retinue.core.replica import Limits
 from retinue.core.takeover import Merge, Stage
 from retinue.links.frames import FRAME_LIMIT_BYTES

@@ -4,22 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from retinue.core.messages import (
-    Change,
-    Confirm,
-    Confirmed,
-    DiskLow,
-    Kind,
-    LinkDown,
-    LinkUp,
-    Outcome,
-    ReadResult,
-    Reason,
-    Received,
-    StrongRead,
-    Write,
-    together,
-)
+from retinue.core.entries import Change, Kind, together
+from retinue.core.events import DiskLow, LinkDown, LinkUp, Outcome, ReadResult, Reason, Received, StrongRead, Write
+from retinue.core.messages import Confirm, Confirmed
 from tests.core.cluster import Cluster, silent
 from tests.core.parts import F1, F2, F3, F4, F5, FOLLOWERS, QUORUM, L, sent, value, write
 

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from retinue.core.messages import Condition
+from retinue.core.events import Condition
 from retinue.errors import BadRequest
 from retinue.http.etags import matches
 from retinue.http.keys import acknowledgements

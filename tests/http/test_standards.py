@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from retinue.core.messages import Change, Encoding, Kind
+from retinue.core.entries import Change, Encoding, Kind
 from tests.serving import Cluster, Host, Served
 
 

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from retinue.core.messages import Encoding
+from retinue.core.entries import Encoding
 from retinue.errors import BadRequest, InvalidValue
 from retinue.http.answers import encode_json
 from retinue.http.values import DEPTH_LIMIT, json_from_stored, parse_json, stored_from_json

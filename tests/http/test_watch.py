@@ -17,7 +17,7 @@ from jsonschema import Draft202012Validator
 
 from retinue import tokens
 from retinue.cluster.ports import free_ports
-from retinue.core.messages import Row
+from retinue.core.entries import Row
 from retinue.http.openapi import describe
 from retinue.http.routes import ROUTES
 from retinue.http.watch import _encoded

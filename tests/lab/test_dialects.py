@@ -11,7 +11,7 @@ import pytest
 from retinue.checking.replicas import Cell
 from retinue.client.asynchronous import Servers
 from retinue.client.exchange import Response
-from retinue.core.messages import Outcome
+from retinue.core.events import Outcome
 from retinue.errors import ClusterError, SettingsError, Unauthorized
 from retinue.lab.targets import dialects
 from retinue.lab.targets.contract import Acknowledgement

@@ -13,7 +13,7 @@ import psutil
 import pytest
 
 from retinue import cli
-from retinue.core.messages import Outcome
+from retinue.core.events import Outcome
 from retinue.errors import ClusterError
 from retinue.lab.loss import Heir
 from retinue.lab.options import ENGINES, PROMOTING, Delivery, ExperimentSettings

@@ -14,7 +14,7 @@ from matplotlib.image import imread
 from retinue.checking.checks import STRONG_ONLY, check_outcome
 from retinue.checking.history import Level, Verb, load_history
 from retinue.checking.replicas import NodeFacts
-from retinue.core.messages import Outcome
+from retinue.core.events import Outcome
 from retinue.errors import SettingsError
 from retinue.lab.experiments.contract import Run
 from retinue.lab.experiments.faults import Attempt, Faults, FaultsSettings, bins, outages, usual_ms

@@ -9,7 +9,7 @@ from typing import get_args
 import pytest
 
 from retinue.checking.replicas import Cell
-from retinue.core.messages import Outcome
+from retinue.core.events import Outcome
 from retinue.errors import ClusterError, NoQuorum
 from retinue.lab.options import ExperimentSettings, NetworkConditions
 from retinue.lab.schedules import REPAIRS

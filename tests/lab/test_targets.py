@@ -17,7 +17,7 @@ from retinue.client.blocking import call
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
 from retinue.cluster.processes import spawn
-from retinue.core.messages import Outcome
+from retinue.core.events import Outcome
 from retinue.errors import ClusterError, InvalidValue, RetinueError, SettingsError, Unreachable
 from retinue.lab.options import Delivery, ExperimentSettings, NetworkConditions
 from retinue.lab.targets.contract import Action, Target

@@ -8,7 +8,9 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
-from retinue.core.messages import Append, Entry, Event, Kind, LinkUp, Message, Received
+from retinue.core.entries import Entry, Kind
+from retinue.core.events import Event, LinkUp, Received
+from retinue.core.messages import Append, Message
 from retinue.links.frames import FrameReader, encode_frame
 from retinue.links.handshake import Hello, Identity, Member, decode_handshake, make_welcome, new_challenge
 from retinue.links.network import LinkConditions, Network, NetworkPatch

@@ -8,7 +8,8 @@ import time
 
 import pytest
 
-from retinue.core.messages import Heartbeat, LinkDown, LinkFull, LinkUp
+from retinue.core.events import LinkDown, LinkFull, LinkUp
+from retinue.core.messages import Heartbeat
 from retinue.links.delays import DeadlineTimer
 from retinue.links.network import LinkConditions, LinkPatch, Network, NetworkPatch
 from tests.links.linking import append, linked

@@ -8,20 +8,8 @@ from collections.abc import Iterator
 import msgspec
 import pytest
 
-from retinue.core.messages import (
-    Ack,
-    Append,
-    Change,
-    Configuration,
-    Entry,
-    Heartbeat,
-    Kind,
-    Promise,
-    Row,
-    Slice,
-    Snapshot,
-    together,
-)
+from retinue.core.entries import Change, Configuration, Entry, Kind, Row, Slice, together
+from retinue.core.messages import Ack, Append, Heartbeat, Promise, Snapshot
 from retinue.links.frames import (
     CHUNK_BYTES,
     Frame,

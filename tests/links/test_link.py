@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from retinue.core.messages import LinkFull
+from retinue.core.events import LinkFull
 from retinue.links.frames import FRAME_LIMIT_BYTES, Ping, decode_frame
 from retinue.links.link import Link
 from retinue.links.network import NetworkPatch

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from retinue.core.messages import LinkUp
+from retinue.core.events import LinkUp
 from retinue.links.handshake import Challenge, Hello, Protocols, make_hello, new_challenge, refuse_hello
 from tests.links.linking import LinkedNode, listening
 from tests.links.test_handshake import FOLLOWER, LEADER, MEMBERS, SECRET

@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from retinue.core.messages import Ack, Heartbeat, LinkDown, LinkFull, LinkUp, Rejected, Seal
+from retinue.core.events import LinkDown, LinkFull, LinkUp
+from retinue.core.messages import Ack, Heartbeat, Rejected, Seal
 from retinue.links.handshake import Member
 from retinue.links.network import NetworkPatch
 from tests.links.linking import LinkedNode, append, impostor, linked, listening

@@ -9,7 +9,8 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from retinue.core.messages import Ack, Event, Heartbeat, LinkDown, LinkUp, Received
+from retinue.core.events import Event, LinkDown, LinkUp, Received
+from retinue.core.messages import Ack, Heartbeat
 from retinue.links.frames import encode_frame
 from retinue.links.handshake import HANDSHAKE_LIMIT_BYTES, Challenge, Member, Refusal
 from retinue.links.peers import STRANGERS_LIMIT

@@ -7,16 +7,9 @@ import asyncio
 import msgspec
 import pytest
 
-from retinue.core.messages import (
-    Configuration,
-    Heartbeat,
-    LinkDown,
-    Row,
-    Slice,
-    Snapshot,
-    SnapshotArriving,
-    SnapshotLeft,
-)
+from retinue.core.entries import Configuration, Row, Slice
+from retinue.core.events import LinkDown, SnapshotArriving, SnapshotLeft
+from retinue.core.messages import Heartbeat, Snapshot
 from retinue.links.network import NetworkPatch
 from tests.links.linking import linked
 from tests.waiting import in_loop, until

@@ -14,7 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from retinue.core.messages import Change, Kind, Outcome, Reason, Result
+from retinue.core.entries import Change, Kind
+from retinue.core.events import Outcome, Reason, Result
 from retinue.node.commands import Lane, SoloWrite
 from retinue.node.driver import Driver
 from retinue.node.executor import STEP_BYTES

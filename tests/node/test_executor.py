@@ -5,19 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from retinue.core.messages import (
-    Change,
-    Condition,
-    DiskLow,
-    HandOverRequest,
-    Kind,
-    Outcome,
-    Proposed,
-    Reason,
-    Received,
-    Rejected,
-    Special,
-)
+from retinue.core.entries import Change, Kind, Special
+from retinue.core.events import Condition, DiskLow, Outcome, Proposed, Reason, Received
+from retinue.core.messages import HandOverRequest, Rejected
 from retinue.core.replica import Limits
 from retinue.node.batch import FULL_BYTES, PIPELINE_BYTES
 from retinue.node.commands import Lane, SoloWrite

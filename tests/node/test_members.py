@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from retinue.core.messages import HardState
+from retinue.core.entries import HardState
 from retinue.errors import SettingsError
 from retinue.node.members import known_members, members_of, refuse_members, with_own_url
 from retinue.settings import load

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from retinue.core.messages import Outcome, Reason, Result
+from retinue.core.events import Outcome, Reason, Result
 from retinue.node.refusals import takeover_error
 
 

@@ -7,29 +7,24 @@ from typing import get_args
 import msgspec
 
 from retinue import errors
+from retinue.core.entries import Configuration, Entry, HardState, Row, Slice, Special
 from retinue.core.messages import (
     Ack,
     Append,
-    Configuration,
     Confirm,
     Confirmed,
     Diverged,
-    Entry,
     Fetch,
     Fetched,
     HandedOver,
     HandOverRequest,
-    HardState,
     Heartbeat,
     PreVote,
     PreVoteAnswer,
     Promise,
     Rejected,
-    Row,
     Seal,
-    Slice,
     Snapshot,
-    Special,
 )
 from retinue.http.openapi import describe
 from retinue.http.routes import ROUTES

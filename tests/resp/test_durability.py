@@ -16,7 +16,7 @@ import uvloop
 from prometheus_client import CollectorRegistry
 
 from retinue.cluster.ports import free_ports
-from retinue.core.messages import Save, SaveEntries
+from retinue.core.events import Save, SaveEntries
 from retinue.node.node import Node
 from retinue.resp import RespDoor
 from retinue.settings import Settings

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from retinue.core.messages import content_of
+from retinue.core.entries import content_of
 from retinue.resp.parser import RequestParser, lone_command, lone_get, lone_set, only_sets, split_line
 from tests.resp.serving import encoded
 

@@ -32,17 +32,9 @@ from pathlib import Path
 
 import pytest
 
-from retinue.core.messages import (
-    Append,
-    Change,
-    ForeignMembers,
-    Kind,
-    Outcome,
-    ReadResult,
-    Reason,
-    StrongRead,
-    Write,
-)
+from retinue.core.entries import Change, Kind
+from retinue.core.events import ForeignMembers, Outcome, ReadResult, Reason, StrongRead, Write
+from retinue.core.messages import Append
 from retinue.core.replica import Limits, Replica
 from retinue.simulator.mutants import MUTANTS
 from tests.core.cluster import Cluster

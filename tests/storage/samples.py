@@ -6,7 +6,8 @@ import sqlite3
 from contextlib import closing
 from pathlib import Path
 
-from retinue.core.messages import Change, Encoding, Entry, Image, Kind, Row, Save, Slice, together
+from retinue.core.entries import Change, Encoding, Entry, Image, Kind, Row, Slice, together
+from retinue.core.events import Save
 from retinue.storage.store import Store
 
 

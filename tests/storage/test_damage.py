@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from retinue.core.messages import Entry, HardState, Kind, SaveEntries, SaveEpoch, SaveSlice, SaveState, Slice
+from retinue.core.entries import Entry, HardState, Kind, Slice
+from retinue.core.events import SaveEntries, SaveEpoch, SaveSlice, SaveState
 from retinue.errors import DataDirError
 from retinue.storage.rows import slice_checksum
 from retinue.storage.store import Store

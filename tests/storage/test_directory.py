@@ -15,18 +15,8 @@ from types import SimpleNamespace
 import psutil
 import pytest
 
-from retinue.core.messages import (
-    Change,
-    DropLog,
-    Encoding,
-    Entry,
-    HardState,
-    Image,
-    Kind,
-    SaveEntries,
-    SaveEpoch,
-    SaveState,
-)
+from retinue.core.entries import Change, Encoding, Entry, HardState, Image, Kind
+from retinue.core.events import DropLog, SaveEntries, SaveEpoch, SaveState
 from retinue.errors import DataDirError, DiskFull
 from retinue.storage.directory import Database, connect_sqlite
 from retinue.storage.store import Store

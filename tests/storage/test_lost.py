@@ -13,7 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from retinue.core.messages import HardState, Image, SaveEntries, SaveEpoch, SaveState
+from retinue.core.entries import HardState, Image
+from retinue.core.events import SaveEntries, SaveEpoch, SaveState
 from retinue.errors import DataDirError
 from retinue.storage.rows import FORMAT
 from retinue.storage.store import CHECKPOINT_BYTES, Store

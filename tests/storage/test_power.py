@@ -16,21 +16,8 @@ from pathlib import Path
 import apsw
 import pytest
 
-from retinue.core.messages import (
-    Change,
-    Entry,
-    HardState,
-    Image,
-    Kind,
-    Row,
-    Save,
-    SaveEntries,
-    SaveEpoch,
-    SaveSlice,
-    SaveState,
-    Slice,
-    together,
-)
+from retinue.core.entries import Change, Entry, HardState, Image, Kind, Row, Slice, together
+from retinue.core.events import Save, SaveEntries, SaveEpoch, SaveSlice, SaveState
 from retinue.errors import DiskFull, SyncFailed
 from retinue.simulator.disk import SimulatedDisk
 from retinue.storage.directory import Database

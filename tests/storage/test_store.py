@@ -14,24 +14,8 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from retinue.core.messages import (
-    Change,
-    Configuration,
-    DropLog,
-    Encoding,
-    Entry,
-    HardState,
-    Image,
-    Install,
-    Kind,
-    Row,
-    Save,
-    SaveEntries,
-    SaveEpoch,
-    SaveSlice,
-    SaveState,
-    Slice,
-)
+from retinue.core.entries import Change, Configuration, Encoding, Entry, HardState, Image, Kind, Row, Slice
+from retinue.core.events import DropLog, Install, Save, SaveEntries, SaveEpoch, SaveSlice, SaveState
 from retinue.simulator.disk import SimulatedDisk
 from retinue.storage.memory import AnyStore, MemoryStore
 from retinue.storage.store import OLD_SLICES, Store

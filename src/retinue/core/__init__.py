@@ -58,7 +58,7 @@ node stops rather than guess.
 In which order to read
 ----------------------
 1. `quorum`: the two counting rules, and who owns an epoch.
-2. `messages`: everything that goes in, comes out, or travels.
+2. `entries`: what is stored. `messages`: what nodes send each other. `events`: what goes into the core and comes out.
 3. `log`: versions with holes, and what is trusted. `table` has the row of each key, `sorted_keys` their order.
 4. `follower`: how a node answers a leader. `Follower._acknowledge` is where it acknowledges writes.
    `readiness` says when it has caught up far enough to be offered for reads.

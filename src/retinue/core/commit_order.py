@@ -18,8 +18,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
+from retinue.core.entries import Kind
 from retinue.core.log import Log
-from retinue.core.messages import Kind
 
 
 class CommitOrder:

@@ -12,8 +12,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from retinue.core.entries import Slice
+from retinue.core.events import DropLog, Save, SaveSlice
 from retinue.core.log import Log
-from retinue.core.messages import DropLog, Save, SaveSlice, Slice
 
 HELD_LOGS = 4
 """How many times as large as usual the log may be while a follower gets a copy of the state."""

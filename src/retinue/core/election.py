@@ -26,18 +26,10 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from retinue.core.entries import Configuration, Kind
+from retinue.core.events import CloseLinks, LinkUp, OpenLinks, Reason, Send
 from retinue.core.log import decode_configuration
-from retinue.core.messages import (
-    CloseLinks,
-    Configuration,
-    Kind,
-    LinkUp,
-    OpenLinks,
-    PreVote,
-    PreVoteAnswer,
-    Reason,
-    Send,
-)
+from retinue.core.messages import PreVote, PreVoteAnswer
 from retinue.core.quorum import copies_needed, owner_of
 from retinue.core.takeover import Mode, Stage, Takeover
 

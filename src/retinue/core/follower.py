@@ -22,27 +22,20 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from retinue.core.entries import Configuration, Entry
+from retinue.core.events import Injected, Outcome, Reason, Reply, Result, Send, SendRange
 from retinue.core.messages import (
     Ack,
     Append,
-    Configuration,
     Confirm,
     Confirmed,
     Diverged,
-    Entry,
     Fetch,
     Heartbeat,
-    Injected,
-    Outcome,
     Promise,
-    Reason,
     Rejected,
-    Reply,
     Request,
-    Result,
     Seal,
-    Send,
-    SendRange,
     Snapshot,
 )
 from retinue.core.quorum import owner_of

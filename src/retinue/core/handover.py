@@ -9,7 +9,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from retinue.core.messages import HandedOver, Reason, Send, Write
+from retinue.core.events import Reason, Send, Write
+from retinue.core.messages import HandedOver
 
 if TYPE_CHECKING:
     from retinue.core.leader import Leadership

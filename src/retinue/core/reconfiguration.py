@@ -32,16 +32,9 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from retinue.core.entries import Configuration, Entry, Kind
+from retinue.core.events import ConfigureRequested, Outcome, Reason, Result
 from retinue.core.log import decode_configuration
-from retinue.core.messages import (
-    Configuration,
-    ConfigureRequested,
-    Entry,
-    Kind,
-    Outcome,
-    Reason,
-    Result,
-)
 from retinue.core.progress import Progress
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterator, Mapping
 
-from retinue.core.messages import Entry, Row, make_row
+from retinue.core.entries import Entry, Row, make_row
 from retinue.core.sorted_keys import SortedKeys
 
 _HEAD = struct.Struct("<qq")

@@ -28,26 +28,10 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from retinue.core.entries import Configuration, Entry, Kind
+from retinue.core.events import LinkUp, OpenLinks, Outcome, PromoteRequested, Reason, Reply, Result, Send
 from retinue.core.log import decode_configuration
-from retinue.core.messages import (
-    Configuration,
-    Entry,
-    Fetch,
-    Fetched,
-    HandOverRequest,
-    Kind,
-    LinkUp,
-    OpenLinks,
-    Outcome,
-    Promise,
-    PromoteRequested,
-    Reason,
-    Reply,
-    Result,
-    Seal,
-    Send,
-    Snapshot,
-)
+from retinue.core.messages import Fetch, Fetched, HandOverRequest, Promise, Seal, Snapshot
 from retinue.core.quorum import copies_needed, next_epoch, owner_of
 
 if TYPE_CHECKING:

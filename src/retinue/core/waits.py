@@ -27,18 +27,9 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from retinue.core.messages import (
-    Confirm,
-    Confirmed,
-    Entry,
-    Outcome,
-    ReadResult,
-    Reason,
-    Result,
-    Send,
-    StrongRead,
-    Write,
-)
+from retinue.core.entries import Entry
+from retinue.core.events import Outcome, ReadResult, Reason, Result, Send, StrongRead, Write
+from retinue.core.messages import Confirm, Confirmed
 
 if TYPE_CHECKING:
     from retinue.core.leader import Leadership

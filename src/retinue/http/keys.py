@@ -13,7 +13,8 @@ import msgspec
 from msgspec import UNSET
 from starlette.responses import Response
 
-from retinue.core.messages import Change, Encoding, Kind, Outcome
+from retinue.core.entries import Change, Encoding, Kind
+from retinue.core.events import Outcome
 from retinue.errors import BadRequest, ConditionFailed, InvalidValue, KeyNotFound
 from retinue.http.answers import BYTES, LINES, JsonAnswer, encode_json, streamed
 from retinue.http.etags import entity_tag, matches, parse_tags, provisional_tag
@@ -38,7 +39,7 @@ from retinue.http.values import json_from_stored
 from retinue.node.versions import wait_until_trusted
 
 if TYPE_CHECKING:
-    from retinue.core.messages import Row
+    from retinue.core.entries import Row
     from retinue.http.requests import NodeRequest
     from retinue.node.node import Page, ReadAnswer, Receipt
 

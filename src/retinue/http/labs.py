@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from msgspec import UNSET
 from starlette.responses import Response
 
-from retinue.core.messages import Change, Encoding, Kind
+from retinue.core.entries import Change, Encoding, Kind
 from retinue.errors import BadRequest
 from retinue.http.answers import JsonAnswer, encode_json, streamed
 from retinue.http.keys import found_answer, read_one, write_one
@@ -22,7 +22,7 @@ from retinue.http.values import json_from_stored, without_fraction
 from retinue.node.node import next_page
 
 if TYPE_CHECKING:
-    from retinue.core.messages import Row
+    from retinue.core.entries import Row
     from retinue.http.requests import NodeRequest
 
 ROWS_PER_PIECE = 500

@@ -14,7 +14,8 @@ from urllib.parse import unquote_to_bytes
 
 import msgspec
 
-from retinue.core.messages import Condition, Encoding
+from retinue.core.entries import Encoding
+from retinue.core.events import Condition
 from retinue.errors import BadRequest, InvalidValue, Overloaded, RequestTimeout, TooLarge, UnsupportedMediaType
 from retinue.http.etags import TAG_LIST, parse_tags
 from retinue.http.values import parse_json, stored_from_json

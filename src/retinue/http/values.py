@@ -12,7 +12,7 @@ from typing import Any, Literal, NoReturn
 
 import msgspec
 
-from retinue.core.messages import Encoding
+from retinue.core.entries import Encoding
 from retinue.errors import BadRequest, InvalidValue
 
 DEPTH_LIMIT = 32

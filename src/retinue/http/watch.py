@@ -21,7 +21,7 @@ from retinue.node.versions import check_cluster
 from retinue.tokens import Role
 
 if TYPE_CHECKING:
-    from retinue.core.messages import Row
+    from retinue.core.entries import Row
     from retinue.http.requests import NodeRequest
     from retinue.node.watches import Told
 

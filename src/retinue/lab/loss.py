@@ -14,7 +14,7 @@ from pathlib import Path
 
 import msgspec
 
-from retinue.core.messages import Outcome
+from retinue.core.events import Outcome
 from retinue.errors import ClusterError, NoQuorum, SettingsError
 from retinue.lab.experiments.contract import simulate_network
 from retinue.lab.options import ENGINES, PROMOTING, Delivery, ExperimentSettings

@@ -23,7 +23,8 @@ from typing import Generic, NamedTuple, TypeVar
 
 import msgspec
 
-from retinue.core.messages import Append, Entry
+from retinue.core.entries import Entry
+from retinue.core.messages import Append
 from retinue.links.frames import append_frame, append_frames, encode_entry, encode_frame
 from retinue.links.link import Link
 from retinue.links.network import LinkConditions, Network

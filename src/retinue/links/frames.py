@@ -17,8 +17,9 @@ from collections.abc import Generator, Iterator
 import msgspec
 from zlib_ng.zlib_ng import crc32
 
+from retinue.core.entries import Entry, Kind, Slice, check_batch, decode_migrated
 from retinue.core.log import decode_configuration
-from retinue.core.messages import Entry, Kind, Message, Slice, Snapshot, check_batch, decode_migrated
+from retinue.core.messages import Message, Snapshot
 from retinue.links.network import NetworkPatch
 
 # The largest frame has all writes that a leader with a slow disk takes at one go (64 MiB), and what goes around them.

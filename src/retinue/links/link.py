@@ -19,7 +19,7 @@ from collections import deque
 from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, cast, get_args
 
-from retinue.core.messages import Received, SnapshotArriving
+from retinue.core.events import Received, SnapshotArriving
 from retinue.links.frames import (
     CHUNK_BYTES,
     FRAME_LIMIT_BYTES,

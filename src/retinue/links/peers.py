@@ -19,26 +19,20 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
+from retinue.core.entries import Slice
+from retinue.core.events import CallerGone, Event, LinkDown, LinkFull, LinkUp, Received, SnapshotLeft
 from retinue.core.messages import (
     Ack,
     Append,
-    CallerGone,
     Confirmed,
     Diverged,
-    Event,
     Fetched,
     HandedOver,
-    LinkDown,
-    LinkFull,
-    LinkUp,
     Message,
     PreVoteAnswer,
     Promise,
-    Received,
     Rejected,
-    Slice,
     Snapshot,
-    SnapshotLeft,
 )
 from retinue.links.delays import DelayedEntries, DrawnDelays
 from retinue.links.frames import encode_frame, snapshot_frames

@@ -5,18 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from retinue.core.messages import (
-    ROW_BYTES,
-    Change,
-    Content,
-    Result,
-    Row,
-    Write,
-    encode_batch,
-    encode_parts,
-    encode_single,
-    make_row,
-)
+from retinue.core.entries import ROW_BYTES, Change, Content, Row, encode_batch, encode_parts, encode_single, make_row
+from retinue.core.events import Result, Write
 from retinue.core.replica import Replica
 from retinue.core.table import Table
 from retinue.node.ttl import alive

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from zlib_ng.zlib_ng import crc32
 
+from retinue.core.entries import Entry, Row
 from retinue.core.leader import Leadership
-from retinue.core.messages import Entry, Row
 from retinue.node.events import CELLS
 
 COLUMNS = 16

@@ -6,7 +6,8 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Protocol
 
-from retinue.core.messages import Change, Condition, Content, Kind, Outcome, Reason, Result, Write, together
+from retinue.core.entries import Change, Content, Kind, together
+from retinue.core.events import Condition, Outcome, Reason, Result, Write
 from retinue.node.batch import Batch, Finish, State
 
 LARGE_BYTES = 16 << 10

@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
-from retinue.core.messages import Install, Save
+from retinue.core.events import Install, Save
 from retinue.errors import DiskFull, NotServing, RetinueError, StorageError
 from retinue.storage.memory import AnyStore
 

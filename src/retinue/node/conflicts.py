@@ -10,7 +10,7 @@ import logging
 import re
 from typing import TYPE_CHECKING
 
-from retinue.core.messages import ForeignMembers
+from retinue.core.events import ForeignMembers
 
 if TYPE_CHECKING:
     from retinue.node.driver import Driver

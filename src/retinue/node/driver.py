@@ -26,13 +26,11 @@ from typing import get_args
 
 import msgspec
 
-from retinue.core.messages import (
-    Append,
+from retinue.core.events import (
     CloseLinks,
     DiskLow,
     Effect,
     Event,
-    Fetched,
     Joined,
     OpenLinks,
     Paced,
@@ -50,6 +48,7 @@ from retinue.core.messages import (
     Tick,
     Write,
 )
+from retinue.core.messages import Append, Fetched
 from retinue.core.replica import Limits, Replica
 from retinue.errors import DiskFull, RetinueError, SettingsError, StorageError
 from retinue.links.delays import DrawnDelays

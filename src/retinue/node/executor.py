@@ -26,8 +26,9 @@ import logging
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from retinue.core.entries import ROW_BYTES, Content, Row, Special
+from retinue.core.events import Outcome, Reason, Reply, Result, Write
 from retinue.core.leader import Leadership
-from retinue.core.messages import ROW_BYTES, Content, Outcome, Reason, Reply, Result, Row, Special, Write
 from retinue.core.replica import Replica
 from retinue.node.batch import PIPELINE_BYTES, Batch, Finish, State
 from retinue.node.commands import Command, FailedCommand, Lane, SoloWrite, Update, Writes

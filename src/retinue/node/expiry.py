@@ -6,7 +6,7 @@ import heapq
 from collections.abc import Iterator
 from itertools import islice
 
-from retinue.core.messages import Outcome, Result
+from retinue.core.events import Outcome, Result
 from retinue.node.batch import State
 from retinue.node.commands import Lane, Writes
 from retinue.node.executor import Executor

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Protocol
 
-from retinue.core.messages import Write
+from retinue.core.events import Write
 from retinue.node.linger import Timer
 
 

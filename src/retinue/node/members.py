@@ -10,7 +10,7 @@ import re
 
 import msgspec
 
-from retinue.core.messages import HardState
+from retinue.core.entries import HardState
 from retinue.core.replica import Replica
 from retinue.errors import SettingsError
 from retinue.links.handshake import Identity, Member, split_address

@@ -16,22 +16,18 @@ from urllib.parse import urlsplit
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from retinue.core.messages import (
-    ROW_BYTES,
-    Change,
+from retinue.core.entries import ROW_BYTES, Change, Kind, Row, content_of
+from retinue.core.events import (
     Condition,
     ConfigureRequested,
     Injected,
-    Kind,
     Outcome,
     PromoteRequested,
     ReadResult,
     Reason,
     Result,
-    Row,
     SessionRead,
     StrongRead,
-    content_of,
 )
 from retinue.errors import (
     ConditionFailed,

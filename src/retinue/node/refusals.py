@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from retinue.core.messages import Outcome, Reach, Reason, Result
+from retinue.core.events import Outcome, Reach, Reason, Result
 from retinue.errors import (
     ConditionFailed,
     Conflict,

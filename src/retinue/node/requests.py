@@ -10,7 +10,7 @@ from functools import partial
 
 import msgspec
 
-from retinue.core.messages import (
+from retinue.core.events import (
     ConfigureRequested,
     Event,
     Injected,

@@ -12,8 +12,10 @@ import time
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
+from retinue.core.entries import Change, Kind
+from retinue.core.events import Effect, Outcome, Reason, Received, Replicate, Reply, Result, Write
 from retinue.core.leader import Leadership
-from retinue.core.messages import Ack, Change, Effect, Kind, Outcome, Reason, Received, Replicate, Reply, Result, Write
+from retinue.core.messages import Ack
 from retinue.links.delays import DrawnDelays
 from retinue.node.canvas import Canvas, shade_of
 from retinue.node.events import Latencies, Tally, WriteEvent

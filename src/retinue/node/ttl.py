@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import time
 
-from retinue.core.messages import Row
+from retinue.core.entries import Row
 from retinue.core.replica import Replica
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from retinue.core.messages import ReadResult, Reason, StrongRead
+from retinue.core.events import ReadResult, Reason, StrongRead
 from retinue.core.replica import Replica
 from retinue.errors import Conflict, NotServing
 from retinue.node.driver import Driver

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from retinue.core.messages import Row
+from retinue.core.entries import Row
 
 
 class WatchedKeys:

@@ -17,7 +17,7 @@ from collections.abc import AsyncGenerator, Iterator
 from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
-from retinue.core.messages import ROW_BYTES, Row
+from retinue.core.entries import ROW_BYTES, Row
 from retinue.errors import Compacted, NotServing, StorageError
 from retinue.node.driver import Driver
 from retinue.node.versions import wait_until_trusted

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from retinue.core.messages import Change, Content, Encoding, Outcome, Result, Row, Special, content_of
+from retinue.core.entries import Change, Content, Encoding, Row, Special, content_of
+from retinue.core.events import Outcome, Result
 from retinue.node.batch import State
 from retinue.node.commands import LARGE_BYTES, Writes
 from retinue.resp.replies import CommandError, integer

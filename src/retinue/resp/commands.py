@@ -19,7 +19,7 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple
 
-from retinue.core.messages import Change, Encoding, Kind
+from retinue.core.entries import Change, Encoding, Kind
 from retinue.node.ttl import now_ms
 from retinue.resp import info, sentinel
 from retinue.resp.changes import Changes, Held, Steps, check_batch

@@ -8,7 +8,7 @@ from collections.abc import Generator
 from itertools import chain, islice
 from typing import TYPE_CHECKING
 
-from retinue.core.messages import Row
+from retinue.core.entries import Row
 from retinue.core.sorted_keys import PLACE_BITS, place_of
 from retinue.node.ttl import alive
 from retinue.resp.replies import LOADING, REPLY_LIMIT_BYTES, CommandError, array, strings, text

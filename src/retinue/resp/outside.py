@@ -20,7 +20,7 @@ from retinue.resp.replies import array, bulk
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from retinue.core.messages import Row
+    from retinue.core.entries import Row
     from retinue.resp.connection import RespConnection
 
 log = logging.getLogger(__name__)

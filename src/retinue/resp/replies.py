@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from retinue.core.messages import Outcome, Reason, Result
+from retinue.core.events import Outcome, Reason, Result
 from retinue.node.refusals import write_error
 
 if TYPE_CHECKING:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from retinue.core.messages import Outcome, Result
+from retinue.core.events import Outcome, Result
 from retinue.resp.replies import OK, refusal
 
 if TYPE_CHECKING:

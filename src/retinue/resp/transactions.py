@@ -5,7 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from retinue.core.messages import Result, Row
+from retinue.core.entries import Row
+from retinue.core.events import Result
 from retinue.node.batch import State
 from retinue.node.commands import Writes
 from retinue.node.watched_keys import WatchedKeys

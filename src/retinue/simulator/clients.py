@@ -23,18 +23,8 @@ from typing import Any, NamedTuple
 import msgspec
 
 from retinue.checking.history import ABSENT, PRESENT, Fate, Level, Operation, Verb
-from retinue.core.messages import (
-    Change,
-    Condition,
-    Event,
-    Kind,
-    Outcome,
-    ReadResult,
-    Reason,
-    Result,
-    SessionRead,
-    StrongRead,
-)
+from retinue.core.entries import Change, Kind
+from retinue.core.events import Condition, Event, Outcome, ReadResult, Reason, Result, SessionRead, StrongRead
 from retinue.core.replica import Replica
 from retinue.simulator.cluster import SimulatedCluster
 from retinue.simulator.network import Answer, Call, NoAnswer, Query

@@ -12,7 +12,8 @@ from typing import TypeVar
 
 import msgspec
 
-from retinue.core.messages import Change, Condition, Paced
+from retinue.core.entries import Change
+from retinue.core.events import Condition, Paced
 from retinue.core.quorum import copies_needed
 from retinue.core.replica import Limits, Replica
 from retinue.errors import ClusterError

@@ -10,7 +10,9 @@ import copy
 
 import msgspec
 
-from retinue.core.messages import Append, Fetched, Image, Install, SaveSlice, SendRange, Slice
+from retinue.core.entries import Image, Slice
+from retinue.core.events import Install, SaveSlice, SendRange
+from retinue.core.messages import Append, Fetched
 from retinue.storage.memory import MemoryStore
 
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from retinue.core.commit_order import CommitOrder
+from retinue.core.entries import Content, Row
+from retinue.core.events import Reply, Write
 from retinue.core.leader import Leadership
-from retinue.core.messages import Content, Reply, Row, Write
 from retinue.node.batch import Batch, State
 from retinue.node.commands import Command, Lane, SoloWrite
 from retinue.node.executor import Executor

@@ -14,7 +14,8 @@ from collections.abc import Callable, Mapping, Sequence
 
 import msgspec
 
-from retinue.core.messages import Change, ConfigureRequested, DiskLow, Injected, Kind, PromoteRequested
+from retinue.core.entries import Change, Kind
+from retinue.core.events import ConfigureRequested, DiskLow, Injected, PromoteRequested
 from retinue.core.replica import Limits
 from retinue.core.takeover import Stage
 from retinue.links.network import LinkConditions

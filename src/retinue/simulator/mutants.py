@@ -11,30 +11,22 @@ from __future__ import annotations
 import msgspec
 
 from retinue.core.election import Election
-from retinue.core.follower import Follower
-from retinue.core.leader import Leadership
-from retinue.core.messages import (
-    Configuration,
+from retinue.core.entries import Configuration, Entry, Image, Kind, Row, decode_batch, encode_batch
+from retinue.core.events import (
     Effect,
-    Entry,
-    Image,
     Injected,
-    Kind,
-    PreVoteAnswer,
-    Promise,
     ReadResult,
     Reason,
     Reply,
-    Request,
-    Row,
     Save,
     SaveSlice,
     SessionRead,
     StrongRead,
     Write,
-    decode_batch,
-    encode_batch,
 )
+from retinue.core.follower import Follower
+from retinue.core.leader import Leadership
+from retinue.core.messages import PreVoteAnswer, Promise, Request
 from retinue.core.reconfiguration import Reconfiguration
 from retinue.core.replica import Replica
 from retinue.core.takeover import Merge, Takeover

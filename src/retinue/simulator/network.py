@@ -14,25 +14,8 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from retinue.core.messages import (
-    Append,
-    CallerGone,
-    Confirm,
-    Event,
-    Fetch,
-    HandOverRequest,
-    Heartbeat,
-    LinkDown,
-    LinkFull,
-    LinkUp,
-    Message,
-    PreVote,
-    ReadResult,
-    Received,
-    Result,
-    Seal,
-    Snapshot,
-)
+from retinue.core.events import CallerGone, Event, LinkDown, LinkFull, LinkUp, ReadResult, Received, Result
+from retinue.core.messages import Append, Confirm, Fetch, HandOverRequest, Heartbeat, Message, PreVote, Seal, Snapshot
 from retinue.core.replica import Replica
 from retinue.links.network import LinkConditions, Network
 

@@ -14,14 +14,11 @@ from typing import TYPE_CHECKING, cast, get_args
 
 import msgspec
 
-from retinue.core.leader import Leadership
-from retinue.core.messages import (
-    Append,
+from retinue.core.entries import Entry, Kind
+from retinue.core.events import (
     CloseLinks,
     Effect,
-    Entry,
     Event,
-    Kind,
     OpenLinks,
     Proposed,
     RangeCut,
@@ -32,12 +29,13 @@ from retinue.core.messages import (
     Send,
     SendRange,
     SendSnapshot,
-    Snapshot,
     SnapshotLeft,
     Started,
     Tick,
     Write,
 )
+from retinue.core.leader import Leadership
+from retinue.core.messages import Append, Snapshot
 from retinue.core.replica import Replica
 from retinue.node.executor import Executor
 from retinue.node.expiry import Expiry

@@ -18,7 +18,8 @@ from functools import partial
 
 from retinue.checking.checks import Violation
 from retinue.checking.history import PRESENT
-from retinue.core.messages import Entry, HardState, Install, Kind, Outcome, Result, Row, Save, SaveEntries
+from retinue.core.entries import Entry, HardState, Kind, Row
+from retinue.core.events import Install, Outcome, Result, Save, SaveEntries
 from retinue.core.quorum import copies_needed
 from retinue.simulator.disk import SimulatedDisk
 

@@ -11,19 +11,8 @@ from functools import partial
 
 from retinue.checking.checks import Judgement
 from retinue.checking.transactions import KeyEvent, Transaction, check_transactions
-from retinue.core.messages import (
-    Change,
-    Condition,
-    Entry,
-    Kind,
-    Outcome,
-    ReadResult,
-    Reason,
-    Result,
-    Row,
-    StrongRead,
-    content_of,
-)
+from retinue.core.entries import Change, Entry, Kind, Row, content_of
+from retinue.core.events import Condition, Outcome, ReadResult, Reason, Result, StrongRead
 from retinue.core.replica import Replica
 from retinue.node.batch import State
 from retinue.node.commands import Lane, SoloWrite, Writes

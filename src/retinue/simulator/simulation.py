@@ -25,7 +25,7 @@ from retinue.checking.checks import (
     check_sums,
 )
 from retinue.checking.history import Level, Operation
-from retinue.core.messages import Kind
+from retinue.core.entries import Kind
 from retinue.core.replica import Replica
 from retinue.simulator.clients import LIST_KEY, SUM_PREFIX, SUM_TOTAL, SimulatedClient
 from retinue.simulator.cluster import Setup, SimulatedCluster

@@ -16,7 +16,7 @@ from typing import Any, Literal, NamedTuple
 import msgspec
 from zlib_ng.zlib_ng import crc32
 
-from retinue.core.messages import Change, Encoding, Entry, Kind, Migrated, content_of, together
+from retinue.core.entries import Change, Encoding, Entry, Kind, Migrated, content_of, together
 from retinue.storage.rows import DamagedRow
 
 FORMAT = 3

@@ -8,18 +8,8 @@ from __future__ import annotations
 import uuid
 from collections.abc import Sequence
 
-from retinue.core.messages import (
-    DropLog,
-    Entry,
-    HardState,
-    Image,
-    Install,
-    Save,
-    SaveEntries,
-    SaveEpoch,
-    SaveSlice,
-    SaveState,
-)
+from retinue.core.entries import Entry, HardState, Image
+from retinue.core.events import DropLog, Install, Save, SaveEntries, SaveEpoch, SaveSlice, SaveState
 from retinue.storage.directory import OpenReport
 from retinue.storage.store import Store
 

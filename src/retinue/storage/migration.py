@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from contextlib import closing
 
-from retinue.core.messages import HardState, Row, Slice
+from retinue.core.entries import HardState, Row, Slice
 from retinue.storage import format3
 from retinue.storage.directory import Database
 from retinue.storage.rows import (

@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 from zlib_ng.zlib_ng import crc32
 
-from retinue.core.messages import Entry, Number, Slice, Special, content_of, make_row
+from retinue.core.entries import Entry, Number, Slice, Special, content_of, make_row
 
 FORMAT = 4
 """Version of the layout; `migration` converts the files of earlier releases."""

@@ -28,19 +28,8 @@ from typing import NoReturn
 
 import msgspec
 
-from retinue.core.messages import (
-    DropLog,
-    Entry,
-    HardState,
-    Image,
-    Install,
-    Save,
-    SaveEntries,
-    SaveEpoch,
-    SaveSlice,
-    SaveState,
-    Slice,
-)
+from retinue.core.entries import Entry, HardState, Image, Slice
+from retinue.core.events import DropLog, Install, Save, SaveEntries, SaveEpoch, SaveSlice, SaveState
 from retinue.errors import DataDirError, DiskFull, StorageError, SyncFailed
 from retinue.storage import format3
 from retinue.storage.directory import (

@@ -20,7 +20,7 @@ from msgspec import Meta
 
 from retinue.checking.diagnosis import LAST_ARRIVAL, LOST_SENDS, LOST_WRITES, counted
 from retinue.checking.replicas import difference
-from retinue.core.messages import Outcome
+from retinue.core.events import Outcome
 from retinue.errors import SettingsError
 from retinue.lab.experiments.contract import Experiment, Report, Run, check_target, choose_quorum, simulate_network
 from retinue.lab.loads import closed_loop, new_keys

@@ -32,7 +32,7 @@ from retinue.checking.checks import FIXED_LEADER, STRONG_ONLY, check_outcome
 from retinue.checking.history import Fate, Level, Operation, by_key, encode_history
 from retinue.checking.recording import OperationMix, RecordingClient, Told, keep_busy, newer_session
 from retinue.checking.replicas import NodeFacts, Settled, few_copies, known_from, node_facts
-from retinue.core.messages import Outcome
+from retinue.core.events import Outcome
 from retinue.errors import ClusterError, NoQuorum, RetinueError, SettingsError
 from retinue.lab.experiments.contract import Experiment, Report, Run, check_target, choose_quorum, simulate_network
 from retinue.lab.experiments.faults_report import BIN_MS, NO_FAULTS, Bin, Complaint, Course, Ending, draw, summarize

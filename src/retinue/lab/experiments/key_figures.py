@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from statistics import fmean, median
 from typing import Any
 
-from retinue.core.messages import Outcome
+from retinue.core.events import Outcome
 from retinue.lab.experiments import consistency, ordering, quorum, throughput
 from retinue.lab.experiments.faults_report import Course, summarize
 from retinue.lab.experiments.staleness import ReadSample

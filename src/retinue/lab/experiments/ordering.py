@@ -14,7 +14,7 @@ import msgspec
 import numpy as np
 from msgspec import Meta
 
-from retinue.core.messages import Outcome
+from retinue.core.events import Outcome
 from retinue.errors import SettingsError
 from retinue.lab.experiments.contract import Experiment, Report, Run, check_target, choose_quorum
 from retinue.lab.inference import allowed_ms, latency_verdict, standard_error_in_order

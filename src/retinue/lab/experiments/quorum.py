@@ -22,7 +22,7 @@ from msgspec import Meta
 
 from retinue.checking.diagnosis import counted, slower_than_all
 from retinue.checking.replicas import compare
-from retinue.core.messages import Outcome
+from retinue.core.events import Outcome
 from retinue.errors import ClusterError
 from retinue.lab.experiments.contract import (
     NO_THEORY,

@@ -20,7 +20,7 @@ import numpy as np
 from msgspec import Meta
 from scipy import stats
 
-from retinue.core.messages import Outcome
+from retinue.core.events import Outcome
 from retinue.lab.experiments.contract import (
     NO_THEORY,
     Experiment,

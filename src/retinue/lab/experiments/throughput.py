@@ -22,7 +22,7 @@ import msgspec
 from msgspec import Meta
 
 from retinue.checking.diagnosis import counted
-from retinue.core.messages import Outcome
+from retinue.core.events import Outcome
 from retinue.errors import ClusterError
 from retinue.lab.experiments.contract import Experiment, Report, Run, check_target, choose_quorum, simulate_network
 from retinue.lab.loads import closed_loop, new_keys, open_loop

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 import msgspec
 
 from retinue.checking.replicas import Cell
-from retinue.core.messages import Outcome
+from retinue.core.events import Outcome
 from retinue.errors import EXIT_USAGE, RetinueError
 from retinue.lab.options import Delivery, NetworkConditions
 

@@ -13,7 +13,7 @@ import msgspec
 
 from retinue.checking.replicas import Cell
 from retinue.client.exchange import Response, quoted
-from retinue.core.messages import Outcome
+from retinue.core.events import Outcome
 from retinue.errors import NOT_WRITTEN, UNKNOWN, SettingsError
 from retinue.lab.targets.contract import Acknowledgement, Seen, Written
 from retinue.redaction import redact

@@ -21,7 +21,7 @@ from retinue.checking.diagnosis import counted
 from retinue.checking.replicas import Cell
 from retinue.cluster import processes
 from retinue.cluster.ports import free_ports
-from retinue.core.messages import Outcome
+from retinue.core.events import Outcome
 from retinue.errors import ClusterError, RetinueError
 from retinue.lab.options import NetworkConditions
 from retinue.lab.targets.contract import Seen, Target, Unsuitable, Written

@@ -14,18 +14,16 @@ from types import TracebackType
 from typing import Self
 
 from retinue.checking.replicas import Cell
-from retinue.core.messages import (
-    Change,
+from retinue.core.entries import Change, Kind, Row
+from retinue.core.events import (
     Condition,
     ConfigureRequested,
     Event,
-    Kind,
     Outcome,
     PromoteRequested,
     ReadResult,
     Reason,
     Result,
-    Row,
     SessionRead,
     StrongRead,
 )
