@@ -20,7 +20,16 @@ MODULES: dict[str, str] = {
 }
 
 NAMES: dict[str, str] = {
+    "client.asynchronous.ANSWER_LIMIT_BYTES": "client.pool.ANSWER_LIMIT_BYTES",
+    "client.asynchronous.AsyncEventStream": "client.pool.AsyncEventStream",
+    "client.asynchronous.CONNECT_TIMEOUT_S": "client.pool.CONNECT_TIMEOUT_S",
+    "client.asynchronous.DEFAULT_TIMEOUT_S": "client.pool.DEFAULT_TIMEOUT_S",
+    "client.asynchronous.Pool": "client.pool.Pool",
+    "client.asynchronous.ServerConnection": "client.pool.ServerConnection",
+    "client.asynchronous.Servers": "client.pool.Servers",
+    "client.asynchronous.UNREAD_BYTES": "client.pool.UNREAD_BYTES",
     "cluster.Cluster": "cluster.local.Cluster",
+    "core.leader.Supply": "core.replicator.Supply",
     "core.messages.CACHED_BATCHES": "core.entries.CACHED_BATCHES",
     "core.messages.CACHED_BATCH_BYTES": "core.entries.CACHED_BATCH_BYTES",
     "core.messages.CallerGone": "core.events.CallerGone",

@@ -10,8 +10,8 @@ from contextlib import closing
 import pytest
 
 from retinue import Client
-from retinue.client.asynchronous import Pool, Servers
 from retinue.client.exchange import AnswerLost, NotSent, Response, parse_address
+from retinue.client.pool import Pool, Servers
 from retinue.cluster.ports import free_ports
 from retinue.errors import SettingsError
 from tests.lab.serving import Rude, rude_server

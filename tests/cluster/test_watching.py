@@ -13,7 +13,8 @@ from typing import Any
 
 from retinue import Client
 from retinue.checking.history import Operation
-from retinue.client.asynchronous import AsyncClient, Servers
+from retinue.client.asynchronous import AsyncClient
+from retinue.client.pool import Servers
 from retinue.cluster.local import Cluster
 from retinue.storage.store import Store
 from tests.cluster.conftest import StartCluster

@@ -11,8 +11,9 @@ from typing import Self
 
 from retinue.checking.history import ABSENT, Fate, Level, Operation
 from retinue.checking.recording import OperationMix, RecordingClient, Told, keep_busy
-from retinue.client.asynchronous import AsyncClient, Servers
+from retinue.client.asynchronous import AsyncClient
 from retinue.client.exchange import AnswerLost, NotSent, Response, quoted
+from retinue.client.pool import Servers
 from retinue.client.rules import WriteOptions
 from retinue.cluster.local import Cluster
 from retinue.errors import NOT_WRITTEN, UNKNOWN, ConditionFailed, KeyNotFound, RetinueError

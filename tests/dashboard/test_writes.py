@@ -9,7 +9,7 @@ from contextlib import closing
 import msgspec
 import pytest
 
-from retinue.client.asynchronous import Servers
+from retinue.client.pool import Servers
 from retinue.dashboard.nodes import Nodes
 from retinue.dashboard.pictures import PICTURES
 from retinue.dashboard.writes import Writes

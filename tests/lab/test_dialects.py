@@ -9,8 +9,8 @@ from contextlib import AbstractContextManager, closing
 import pytest
 
 from retinue.checking.replicas import Cell
-from retinue.client.asynchronous import Servers
 from retinue.client.exchange import Response
+from retinue.client.pool import Servers
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError, SettingsError, Unauthorized
 from retinue.lab.targets import dialects

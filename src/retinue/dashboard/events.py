@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING
 import msgspec
 from starlette.responses import StreamingResponse
 
-from retinue.client.asynchronous import AsyncEventStream
 from retinue.client.exchange import EVENTS, AnswerLost, NotSent, Request, parse_address
+from retinue.client.pool import AsyncEventStream
 from retinue.dashboard.ticks import now_ms
 from retinue.errors import NotLeader, Overloaded
 from retinue.node.events import Ability, HelloEvent, LiveEvent, MemberAddress, NoteEvent, TickEvent, WriteEvent
@@ -23,7 +23,7 @@ from retinue.node.live import TICK_S, VIEWERS, Viewer, encoded
 if TYPE_CHECKING:
     from starlette.types import Receive, Scope, Send
 
-    from retinue.client.asynchronous import Servers
+    from retinue.client.pool import Servers
     from retinue.dashboard.nodes import Node, Nodes
     from retinue.dashboard.ticks import Ticks
     from retinue.dashboard.writes import Writes

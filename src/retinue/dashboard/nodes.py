@@ -8,8 +8,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
-from retinue.client.asynchronous import Servers
 from retinue.client.exchange import AnswerLost, NotSent
+from retinue.client.pool import Servers
 from retinue.cluster.local import Cluster
 from retinue.errors import RetinueError
 from retinue.node.events import State

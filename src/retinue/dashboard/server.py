@@ -16,7 +16,7 @@ import uvicorn
 import uvloop
 
 from retinue import tokens
-from retinue.client.asynchronous import Servers
+from retinue.client.pool import Servers
 from retinue.cluster import processes
 from retinue.cluster.local import Cluster
 from retinue.dashboard import process

@@ -14,8 +14,8 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Any
 
-from retinue.client.asynchronous import Servers
 from retinue.client.exchange import AnswerLost, NotSent, Response, explained
+from retinue.client.pool import Servers
 from retinue.dashboard.access import READING
 from retinue.dashboard.nodes import Node, Nodes
 from retinue.errors import NoLeader, NotLeader

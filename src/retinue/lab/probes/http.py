@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import closing
 from urllib.parse import SplitResult
 
-from retinue.client.asynchronous import Servers
+from retinue.client.pool import Servers
 from retinue.errors import ClusterError
 from retinue.lab.probes import Probed, etcd, retinue
 from retinue.lab.targets.http import ask

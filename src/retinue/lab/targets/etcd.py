@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Any
 
 from retinue.checking.replicas import Cell
-from retinue.client.asynchronous import Pool
 from retinue.client.exchange import AnswerLost, NotSent, Response, parse_address
+from retinue.client.pool import Pool
 from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError, QuorumTimeout, RetinueError, Unauthorized, Unreachable
 from retinue.lab.options import ExperimentSettings

@@ -9,8 +9,8 @@ from contextlib import suppress
 
 from retinue.checking.diagnosis import counted
 from retinue.checking.replicas import Cell
-from retinue.client.asynchronous import Pool
 from retinue.client.exchange import AnswerLost, NotSent, Response
+from retinue.client.pool import Pool
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError, RetinueError, Unauthorized, Unreachable
 from retinue.lab.targets.contract import QuorumControl, Seen, Target, Written

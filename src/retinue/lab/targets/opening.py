@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from retinue import tokens
-from retinue.client.asynchronous import Servers
+from retinue.client.pool import Servers
 from retinue.errors import ClusterError, SettingsError
 from retinue.lab.options import ENGINES, ExperimentSettings
 from retinue.lab.targets.contract import Target

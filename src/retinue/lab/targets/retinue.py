@@ -15,8 +15,8 @@ from urllib.parse import quote
 
 import msgspec
 
-from retinue.client.asynchronous import Pool, Servers
 from retinue.client.exchange import AnswerLost, NotSent, Response, parse_address
+from retinue.client.pool import Pool, Servers
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError, NoLeader, NotLeader, RetinueError, SettingsError, Unauthorized
