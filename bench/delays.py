@@ -33,15 +33,15 @@ if __name__ == "__main__":
 import msgspec
 import uvloop
 
+from bench.harness import PLACE, at_least, console, new_table, run_command, write_picture
 from bench.rounds import Outcome, Plan, at_most
 from bench.systems.contract import Tools
-from bench.workshop import PLACE, at_least, console, new_table, run_command, write_picture
 from retinue.core.events import Outcome as Answered
 from retinue.errors import EXIT_DONE, ClusterError
 from retinue.lab.options import ExperimentSettings, NetworkConditions
+from retinue.lab.results import Latency
 from retinue.lab.targets.contract import Written
 from retinue.lab.targets.retinue import LocalCluster, local_cluster
-from retinue.lab.vocabulary import Latency
 from retinue.links.delays import DeadlineTimer
 
 QUORUM, FOLLOWERS = 3, 5

@@ -21,7 +21,7 @@ if __name__ == "__main__":
 from rich import box
 from rich.table import Table
 
-from bench.workshop import console
+from bench.harness import console
 from retinue.core.entries import Change, Entry, HardState, Image, together
 from retinue.core.events import Event, LinkUp, Proposed, Received, SaveEntries, Started, Write
 from retinue.core.messages import Ack, Append, Promise, Seal

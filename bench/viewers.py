@@ -26,8 +26,8 @@ from rich.progress import track
 
 from bench.generator import Load
 from bench.generator import run as run_load
+from bench.harness import at_least, console, run_command
 from bench.systems.contract import Tools, cpu_seconds
-from bench.workshop import at_least, console, run_command
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
 from retinue.errors import EXIT_DONE, ClusterError

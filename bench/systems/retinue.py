@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextlib import ExitStack
 
 from bench.generator import LoadResult
+from bench.harness import resp_port
 from bench.systems.contract import System, Tools, Work
-from bench.workshop import resp_port
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
 

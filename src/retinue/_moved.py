@@ -16,7 +16,19 @@ from types import ModuleType
 from typing import Any
 
 MODULES: dict[str, str] = {
+    "client.rules": "client.router",
+    "core.handover": "core.transfer",
+    "dashboard.processes": "dashboard.actions",
+    "dashboard.rules": "dashboard.restore",
+    "http.answers": "http.responses",
+    "http.labs": "http.compat",
+    "http.plain": "http.fast_path",
+    "http.shapes": "http.schemas",
+    "lab.vocabulary": "lab.results",
     "ports": "cluster.ports",
+    "resp.changes": "resp.writes",
+    "resp.door": "resp.server",
+    "resp.outside": "resp.psync",
 }
 
 NAMES: dict[str, str] = {

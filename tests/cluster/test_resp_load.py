@@ -15,10 +15,10 @@ from retinue.checking.history import Fate, Level
 from retinue.checking.recording import RETRY_PAUSE_S, RecordingClient, Told
 from retinue.cluster.local import STOP_TIMEOUT_S, Cluster
 from retinue.errors import ClusterError, QuorumTimeout
+from retinue.lab.results import YES
 from retinue.lab.targets.opening import Where
 from retinue.lab.targets.redis import RedisConnection
 from retinue.lab.verify import verify
-from retinue.lab.vocabulary import YES
 from retinue.settings import RESP_PORT_OFFSET
 from tests.cluster.conftest import StartCluster
 from tests.cluster.shared import SharedCluster

@@ -14,7 +14,7 @@ from retinue.checking.recording import OperationMix, RecordingClient, Told, keep
 from retinue.client.asynchronous import AsyncClient
 from retinue.client.exchange import AnswerLost, NotSent, Response, quoted
 from retinue.client.pool import Servers
-from retinue.client.rules import WriteOptions
+from retinue.client.router import WriteOptions
 from retinue.cluster.local import Cluster
 from retinue.errors import NOT_WRITTEN, UNKNOWN, ConditionFailed, KeyNotFound, RetinueError
 from tests.waiting import wait_until

@@ -21,7 +21,7 @@ from hypothesis import strategies as st
 
 from retinue.http import server
 from retinue.http.connection import HttpConnection
-from retinue.http.plain import plain_headers
+from retinue.http.fast_path import plain_headers
 from tests.serving import Cluster, Host, Served, StartLeader, lone_leader, read_all, wait_until
 
 HEAD = b"PUT /kv/limits HTTP/1.1\r\nHost: localhost\r\n"

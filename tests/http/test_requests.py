@@ -14,7 +14,7 @@ from retinue.core.events import Condition
 from retinue.errors import BadRequest
 from retinue.http.etags import matches
 from retinue.http.keys import acknowledgements
-from retinue.http.shapes import ListQuery, ReadQuery, ReplicaQuery, WriteQuery
+from retinue.http.schemas import ListQuery, ReadQuery, ReplicaQuery, WriteQuery
 from tests.serving import Served, asked
 
 

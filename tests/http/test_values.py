@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from retinue.core.entries import Encoding
 from retinue.errors import BadRequest, InvalidValue
-from retinue.http.answers import encode_json
+from retinue.http.responses import encode_json
 from retinue.http.values import DEPTH_LIMIT, json_from_stored, parse_json, stored_from_json
 
 JSON_VALUES = st.recursive(

@@ -10,10 +10,10 @@ import numpy as np
 
 from retinue.lab.experiments.contract import Experiment, Run, SampleT, SettingsT
 from retinue.lab.options import NetworkConditions
+from retinue.lab.results import Picture, Summary
 from retinue.lab.targets.contract import Target, Written
 from retinue.lab.targets.opening import Where, open_target
 from retinue.lab.targets.simulated import SimulatedTarget
-from retinue.lab.vocabulary import Picture, Summary
 from retinue.simulator.virtual_time import run_virtually
 
 FOLLOWERS = 5

@@ -9,8 +9,8 @@ import pytest
 
 from retinue.errors import SettingsError
 from retinue.lab.experiments.consistency import CellSample, Consistency, ConsistencySettings, ExpectedLag
+from retinue.lab.results import NO, UNDECIDED, YES
 from retinue.lab.theory import Load, delay_law, latency_law
-from retinue.lab.vocabulary import NO, UNDECIDED, YES
 from tests.lab.simulating import rows_of, run_simulated
 
 SMALL = ConsistencySettings(seed=1, rounds=1, moments=4, keys=4, writes_per_key=3, max_delay_ms=200.0)

@@ -14,9 +14,9 @@ from retinue.lab.experiments.consistency import Consistency, ConsistencySettings
 from retinue.lab.experiments.contract import Run
 from retinue.lab.experiments.quorum import PASSED_ON, WRITE, Quorum, QuorumSample, QuorumSettings
 from retinue.lab.options import Delivery
+from retinue.lab.results import NO, UNDECIDED, YES
 from retinue.lab.targets.simulated import SimulatedTarget
 from retinue.lab.theory import links_in_order
-from retinue.lab.vocabulary import NO, UNDECIDED, YES
 from retinue.simulator.virtual_time import run_virtually
 from tests.lab.simulating import rows_of, run_simulated
 

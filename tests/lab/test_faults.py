@@ -20,12 +20,12 @@ from retinue.lab.experiments.contract import Run
 from retinue.lab.experiments.faults import Attempt, Faults, FaultsSettings, bins, outages, usual_ms
 from retinue.lab.experiments.faults_report import Bin, Course, Ending
 from retinue.lab.reports.figures import png
+from retinue.lab.results import NO, UNDECIDED, YES
 from retinue.lab.schedules import NAMED
 from retinue.lab.settling import EQUAL, KEPT, LINEARIZABLE
 from retinue.lab.targets.contract import Action, Unsuitable
 from retinue.lab.targets.opening import Where, open_target
 from retinue.lab.targets.simulated import SimulatedTarget
-from retinue.lab.vocabulary import NO, UNDECIDED, YES
 from tests.lab.serving import serving, store_routes
 from tests.lab.simulating import on_target
 

@@ -8,8 +8,8 @@ import pytest
 from retinue.lab.experiments.contract import Run
 from retinue.lab.experiments.ordering import KINDS, Ordering, OrderingSample, OrderingSettings, acknowledged_in_order
 from retinue.lab.options import Delivery, NetworkConditions
+from retinue.lab.results import NO, YES
 from retinue.lab.targets.contract import Target
-from retinue.lab.vocabulary import NO, YES
 from tests.lab.simulating import on_target, rows_of, run_simulated
 
 SETTINGS = OrderingSettings(seed=1, rates=(20, 200), duration_s=4.0)

@@ -13,11 +13,11 @@ import msgspec
 import pytest
 
 from retinue.errors import SettingsError
-from retinue.lab import vocabulary
+from retinue.lab import results
 from retinue.lab.experiments.quorum import WRITE, QuorumSample, QuorumSettings
 from retinue.lab.reports import folder, page, text
 from retinue.lab.reports.figures import Panel, Series, new_figure, plot
-from retinue.lab.vocabulary import NO, UNDECIDED, YES, Picture, Summary, Table, Verdict
+from retinue.lab.results import NO, UNDECIDED, YES, Picture, Summary, Table, Verdict
 
 EVIL = "</pre><script>alert(1)</script>\x1b[31m"
 SAMPLES = [
@@ -124,7 +124,7 @@ def report(folder: Path, summary: Summary, **changes: Any) -> str:
 
 
 def test_the_page_needs_nothing_but_itself(tmp_path: Path) -> None:
-    found = Page(report(tmp_path, Summary(tables=[vocabulary.table("T", [{"a": 1}])], reading=["Fine."])))
+    found = Page(report(tmp_path, Summary(tables=[results.table("T", [{"a": 1}])], reading=["Fine."])))
     assert [tag for tag in ("script", "iframe", "object", "form", "base", "a") if found.all(tag)] == []
     [policy] = [meta["content"] for meta in found.all("meta") if meta.get("http-equiv") == "Content-Security-Policy"]
     assert str(policy).startswith("default-src 'none'; img-src data:; style-src 'unsafe-inline'")
@@ -185,7 +185,7 @@ def test_a_run_prints_15_lines_of_80_columns_and_splits_no_number() -> None:
 
 
 def run(label: str, rows: list[dict[str, Any]], **changes: Any) -> page.Compared:
-    summary = Summary(tables=[vocabulary.table("T", rows)], reading=[])
+    summary = Summary(tables=[results.table("T", rows)], reading=[])
     return page.Compared(label, Path(f"run-{label}"), record(**({"summary": summary} | changes)))
 
 

@@ -3,7 +3,7 @@ from __future__ import annotations
 import pytest
 
 from retinue.lab.experiments.staleness import ReadSample, Staleness, StalenessSettings
-from retinue.lab.vocabulary import NO, UNDECIDED, YES
+from retinue.lab.results import NO, UNDECIDED, YES
 from tests.lab.simulating import drawn, rows_of, run_simulated
 
 SETTINGS = StalenessSettings(seed=1, writes=200, writes_per_s=100.0, session_reads=3, at_ms=(0, 200, 500, 1000))

@@ -12,10 +12,10 @@ from retinue.errors import ClusterError
 from retinue.lab.experiments.contract import Run
 from retinue.lab.experiments.throughput import MAX_VIRTUAL_REQUESTS, LoadSample, Throughput, ThroughputSettings
 from retinue.lab.reports.figures import png
+from retinue.lab.results import NO, YES
 from retinue.lab.targets.contract import Target, Unsuitable
 from retinue.lab.targets.opening import Where, open_target
 from retinue.lab.targets.redis import RedisConnection
-from retinue.lab.vocabulary import NO, YES
 from tests.lab.serving import rude_server
 from tests.lab.simulating import rows_of, run_simulated
 from tests.waiting import in_loop

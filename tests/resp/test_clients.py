@@ -11,7 +11,7 @@ import pytest
 import redis
 
 from retinue.resp.commands import COMMANDS
-from tests.resp.outside import VALKEY, outside_server, port_of
+from tests.resp.psync import VALKEY, outside_server, port_of
 from tests.resp.serving import Connect
 from tests.serving import Served, StartLeader
 

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from retinue.resp.commands import COMMANDS, SUBCOMMANDS, Command
-from retinue.resp.door import NO_TOKENS
-from tests.resp.outside import VALKEY, outside_server, port_of
+from retinue.resp.server import NO_TOKENS
+from tests.resp.psync import VALKEY, outside_server, port_of
 from tests.resp.serving import Connect, Raw
 from tests.serving import Served, StartLeader
 

@@ -17,7 +17,7 @@ from retinue import tokens
 from retinue.cluster.ports import free_ports
 from retinue.errors import SettingsError
 from retinue.resp.connection import QUEUE_LIMIT, RespConnection
-from retinue.resp.door import HELD_LIMIT_BYTES
+from retinue.resp.server import HELD_LIMIT_BYTES
 from tests.resp.serving import Connect, Raw, encoded
 from tests.serving import Host, Served, StartLeader
 from tests.waiting import wait_until

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.resp.outside import VALKEY, outside_server, port_of
+from tests.resp.psync import VALKEY, outside_server, port_of
 from tests.resp.serving import Connect, Raw
 from tests.serving import StartLeader
 

@@ -18,7 +18,7 @@ from redis.retry import Retry
 
 from retinue.cluster.ports import free_ports
 from retinue.settings import PEER_PORT_OFFSET
-from tests.resp.outside import VALKEY, everything, path_of
+from tests.resp.psync import VALKEY, everything, path_of
 from tests.resp.serving import Connect, Raw
 from tests.serving import Cluster, Served, StartLeader, wait_until
 

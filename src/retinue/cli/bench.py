@@ -281,7 +281,7 @@ def _described(point: Point, names: list[str]) -> str:
 
 def _print_table(grid: _Grid, points: list[Point]) -> None:
     from retinue.lab.reports.text import print_table
-    from retinue.lab.vocabulary import table
+    from retinue.lab.results import table
 
     varying = _varying(points)
     rows = [

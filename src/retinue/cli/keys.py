@@ -14,7 +14,7 @@ from retinue import tokens
 from retinue.cli import output
 from retinue.cli.options import Verbs, add_url_option, add_verb
 from retinue.client.blocking import Client
-from retinue.client.rules import KeyValue, WriteReceipt
+from retinue.client.router import KeyValue, WriteReceipt
 from retinue.client.watching import KeyChange
 from retinue.cluster.local import addresses
 from retinue.errors import EXIT_DONE, BadRequest, KeyNotFound

@@ -18,7 +18,7 @@ from retinue.client.exchange import (
 )
 from retinue.client.loops import PerLoop
 from retinue.client.pool import AsyncEventStream, Servers
-from retinue.client.rules import KeyValue, Listing, Rules, Steps, WriteOptions, WriteReceipt
+from retinue.client.router import KeyValue, Listing, Rules, Steps, WriteOptions, WriteReceipt
 from retinue.client.watching import ClientClosed, KeyChange, Watching
 from retinue.errors import SettingsError
 from retinue.tokens import checked

@@ -31,7 +31,7 @@ from retinue.client.exchange import (
     reason_of,
     tls_context,
 )
-from retinue.client.rules import KeyValue, Listing, Rules, Steps, WriteOptions, WriteReceipt
+from retinue.client.router import KeyValue, Listing, Rules, Steps, WriteOptions, WriteReceipt
 from retinue.client.watching import SILENCE_S, ClientClosed, KeyChange, Watching
 from retinue.tokens import checked
 

@@ -16,7 +16,7 @@ import msgspec
 
 from retinue.client import arguments
 from retinue.client.exchange import EVENTS
-from retinue.client.rules import PAGE_SIZE, SHORTEST_PAUSE_S, KeyValue, Rules, Steps, key_value, query_of
+from retinue.client.router import PAGE_SIZE, SHORTEST_PAUSE_S, KeyValue, Rules, Steps, key_value, query_of
 from retinue.client.session import cluster_header, newer
 from retinue.errors import Compacted, Conflict, RetinueError
 

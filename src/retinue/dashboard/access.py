@@ -11,8 +11,8 @@ import hmac
 from typing import TYPE_CHECKING
 
 from retinue.errors import Forbidden, Misdirected, Unauthorized
-from retinue.http.answers import problem
 from retinue.http.live import PAGE_HEADERS
+from retinue.http.responses import problem
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -13,12 +13,12 @@ from starlette.responses import Response
 from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 
-from retinue.dashboard import processes
+from retinue.dashboard import actions
 from retinue.dashboard.access import Guard
 from retinue.dashboard.load import MOST_A_SECOND
 from retinue.errors import BadRequest, Forbidden, InvalidValue, MethodNotAllowed, NotFound, RetinueError, TooLarge
-from retinue.http.answers import EVENTS, JsonAnswer, problem
 from retinue.http.live import PAGE
+from retinue.http.responses import EVENTS, JsonAnswer, problem
 
 if TYPE_CHECKING:
     from starlette.requests import Request
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from retinue.dashboard.events import Events
     from retinue.dashboard.load import Load
     from retinue.dashboard.nodes import Nodes
-    from retinue.dashboard.rules import FoundRules
+    from retinue.dashboard.restore import FoundRules
     from retinue.dashboard.writes import Writes
 
 BODY_LIMIT_BYTES = 1 << 20
@@ -92,9 +92,9 @@ class Dashboard:
         name, act = request.path_params["name"], request.path_params["act"]
         body = await _document(request)
         self.events.acting(name)
-        told = await processes.perform(self.cluster, name, act, body)
+        told = await actions.perform(self.cluster, name, act, body)
         await self.nodes.look()
-        self.events.acted(name, processes.DONE[act])
+        self.events.acted(name, actions.DONE[act])
         return JsonAnswer({"node": name, "pid": self.cluster.pid(name)} | told)
 
     async def _forward(self, request: Request) -> Response:

@@ -26,7 +26,7 @@ from retinue.dashboard.events import Events
 from retinue.dashboard.load import Load
 from retinue.dashboard.nodes import Nodes
 from retinue.dashboard.process import Record
-from retinue.dashboard.rules import FoundRules
+from retinue.dashboard.restore import FoundRules
 from retinue.dashboard.ticks import Ticks
 from retinue.dashboard.writes import Writes
 from retinue.errors import RetinueError, SettingsError

@@ -8,10 +8,10 @@ from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4, generate_late
 from starlette.responses import Response
 
 from retinue.errors import Forbidden, NotServing, Unauthorized, UnsupportedMediaType
-from retinue.http.answers import JsonAnswer
 from retinue.http.live import page_file
 from retinue.http.openapi import describe
-from retinue.http.shapes import ConfigPatch, PromoteQuery, Promotion, ReplicaQuery, shaped
+from retinue.http.responses import JsonAnswer
+from retinue.http.schemas import ConfigPatch, PromoteQuery, Promotion, ReplicaQuery, shaped
 from retinue.http.values import without_fraction
 from retinue.node import status as node_status
 from retinue.tokens import Role

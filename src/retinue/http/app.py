@@ -16,10 +16,10 @@ from starlette.responses import Response
 
 from retinue.errors import MethodNotAllowed, NotFound, Overloaded, RetinueError
 from retinue.http.access import Guard
-from retinue.http.answers import problem
 from retinue.http.connection import ConnectionLimits, HttpConnection
 from retinue.http.metrics import RequestMetrics, node_registry
 from retinue.http.requests import NodeRequest
+from retinue.http.responses import problem
 from retinue.http.routes import PAGE_ROUTES
 from retinue.node.versions import check_cluster
 from retinue.tokens import Role

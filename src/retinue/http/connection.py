@@ -3,7 +3,7 @@
 uvicorn parses everything as it arrives, waits for the rest without a deadline, and drops the body of a request that
 offers another protocol (`Upgrade: h2c`, which Java's client sends). So this class buffers what arrives, and feeds
 uvicorn one request at a time: a complete head without that offer, then the body, and the next request after the answer.
-Plain requests do not need uvicorn at all (`plain.py`).
+Plain requests do not need uvicorn at all (`fast_path.py`).
 
 * A head (request line and headers) may take `HEADER_LIMIT_BYTES` (else 431), and `header_timeout_s` from its first byte
   (else 408).
@@ -25,9 +25,9 @@ from uvicorn.protocols.http.flow_control import FlowControl
 from uvicorn.protocols.http.httptools_impl import STATUS_LINE, HttpToolsProtocol
 
 from retinue.errors import BadRequest, HeadersTooLarge, RequestTimeout, RetinueError
-from retinue.http.answers import problem
-from retinue.http.plain import FIRST_LINE, HEAD_BYTES, PlainCycle, plain_headers, run
+from retinue.http.fast_path import FIRST_LINE, HEAD_BYTES, PlainCycle, plain_headers, run
 from retinue.http.requests import NodeRequest
+from retinue.http.responses import problem
 
 if TYPE_CHECKING:
     import asyncio

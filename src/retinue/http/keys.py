@@ -16,10 +16,10 @@ from starlette.responses import Response
 from retinue.core.entries import Change, Encoding, Kind
 from retinue.core.events import Outcome
 from retinue.errors import BadRequest, ConditionFailed, InvalidValue, KeyNotFound
-from retinue.http.answers import BYTES, LINES, JsonAnswer, encode_json, streamed
 from retinue.http.etags import entity_tag, matches, parse_tags, provisional_tag
 from retinue.http.requests import checked_key
-from retinue.http.shapes import (
+from retinue.http.responses import BYTES, LINES, JsonAnswer, encode_json, streamed
+from retinue.http.schemas import (
     PAGE_LIMIT,
     AckedBy,
     BatchBody,

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from starlette.responses import Response
 
 from retinue.errors import Forbidden, RetinueError, Unauthorized
-from retinue.http.answers import EventStream, error_event
+from retinue.http.responses import EventStream, error_event
 from retinue.node.live import Viewer, encoded
 from retinue.tokens import Role
 

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from retinue import __version__
-from retinue.http.answers import BYTES, EVENTS, LINES, encode_json
-from retinue.http.shapes import ChangeAnswer, PageAnswer, ProblemBody, ReceiptAnswer, Version
+from retinue.http.responses import BYTES, EVENTS, LINES, encode_json
+from retinue.http.schemas import ChangeAnswer, PageAnswer, ProblemBody, ReceiptAnswer, Version
 from retinue.http.values import DEPTH_LIMIT
 from retinue.node.events import LiveEvent
 from retinue.settings import KEY_LIMIT_BYTES

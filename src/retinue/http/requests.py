@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from retinue.http.app import HttpApp
     from retinue.http.connection import HttpConnection
     from retinue.http.routes import HttpRoute
-    from retinue.http.shapes import BatchItem, KeyAndValue, ReplicatedEntry, ValueBody
+    from retinue.http.schemas import BatchItem, KeyAndValue, ReplicatedEntry, ValueBody
 
 # JSON may spell one byte of a value with six characters (\u0041), and a body carries a key and names beside it.
 ESCAPE_FACTOR = 6

@@ -3,8 +3,8 @@
 Requests are routed by it, access is decided by it, and the OpenAPI description is made from it. `{key}` stands for the
 rest of the address.
 
-To add a route: write its handler in `keys.py`, `watch.py`, `admin.py` or `labs.py`, the shapes of its query, body and
-answer in `shapes.py`, and its row here. Then describe it in docs/http.md and test it in tests/http.
+To add a route: write its handler in `keys.py`, `watch.py`, `admin.py` or `compat.py`, the shapes of its query, body and
+answer in `schemas.py`, and its row here. Then describe it in docs/http.md and test it in tests/http.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Any
 
-from retinue.http import admin, keys, labs, live, watch
-from retinue.http.shapes import (
+from retinue.http import admin, compat, keys, live, watch
+from retinue.http.schemas import (
     IS_PUT_OR_DELETE,
     IS_VALUE,
     BatchBody,
@@ -126,19 +126,19 @@ ROUTES: tuple[HttpRoute, ...] = (
         body=Promotion,
         errors=(*_BODY_ERRORS, 409, 504),
     ),
-    _write("POST", "/set", labs.write_from_body, Annotated[KeyAndValue, IS_VALUE]),
-    _read("/get/{key}", labs.read_from_path, FoundAnswer, query=ReadQuery, errors=_READ_ERRORS),
-    _write("DELETE", "/delete/{key}", labs.delete_from_path),
-    _read("/all", labs.show_all, RoleAndData),
-    _write("POST", "/write", labs.write_from_body, Annotated[KeyAndValue, IS_VALUE]),
-    _read("/read", labs.read_from_query, FoundAnswer, query=KeyQuery, errors=_READ_ERRORS),
-    _read("/dump", labs.show_dump, dict[str, RowAnswer]),
-    _read("/data", labs.show_dump, dict[str, RowAnswer]),
+    _write("POST", "/set", compat.write_from_body, Annotated[KeyAndValue, IS_VALUE]),
+    _read("/get/{key}", compat.read_from_path, FoundAnswer, query=ReadQuery, errors=_READ_ERRORS),
+    _write("DELETE", "/delete/{key}", compat.delete_from_path),
+    _read("/all", compat.show_all, RoleAndData),
+    _write("POST", "/write", compat.write_from_body, Annotated[KeyAndValue, IS_VALUE]),
+    _read("/read", compat.read_from_query, FoundAnswer, query=KeyQuery, errors=_READ_ERRORS),
+    _read("/dump", compat.show_dump, dict[str, RowAnswer]),
+    _read("/data", compat.show_dump, dict[str, RowAnswer]),
     HttpRoute(
         "POST",
         "/replicate",
         Role.PEER,
-        labs.replicate,
+        compat.replicate,
         body=Annotated[ReplicatedEntry, IS_PUT_OR_DELETE],
         errors=(*_BODY_ERRORS, 409),
     ),

@@ -14,8 +14,8 @@ import msgspec
 from starlette.responses import Response
 
 from retinue.errors import BadRequest, NotServing, RetinueError
-from retinue.http.answers import EventStream, encode_json, error_event
-from retinue.http.shapes import ChangeAnswer, Since, WatchQuery
+from retinue.http.responses import EventStream, encode_json, error_event
+from retinue.http.schemas import ChangeAnswer, Since, WatchQuery
 from retinue.http.values import json_from_stored
 from retinue.node.versions import check_cluster
 from retinue.tokens import Role

@@ -21,8 +21,8 @@ from retinue.lab.probes import PATIENCE_MS, Choice, Probed
 from retinue.lab.reports.figures import COLOURS, INK, QUIET, new_axes, new_figure
 from retinue.lab.reports.page import REPORT, write_page
 from retinue.lab.reports.text import lines_of, safe
+from retinue.lab.results import Picture, Table, table
 from retinue.lab.urls import database_url, refusal
-from retinue.lab.vocabulary import Picture, Table, table
 
 KINDS = (
     dict.fromkeys(("http", "https"), "http")

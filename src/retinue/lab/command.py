@@ -34,8 +34,8 @@ from retinue.lab.options import (
 )
 from retinue.lab.reports import folder as folders
 from retinue.lab.reports.text import brief, lines_of, print_lines, print_table, told
+from retinue.lab.results import Summary, Table
 from retinue.lab.urls import http_url, http_urls, refusal
-from retinue.lab.vocabulary import Summary, Table
 from retinue.redaction import redacted_errors
 
 if TYPE_CHECKING:

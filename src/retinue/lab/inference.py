@@ -10,8 +10,8 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy import stats
 
+from retinue.lab.results import Verdict, judged
 from retinue.lab.theory import NO_SPREAD_MS, Array, tabulated
-from retinue.lab.vocabulary import Verdict, judged
 
 # A law is rejected below this p-value. A report tests five quorums, so one report in a hundred rejects the law of a
 # perfect system.

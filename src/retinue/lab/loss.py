@@ -18,11 +18,11 @@ from retinue.core.events import Outcome
 from retinue.errors import ClusterError, NoQuorum, SettingsError
 from retinue.lab.experiments.contract import simulate_network
 from retinue.lab.options import ENGINES, PROMOTING, Delivery, ExperimentSettings
+from retinue.lab.results import Table, table
 from retinue.lab.targets.contract import Action, Target
 from retinue.lab.targets.retinue import local_cluster
 from retinue.lab.targets.servers import PromotingTarget
 from retinue.lab.tasks import tasks
-from retinue.lab.vocabulary import Table, table
 
 DISTANCES_MS = (0.0, 2000.0, 4000.0)
 """Of the replicas. The far ones are so far away that no copy arrives before the primary is killed."""

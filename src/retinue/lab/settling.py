@@ -11,9 +11,9 @@ from retinue.checking.checks import Judgement
 from retinue.checking.history import Operation
 from retinue.checking.replicas import Cell, Dump, Settled, compare
 from retinue.errors import RetinueError
+from retinue.lab.results import NO, UNDECIDED, YES, answer_to
 from retinue.lab.targets.contract import Target
 from retinue.lab.tasks import tasks
-from retinue.lab.vocabulary import NO, UNDECIDED, YES, answer_to
 
 POLL_S = 0.1
 PATIENCE_MS = 5000.0

@@ -28,10 +28,10 @@ from retinue.cluster.local import DEFAULT_URL, addresses
 from retinue.errors import EXIT_DONE, EXIT_FAILED, EXIT_VIOLATION, ClusterError, SettingsError
 from retinue.lab.options import ExperimentSettings
 from retinue.lab.reports.text import print_lines, print_table
+from retinue.lab.results import UNDECIDED, YES, Table
 from retinue.lab.settling import EQUAL, KEPT, Watch, answers_on, settle
 from retinue.lab.targets.opening import Where, open_target
 from retinue.lab.urls import http_urls
-from retinue.lab.vocabulary import UNDECIDED, YES, Table
 from retinue.redaction import redact, redacted_errors
 
 SHOWN_DIFFERENCES = 20

@@ -6,6 +6,6 @@ describes the node, and `outside` lets servers of Redis and Valkey copy it. `doo
 together may take.
 """
 
-from retinue.resp.door import RespDoor
+from retinue.resp.server import RespDoor
 
 __all__ = ["RespDoor"]

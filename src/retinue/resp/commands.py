@@ -8,7 +8,7 @@ A function takes the client and the arguments, the name of the command first. It
 
 * `bytes`, the reply, for a command that reads. Such a command runs when everything before it has been answered;
 * `Changes`, what is to be written, for a write that reads nothing;
-* `Steps` for a command that reads and writes keys, see `changes.py`;
+* `Steps` for a command that reads and writes keys, see `writes.py`;
 * `None` if the reply comes later: the command has called `client.later` or `client.work`.
 """
 
@@ -22,10 +22,9 @@ from typing import TYPE_CHECKING, NamedTuple
 from retinue.core.entries import Change, Encoding, Kind
 from retinue.node.ttl import now_ms
 from retinue.resp import info, sentinel
-from retinue.resp.changes import Changes, Held, Steps, check_batch
 from retinue.resp.floats import add_floats, parse_float
 from retinue.resp.keys import PATTERN_LIMIT_BYTES, Pattern, find_all, find_some, key_of
-from retinue.resp.outside import MOST_AT_ONCE, OutsideReplica
+from retinue.resp.psync import MOST_AT_ONCE, OutsideReplica
 from retinue.resp.replies import (
     LOADING,
     NO_LIST,
@@ -47,6 +46,7 @@ from retinue.resp.replies import (
     strings,
     text,
 )
+from retinue.resp.writes import Changes, Held, Steps, check_batch
 from retinue.tokens import Role
 
 if TYPE_CHECKING:

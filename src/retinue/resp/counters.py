@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING
 
 from retinue.node.batch import State
 from retinue.node.commands import Writes
-from retinue.resp.changes import Steps, StepsCommand
 from retinue.resp.commands import incr
+from retinue.resp.writes import Steps, StepsCommand
 
 if TYPE_CHECKING:
     from retinue.resp.connection import RespConnection

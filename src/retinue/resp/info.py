@@ -16,7 +16,7 @@ from retinue.resp.replies import array, integer, leader_address, strings, text
 
 if TYPE_CHECKING:
     from retinue.node.node import Node
-    from retinue.resp.door import RespDoor
+    from retinue.resp.server import RespDoor
 
 # The Redis whose commands these are; clients choose by it what they ask for.
 REDIS_VERSION = "7.2.0"

@@ -31,7 +31,7 @@ from retinue.resp.replies import (
 if TYPE_CHECKING:
     from retinue.node.node import Node
     from retinue.resp.connection import RespConnection
-    from retinue.resp.door import RespDoor
+    from retinue.resp.server import RespDoor
 
 ANNOUNCE_MS = 250.0
 """How often subscribers hear of replicas that come and go."""

@@ -10,11 +10,11 @@ from retinue.core.events import Result
 from retinue.node.batch import State
 from retinue.node.commands import Writes
 from retinue.node.watched_keys import WatchedKeys
-from retinue.resp.changes import Changes, Held, Steps, check_batch, content_for, held_in, sum_of
 from retinue.resp.keys import View, key_of
 from retinue.resp.parser import ARGUMENT_OVERHEAD_BYTES
 from retinue.resp.replies import NO_LIST, OK, REPLY_LIMIT_BYTES, CommandError, array, error
 from retinue.resp.slots import Slot
+from retinue.resp.writes import Changes, Held, Steps, check_batch, content_for, held_in, sum_of
 from retinue.tokens import Role
 
 if TYPE_CHECKING:

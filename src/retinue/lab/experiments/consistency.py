@@ -26,10 +26,10 @@ from retinue.lab.experiments.contract import Experiment, Report, Run, check_targ
 from retinue.lab.loads import closed_loop, new_keys
 from retinue.lab.options import LARGEST, Count, Delivery, LargestDelay, SeveralQuorums
 from retinue.lab.reports.figures import INK, Panel, Series, curve, new_figure, plot
+from retinue.lab.results import Latency, Picture, Row, Summary, Verdict, grouped, judged, table
 from retinue.lab.settling import Snapshot, replicas_after
 from retinue.lab.targets.contract import Target, Unsuitable, Written
 from retinue.lab.theory import Array, Load, simulated
-from retinue.lab.vocabulary import Latency, Picture, Row, Summary, Verdict, grouped, judged, table
 
 # With shorter delays the replicas are equal before all nodes have been read.
 SHORTEST_SETTLING_MS = 20.0

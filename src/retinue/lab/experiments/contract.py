@@ -14,8 +14,8 @@ from typing import ClassVar, Generic, NamedTuple, TypeVar
 import msgspec
 
 from retinue.lab.options import ExperimentSettings, check_quorums
+from retinue.lab.results import Attachment, Picture, Summary
 from retinue.lab.targets.contract import Target, Unsuitable
-from retinue.lab.vocabulary import Attachment, Picture, Summary
 
 NO_THEORY = (
     "There is no theory to compare with, because it is not known how the links of this server deliver: say it with "

@@ -38,6 +38,7 @@ from retinue.lab.experiments.contract import Experiment, Report, Run, check_targ
 from retinue.lab.experiments.faults_report import BIN_MS, NO_FAULTS, Bin, Complaint, Course, Ending, draw, summarize
 from retinue.lab.loads import closed_loop
 from retinue.lab.options import Count, ExperimentSettings
+from retinue.lab.results import Attachment
 from retinue.lab.schedules import (
     NAMED,
     REPAIRS,
@@ -51,7 +52,6 @@ from retinue.lab.schedules import (
 from retinue.lab.settling import POLL_S, Watch, answers_on, leader_of, settle
 from retinue.lab.targets.contract import Action, Target, Unsuitable
 from retinue.lab.tasks import tasks
-from retinue.lab.vocabulary import Attachment
 
 RETRY_MS = 3000.0
 """How long half of the clients repeat an operation whose outcome is not definite."""

@@ -15,10 +15,10 @@ from matplotlib.patches import Patch
 from retinue.checking.diagnosis import Facts, NamedFault, counted, diagnose
 from retinue.checking.replicas import NodeFacts, summed
 from retinue.lab.reports.figures import COLOURS, INK, QUIET, new_axes, new_figure, title
+from retinue.lab.results import NO, UNDECIDED, YES, Picture, Row, Summary, Verdict, all_of, grouped, table
 from retinue.lab.schedules import REPAIRS, Deed
 from retinue.lab.settling import EQUAL, KEPT, LINEARIZABLE
 from retinue.lab.targets.contract import Action
-from retinue.lab.vocabulary import NO, UNDECIDED, YES, Picture, Row, Summary, Verdict, all_of, grouped, table
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes

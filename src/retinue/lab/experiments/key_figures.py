@@ -14,7 +14,7 @@ from retinue.lab.experiments import consistency, ordering, quorum, throughput
 from retinue.lab.experiments.faults_report import Course, summarize
 from retinue.lab.experiments.staleness import ReadSample
 from retinue.lab.options import ExperimentSettings
-from retinue.lab.vocabulary import Latency, grouped
+from retinue.lab.results import Latency, grouped
 
 Figures = Iterator[tuple[str, float]]
 

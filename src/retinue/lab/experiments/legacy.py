@@ -18,8 +18,8 @@ from retinue.lab.experiments import load
 from retinue.lab.experiments.contract import Experiment
 from retinue.lab.options import ExperimentSettings
 from retinue.lab.reports.folder import Record, Samples, from_table, settings_from
+from retinue.lab.results import NO, UNDECIDED, YES, Row
 from retinue.lab.settling import EQUAL, KEPT, LINEARIZABLE
-from retinue.lab.vocabulary import NO, UNDECIDED, YES, Row
 
 _OUTCOMES = {"refused": "not_written", "failed": "unknown"}
 _DIFFERENCES = ("missing", "outdated", "undeleted")

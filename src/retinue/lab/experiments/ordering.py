@@ -21,9 +21,9 @@ from retinue.lab.inference import allowed_ms, latency_verdict, standard_error_in
 from retinue.lab.loads import IN_FLIGHT_LIMIT, new_keys, open_loop
 from retinue.lab.options import LARGEST, Count, ExperimentSettings, LargestDelay, check_quorums
 from retinue.lab.reports.figures import Panel, Series, plot, points
+from retinue.lab.results import Latency, Picture, Row, Summary, all_succeeded, grouped, table
 from retinue.lab.targets.contract import Target, Unsuitable
 from retinue.lab.theory import answers_in_order, links_in_order
-from retinue.lab.vocabulary import Latency, Picture, Row, Summary, all_succeeded, grouped, table
 
 INDEPENDENT, ACKNOWLEDGED, LINKS = KINDS = ("independent delays", "acknowledged in order", "links in order")
 

@@ -37,10 +37,7 @@ from retinue.lab.inference import allowed_ms, latency_verdict, law_p_value, law_
 from retinue.lab.loads import closed_loop
 from retinue.lab.options import LARGEST, PRESETS, Count, Delivery, LargestDelay, SeveralQuorums
 from retinue.lab.reports.figures import Panel, Series, curve, plot, points
-from retinue.lab.settling import replicas_after
-from retinue.lab.targets.contract import Target, Written
-from retinue.lab.theory import MOST_DRAWN_WRITES, DrawnLatency, Load, links_in_order, simulated
-from retinue.lab.vocabulary import (
+from retinue.lab.results import (
     UNDECIDED,
     Latency,
     Picture,
@@ -52,6 +49,9 @@ from retinue.lab.vocabulary import (
     judged,
     table,
 )
+from retinue.lab.settling import replicas_after
+from retinue.lab.targets.contract import Target, Written
+from retinue.lab.theory import MOST_DRAWN_WRITES, DrawnLatency, Load, links_in_order, simulated
 
 WRITE, READ, REPLICA, PASSED_ON = "write", "read", "replica", "passed on"
 AT_ONCE, SETTLED = "at once", "settled"

@@ -34,10 +34,10 @@ from retinue.lab.inference import BLOCKS, standard_error
 from retinue.lab.loads import new_keys, open_loop
 from retinue.lab.options import Count, Delivery, LargestDelay, SeveralQuorums, some_quorums
 from retinue.lab.reports.figures import Panel, Series, curve, plot, points
+from retinue.lab.results import UNDECIDED, Latency, Picture, Row, Summary, Verdict, grouped, judged, table
 from retinue.lab.targets.contract import Target, Unsuitable, Written
 from retinue.lab.tasks import tasks
 from retinue.lab.theory import MOST_DRAWN_WRITES, Array, Load, missed_by_readers, simulated, stale_probability
-from retinue.lab.vocabulary import UNDECIDED, Latency, Picture, Row, Summary, Verdict, grouped, judged, table
 
 ENOUGH_SESSION_READS = 10_000
 

@@ -28,9 +28,9 @@ from retinue.lab.experiments.contract import Experiment, Report, Run, check_targ
 from retinue.lab.loads import closed_loop, new_keys, open_loop
 from retinue.lab.options import SeveralQuorums, some_quorums
 from retinue.lab.reports.figures import Panel, Series, plot, points
+from retinue.lab.results import NO, YES, Latency, Picture, Row, Summary, Verdict, all_succeeded, grouped, table
 from retinue.lab.targets.contract import Seen, Target, Unsuitable, Written
 from retinue.lab.targets.redis import RedisConnection
-from retinue.lab.vocabulary import NO, YES, Latency, Picture, Row, Summary, Verdict, all_succeeded, grouped, table
 
 KEYS = 100
 WARM_UP_S = 0.3

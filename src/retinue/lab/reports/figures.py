@@ -19,7 +19,7 @@ from matplotlib.backends.backend_agg import FigureCanvasAgg
 from matplotlib.figure import Figure
 from matplotlib.ticker import FixedLocator, FuncFormatter, LogLocator, NullLocator
 
-from retinue.lab.vocabulary import Picture
+from retinue.lab.results import Picture
 
 # Labels hold names that users chose, such as $POD_$ZONE: they are text, not formulas.
 matplotlib.rcParams.update({"text.parse_math": False, "text.usetex": False})

@@ -23,7 +23,7 @@ import psutil
 from retinue import __version__
 from retinue.errors import SettingsError
 from retinue.lab.options import ExperimentSettings
-from retinue.lab.vocabulary import Attachment, Summary
+from retinue.lab.results import Attachment, Summary
 from retinue.redaction import redact, redact_command
 
 RECORDED_PACKAGES = ("httptools", "matplotlib", "msgspec", "numpy", "scipy", "uvloop")

@@ -15,7 +15,7 @@ from retinue.errors import SettingsError
 from retinue.lab.reports.figures import Panel, Series, plot, png
 from retinue.lab.reports.folder import COMPLETE, Record, write_file
 from retinue.lab.reports.text import numeric, shown, told
-from retinue.lab.vocabulary import NO, YES, Picture, Table, TableCell, name_and_unit, table
+from retinue.lab.results import NO, YES, Picture, Table, TableCell, name_and_unit, table
 
 REPORT = "report.html"
 MOST_PANELS = 2

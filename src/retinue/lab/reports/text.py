@@ -5,7 +5,7 @@ from __future__ import annotations
 import textwrap
 from collections.abc import Sequence
 
-from retinue.lab.vocabulary import YES, Summary, Table, TableCell, Verdict, name_and_unit
+from retinue.lab.results import YES, Summary, Table, TableCell, Verdict, name_and_unit
 
 WIDTH = 80
 MOST_LINES = 15

@@ -15,9 +15,9 @@ from starlette.responses import Response
 
 from retinue.core.entries import Change, Encoding, Kind
 from retinue.errors import BadRequest
-from retinue.http.answers import JsonAnswer, encode_json, streamed
 from retinue.http.keys import found_answer, read_one, write_one
-from retinue.http.shapes import KeyAndValue, KeyQuery, ReadQuery, ReplicatedEntry, RowAnswer, shaped
+from retinue.http.responses import JsonAnswer, encode_json, streamed
+from retinue.http.schemas import KeyAndValue, KeyQuery, ReadQuery, ReplicatedEntry, RowAnswer, shaped
 from retinue.http.values import json_from_stored, without_fraction
 from retinue.node.node import next_page
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from retinue.http.plain import FIRST_LINE, plain_headers
+from retinue.http.fast_path import FIRST_LINE, plain_headers
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ from contextlib import closing
 from typing import Any
 
 from retinue.cluster.ports import free_ports
-from retinue.dashboard.rules import GRACE_S
+from retinue.dashboard.restore import GRACE_S
 from tests.dashboard.conftest import Live
 from tests.dashboard.test_process import dashboard
 from tests.dashboard.watching import Watching

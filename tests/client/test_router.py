@@ -10,7 +10,7 @@ import pytest
 
 from retinue import errors
 from retinue.client.exchange import AnswerLost, NotSent, Request, Response
-from retinue.client.rules import KeyValue, Rules, Steps, WriteReceipt
+from retinue.client.router import KeyValue, Rules, Steps, WriteReceipt
 from retinue.client.watching import Watching
 from retinue.errors import RetinueError
 

@@ -21,8 +21,8 @@ from retinue.errors import (
     Unauthorized,
 )
 from retinue.http import HttpDoor
-from retinue.http.answers import problem
 from retinue.http.requests import NodeRequest
+from retinue.http.responses import problem
 from retinue.http.routes import ROUTES, HttpRoute
 from retinue.settings import Settings
 from retinue.tokens import Role

@@ -95,13 +95,13 @@ def at_least(least: int | float) -> Callable[[str], int | float]:
 
 
 def write_picture(what: str, measured: object, file: Path) -> None:
-    """Draw what `bench.pictures` has under this name and write it as PNG; without matplotlib, say so and go on."""
+    """Draw what `bench.plots` has under this name and write it as PNG; without matplotlib, say so and go on."""
     try:
-        from bench import pictures
+        from bench import plots
     except ModuleNotFoundError as error:
         console().print(f"No picture: {error.name} is not installed (it is in the lab extra).", markup=False)
         return
-    pictures.write(getattr(pictures, what)(measured), file)
+    plots.write(getattr(plots, what)(measured), file)
     console().print(f"picture: {file}", markup=False)
 
 

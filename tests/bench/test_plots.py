@@ -7,7 +7,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from bench import peers, pictures, scaling
+from bench import peers, plots, scaling
 from bench.delays import CASES, Measured
 from bench.generator import LoadResult
 from bench.rounds import MET, NOT_MET, SKIPPED, Outcome, at_most
@@ -66,7 +66,7 @@ OUTCOMES = [
 
 
 def test_the_picture_shows_how_much_both_systems_of_a_comparison_answer() -> None:
-    (axes,) = pictures.compared(OUTCOMES).axes
+    (axes,) = plots.compared(OUTCOMES).axes
     drawn = [np.asarray(line.get_xdata(), dtype=float).tolist() for line in axes.lines]
     assert [points for points in drawn if points] == [[300, 500], [400], [800, 1000], [900]]
     assert [text.get_text() for text in axes.texts] == ["0.40x"]
@@ -76,9 +76,9 @@ def test_the_picture_shows_how_much_both_systems_of_a_comparison_answer() -> Non
 def test_pictures_are_written_where_they_are_wanted(tmp_path: Path) -> None:
     curves = [curve({1: 100.0, 5: 120.0, 9: 150.0}), curve({100: 100.0, 10_000: 500.0, 100_000: 5_000.0})]
     measured = [Measured(case, [0.02, 0.05, 0.3], [0.5, 0.0, 2.0], [0.6, 1.0, 4.0], 10.0) for case in CASES]
-    for figure in (pictures.scaling(curves), pictures.delays(measured), pictures.compared(OUTCOMES)):
+    for figure in (plots.scaling(curves), plots.delays(measured), plots.compared(OUTCOMES)):
         file = tmp_path / "made" / "picture.png"
-        pictures.write(figure, file)
+        plots.write(figure, file)
         assert file.read_bytes().startswith(b"\x89PNG")
         assert all(axes.get_xlabel() for axes in figure.axes)
 

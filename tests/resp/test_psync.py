@@ -11,9 +11,9 @@ import redis
 
 from retinue import tokens
 from retinue.cluster.ports import free_ports
-from retinue.resp.outside import MOST_AT_ONCE
+from retinue.resp.psync import MOST_AT_ONCE
 from retinue.settings import Settings
-from tests.resp.outside import REDIS, VALKEY, everything, outside_server
+from tests.resp.psync import REDIS, VALKEY, everything, outside_server
 from tests.resp.serving import Connect, Raw, encoded, in_threads
 from tests.serving import Cluster, Host, Served, StartLeader, wait_until
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 from retinue.cluster.local import Cluster
-from retinue.dashboard.processes import ACTS, DONE
+from retinue.dashboard.actions import ACTS, DONE
 from retinue.errors import Unreachable
 from tests.dashboard.conftest import Live
 from tests.dashboard.watching import Event, states
