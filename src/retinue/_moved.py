@@ -25,6 +25,10 @@ MODULES: dict[str, str] = {
     "http.plain": "http.fast_path",
     "http.shapes": "http.schemas",
     "lab.vocabulary": "lab.results",
+    "node.canvas": "live.canvas",
+    "node.events": "live.events",
+    "node.live": "live.feed",
+    "node.traces": "live.traces",
     "ports": "cluster.ports",
     "resp.changes": "resp.writes",
     "resp.door": "resp.server",
@@ -113,6 +117,8 @@ NAMES: dict[str, str] = {
     "core.messages.encode_single": "core.entries.encode_single",
     "core.messages.make_row": "core.entries.make_row",
     "core.messages.together": "core.entries.together",
+    "http.live.PAGE": "live.assets.PAGE",
+    "http.live.PAGE_HEADERS": "live.assets.PAGE_HEADERS",
 }
 
 _PACKAGE = "retinue."

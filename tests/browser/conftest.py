@@ -13,7 +13,7 @@ import pytest
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
 from retinue.dashboard.access import HEADERS
-from retinue.http.live import PAGE
+from retinue.live.assets import PAGE
 from tests.browser.reading import WAIT_MS, Reader
 
 BROWSERS = ("chromium", "chromium-browser", "google-chrome", "google-chrome-stable")

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from playwright.sync_api import expect
 
-from retinue.http.live import PAGE
+from retinue.live.assets import PAGE
 from tests.browser.conftest import OpenPage
 
 AXE = resources.files("axe_playwright_python").joinpath("axe.min.js").read_text(encoding="utf-8")

@@ -5,8 +5,8 @@ from __future__ import annotations
 import socket
 from contextlib import ExitStack
 
-from retinue.node.live import VIEWERS
-from retinue.node.traces import MINE_PER_TICK
+from retinue.live.feed import VIEWERS
+from retinue.live.traces import MINE_PER_TICK
 from tests.dashboard.conftest import Live
 from tests.waiting import wait_until
 

@@ -13,9 +13,9 @@ from retinue.client.pool import Servers
 from retinue.dashboard.nodes import Nodes
 from retinue.dashboard.pictures import PICTURES
 from retinue.dashboard.writes import Writes
-from retinue.http.live import PAGE
-from retinue.node.canvas import PAINTED
-from retinue.node.events import LiveEvent
+from retinue.live.assets import PAGE
+from retinue.live.canvas import PAINTED
+from retinue.live.events import LiveEvent
 from tests.dashboard.conftest import Live
 from tests.dashboard.watching import Event, states
 from tests.waiting import in_loop

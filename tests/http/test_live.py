@@ -17,9 +17,9 @@ from jsonschema import Draft202012Validator
 from retinue import tokens
 from retinue.http.openapi import describe
 from retinue.http.routes import ROUTES
-from retinue.node.events import HelloEvent, LiveEvent, NoteEvent, TickEvent, WriteEvent
-from retinue.node.live import UNREAD_LIMIT_BYTES, VIEWERS
-from retinue.node.traces import MINE_PER_TICK
+from retinue.live.events import HelloEvent, LiveEvent, NoteEvent, TickEvent, WriteEvent
+from retinue.live.feed import UNREAD_LIMIT_BYTES, VIEWERS
+from retinue.live.traces import MINE_PER_TICK
 from tests.serving import PEER_SECRET, Cluster, EventReader, Host, Secured, Served, StartLeader, event_stream
 from tests.waiting import wait_until
 

@@ -11,8 +11,8 @@ import hmac
 from typing import TYPE_CHECKING
 
 from retinue.errors import Forbidden, Misdirected, Unauthorized
-from retinue.http.live import PAGE_HEADERS
 from retinue.http.responses import problem
+from retinue.live.assets import PAGE_HEADERS
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

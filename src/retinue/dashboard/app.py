@@ -17,8 +17,8 @@ from retinue.dashboard import actions
 from retinue.dashboard.access import Guard
 from retinue.dashboard.load import MOST_A_SECOND
 from retinue.errors import BadRequest, Forbidden, InvalidValue, MethodNotAllowed, NotFound, RetinueError, TooLarge
-from retinue.http.live import PAGE
 from retinue.http.responses import EVENTS, JsonAnswer, problem
+from retinue.live.assets import PAGE
 
 if TYPE_CHECKING:
     from starlette.requests import Request

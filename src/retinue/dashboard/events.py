@@ -17,8 +17,8 @@ from retinue.client.exchange import EVENTS, AnswerLost, NotSent, Request, parse_
 from retinue.client.pool import AsyncEventStream
 from retinue.dashboard.ticks import now_ms
 from retinue.errors import NotLeader, Overloaded
-from retinue.node.events import Ability, HelloEvent, LiveEvent, MemberAddress, NoteEvent, TickEvent, WriteEvent
-from retinue.node.live import TICK_S, VIEWERS, Viewer, encoded
+from retinue.live.events import Ability, HelloEvent, LiveEvent, MemberAddress, NoteEvent, TickEvent, WriteEvent
+from retinue.live.feed import TICK_S, VIEWERS, Viewer, encoded
 
 if TYPE_CHECKING:
     from starlette.types import Receive, Scope, Send

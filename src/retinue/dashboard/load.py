@@ -14,7 +14,7 @@ from contextlib import suppress
 from retinue.dashboard.pictures import PICTURES
 from retinue.dashboard.writes import Writes
 from retinue.errors import RetinueError
-from retinue.node.canvas import PAINTED
+from retinue.live.canvas import PAINTED
 
 MOST_A_SECOND = 1000
 MOST_UNDER_WAY = 900

@@ -12,7 +12,7 @@ from retinue.client.exchange import AnswerLost, NotSent
 from retinue.client.pool import Servers
 from retinue.cluster.local import Cluster
 from retinue.errors import RetinueError
-from retinue.node.events import State
+from retinue.live.events import State
 
 LOOK_S, IDLE_LOOK_S = 0.5, 3.0
 """How often each node is asked while the page is open, and while it is not."""

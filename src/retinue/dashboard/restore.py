@@ -14,7 +14,7 @@ from typing import Any
 from retinue.client.exchange import Response
 from retinue.dashboard.writes import Writes
 from retinue.errors import NoLeader, RetinueError
-from retinue.node.events import Rules
+from retinue.live.events import Rules
 
 GRACE_S = 4.0
 """A page that is loaded again is away for so long at most."""

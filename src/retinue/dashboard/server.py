@@ -30,7 +30,7 @@ from retinue.dashboard.restore import FoundRules
 from retinue.dashboard.ticks import Ticks
 from retinue.dashboard.writes import Writes
 from retinue.errors import RetinueError, SettingsError
-from retinue.node.events import Ability
+from retinue.live.events import Ability
 
 log = logging.getLogger(__name__)
 

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 import msgspec
 from msgspec import UNSET
 
-from retinue.node.canvas import PAINTED
-from retinue.node.events import CELLS, Latencies, NodeState, Rules, Tally, TickEvent
+from retinue.live.canvas import PAINTED
+from retinue.live.events import CELLS, Latencies, NodeState, Rules, Tally, TickEvent
 
 if TYPE_CHECKING:
     from collections.abc import Container

@@ -19,7 +19,7 @@ from retinue.client.pool import Servers
 from retinue.dashboard.access import READING
 from retinue.dashboard.nodes import Node, Nodes
 from retinue.errors import NoLeader, NotLeader
-from retinue.node.canvas import PAINTED
+from retinue.live.canvas import PAINTED
 
 TIMEOUT_S = 15.0
 WRITING = frozenset(("PUT", "DELETE"))

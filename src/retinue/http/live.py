@@ -1,36 +1,22 @@
-"""The live page: its files, and the events that it shows. `retinue.node.events` has their shapes."""
+"""The live page: its files, and the events that it shows. `retinue.live.events` has their shapes."""
 
 from __future__ import annotations
 
 import mimetypes
 from collections.abc import AsyncGenerator
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from starlette.responses import Response
 
 from retinue.errors import Forbidden, RetinueError, Unauthorized
 from retinue.http.responses import EventStream, error_event
-from retinue.node.live import Viewer, encoded
+from retinue.live.assets import PAGE, PAGE_HEADERS
+from retinue.live.feed import Viewer, encoded
 from retinue.tokens import Role
 
 if TYPE_CHECKING:
     from retinue.http.requests import NodeRequest
-    from retinue.node.events import Ability
-
-
-PAGE = Path(__file__).with_name("page")
-
-PAGE_HEADERS = {
-    "content-security-policy": (
-        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; "
-        "base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
-    ),
-    "referrer-policy": "no-referrer",
-    "cross-origin-opener-policy": "same-origin",
-    "cross-origin-resource-policy": "same-origin",
-}
-"""The page loads nothing from elsewhere, and no other page shows or reads it."""
+    from retinue.live.events import Ability
 
 
 async def page_file(request: NodeRequest) -> Response:

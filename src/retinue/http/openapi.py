@@ -15,7 +15,7 @@ from retinue import __version__
 from retinue.http.responses import BYTES, EVENTS, LINES, encode_json
 from retinue.http.schemas import ChangeAnswer, PageAnswer, ProblemBody, ReceiptAnswer, Version
 from retinue.http.values import DEPTH_LIMIT
-from retinue.node.events import LiveEvent
+from retinue.live.events import LiveEvent
 from retinue.settings import KEY_LIMIT_BYTES
 from retinue.tokens import Role
 

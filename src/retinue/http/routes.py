@@ -38,7 +38,8 @@ from retinue.http.schemas import (
     WatchQuery,
     WriteQuery,
 )
-from retinue.node.events import LiveEvent
+from retinue.live.assets import PAGE
+from retinue.live.events import LiveEvent
 from retinue.tokens import Role
 
 if TYPE_CHECKING:
@@ -93,7 +94,7 @@ def _probe(path: str, handler: Handler, query: type[msgspec.Struct] | None = Non
     return HttpRoute("GET", path, Role.PUBLIC, handler, query=query, probe=True)
 
 
-PAGE_ROUTES = tuple(HttpRoute("GET", f"/{file.name}", Role.PUBLIC, live.page_file) for file in live.PAGE.glob("*.*"))
+PAGE_ROUTES = tuple(HttpRoute("GET", f"/{file.name}", Role.PUBLIC, live.page_file) for file in PAGE.glob("*.*"))
 """The files of the live page, which `/openapi.json` does not list."""
 
 ROUTES: tuple[HttpRoute, ...] = (

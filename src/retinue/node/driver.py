@@ -55,13 +55,13 @@ from retinue.links.delays import DrawnDelays
 from retinue.links.handshake import Member
 from retinue.links.network import LinkConditions, Network, NetworkPatch, fixed_delays
 from retinue.links.peers import Peers
+from retinue.live.traces import Traces
 from retinue.node.commits import GroupCommit
 from retinue.node.conflicts import ClusterConflicts
 from retinue.node.executor import Executor
 from retinue.node.leaders import Leaders
 from retinue.node.members import identity_of, known_members, refuse_members, with_own_url
 from retinue.node.requests import Requests
-from retinue.node.traces import Traces
 from retinue.node.ttl import now_ms as wall_ms
 from retinue.settings import Settings, names_of
 from retinue.storage.directory import free_bytes

@@ -39,11 +39,11 @@ from retinue.errors import (
 )
 from retinue.links.handshake import Member
 from retinue.links.network import NetworkPatch
+from retinue.live.feed import Live
 from retinue.node.batch import Finish
 from retinue.node.commands import LARGE_BYTES, Lane, SoloWrite
 from retinue.node.driver import Driver
 from retinue.node.expiry import Expiry
-from retinue.node.live import Live
 from retinue.node.refusals import (
     lack_of_followers,
     not_leader,

@@ -10,7 +10,7 @@ from zlib_ng.zlib_ng import crc32
 
 from retinue.core.entries import Entry, Row
 from retinue.core.leader import Leadership
-from retinue.node.events import CELLS
+from retinue.live.events import CELLS
 
 COLUMNS = 16
 PAINTED = {f"canvas/{place % COLUMNS},{place // COLUMNS}": place for place in range(CELLS)}

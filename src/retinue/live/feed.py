@@ -20,8 +20,7 @@ from retinue.core.leader import Leadership
 from retinue.core.progress import Progress
 from retinue.errors import NotServing, RetinueError, StorageError
 from retinue.links.network import LinkConditions
-from retinue.node.driver import Driver
-from retinue.node.events import (
+from retinue.live.events import (
     CELLS,
     Ability,
     HelloEvent,
@@ -34,8 +33,9 @@ from retinue.node.events import (
     State,
     TickEvent,
 )
+from retinue.live.traces import Traces, wall_ms
+from retinue.node.driver import Driver
 from retinue.node.refusals import not_leader
-from retinue.node.traces import Traces, wall_ms
 
 log = logging.getLogger(__name__)
 

@@ -17,8 +17,8 @@ from retinue.core.events import Effect, Outcome, Reason, Received, Replicate, Re
 from retinue.core.leader import Leadership
 from retinue.core.messages import Ack
 from retinue.links.delays import DrawnDelays
-from retinue.node.canvas import Canvas, shade_of
-from retinue.node.events import Latencies, Tally, WriteEvent
+from retinue.live.canvas import Canvas, shade_of
+from retinue.live.events import Latencies, Tally, WriteEvent
 from retinue.node.requests import Answer
 
 PER_TICK, AT_ONCE = 2, 5
