@@ -7,7 +7,6 @@ import contextlib
 import http.client
 import socket
 import threading
-import uuid
 from collections.abc import Callable, Coroutine, Iterator
 from typing import Any, TypeVar
 
@@ -18,11 +17,9 @@ from retinue.client.blocking import Connections
 from retinue.client.exchange import Request, Response, encoded, parse_address
 from retinue.cluster.ports import free_ports
 from retinue.errors import RetinueError
-from retinue.http import HttpDoor
 from retinue.http.requests import NodeRequest
 from retinue.node.node import Node
-from retinue.resp import RespDoor
-from retinue.server import open_store
+from retinue.server import NodeServer, open_store
 from retinue.settings import Settings
 from tests.waiting import wait_until as wait_until
 
@@ -138,11 +135,12 @@ def event_stream(served: Served, path: str, headers: dict[str, str]) -> Iterator
 class Served:
     """One running node with its doors."""
 
-    def __init__(self, node: Node, door: HttpDoor, resp: RespDoor) -> None:
-        self.node = node
-        self.door = door
-        self.resp = resp
-        self.client = Client(door.port)
+    def __init__(self, server: NodeServer) -> None:
+        self.server = server
+        self.node = server.node
+        self.door = server.http
+        self.resp = server.resp
+        self.client = Client(server.http.port)
 
     def __call__(self, *args: Any, **kwargs: Any) -> Reply:
         return self.client(*args, **kwargs)
@@ -173,30 +171,18 @@ class Host:
 
     async def _start(self, settings: Settings) -> Served:
         secret = b"" if settings.peer_secret_file is None else settings.peer_secret_file.read_bytes().strip()
-        store = open_store(settings)
-        node = Node(settings, store, secret)
-        door = HttpDoor(node, settings)
-        resp = RespDoor(node, settings, door.registry)
+        server = NodeServer(Node(settings, open_store(settings), secret))
         try:
-            await door.start()
-            await node.driver.start(uuid.uuid4().hex, self.failures.append)
-            await resp.start()
+            await server.start(self.failures.append)
         except BaseException:
-            await asyncio.gather(door.stop(), resp.stop())
-            await node.driver.stop()
+            await server.stop()
             raise
-        node.expiry.start()
-        return Served(node, door, resp)
+        return Served(server)
 
     def stop(self, served: Served) -> None:
         self._served.remove(served)
         served.client.close()
-        served.node.expiry.stop()
-        self._loop.call_soon_threadsafe(served.node.watches.stop)
-        self._loop.call_soon_threadsafe(served.node.live.stop)
-        self.run(served.resp.stop())
-        self.run(served.door.stop())
-        self.run(served.node.driver.stop())
+        self.run(served.server.stop())
 
     def close(self) -> None:
         for served in list(self._served):

@@ -40,6 +40,18 @@ def test_modules_are_named_by_what_they_do() -> None:
     assert [file for file in files if EMPTY_NAMES & set(file.with_suffix("").parts)] == []
 
 
+def test_the_servers_use_node_and_not_its_parts() -> None:
+    files = [file for file in SOURCES if file.parent.name in ("http", "resp")]
+    assert len(files) > 20
+    assert [
+        f"{file.relative_to(ROOT)}:{node.lineno}"
+        for file in files
+        for node in ast.walk(ast.parse(file.read_text(encoding="utf-8")))
+        if (isinstance(node, ast.Attribute) and node.attr in ("driver", "executor"))
+        or (isinstance(node, ast.alias) and node.name in ("Write", "SoloWrite"))
+    ] == []
+
+
 def test_the_page_of_settings_is_up_to_date() -> None:
     page = (ROOT / "docs" / "settings.md").read_text(encoding="utf-8")
     assert page == settings_page(), "run: ./run.sh retinue settings --markdown > docs/settings.md"

@@ -119,6 +119,7 @@ NAMES: dict[str, str] = {
     "core.messages.together": "core.entries.together",
     "http.live.PAGE": "live.assets.PAGE",
     "http.live.PAGE_HEADERS": "live.assets.PAGE_HEADERS",
+    "live.feed.Live": "live.feed.LiveFeed",
 }
 
 _PACKAGE = "retinue."

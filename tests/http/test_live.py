@@ -211,7 +211,7 @@ def test_only_the_leader_tells_events(own_cluster: Cluster) -> None:
         viewer.next(TickEvent)
         assert follower("POST", "/promote", {}).status == 200
         assert viewer.last()["type"] == "urn:retinue:not-leader"
-    assert own_cluster.leader.node.driver.traces is None
+    assert own_cluster.leader.node.driver.observer is None
     with viewing(follower) as viewer:
         assert viewer.next(TickEvent).leader == follower.node.name
 
@@ -236,14 +236,14 @@ def test_a_viewer_that_does_not_read_is_dropped(start_leader: StartLeader) -> No
         deaf.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1024)
         deaf.connect(("127.0.0.1", leader.client.port))
         deaf.sendall(b"GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n")
-        wait_until(lambda: len(leader.node.live._viewers) == 2)
+        wait_until(lambda: len(leader.door.app.feed._viewers) == 2)
         told_bytes = 0
-        while len(leader.node.live._viewers) == 2 and told_bytes < 20 * UNREAD_LIMIT_BYTES:
+        while len(leader.door.app.feed._viewers) == 2 and told_bytes < 20 * UNREAD_LIMIT_BYTES:
             for _ in range(MINE_PER_TICK):
                 paint(leader, "x" * 1000, 1)
                 told_bytes += 1000
             viewer.next(TickEvent)
-        assert len(leader.node.live._viewers) == 1
+        assert len(leader.door.app.feed._viewers) == 1
         viewer.next(TickEvent)
 
 
@@ -253,7 +253,7 @@ def test_there_are_only_so_many_viewers(start_leader: StartLeader) -> None:
         for _ in range(VIEWERS):
             stack.enter_context(viewing(leader)).next(TickEvent)
         assert leader("GET", "/events").status == 503
-    wait_until(lambda: leader.node.driver.traces is None)
+    wait_until(lambda: leader.node.driver.observer is None)
     with viewing(leader) as viewer:
         viewer.next(TickEvent)
 
@@ -266,7 +266,7 @@ def test_another_web_page_takes_no_place_of_a_viewer(alone: Served) -> None:
 def test_a_node_that_stops_ends_its_events(host: Host, start_leader: StartLeader) -> None:
     leader = start_leader()
     with viewing(leader) as viewer:
-        host._loop.call_soon_threadsafe(leader.node.live.stop)
+        host._loop.call_soon_threadsafe(leader.door.app.feed.stop)
         while viewer.block():
             pass
         assert leader("GET", "/events").status == 503

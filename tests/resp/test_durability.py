@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import time
-import uuid
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from contextvars import Context
@@ -65,14 +64,14 @@ def on_slow_disk(
         store = SlowStore(data_dir)
         node = Node(settings, store)
         door = RespDoor(node, settings, CollectorRegistry())
-        await node.driver.start(uuid.uuid4().hex, lambda error: None)
+        await node.start(lambda error: None)
         await door.start()
         try:
             await node.promote()
             await work(store, door.port)
         finally:
             await door.stop()
-            await node.driver.stop()
+            await node.stop()
             store.close()
 
     with asyncio.Runner(loop_factory=new_loop) as runner:

@@ -21,6 +21,7 @@ from retinue.http.metrics import RequestMetrics, node_registry
 from retinue.http.requests import NodeRequest
 from retinue.http.responses import problem
 from retinue.http.routes import PAGE_ROUTES
+from retinue.live.feed import LiveFeed
 from retinue.node.versions import check_cluster
 from retinue.tokens import Role
 
@@ -52,6 +53,7 @@ class HttpApp:
         self.settings = settings
         self.routes = routes
         self.port = settings.port
+        self.feed = LiveFeed(node)
         self.guard = Guard(settings)
         self.limits = ConnectionLimits(settings)
         self.held_bytes = 0

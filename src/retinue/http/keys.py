@@ -36,7 +36,6 @@ from retinue.http.schemas import (
     shaped,
 )
 from retinue.http.values import json_from_stored
-from retinue.node.versions import wait_until_trusted
 
 if TYPE_CHECKING:
     from retinue.core.entries import Row
@@ -229,7 +228,7 @@ async def list_keys(request: NodeRequest) -> Response:
     if "min_version" in query:
         if level == "committed":
             request.node.check_committed_list()
-        await wait_until_trusted(request.node.driver, _session(query["min_version"])[1])
+        await request.node.wait_until_trusted(_session(query["min_version"])[1])
     if request.prefers(LINES):
         # Read the first page now, because a stream that has begun cannot be refused any more.
         first = scan(prefix, query.get("after"), limit or PAGE_LIMIT, level)

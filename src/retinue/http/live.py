@@ -29,15 +29,15 @@ async def events(request: NodeRequest) -> Response:
     """Follow what the cluster does, as server-sent events; only on the leader."""
     # A page cannot read the events of another origin, but it could take all the places of viewers.
     request.door.guard.refuse_other_pages(request)
-    live = request.node.live
-    live.refuse()
+    feed = request.door.feed
+    feed.refuse()
     viewer = Viewer(request.connection.transport.abort)
-    return EventStream(request, _events(request, viewer), live.watched_by(viewer))
+    return EventStream(request, _events(request, viewer), feed.watched_by(viewer))
 
 
 async def _events(request: NodeRequest, viewer: Viewer) -> AsyncGenerator[bytes, None]:
     """What the viewer is told, until this node stops or no longer leads, or the token is revoked."""
-    yield encoded(request.node.live.hello(_abilities(request)))
+    yield encoded(request.door.feed.hello(_abilities(request)))
     try:
         async for piece in viewer.pieces():
             request.door.guard.check_role(Role.READ, request)

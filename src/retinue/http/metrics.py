@@ -62,9 +62,7 @@ class NodeGauges(Collector):
             value = status.get(name)
             if isinstance(value, int | float):
                 yield GaugeMetricFamily(f"retinue_{name}", meaning, value)
-        yield CounterMetricFamily(
-            "retinue_leader_changes_seen", _OWN["leader_changes"], self._node.driver.leaders.changes
-        )
+        yield CounterMetricFamily("retinue_leader_changes_seen", _OWN["leader_changes"], self._node.leaders.changes)
         behind = lag(self._node)
         for unit, amount in (behind | {"seconds": behind["ms"] / 1000}).items():
             yield GaugeMetricFamily(f"retinue_lag_{unit}", f"How far this node is behind the leader, in {unit}", amount)
@@ -86,7 +84,7 @@ class NodeGauges(Collector):
 
     def _leadership(self) -> Iterator[Metric]:
         """Who leads, since when and why; or which members an election lacks."""
-        leaders, replica = self._node.driver.leaders, self._node.replica
+        leaders, replica = self._node.leaders, self._node.replica
         age = GaugeMetricFamily(
             "retinue_leader_age_seconds", "How long this node has heard its leader", labels=["leader", "reason"]
         )

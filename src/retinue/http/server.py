@@ -127,6 +127,7 @@ class HttpDoor:
 
     async def stop(self) -> None:
         """Accept no more connections, give running requests `STOP_GRACE_S` to finish, then close what is left."""
+        self.app.feed.stop()
         self._server.should_exit = True
         if self._serving is not None:
             await self._serving

@@ -35,6 +35,7 @@ from retinue.live.events import (
 )
 from retinue.live.traces import Traces, wall_ms
 from retinue.node.driver import Driver
+from retinue.node.node import Node
 from retinue.node.refusals import not_leader
 
 log = logging.getLogger(__name__)
@@ -97,11 +98,11 @@ class Viewer:
             raise self._error
 
 
-class Live:
+class LiveFeed:
     """The viewers of one node."""
 
-    def __init__(self, driver: Driver) -> None:
-        self._driver = driver
+    def __init__(self, node: Node) -> None:
+        self._driver = node.driver
         self._viewers: set[Viewer] = set()
         self._ticking: asyncio.Task[None] | None = None
         self._stopped = False
@@ -151,11 +152,11 @@ class Live:
         log = leadership.log
         with suppress(StorageError):
             traces.canvas.wrote(driver.store.read_range(max(log.floor, log.trusted - CELLS), log.trusted, RECENT_BYTES))
-        driver.traces, driver.waiting.on_answer = traces, traces.answered
+        driver.observe(traces)
         self._ticking = asyncio.create_task(self._tick_on(traces))
 
     def _end(self) -> None:
-        self._driver.traces = self._driver.waiting.on_answer = None
+        self._driver.observe(None)
         if self._ticking is not None:
             self._ticking.cancel()
             self._ticking = None

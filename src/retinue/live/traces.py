@@ -1,6 +1,6 @@
 """What a leader notes of its writes while the live page is open.
 
-`Driver.traces` is `None` at all other times, so an unwatched write costs a comparison. All writes are counted. A few
+`Traces` is the node's `WriteObserver` for that time. All writes are counted. A few
 are followed: when they leave, who acknowledges them, what their client is told. Such a write is an entry of its own,
 and never one of several that have come together.
 """
@@ -81,24 +81,28 @@ class Traces:
 
     # --- what the driver tells ---
 
-    def lacks_writes(self) -> bool:
+    def needs_single_write(self) -> bool:
         """Whether no write has been followed lately: then the next write must be an entry of its own."""
         return self._budget == AT_ONCE
 
-    def begin(self, write: Write, since_ms: float, *, mine: bool = False) -> None:
-        """A write that came at `since_ms` goes to the core. `mine`: its client asks that it is followed."""
+    def on_write(self, write: Write, since_ms: float, *, traced: bool) -> None:
+        """A write that came at `since_ms` goes to the core. `traced`: its client asks that it is followed."""
         self._begun[write.token] = since_ms
         if write.change.kind != Kind.PUT:
             return
-        if mine and self._mine_budget > 0:
+        if traced and self._mine_budget > 0:
             self._mine_budget -= 1
         elif self._budget > 0:
             self._budget -= 1
         else:
             return
-        self._chosen[write.token] = _Chosen(write.change, mine)
+        self._chosen[write.token] = _Chosen(write.change, traced)
 
-    def sent(self, replicate: Replicate, effects: list[Effect], sent_ms: float) -> None:
+    def on_refused(self, commands: int) -> None:
+        """Count commands that were refused before they reached the core."""
+        self.tally.refused += commands
+
+    def on_replicate(self, replicate: Replicate, effects: list[Effect], sent_ms: float) -> None:
         """New entries leave for the followers. `effects` are all of this step of the core."""
         entries = replicate.message.entries
         self.canvas.wrote(entries)
@@ -136,7 +140,7 @@ class Traces:
             self._awaited.setdefault(name, {})[version] = followed
         self._tell(event)
 
-    def heard(self, received: list[Received]) -> None:
+    def on_received(self, received: list[Received]) -> None:
         """Messages of followers have arrived, acknowledgements among them."""
         if not self._awaited:
             return
@@ -151,29 +155,29 @@ class Traces:
                 if followed.event.outcome != "pending" and followed.is_everywhere:
                     self._tell(followed.event)
 
-    def answered(self, token: int, answer: Answer, clients: int) -> None:
+    def on_result(self, token: int, result: Answer, clients: int) -> None:
         """A request is answered, of one client or of several that have written together."""
         begun_ms = self._begun.pop(token, None)
         self._chosen.pop(token, None)
-        if begun_ms is None or type(answer) is not Result:
+        if begun_ms is None or type(result) is not Result:
             return
-        outcome, now_ms = answer.outcome, time.monotonic() * 1000
+        outcome, now_ms = result.outcome, time.monotonic() * 1000
         if outcome is Outcome.NOT_WRITTEN:
-            self.tally.refused += clients if answer.reason in _REFUSALS else 0
+            self.tally.refused += clients if result.reason in _REFUSALS else 0
             return
         if outcome is Outcome.COMMITTED:
             self.tally.acknowledged += clients
             self._took_ms += [now_ms - begun_ms] * clients
         elif outcome is Outcome.UNKNOWN:
             self.tally.unknown += clients
-            if answer.version and len(self._doubtful) < DOUBTFUL:
-                self._doubtful[answer.version] = self._doubtful.get(answer.version, 0) + clients
-        followed = self._followed.pop(answer.version, None)
+            if result.version and len(self._doubtful) < DOUBTFUL:
+                self._doubtful[result.version] = self._doubtful.get(result.version, 0) + clients
+        followed = self._followed.pop(result.version, None)
         if followed is not None:
             event = followed.event
             event.outcome = outcome.value
             event.took = _rounded(now_ms - followed.sent_ms)
-            for name, ms in answer.acked_by:
+            for name, ms in result.acked_by:
                 event.acked.setdefault(name, _rounded(ms))
             self._tell(event)
 

@@ -55,12 +55,12 @@ from retinue.links.delays import DrawnDelays
 from retinue.links.handshake import Member
 from retinue.links.network import LinkConditions, Network, NetworkPatch, fixed_delays
 from retinue.links.peers import Peers
-from retinue.live.traces import Traces
 from retinue.node.commits import GroupCommit
 from retinue.node.conflicts import ClusterConflicts
 from retinue.node.executor import Executor
 from retinue.node.leaders import Leaders
 from retinue.node.members import identity_of, known_members, refuse_members, with_own_url
+from retinue.node.observer import WriteObserver
 from retinue.node.requests import Requests
 from retinue.node.ttl import now_ms as wall_ms
 from retinue.settings import Settings, names_of
@@ -84,7 +84,6 @@ class Driver:
     """One node's core with its store, its links, and the requests that wait for an answer.
 
     `drawn` has the simulated delays of versions that are on their way. `started`: the core has taken its first step.
-    `traces` notes what becomes of writes, while the live page is open.
     """
 
     def __init__(self, settings: Settings, store: AnyStore, secret: bytes = b"") -> None:
@@ -118,7 +117,7 @@ class Driver:
         self.executor = Executor(self, self.replica, self.waiting, settings.write_timeout_ms)
         self.started = False
         self.drawn: dict[int, DrawnDelays] = {}
-        self.traces: Traces | None = None
+        self.observer: WriteObserver | None = None
         # Called after each step of the core, for doors whose clients wait for what the core knows.
         self.after_step: set[Callable[[], None]] = set()
         self._decided = 0
@@ -173,6 +172,11 @@ class Driver:
         self._stopped = True
         self._on_failure(error)
 
+    def observe(self, observer: WriteObserver | None) -> None:
+        """Set or remove the observer of the write path."""
+        self.observer = observer
+        self.waiting.on_answer = None if observer is None else observer.on_result
+
     # --- the inbox ---
 
     def post(self, event: Event) -> None:
@@ -187,8 +191,8 @@ class Driver:
         """
         if self._commits.disk_full:
             return
-        if self.traces is not None:
-            self.traces.heard(received)
+        if self.observer is not None:
+            self.observer.on_received(received)
         self._inbox += received
         if self.replica.leadership is None:
             self._run()
@@ -216,7 +220,7 @@ class Driver:
 
         Only without a write quorum can it be shown sooner: any acknowledgement follows this node's own sync.
         """
-        while self.unsettled:
+        while self.is_unsettled():
             await self._commits.finished()
 
     async def durable_prefix(self) -> int:
@@ -225,8 +229,7 @@ class Driver:
         await self._commits.finished()
         return trusted
 
-    @property
-    def unsettled(self) -> bool:
+    def is_unsettled(self) -> bool:
         """Whether something that this node shows as committed may not be durable yet; see `settled`."""
         leadership = self.replica.leadership
         return self._commits.busy and leadership is not None and leadership.quorum == 0
@@ -248,8 +251,8 @@ class Driver:
                 for effect in effects:
                     if type(effect) is Replicate:
                         self._replicate(effect, now_ms)
-                        if self.traces is not None:
-                            self.traces.sent(effect, effects, now_ms)
+                        if self.observer is not None:
+                            self.observer.on_replicate(effect, effects, now_ms)
                     elif type(effect) in _SAVES:
                         saves.append(effect)  # type: ignore[arg-type]  # which mypy cannot know by a set
                     else:
@@ -291,7 +294,7 @@ class Driver:
     @property
     def separates_writes(self) -> bool:
         """Each write has its own simulated delays, and the live page follows only writes that are an entry."""
-        return not self.network.quiet or (self.traces is not None and self.traces.lacks_writes())
+        return not self.network.quiet or (self.observer is not None and self.observer.needs_single_write())
 
     @property
     def commits_are_slow(self) -> bool:
@@ -304,13 +307,13 @@ class Driver:
 
     def on_write(self, write: Write, since_ms: float, traced: bool) -> None:
         """Let the live page follow a write."""
-        if self.traces is not None:
-            self.traces.begin(write, since_ms, mine=traced)
+        if self.observer is not None:
+            self.observer.on_write(write, since_ms, traced=traced)
 
     def on_refused(self, commands: int) -> None:
         """Let the live page count refusals."""
-        if self.traces is not None:
-            self.traces.tally.refused += commands
+        if self.observer is not None:
+            self.observer.on_refused(commands)
 
     # --- performing ---
 

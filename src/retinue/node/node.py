@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Iterator
+import uuid
+from collections.abc import Callable, Iterator
 from copy import copy
 from functools import partial
 from itertools import islice
@@ -39,7 +40,6 @@ from retinue.errors import (
 )
 from retinue.links.handshake import Member
 from retinue.links.network import NetworkPatch
-from retinue.live.feed import Live
 from retinue.node.batch import Finish
 from retinue.node.commands import LARGE_BYTES, Lane, SoloWrite
 from retinue.node.driver import Driver
@@ -54,7 +54,8 @@ from retinue.node.refusals import (
 )
 from retinue.node.requests import new_answer, resolve
 from retinue.node.ttl import alive, now_ms, read_time
-from retinue.node.versions import check_assigned
+from retinue.node.versions import check_assigned, wait_until_trusted
+from retinue.node.watched_keys import WatchedKeys
 from retinue.node.watches import Watches
 from retinue.settings import Settings
 from retinue.storage.memory import AnyStore
@@ -123,8 +124,47 @@ class Node:
         self.executor = self.driver.executor
         self.expiry = Expiry(self.executor)
         self.watches = Watches(self.driver)
-        self.live = Live(self.driver)
+        self.leaders = self.driver.leaders
         self.started_s = time.monotonic()
+        # Bound methods instead of wrappers: these run for each request, and a lone SET or GET must gain no call.
+        self.try_put = self.executor.try_put
+        """The fast path of an unconditional put, such as a lone `SET`."""
+        self.try_put_all = self.executor.try_put_all
+        """The fast path of a pipeline of unconditional puts."""
+        self.try_update = self.executor.try_update
+        """The fast path of a counter, such as a lone `INCR`."""
+        self.submit = self.executor.submit
+        """Run a command after the earlier ones of its lane."""
+        self.is_unsettled = self.driver.is_unsettled
+        """Whether a read must first await `settled`."""
+
+    # --- lifecycle ---
+
+    async def start(self, on_failure: Callable[[RetinueError], None]) -> None:
+        """Listen for peers, and join or bootstrap the cluster. Raises `SettingsError` if the peer port is taken.
+
+        `on_failure` is called if the node can no longer keep its guarantees; the caller must then stop it.
+        """
+        await self.driver.start(uuid.uuid4().hex, on_failure)
+        self.expiry.start()
+
+    def drain(self) -> None:
+        """Begin to shut down: end watches and TTL expiry. Requests in flight can still finish until `stop`."""
+        self.expiry.stop()
+        self.watches.stop()
+
+    async def stop(self) -> None:
+        """Finish the transaction in progress, fail the requests that still wait, and close links and store."""
+        self.drain()
+        await self.driver.stop()
+
+    def add_step_listener(self, listener: Callable[[], None]) -> None:
+        """Call `listener` after each step of the core, until it is removed."""
+        self.driver.after_step.add(listener)
+
+    def remove_step_listener(self, listener: Callable[[], None]) -> None:
+        """Stop calling `listener`, if it was added."""
+        self.driver.after_step.discard(listener)
 
     @property
     def name(self) -> str:
@@ -157,7 +197,7 @@ class Node:
         `RequestIdReused` when nothing was written, `QuorumTimeout` when the outcome is unknown.
         """
         driver = self.driver
-        traced = traced and driver.traces is not None
+        traced = traced and driver.observer is not None
         if not batch and changes[0].kind == _DELETE and condition is None:
             condition = Condition(present=True)
         begun_ms, answer = driver.now_ms, new_answer()
@@ -183,6 +223,19 @@ class Node:
             raise self._write_error(result, "" if batch else changes[0].key)
         drawn = driver.drawn.get(result.version)
         return Receipt(result, driver.now_ms - begun_ms, None if drawn is None else drawn.delays_ms or None)
+
+    def submit_alone(self, lane: Lane, changes: tuple[Change, ...], finish: Finish) -> None:
+        """Write `changes` as a log entry of their own, after the earlier commands of `lane`."""
+        begun_ms = self.driver.now_ms
+        self.submit(lane, SoloWrite(changes, finish, begun_ms, begun_ms + self.settings.write_timeout_ms))
+
+    def watch_key(self, watched: WatchedKeys, key: str, row: Row | None) -> None:
+        """Redis's `WATCH`: mark `watched` as dirty when `key`, which has `row` now, is written."""
+        self.executor.watch(watched, key, row)
+
+    def unwatch_keys(self, watched: WatchedKeys) -> None:
+        """Undo all calls of `watch_key` for `watched`."""
+        self.executor.watchers.remove(watched)
 
     def _try_put(self, change: Change, finish: Finish) -> bool:
         """Let a small put share its entry with writes of other keys, if the executor's fast path is open."""
@@ -265,7 +318,7 @@ class Node:
             level = "committed" if leading else "local"
         if level != "local" and not leading:
             raise not_leader(f"a {level} read", self.leader_url())
-        if self.driver.unsettled:
+        if self.is_unsettled():
             await self.driver.settled()
         if session is None and level != "strong":
             if level == "committed":
@@ -282,6 +335,14 @@ class Node:
         at_ms = read_time(replica, key, now_ms())
         result = await self._ask(key, StrongRead(0, key, deadline))
         return self._found(key, result, session, at_ms)
+
+    async def settled(self) -> None:
+        """Wait until all that this node shows as committed is durable. Raises `NotServing` while the disk is full."""
+        await self.driver.settled()
+
+    async def wait_until_trusted(self, version: int) -> None:
+        """Wait until the trusted prefix includes `version`. Raises `NotServing` and `Conflict`."""
+        await wait_until_trusted(self.driver, version)
 
     async def _ask(self, key: str, read: StrongRead | SessionRead) -> ReadResult:
         token, answer = self.driver.waiting.enter_future(read.deadline, ReadResult(Reason.TIMEOUT))
@@ -368,6 +429,19 @@ class Node:
     def resp_port(self) -> int | None:
         """Where this node serves the Redis protocol; `None` for nowhere."""
         return self.driver.peers.redis_port or None
+
+    def advertise_resp_port(self, port: int) -> None:
+        """Publish the port of the Redis protocol to the other members; 0 withdraws it."""
+        self.driver.peers.serve_redis(port)
+
+    @property
+    def disk_full(self) -> bool:
+        """Whether a transaction waits for space on the disk."""
+        return self.driver.disk_full
+
+    def is_offered(self, name: str) -> bool:
+        """Whether clients may be sent to this member for reads, as far as this node knows."""
+        return self.driver.is_offered(name)
 
     def redis_addresses(self) -> dict[str, tuple[str, int]]:
         """Host and port of the Redis protocol of each member, as far as it serves it and this node knows."""

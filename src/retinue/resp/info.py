@@ -118,7 +118,7 @@ def _persistence(door: RespDoor) -> Section:
         "rdb_bgsave_in_progress": 0,
         "aof_enabled": int(not door.settings.memory),
         "aof_rewrite_in_progress": 0,
-        "aof_last_write_status": "err" if door.node.driver.disk_full else "ok",
+        "aof_last_write_status": "err" if door.node.disk_full else "ok",
     }
 
 

@@ -125,7 +125,7 @@ class _Question:
         self._answer = answer
         self._slot = client.later()
         self._timer = client.door.loop.call_later(HOLD_S, self._end)
-        client.node.driver.after_step.add(self._look)
+        client.node.add_step_listener(self._look)
 
     def _look(self) -> None:
         if leader_address(self._client.node) is not None:
@@ -134,7 +134,7 @@ class _Question:
     def _end(self) -> None:
         if self._slot.reply is None:
             self._timer.cancel()
-            self._client.node.driver.after_step.discard(self._look)
+            self._client.node.remove_step_listener(self._look)
             self._slot.fill(self._answer(self._client))
 
 
@@ -146,7 +146,7 @@ def _others(client: RespConnection, name: str | None) -> list[Address]:
 def _replicas(node: Node) -> dict[str, Address]:
     """Where the followers that answer and have caught up serve the Redis protocol, by name."""
     addresses, leader = node.redis_addresses(), node.replica.leader
-    return {name: found for name, found in addresses.items() if name != leader and node.driver.is_offered(name)}
+    return {name: found for name, found in addresses.items() if name != leader and node.is_offered(name)}
 
 
 def _described(client: RespConnection, name: str, where: Address, flags: str, more: Mapping[str, object]) -> bytes:

@@ -116,8 +116,8 @@ class RespDoor(Collector):
             listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_S // 4)
             listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, GONE_MS)
         self.port = self._server.sockets[0].getsockname()[1]
-        self.node.driver.peers.serve_redis(self.port)
-        self.node.driver.after_step.add(self.succession.look)
+        self.node.advertise_resp_port(self.port)
+        self.node.add_step_listener(self.succession.look)
         self._sweep()
         return True
 
@@ -126,7 +126,7 @@ class RespDoor(Collector):
         if self._server is None:
             return
         self._server.close()
-        self.node.driver.after_step.discard(self.succession.look)
+        self.node.remove_step_listener(self.succession.look)
         self._all_gone = asyncio.Event()
         for connection in list(self.connections.values()):
             connection.end()
@@ -141,7 +141,7 @@ class RespDoor(Collector):
             connection.transport.abort()
         await self._server.wait_closed()
         self._server = None
-        self.node.driver.peers.serve_redis(0)
+        self.node.advertise_resp_port(0)
 
     def _connection(self) -> RespConnection:
         return RespConnection(self, next(self._numbers))
@@ -228,9 +228,9 @@ class RespDoor(Collector):
             self._settling = self.loop.create_task(self._wait_until_settled())
 
     async def _wait_until_settled(self) -> None:
-        while self.node.driver.unsettled:
+        while self.node.is_unsettled():
             try:
-                await self.node.driver.settled()
+                await self.node.settled()
             except RetinueError:
                 await asyncio.sleep(SETTLE_RETRY_S)
         self._settling = None

@@ -44,11 +44,11 @@ class Transaction:
         key = key_of(raw_key)
         if key not in self._watched.versions:
             self._hold([raw_key], limit_bytes)
-            self._node.executor.watch(self._watched, key, view.row(raw_key))
+            self._node.watch_key(self._watched, key, view.row(raw_key))
 
     def unwatch(self) -> None:
         """The transaction is over."""
-        self._node.executor.watchers.remove(self._watched)
+        self._node.unwatch_keys(self._watched)
 
     def _hold(self, arguments: list[bytes], limit_bytes: int) -> None:
         size_bytes = sum(map(len, arguments)) + ARGUMENT_OVERHEAD_BYTES * len(arguments)
