@@ -1,10 +1,18 @@
-"""Which requests need no uvicorn."""
+"""The HTTP fast path: which requests take it, and its rule that handlers run without a task."""
 
 from __future__ import annotations
 
-import pytest
+import asyncio
 
-from retinue.http.fast_path import FIRST_LINE, plain_headers
+import pytest
+from starlette.responses import Response
+
+from retinue.http import HttpDoor
+from retinue.http.fast_path import FIRST_LINE, FastPathError, plain_headers
+from retinue.http.routes import HttpRoute
+from retinue.settings import Settings
+from retinue.tokens import Role
+from tests.serving import Client
 
 
 @pytest.mark.parametrize(
@@ -42,3 +50,34 @@ def test_headers_that_ask_for_more_are_left_to_uvicorn(lines: bytes, kind: tuple
 def test_only_keys_are_read_and_written_so(line: bytes, parts: tuple[bytes | None, ...] | None) -> None:
     found = FIRST_LINE.match(line + b"\r\n")
     assert (None if found is None else found.groups()) == parts
+
+
+async def sleeps_zero(request):
+    await asyncio.sleep(0)
+    return Response(b"done")
+
+
+async def uses_a_timeout(request):
+    async with asyncio.timeout(5):
+        return Response(b"done")
+
+
+async def awaits_a_future(request):
+    await asyncio.sleep(0.001)
+    return Response(b"done")
+
+
+@pytest.mark.parametrize(("handler", "status"), [(sleeps_zero, 500), (uses_a_timeout, 500), (awaits_a_future, 200)])
+def test_a_handler_that_needs_a_task_fails_with_the_rule(host, alone, caplog, handler, status):
+    server = HttpDoor(alone.node, Settings(port=0), (HttpRoute("GET", "/kv/{key}", Role.READ, handler),))
+    host.run(server.start())
+    client = Client(server.port)
+    try:
+        assert client("GET", "/kv/a").status == status
+        logged = [record.exc_info[0] for record in caplog.records if record.exc_info]
+        assert logged == ([FastPathError] if status == 500 else [])
+        # A long head makes the same request go through uvicorn, on the same connection.
+        assert client("GET", "/kv/a", headers={"X-Padding": "x" * 3000}).body == b"done"
+    finally:
+        client.close()
+        host.run(server.stop())

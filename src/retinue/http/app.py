@@ -17,6 +17,7 @@ from starlette.responses import Response
 from retinue.errors import MethodNotAllowed, NotFound, Overloaded, RetinueError
 from retinue.http.access import Guard
 from retinue.http.connection import ConnectionLimits, HttpConnection
+from retinue.http.fast_path import explained
 from retinue.http.metrics import RequestMetrics, node_registry
 from retinue.http.requests import NodeRequest
 from retinue.http.responses import problem
@@ -119,8 +120,9 @@ class HttpApp:
             response = await route.handler(request)
         except RetinueError as error:
             response = _told(request, error)
-        except Exception:
-            log.exception("%s %s failed", request.method, "" if request.route is None else request.route.path)
+        except Exception as error:
+            path = "" if request.route is None else request.route.path
+            log.error("%s %s failed", request.method, path, exc_info=explained(error))
             sentence = (
                 "This node failed while it answered, its log says why: ask again, writes with an Idempotency-Key."
             )

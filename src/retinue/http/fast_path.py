@@ -1,7 +1,15 @@
-"""The short way of plain requests: a `GET` or `PUT` of a key that has arrived as a whole.
+"""The HTTP fast path: a `GET` or `PUT` of `/kv/{key}` that has arrived whole bypasses uvicorn.
 
-uvicorn would take longer for them than the application. So the application gets them at once, and its answer leaves in
-one piece. Every other request goes through uvicorn.
+uvicorn's request cycle and its task would cost more than the handler. Every other request goes through uvicorn.
+
+Rules for all code that `get_key` and `put_key` reach, `Node.read` and `Node.write` included. It runs **without a task**
+here (`run`), so it:
+
+* may await futures, and coroutines that await only futures, such as `asyncio.sleep` with a delay above 0;
+* must not use `asyncio.sleep(0)`, `asyncio.timeout`, `asyncio.wait_for`, `asyncio.TaskGroup` or context variables;
+* is never cancelled, and must return a response with a complete body, not a stream.
+
+Code that needs a task gets a `FastPathError`: the request ends with status 500, and the log names this rule.
 """
 
 from __future__ import annotations
@@ -71,13 +79,28 @@ class PlainCycle:
         self.keep_alive = keep_alive
 
 
-def run(work: Coroutine[asyncio.Future[Any], None, None], _: object = None) -> None:
-    """Run `work` up to where it waits for a future, and then on. That takes half the time of a task.
+class FastPathError(RuntimeError):
+    """A handler on the fast path has used something that needs a task."""
 
-    So `work` must await nothing that needs a task, such as `asyncio.timeout`.
-    """
+    def __init__(self) -> None:
+        super().__init__("the HTTP fast path runs handlers without a task: await only futures (see http/fast_path.py)")
+
+
+def explained(error: Exception) -> Exception:
+    """A handler's exception as it is logged: asyncio's complaint about a missing task becomes a `FastPathError`."""
+    if type(error) is not RuntimeError or "task" not in str(error) or asyncio.current_task() is not None:
+        return error
+    explanation = FastPathError()
+    explanation.__cause__ = error
+    return explanation
+
+
+def run(work: Coroutine[asyncio.Future[Any] | None, None, None], _: object = None) -> None:
+    """Run `work` until it awaits a future, and resume it when that is done. This costs half as much as a task."""
     try:
         awaited = work.send(None)
+        while awaited is None:  # A bare yield, which asks a task to reschedule itself.
+            awaited = work.throw(FastPathError())
     except StopIteration:
         return
     awaited.add_done_callback(partial(run, work))

@@ -55,6 +55,7 @@ _VARY = (b"vary", b"accept")
 
 async def put_key(request: NodeRequest) -> Response:
     """Store a value."""
+    # On the fast path this runs without a task: see the rules in `fast_path.py`.
     key = request.key_in_path()
     if b"content-range" in request.given:
         raise BadRequest("A PUT replaces the whole value: send all of it, without Content-Range.")
@@ -68,6 +69,7 @@ async def delete_key(request: NodeRequest) -> Response:
 
 async def get_key(request: NodeRequest) -> Response:
     """Read a value, as JSON or as its bytes."""
+    # On the fast path this runs without a task: see the rules in `fast_path.py`.
     found = await read_one(request, request.key_in_path(), ReadQuery)
     if b"if-match" in request.given and not _is_named(request, found, b"if-match"):
         is_uncertain = not found.session and found.role != "leader"

@@ -192,6 +192,7 @@ class Node:
         """Write one change, or several as one. A delete of a single key asks for it to be there.
 
         A `traced` write is followed on the live page, if that is open.
+        The HTTP fast path calls this without a task, so it may await only futures (`http/fast_path.py`).
 
         Raises `NotLeader`, `NoLeader`, `NoQuorum`, `Overloaded`, `DiskLowError`, `KeyNotFound`, `ConditionFailed` and
         `RequestIdReused` when nothing was written, `QuorumTimeout` when the outcome is unknown.
@@ -309,6 +310,8 @@ class Node:
         """Read a key: `committed` (default on the leader), `strong`, or `local` (default elsewhere).
 
         With a `session` token (epoch, version) the read waits until this node has all that the client can have seen.
+        The HTTP fast path calls this without a task, so it may await only futures (`http/fast_path.py`).
+
         Raises `KeyNotFound`, `NotLeader` for committed and strong reads elsewhere, `NotServing` when it cannot be
         answered.
         """
