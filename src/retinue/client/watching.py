@@ -18,6 +18,7 @@ from retinue.client import arguments
 from retinue.client.exchange import EVENTS
 from retinue.client.router import PAGE_SIZE, SHORTEST_PAUSE_S, KeyValue, Rules, Steps, key_value, query_of
 from retinue.client.session import cluster_header, newer
+from retinue.client.sse import EventParser
 from retinue.errors import Compacted, Conflict, RetinueError
 
 SILENCE_S = 15.0
@@ -54,7 +55,7 @@ class Watching:
         self._page_ends: list[str] = []
         self._page_versions: list[int] = []
         self._half: list[KeyChange] = []
-        self._rest = b""
+        self._parser = EventParser()
         self._pause_s = 0.0
 
     def connect(self) -> Steps[list[KeyChange]]:
@@ -62,7 +63,7 @@ class Watching:
 
         Raises `Compacted` and `Conflict` for a watch that was told where to begin: it cannot tell what was deleted.
         """
-        self._half, self._rest = [], b""
+        self._half, self._parser = [], EventParser()
         changes: list[KeyChange] = []
         while True:
             try:
@@ -118,10 +119,8 @@ class Watching:
 
     def feed(self, piece: bytes) -> list[KeyChange]:
         """The changes that are complete with this piece of the stream, in whole versions."""
-        *blocks, self._rest = (self._rest + piece).split(b"\n\n")
         changes: list[KeyChange] = []
-        for block in blocks:
-            fields = {name: text for name, _, text in (line.partition(b": ") for line in block.split(b"\n"))}
+        for fields in self._parser.feed(piece):
             event = fields.get(b"event")
             if event in (b"put", b"delete"):
                 told = msgspec.json.decode(fields[b"data"])

@@ -15,6 +15,7 @@ from starlette.responses import StreamingResponse
 
 from retinue.client.exchange import EVENTS, AnswerLost, NotSent, Request, parse_address
 from retinue.client.pool import AsyncEventStream
+from retinue.client.sse import EventParser
 from retinue.dashboard.ticks import now_ms
 from retinue.errors import NotLeader, Overloaded
 from retinue.live.events import Ability, HelloEvent, LiveEvent, MemberAddress, NoteEvent, TickEvent, WriteEvent
@@ -105,7 +106,7 @@ class Events:
 
     async def _follow(self, leader: Node) -> None:
         """Tell what this leader tells, until it does not lead any more or nobody watches."""
-        stream, rest = AsyncEventStream(self._servers), b""
+        stream, parser = AsyncEventStream(self._servers), EventParser()
         request = Request(
             address=parse_address(leader.url),
             method="GET",
@@ -123,11 +124,9 @@ class Events:
                     piece = await stream.read()
                 if not piece:
                     return
-                *events, rest = (rest + piece).split(b"\n\n")
-                for event in events:
-                    name, _, data = event.partition(b"\ndata: ")
-                    if name != b"event: error":
-                        self._hear(_decode(data))
+                for fields in parser.feed(piece):
+                    if fields.get(b"event") != b"error":
+                        self._hear(_decode(fields[b"data"]))
         finally:
             stream.close()
 
