@@ -59,6 +59,7 @@ async def sleeps_zero(request):
 
 async def uses_a_timeout(request):
     async with asyncio.timeout(5):
+        await asyncio.sleep(0.001)
         return Response(b"done")
 
 
