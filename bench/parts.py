@@ -22,7 +22,7 @@ from rich import box
 from rich.table import Table
 
 from bench.harness import console
-from retinue.core.entries import Change, Entry, HardState, Image, together
+from retinue.core.entries import Change, Entry, HardState, Image, merge_changes
 from retinue.core.events import Event, LinkUp, Proposed, Received, SaveEntries, Started, Write
 from retinue.core.messages import Ack, Append, Promise, Seal
 from retinue.core.replica import Replica
@@ -37,7 +37,7 @@ PUT, VALUE = 1, b"x" * 100
 def _groups(size: int) -> list[Change]:
     """All writes, in groups of this size."""
     puts = [Change(PUT, f"key{number % KEYS}", VALUE) for number in range(WRITES)]
-    return [together(puts[first : first + size]) for first in range(0, WRITES, size)]
+    return [merge_changes(puts[first : first + size]) for first in range(0, WRITES, size)]
 
 
 def _entries(size: int) -> list[Entry]:

@@ -53,9 +53,9 @@ def at_most(number: int, what: str, value: float, bound: float, *, goal: str, ou
 def run_goals(goals: Sequence[Goal], tools: Tools, plan: Plan, advance: Callable[[str, int], None]) -> list[Outcome]:
     """Measure all these goals. `advance(what, rounds)` is told what begins and how many rounds are done with."""
     outcomes: dict[Goal, Outcome] = {}
-    for pair, together in _by_pair(goals).items():
+    for pair, merge_changes in _by_pair(goals).items():
         advance(" against ".join(dict.fromkeys(pair)), 0)
-        outcomes |= zip(together, _run_pair(pair, together, tools, plan, advance), strict=True)
+        outcomes |= zip(merge_changes, _run_pair(pair, merge_changes, tools, plan, advance), strict=True)
     return [outcomes[goal] for goal in goals]
 
 
@@ -66,7 +66,7 @@ def sides(goals: Sequence[Goal]) -> list[Side]:
 
 def count_measurements(goals: Sequence[Goal]) -> int:
     """How many measurements one round of these goals takes."""
-    return sum(len(sides(together)) for together in _by_pair(goals).values())
+    return sum(len(sides(merge_changes)) for merge_changes in _by_pair(goals).values())
 
 
 def _by_pair(goals: Sequence[Goal]) -> dict[tuple[str, str], list[Goal]]:

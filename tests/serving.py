@@ -100,7 +100,7 @@ def asked(
         "headers": [(name.lower().encode(), value.encode("latin-1")) for name, value in headers],
         "state": {"connection": None},
     }
-    return NodeRequest(scope, no_body, served.door.app)
+    return NodeRequest(scope, no_body, served.http.app)
 
 
 class EventReader:
@@ -138,7 +138,7 @@ class Served:
     def __init__(self, server: NodeServer) -> None:
         self.server = server
         self.node = server.node
-        self.door = server.http
+        self.http = server.http
         self.resp = server.resp
         self.client = Client(server.http.port)
 

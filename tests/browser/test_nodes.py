@@ -26,7 +26,7 @@ def cluster(host: Host) -> Iterator[Cluster]:
 
 def test_the_leader_shows_itself(cluster: Cluster, open_page: OpenPage) -> None:
     leader = cluster.leader
-    reader = open_page(f"{leader.door.url}/#free")
+    reader = open_page(f"{leader.http.url}/#free")
     expect(reader.page.locator("#source")).to_have_text("live, 3 nodes")
     assert leader("PUT", "/kv/canvas/0,0", {"value": 3}).status == 200
     expect(reader.page.locator("#acknowledged")).to_have_text("1")
@@ -41,7 +41,7 @@ def test_near_and_far_followers_are_told_until_all_are_made_alike(cluster: Clust
 
     links = {"follower1": {"min_ms": 20, "max_ms": 20}, "follower2": {"min_ms": 90, "max_ms": 90}}
     assert cluster.leader("PATCH", "/config", {"links": links}).status == 200
-    reader = open_page(f"{cluster.leader.door.url}/#free")
+    reader = open_page(f"{cluster.leader.http.url}/#free")
     expect(reader.page.locator("#delay-says")).to_have_text("20 to 90 ms.")
     reader.page.locator("#delay-max").fill("200")
     wait_until(lambda: config()["links"] == {}, "no follower has a delay of its own")
@@ -51,7 +51,7 @@ def test_near_and_far_followers_are_told_until_all_are_made_alike(cluster: Clust
 
 def test_a_follower_leads_to_the_leader(cluster: Cluster, browser: Browser) -> None:
     page = browser.new_page()
-    page.goto(cluster.followers[0].door.url)
+    page.goto(cluster.followers[0].http.url)
     page.get_by_role("link", name="the leader's page").click()
     expect(page.locator("#source")).to_have_text("live, 3 nodes")
     page.close()

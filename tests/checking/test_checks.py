@@ -20,7 +20,7 @@ from retinue.checking.checks import (
     check_sums,
     find_losses,
 )
-from retinue.checking.history import ABSENT, PRESENT, Fate, Level, Operation, Verb, load_history, save_history
+from retinue.checking.history import ABSENT, PRESENT, Fate, Level, Operation, OperationKind, load_history, save_history
 from retinue.checking.linearizability import search_key
 from retinue.checking.replicas import Cell
 
@@ -29,7 +29,7 @@ def put(value: str | None, begin: float, end: float | None, version: int = 0, **
     """A put of client w; without an end its outcome is unknown."""
     usual = Operation(
         client="w",
-        kind=Verb.PUT,
+        kind=OperationKind.PUT,
         key="k",
         value=value,
         outcome=Fate.UNKNOWN if end is None else Fate.OK,
@@ -43,12 +43,12 @@ def put(value: str | None, begin: float, end: float | None, version: int = 0, **
 
 def delete(begin: float, end: float | None, version: int = 0, **more: Any) -> Operation:
     """A delete of client w."""
-    return put(None, begin, end, version, **({"kind": Verb.DELETE, "request_id": "id-delete"} | more))
+    return put(None, begin, end, version, **({"kind": OperationKind.DELETE, "request_id": "id-delete"} | more))
 
 
 def read(value: str | None, begin: float, end: float, version: int = 0, level: Level = Level.STRONG) -> Operation:
     """A read of client r."""
-    return put(None, begin, end, version, client="r", kind=Verb.READ, observed=value, level=level)
+    return put(None, begin, end, version, client="r", kind=OperationKind.READ, observed=value, level=level)
 
 
 def checks_of(history: list[Operation], **options: Any) -> set[str]:
@@ -215,7 +215,9 @@ def test_lists_and_sums() -> None:
     assert not list(check_list(grown, "k", "1,2"))
     assert list(check_list(grown, "k", "1,3"))
     assert list(check_list(grown, "k", "1,2,2"))
-    scan = Operation(client="r", kind=Verb.SCAN, key="s/", invoked_ms=0, observed='{"s/a": "40:x", "s/b": "60:x"}')
+    scan = Operation(
+        client="r", kind=OperationKind.SCAN, key="s/", invoked_ms=0, observed='{"s/a": "40:x", "s/b": "60:x"}'
+    )
     assert not list(check_sums([scan], "s/", 100))
     assert list(check_sums([scan], "s/", 99))
 
@@ -254,7 +256,7 @@ def test_the_final_state_shows_which_acknowledged_write_is_lost(
 
 def test_a_deleted_key_must_not_come_back() -> None:
     [loss] = find_losses([put("a", 0, 1), delete(2, 3)], {"k": Cell("a", 0)})
-    assert loss.write.kind is Verb.DELETE
+    assert loss.write.kind is OperationKind.DELETE
     assert str(loss) == "the delete of 'k' was acknowledged, and the key has 'a'"
 
 

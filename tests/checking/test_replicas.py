@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 
 import pytest
 
-from retinue.checking.history import Fate, Operation, Verb
+from retinue.checking.history import Fate, Operation, OperationKind
 from retinue.checking.replicas import (
     Cell,
     Difference,
@@ -47,11 +47,13 @@ def test_without_versions_only_values_are_compared() -> None:
 
 
 def put(value: str, outcome: Fate = Fate.OK) -> Operation:
-    return Operation(client="c", kind=Verb.PUT, key="k", value=value, invoked_ms=1, completed_ms=2, outcome=outcome)
+    return Operation(
+        client="c", kind=OperationKind.PUT, key="k", value=value, invoked_ms=1, completed_ms=2, outcome=outcome
+    )
 
 
 def delete(outcome: Fate = Fate.OK) -> Operation:
-    return Operation(client="c", kind=Verb.DELETE, key="k", invoked_ms=1, completed_ms=2, outcome=outcome)
+    return Operation(client="c", kind=OperationKind.DELETE, key="k", invoked_ms=1, completed_ms=2, outcome=outcome)
 
 
 def facts(

@@ -32,7 +32,7 @@ def test_all_combinations_are_measured_and_saved(capsys, tmp_path: Path, monkeyp
 
 def test_failures_are_counted_by_status_and_error_code(capsys, start_leader, tmp_path: Path) -> None:
     leader = start_leader(value_limit_bytes=10)
-    code, report = bench(capsys, f"--url {leader.door.url} --door http,resp --clients 1 --out {tmp_path}")
+    code, report = bench(capsys, f"--url {leader.http.url} --door http,resp --clients 1 --out {tmp_path}")
     assert code == 1
     assert [(list(point["failures"]), point["p50_ms"]) for point in report["points"]] == [
         (["413"], None),

@@ -21,7 +21,7 @@ Prefix = enum.Enum("Prefix", {"NEAR": "near/"}, type=str)
 
 @pytest.fixture
 def client(alone: Served) -> Iterator[Client]:
-    with Client([alone.door.url], token=None, timeout_s=math.inf) as made:
+    with Client([alone.http.url], token=None, timeout_s=math.inf) as made:
         yield made
 
 

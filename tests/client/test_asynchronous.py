@@ -10,8 +10,8 @@ from contextlib import closing
 import pytest
 
 from retinue import Client
-from retinue.client.exchange import AnswerLost, NotSent, Response, parse_address
-from retinue.client.pool import Pool, Servers
+from retinue.client.exchange import NotSent, Response, ResponseLost, parse_address
+from retinue.client.pool import Pool, Pools
 from retinue.cluster.ports import free_ports
 from retinue.errors import SettingsError
 from tests.lab.serving import Rude, rude_server
@@ -76,7 +76,7 @@ def test_an_answer_that_ends_with_its_connection() -> None:
     ids=["another protocol", "half an answer", "none"],
 )
 def test_an_answer_that_is_lost(answer: bytes | None, why: str) -> None:
-    with pytest.raises(AnswerLost, match=why):
+    with pytest.raises(ResponseLost, match=why):
         ask(answer, method="PUT", close=True)
 
 
@@ -85,7 +85,7 @@ def test_an_answer_that_does_not_come_in_time() -> None:
         async with rude_server(b"") as server:
             await Pool(parse_address(server.url)).ask("GET", "/", timeout_s=0.05)
 
-    with pytest.raises(AnswerLost, match=r"within 0\.05 s"):
+    with pytest.raises(ResponseLost, match=r"within 0\.05 s"):
         asyncio.run(run())
 
 
@@ -98,7 +98,7 @@ def test_a_read_is_sent_again_when_the_idle_connection_was_closed_and_a_write_is
     replies, server = ask(OK, None, OK, times=2)
     assert [reply.status for reply in replies] == [200, 200]
     assert server.connections == 2
-    with pytest.raises(AnswerLost):
+    with pytest.raises(ResponseLost):
         ask(OK, None, OK, times=2, method="PUT")
 
 
@@ -133,7 +133,7 @@ def test_a_connection_in_use_is_closed_after_its_answer() -> None:
 def test_the_token_goes_with_every_request() -> None:
     async def run() -> list[bytes]:
         async with rude_server(OK) as server:
-            pool = Servers("abc").at(server.url)
+            pool = Pools("abc").at(server.url)
             await pool.ask("PUT", "/x", {"value": "blue"})
             pool.close()
             return server.requests
@@ -173,4 +173,4 @@ def test_a_refused_address_is_shown_without_its_password(text: str) -> None:
 
 def test_a_token_that_no_header_can_carry() -> None:
     with pytest.raises(SettingsError, match="RETINUE_TOKEN"):
-        Servers("a\r\nX: y")
+        Pools("a\r\nX: y")

@@ -49,7 +49,7 @@ assert next(changes).value == loop.run_until_complete(asynchronous.get("fork/1")
 
 
 def test_forked_processes_get_their_own_responses(alone: Served) -> None:
-    done = subprocess.run([sys.executable, "-c", FORKING, alone.door.url], capture_output=True, text=True, check=False)
+    done = subprocess.run([sys.executable, "-c", FORKING, alone.http.url], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
 
 
@@ -61,9 +61,9 @@ def test_threads_share_a_client_and_leave_no_idle_connections(start_leader: Star
         client.put(f"thread/{number}", number)
         return client.get(f"thread/{number}").value
 
-    with Client(leader.door.url) as client, ThreadPoolExecutor(16) as threads:
+    with Client(leader.http.url) as client, ThreadPoolExecutor(16) as threads:
         assert list(threads.map(write_and_read, range(200))) == list(range(200))
-        wait_until(lambda: client.status() and len(leader.door.connections) == 1)
+        wait_until(lambda: client.status() and len(leader.http.connections) == 1)
 
 
 def test_close_ends_a_watch_that_another_thread_waits_in(
@@ -73,7 +73,7 @@ def test_close_ends_a_watch_that_another_thread_waits_in(
     monkeypatch.setattr("retinue.client.blocking.SILENCE_S", 30)
     leader = start_leader()
     with ThreadPoolExecutor(1) as threads:
-        with Client(leader.door.url) as client:
+        with Client(leader.http.url) as client:
             changes = threads.submit(list, client.watch())
             wait_until(lambda: leader.node.watches.count == 1)
         assert changes.result(20) == []
@@ -83,7 +83,7 @@ def test_close_ends_a_watch_that_another_thread_waits_in(
 def test_event_loops_share_a_client(start_leader: StartLeader, new_loop: Callable[[], object]) -> None:
     leader = start_leader()
     leader.client.close()
-    client = AsyncClient(leader.door.url, retry=False, max_in_flight=2)
+    client = AsyncClient(leader.http.url, retry=False, max_in_flight=2)
 
     async def write_and_read(number: int) -> object:
         await asyncio.gather(*(client.put(f"loop/{number}", number) for _ in range(5)))
@@ -96,14 +96,14 @@ def test_event_loops_share_a_client(start_leader: StartLeader, new_loop: Callabl
     assert [in_new_loop(number) for number in range(3)] == [0, 1, 2]
     with ThreadPoolExecutor(3) as threads:
         assert list(threads.map(in_new_loop, range(9))) == list(range(9))
-    wait_until(lambda: not leader.door.connections)
+    wait_until(lambda: not leader.http.connections)
     asyncio.run(client.close())
 
 
 @in_loop
 async def test_gathered_writes_share_a_bounded_number_of_connections(start_leader: StartLeader) -> None:
     leader = start_leader(max_connections=150)
-    async with AsyncClient(leader.door.url, retry=False) as client:
+    async with AsyncClient(leader.http.url, retry=False) as client:
         receipts = await asyncio.gather(*(client.put(f"gathered/{number}", number) for number in range(600)))
     assert len({receipt.version for receipt in receipts}) == 600
 
@@ -122,7 +122,7 @@ async def test_a_queue_fails_as_a_whole_when_the_cluster_does_not_respond() -> N
 
 @in_loop
 async def test_cancelled_operations_free_their_places(alone: Served) -> None:
-    async with AsyncClient(alone.door.url, max_in_flight=2) as client:
+    async with AsyncClient(alone.http.url, max_in_flight=2) as client:
         await client.batch({f"cancel/{number}": number for number in range(6)})
         for turns in range(12):
             reads = [asyncio.create_task(client.get(f"cancel/{number}")) for number in range(5)]
@@ -150,7 +150,7 @@ async def test_close_ends_an_asynchronous_watch(start_leader: StartLeader, monke
     monkeypatch.setattr("retinue.node.watches.BOOKMARK_S", 3600)
     monkeypatch.setattr("retinue.client.asynchronous.SILENCE_S", 3600)
     leader = start_leader()
-    async with AsyncClient(leader.door.url) as client:
+    async with AsyncClient(leader.http.url) as client:
         receipt = await client.put("k", 1)
         changes = client.watch(since=receipt.version - 1)
         assert (await anext(changes)).key == "k"

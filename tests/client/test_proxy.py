@@ -53,7 +53,7 @@ def nginx(tmp_path: Path) -> Iterator[StartProxy]:
 
 
 def test_keys_conditions_and_watches_pass(alone: Served, nginx: StartProxy) -> None:
-    url = nginx(f"proxy_pass {alone.door.url}; gzip on; gzip_types *; gzip_min_length 1;")
+    url = nginx(f"proxy_pass {alone.http.url}; gzip on; gzip_types *; gzip_min_length 1;")
     with Client(url) as client, closing(client.watch("proxied/")) as changes:
         key = "proxied//../a b?%"
         client.put(key, 1)
@@ -66,7 +66,7 @@ def test_a_write_that_outlasts_the_proxy_is_written_once(host: Host, nginx: Star
     cluster = Cluster(host, failover_ms=0)
     leader = cluster.leader
     try:
-        url = nginx(f"proxy_pass {leader.door.url}; proxy_read_timeout 100ms;")
+        url = nginx(f"proxy_pass {leader.http.url}; proxy_read_timeout 100ms;")
         leader("PATCH", "/config", {"min_delay_ms": 400, "max_delay_ms": 400}).checked()
         before = leader.last_version
         with Client(url, timeout_s=60) as client:
@@ -86,7 +86,7 @@ def test_a_502_is_no_definite_failure_of_a_write(nginx: StartProxy) -> None:
 
 def test_a_proxy_that_rewrites_keys_is_reported(alone: Served, nginx: StartProxy) -> None:
     alone("PUT", "/kv/merged/a", {"value": "of another key"})
-    with Client(nginx(f"proxy_pass {alone.door.url}/;")) as client:
+    with Client(nginx(f"proxy_pass {alone.http.url}/;")) as client:
         for key in ("merged//a", "merged//absent"):
             with pytest.raises(RetinueError, match="pass paths unchanged"):
                 client.get(key)

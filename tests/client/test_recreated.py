@@ -16,11 +16,11 @@ class Recreatable:
     def __init__(self, host: Host) -> None:
         self.host = host
         self.served = lone_leader(host)
-        self.url = self.served.door.url
+        self.url = self.served.http.url
 
     def recreate(self, *writes: tuple[str, object]) -> None:
         self.host.stop(self.served)
-        self.served = lone_leader(self.host, port=self.served.door.port)
+        self.served = lone_leader(self.host, port=self.served.http.port)
         for key, value in writes:
             self.served("PUT", f"/kv/{key}", {"value": value}).checked()
 
@@ -81,7 +81,7 @@ def test_a_watch_lists_the_new_cluster(node: Recreatable, further_writes: int) -
 def test_a_leftover_node_of_the_old_cluster_is_passed_over(node: Recreatable, start_leader: StartLeader) -> None:
     leftover = start_leader()
     leftover("PUT", "/kv/k", {"value": "old"})
-    with Client(f"{leftover.door.url},{node.url}") as client:
+    with Client(f"{leftover.http.url},{node.url}") as client:
         assert client.get("k").value == "old"
         # Only a leader takes writes; here both nodes lead, so the test chooses.
         client._rules._leader = client._rules.named[1]

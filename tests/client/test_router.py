@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from retinue import errors
-from retinue.client.exchange import AnswerLost, NotSent, Request, Response
-from retinue.client.router import KeyValue, Rules, Steps, WriteReceipt
+from retinue.client.exchange import NotSent, Request, Response, ResponseLost
+from retinue.client.router import KeyValue, Router, Steps, WriteReceipt
 from retinue.client.watching import Watching
 from retinue.errors import RetinueError
 
@@ -18,7 +18,7 @@ A, B, C = (f"http://10.0.0.{number}:8000" for number in (1, 2, 3))
 STRANGER = "http://10.0.0.9:8000"
 RECEIPT = {"version": 7, "committed": True, "acks": 2, "required_quorum": 2, "session": "1.7"}
 
-DOWN, SILENT = NotSent("Connection refused"), AnswerLost("no answer came")
+DOWN, SILENT = NotSent("Connection refused"), ResponseLost("no answer came")
 NO_LEADER, NO_QUORUM, UNKNOWN = (kind("No.") for kind in (errors.NoLeader, errors.NoQuorum, errors.QuorumTimeout))
 BUSY, DISK_LOW = errors.Overloaded("No."), errors.DiskLowError("No.")
 CONDITION = errors.ConditionFailed("No.", current=4)
@@ -31,8 +31,8 @@ def leads(url: str) -> RetinueError:
     return errors.NotLeader("Ask the leader.", leader=url)
 
 
-def rules(*, token: bool = False, retry: bool = True) -> Rules:
-    return Rules(f"{A},{B},{C}", shows_token=token, timeout_s=5, retry=retry)
+def rules(*, token: bool = False, retry: bool = True) -> Router:
+    return Router(f"{A},{B},{C}", shows_token=token, timeout_s=5, retry=retry)
 
 
 def respond(said: Said) -> Response:
@@ -50,7 +50,7 @@ def play(steps: Steps[Any], script: Sequence[Said]) -> tuple[Any, list[Request]]
     try:
         asked.append(next(steps))
         for said in script:
-            answer = steps.throw(said) if isinstance(said, NotSent | AnswerLost) else steps.send(respond(said))
+            answer = steps.throw(said) if isinstance(said, NotSent | ResponseLost) else steps.send(respond(said))
             asked.append(answer)
     except StopIteration as end:
         return end.value, asked
@@ -59,11 +59,11 @@ def play(steps: Steps[Any], script: Sequence[Said]) -> tuple[Any, list[Request]]
     raise AssertionError(f"it asks on: {asked[-1]}")
 
 
-def put(client: Rules, **options: Any) -> Steps[WriteReceipt]:
+def put(client: Router, **options: Any) -> Steps[WriteReceipt]:
     return client.put("color", "blue", **options)
 
 
-def read(client: Rules, level: str = "", token: str = "") -> Steps[KeyValue | None]:
+def read(client: Router, level: str = "", token: str = "") -> Steps[KeyValue | None]:
     return client.get("color", read=level, min_version=token)
 
 
@@ -122,17 +122,17 @@ def test_no_refusal_is_definite_after_an_unknown_outcome(doubt: Said, refusal: S
 
 
 def test_retries_end() -> None:
-    client = Rules(A, shows_token=False, timeout_s=0.2, retry=True)
+    client = Router(A, shows_token=False, timeout_s=0.2, retry=True)
     error, asked = play(put(client), [BUSY] * 9)
     assert type(error) is errors.Overloaded
     # No time passes here: only the pause that would outlast the time limit ends the operation.
     assert len(asked) < 6
     assert all(0 < request.pause_s <= 0.2 for request in asked[1:])
-    late = Rules(f"{A},{B}", shows_token=False, timeout_s=0, retry=True)
+    late = Router(f"{A},{B}", shows_token=False, timeout_s=0, retry=True)
     error, asked = play(put(late), [SILENT])
     assert type(error) is errors.QuorumTimeout
     assert len(asked) == 1
-    late = Rules(f"{A},{B}", shows_token=False, timeout_s=0.01, retry=True)
+    late = Router(f"{A},{B}", shows_token=False, timeout_s=0.01, retry=True)
     error, _ = play(put(late), [NO_QUORUM, leads(A)])
     assert type(error) is errors.NoQuorum
 
@@ -142,7 +142,7 @@ def test_a_token_goes_only_to_named_nodes() -> None:
     assert type(error) is errors.NotLeader
     assert STRANGER in error.detail
     assert [request.address.url for request in asked] == [A, B, C]
-    hurried = Rules(f"{A},{B}", shows_token=True, timeout_s=0.02, retry=True)
+    hurried = Router(f"{A},{B}", shows_token=True, timeout_s=0.02, retry=True)
     error, _ = play(put(hurried), [UNKNOWN, leads(STRANGER)])
     assert type(error) is errors.QuorumTimeout
     # B is a proxy of the leader.
@@ -299,7 +299,7 @@ def test_a_change_of_one_node_goes_nowhere_else() -> None:
 @pytest.mark.parametrize(
     "begin",
     [
-        lambda: Rules(" , ", shows_token=False, timeout_s=1, retry=True),
+        lambda: Router(" , ", shows_token=False, timeout_s=1, retry=True),
         lambda: next(rules().request("PUT", "/kv/a b")),
         lambda: next(rules().request("GET", "/kv/a\r\nX-Other:1")),
         lambda: next(rules().request("GET", "kv")),

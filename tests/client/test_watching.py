@@ -73,7 +73,7 @@ def test_every_key_as_it_is_and_then_each_change(start_leader: StartLeader, begi
     leader = start_leader()
     first, second = put(leader, "a/1", 1), put(leader, "a/2", {"x": None})
     put(leader, "b", 1)
-    changes = begin(leader.door.url, "a/")
+    changes = begin(leader.http.url, "a/")
     assert [shown(next(changes)) for _ in range(2)] == [("a/1", 1, first), ("a/2", {"x": None}, second)]
     leader("PUT", "/kv/a/1", b"\xff\x00")
     leader("POST", "/batch", {"writes": [{"key": "a/3", "value": "x" * 100_000}, {"key": "a/2", "delete": True}]})
@@ -89,7 +89,7 @@ def test_every_key_as_it_is_and_then_each_change(start_leader: StartLeader, begi
 def test_a_watch_goes_on_at_another_node(own_cluster: Cluster, begin: Watch) -> None:
     leader, first, second = own_cluster.leader, *own_cluster.followers
     before = put(leader, "k", 0)
-    changes = begin(f"{first.door.url},{second.door.url}", since=before)
+    changes = begin(f"{first.http.url},{second.http.url}", since=before)
     versions = [put(leader, "k", 1)]
     assert next(changes).version == versions[0]
     assert first("GET", "/status").json()["watchers"] == 1
@@ -102,7 +102,7 @@ def test_a_watch_goes_on_at_another_node(own_cluster: Cluster, begin: Watch) -> 
 def test_a_watch_leaves_a_node_that_is_cut_off_from_the_others(own_cluster: Cluster, begin: Watch) -> None:
     leader, first, second = own_cluster.leader, *own_cluster.followers
     version = put(leader, "k", 1)
-    changes = begin(f"{first.door.url},{second.door.url}", since=version - 1)
+    changes = begin(f"{first.http.url},{second.http.url}", since=version - 1)
     assert next(changes).version == version
     first("PATCH", "/config", {"cut": ["leader", "follower2"]}).checked()
     version = put(leader, "k", 2)
@@ -112,7 +112,7 @@ def test_a_watch_leaves_a_node_that_is_cut_off_from_the_others(own_cluster: Clus
 def test_what_changed_while_the_log_was_lost(own_cluster: Cluster, begin: Watch) -> None:
     leader, follower, _ = own_cluster.leader, *own_cluster.followers
     before = {key: put(leader, key, 0) for key in ("changed", "deleted", "same")}
-    nodes = f"{follower.door.url},{leader.door.url}"
+    nodes = f"{follower.http.url},{leader.http.url}"
     wait_until(lambda: follower("GET", "/kv/same").status == 200)
     changes, only_changes = begin(nodes), begin(nodes, since=before["same"])
     assert {key: version for key, _, version in (shown(next(changes)) for _ in range(3))} == before
@@ -135,9 +135,9 @@ def test_what_changed_while_the_log_was_lost(own_cluster: Cluster, begin: Watch)
 def test_what_cannot_be_watched_is_told(host: Host, begin: Watch) -> None:
     leader = lone_leader(host)
     with pytest.raises(Conflict):
-        next(begin(leader.door.url, since=10_000))
+        next(begin(leader.http.url, since=10_000))
     put(leader, "k", 1)
-    changes = begin(leader.door.url, timeout_s=0.5)
+    changes = begin(leader.http.url, timeout_s=0.5)
     assert next(changes).key == "k"
     host.stop(leader)
     with pytest.raises(Unreachable):
@@ -147,7 +147,7 @@ def test_what_cannot_be_watched_is_told(host: Host, begin: Watch) -> None:
 def test_closing_a_client_ends_its_watches(start_leader: StartLeader) -> None:
     leader = start_leader(idle_timeout_s=0.3)
     put(leader, "k", 1)
-    client = Client(leader.door.url)
+    client = Client(leader.http.url)
     changes = client.watch()
     assert next(changes).key == "k"
     client.close()

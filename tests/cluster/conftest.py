@@ -55,4 +55,4 @@ def _shared(cluster: Cluster) -> Iterator[SharedCluster]:
 def shared(_shared: SharedCluster) -> Iterator[SharedCluster]:
     """Six nodes that the tests of a module break: each test finds all of them well, and led by the first leader."""
     yield _shared
-    _shared.mend()
+    _shared.restore()

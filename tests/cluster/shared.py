@@ -44,7 +44,7 @@ class SharedCluster:
         """Change settings on the leader."""
         self.cluster.request("leader", "PATCH", "/config", settings, timeout_s=15).checked()
 
-    def mend(self) -> None:
+    def restore(self) -> None:
         """Undo what was done to the cluster, and wait until all nodes hold the same. No client may write meanwhile."""
         self.heal()
         wait_for_agreement(self.cluster, 60)

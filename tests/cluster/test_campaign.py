@@ -36,7 +36,7 @@ def campaign(shared: SharedCluster, seed: int, schedules: int, write_quorum: int
             asyncio.run(play(schedule, shared))
             shared.heal()
             load.wait_for_writes(50)
-    shared.mend()
+    shared.restore()
     print(f"{len(load.history)} operations, {load.acknowledged()} acknowledged writes")
 
 

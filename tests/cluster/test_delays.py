@@ -8,7 +8,7 @@ import statistics
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
-from retinue.checking.history import Fate, Operation, Verb
+from retinue.checking.history import Fate, Operation, OperationKind
 from retinue.client.asynchronous import AsyncClient
 from tests.cluster.shared import SharedCluster
 from tests.cluster.verification import dump, follower, status
@@ -83,7 +83,7 @@ async def test_all_nodes_are_equal_after_a_burst_at_every_quorum(shared: SharedC
         numbers = iter(range(70))
         await asyncio.gather(*(change(client, numbers) for client in clients))
         await until(lambda: len({dump(cluster, name) for name in cluster.names}) == 1, f"equal at k={quorum}")
-        expected = {key: op.version for key, op in newest.items() if op.kind is Verb.PUT}
+        expected = {key: op.version for key, op in newest.items() if op.kind is OperationKind.PUT}
         told = json.loads(dump(cluster, "follower5"))
         assert {key: row["version"] for key, row in told.items() if key.startswith("burst")} == expected
     for client in clients:

@@ -15,7 +15,7 @@ from tests.waiting import wait_until
 
 
 def gaps_ms(
-    shared: SharedCluster, times: int, harm: Callable[[str], object], mend: Callable[[str], object]
+    shared: SharedCluster, times: int, harm: Callable[[str], object], heal: Callable[[str], object]
 ) -> list[float]:
     """Harm the leader again and again under load; how long each time it took until a new write was acknowledged."""
     gaps = []
@@ -29,7 +29,7 @@ def gaps_ms(
             load.wait_for_writes(30)
             done = [op.completed_ms for op in load.history if op.is_write and op.ok and op.invoked_ms > gone_ms]
             gaps.append(min(ms for ms in done if ms is not None) - harmed_ms)
-            mend(leader)
+            heal(leader)
     gaps.sort()
     print(f"until the next acknowledged write: {[round(gap) for gap in gaps]} ms")
     return gaps

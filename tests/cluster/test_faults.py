@@ -10,7 +10,7 @@ from contextlib import closing
 from pathlib import Path
 
 from retinue.checking.history import Fate, Level
-from retinue.client.exchange import AnswerLost, Response
+from retinue.client.exchange import Response, ResponseLost
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import taken_port
 from tests.cluster.shared import SharedCluster
@@ -182,7 +182,7 @@ async def test_a_leader_that_slept_through_its_deposition_shows_no_old_state(sha
     async def ask_strongly(client: NodesClient) -> Response | None:
         try:
             return await client.ask("leader", "GET", "/kv/slept?read=strong&timeout_ms=3000")
-        except AnswerLost:
+        except ResponseLost:
             return None
 
     cluster, client, sleeper, heir = shared.cluster, shared.client(), shared.client(), shared.client("follower1")

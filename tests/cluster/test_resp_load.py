@@ -12,7 +12,7 @@ import psutil
 import pytest
 
 from retinue.checking.history import Fate, Level
-from retinue.checking.recording import RETRY_PAUSE_S, RecordingClient, Told
+from retinue.checking.recording import RETRY_PAUSE_S, Observation, RecordingClient
 from retinue.cluster.local import STOP_TIMEOUT_S, Cluster
 from retinue.errors import ClusterError, QuorumTimeout
 from retinue.lab.results import YES
@@ -52,7 +52,7 @@ class RedisDoor:
 
     async def write(
         self, key: str, value: str | None, *, expected: int | None, timeout_ms: float, request_id: str
-    ) -> Told:
+    ) -> Observation:
         assert value is not None
         connection = self.connection
         try:
@@ -60,14 +60,14 @@ class RedisDoor:
         except ClusterError as error:
             code = str(error).split(" ", 1)[0]
             if code.isupper():
-                return Told(Fate.UNKNOWN if code == QuorumTimeout.resp_code else Fate.FAILED)
+                return Observation(Fate.UNKNOWN if code == QuorumTimeout.resp_code else Fate.FAILED)
             # It is no error of the server's: the connection broke.
             if self.connection is connection:
                 self._dial()
-            return Told(Fate.UNKNOWN)
-        return Told(Fate.OK)
+            return Observation(Fate.UNKNOWN)
+        return Observation(Fate.OK)
 
-    async def read(self, node: str, key: str, *, level: Level, session: str) -> Told:
+    async def read(self, node: str, key: str, *, level: Level, session: str) -> Observation:
         raise AssertionError("the final state is compared instead")
 
 

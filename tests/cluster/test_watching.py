@@ -14,7 +14,7 @@ from typing import Any
 from retinue import Client
 from retinue.checking.history import Operation
 from retinue.client.asynchronous import AsyncClient
-from retinue.client.pool import Servers
+from retinue.client.pool import Pools
 from retinue.cluster.local import Cluster
 from retinue.storage.store import Store
 from tests.cluster.conftest import StartCluster
@@ -22,11 +22,11 @@ from tests.cluster.verification import put, status, stop_cleanly, wait_for_agree
 from tests.cluster.workload import Load
 from tests.waiting import in_loop
 
-Told = list[tuple[int, str, Any]]
+Observation = list[tuple[int, str, Any]]
 """Versions, keys and values, in order; the value of a deleted key is `None`."""
 
 
-def committed(cluster: Cluster, name: str, since: int) -> Told:
+def committed(cluster: Cluster, name: str, since: int) -> Observation:
     """What the log of a stopped node says."""
     store = Store(cluster.node_dir(name), synchronous="OFF")
     try:
@@ -42,7 +42,7 @@ def committed(cluster: Cluster, name: str, since: int) -> Told:
     ]
 
 
-async def watch(cluster: Cluster, first: str, since: int, told: Told) -> None:
+async def watch(cluster: Cluster, first: str, since: int, told: Observation) -> None:
     """Watch this node as long as it is there, then others, until the key `end` is written."""
     named = sorted(cluster.names, key=lambda name: name != first)
     async with AsyncClient(",".join(map(cluster.url, named)), timeout_s=30) as client:
@@ -56,7 +56,7 @@ async def watch(cluster: Cluster, first: str, since: int, told: Told) -> None:
 async def test_watchers_see_exactly_the_committed_writes(start_cluster: StartCluster) -> None:
     cluster = start_cluster(followers=3, write_quorum=2)
     since = status(cluster, "leader")["trusted"]
-    told: dict[str, Told] = {name: [] for name in cluster.names}
+    told: dict[str, Observation] = {name: [] for name in cluster.names}
     async with asyncio.TaskGroup() as group:
         for name, seen in told.items():
             group.create_task(watch(cluster, name, since, seen))
@@ -72,7 +72,7 @@ async def test_watchers_see_exactly_the_committed_writes(start_cluster: StartClu
 
 async def write_at_once(cluster: Cluster) -> None:
     """Plain writes that come together have one version, and so have the keys of a batch."""
-    leader = Servers().at(cluster.url("leader"))
+    leader = Pools().at(cluster.url("leader"))
     async with asyncio.TaskGroup() as group:
         for number in range(300):
             group.create_task(leader.ask("PUT", f"/kv/plain{number % 50}", {"value": str(number)}))

@@ -10,10 +10,10 @@ from types import TracebackType
 from typing import Self
 
 from retinue.checking.history import ABSENT, Fate, Level, Operation
-from retinue.checking.recording import OperationMix, RecordingClient, Told, keep_busy
+from retinue.checking.recording import Observation, OperationMix, RecordingClient, keep_busy
 from retinue.client.asynchronous import AsyncClient
-from retinue.client.exchange import AnswerLost, NotSent, Response, quoted
-from retinue.client.pool import Servers
+from retinue.client.exchange import NotSent, Response, ResponseLost, quoted
+from retinue.client.pool import Pools
 from retinue.client.router import WriteOptions
 from retinue.cluster.local import Cluster
 from retinue.errors import NOT_WRITTEN, UNKNOWN, ConditionFailed, KeyNotFound, RetinueError
@@ -41,7 +41,7 @@ class Nodes:
     def __init__(self, cluster: Cluster, named: Sequence[str], retry_s: float) -> None:
         addresses = ",".join(cluster.url(name) for name in named)
         self._client = AsyncClient(addresses, retry=retry_s > 0, timeout_s=retry_s or 4.0)
-        self._servers = Servers()
+        self._servers = Pools()
         self._cluster = cluster
 
     def now_ms(self) -> float:
@@ -60,7 +60,7 @@ class Nodes:
 
     async def write(
         self, key: str, value: str | None, *, expected: int | None, timeout_ms: float, request_id: str
-    ) -> Told:
+    ) -> Observation:
         options = WriteOptions(timeout_ms=timeout_ms, request_id=request_id)
         try:
             if value is None:
@@ -71,29 +71,29 @@ class Nodes:
                 )
         except (ConditionFailed, KeyNotFound) as refusal:
             current = refusal.fields.get("current")
-            return Told(Fate.CONDITION_FAILED, current if isinstance(current, int) else 0)
+            return Observation(Fate.CONDITION_FAILED, current if isinstance(current, int) else 0)
         except RetinueError as error:
-            return Told(fate_of(error))
-        return Told(Fate.OK, receipt.version, session=receipt.session)
+            return Observation(fate_of(error))
+        return Observation(Fate.OK, receipt.version, session=receipt.session)
 
-    async def read(self, node: str, key: str, *, level: Level, session: str) -> Told:
+    async def read(self, node: str, key: str, *, level: Level, session: str) -> Observation:
         if level is Level.SESSION:
             return await self._read_at(node, key, session)
         try:
             found = await self._client.get(key, read=level.value)
         except RetinueError as error:
-            return Told(fate_of(error))
-        return Told(Fate.OK) if found is None else Told(Fate.OK, found.version, found.value)
+            return Observation(fate_of(error))
+        return Observation(Fate.OK) if found is None else Observation(Fate.OK, found.version, found.value)
 
-    async def _read_at(self, node: str, key: str, session: str) -> Told:
+    async def _read_at(self, node: str, key: str, session: str) -> Observation:
         """What this node shows to a client with this session."""
         try:
             reply = await self.ask(node, "GET", f"/kv/{quoted(key)}?timeout_ms=4000&min_version={session}")
-        except (NotSent, AnswerLost):
-            return Told(Fate.FAILED)
+        except (NotSent, ResponseLost):
+            return Observation(Fate.FAILED)
         assert reply.status in (200, 404, *NO_ANSWER), reply.body
         fate = Fate.FAILED if reply.status in NO_ANSWER else Fate.OK
-        return Told(
+        return Observation(
             fate, reply.told.get("version", 0), reply.told.get("value"), reply.headers.get("retinue-session", "")
         )
 

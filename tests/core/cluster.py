@@ -14,11 +14,11 @@ from typing import get_args
 import msgspec
 
 from retinue.core.events import (
-    CallerGone,
     CloseLinks,
     ConfigureRequested,
     Effect,
     Event,
+    InboundLinkDown,
     LinkDown,
     LinkUp,
     OpenLinks,
@@ -202,7 +202,7 @@ class Cluster:
         reached = self.nodes.keys() - self._cut - {dialer} if dialer in self._dialers - self._cut else ()
         self._dialers.discard(dialer)
         for peer in sorted(reached):
-            self.step(peer, CallerGone(dialer))
+            self.step(peer, InboundLinkDown(dialer))
 
     def relink(self, dialer: str, peer: str) -> None:
         """The link breaks and comes up again."""
@@ -232,7 +232,7 @@ class Cluster:
             for to in effect.to:
                 self.send(name, to, effect.message)
         elif isinstance(effect, SendRange):
-            message = self.disks[name].answer_range(effect, self.range_bytes)
+            message = self.disks[name].range_response(effect, self.range_bytes)
             self.send(name, effect.to, message)
             reached = effect.after + len(message.entries)
             if effect.after < reached < effect.upto and isinstance(message, Append):
@@ -242,8 +242,8 @@ class Cluster:
             if self.links_are_fast:
                 self.step(name, SnapshotLeft(effect.to, effect.head.trusted, whole=True))
         elif isinstance(effect, Reply):
-            assert effect.token not in self.replies, "every request is answered once"
-            self.replies[effect.token] = effect.result
+            assert effect.call_id not in self.replies, "every request is answered once"
+            self.replies[effect.call_id] = effect.result
         elif isinstance(effect, OpenLinks) and name not in self._dialers:
             self._dialers.add(name)
             for peer in self.names:
@@ -276,12 +276,12 @@ class Cluster:
         self.step(to, Proposed([*writes]))
         self.run()
 
-    def promote(self, name: str, token: int = 70, *, accept_loss: bool = False, within: float = 1e9) -> None:
-        self.step(name, PromoteRequested(token, accept_loss, self.now + within))
+    def promote(self, name: str, call_id: int = 70, *, accept_loss: bool = False, within: float = 1e9) -> None:
+        self.step(name, PromoteRequested(call_id, accept_loss, self.now + within))
         self.run()
 
-    def configure(self, token: int, write_quorum: int, *, within: float = 1e9, to: str = L) -> None:
-        self.step(to, ConfigureRequested(token, write_quorum, self.now + within))
+    def configure(self, call_id: int, write_quorum: int, *, within: float = 1e9, to: str = L) -> None:
+        self.step(to, ConfigureRequested(call_id, write_quorum, self.now + within))
         self.run()
 
     def ack(self, senders: str | tuple[str, ...], *versions: int, contiguous: int = 0, to: str = L) -> None:
@@ -296,20 +296,20 @@ class Cluster:
         assert leadership is not None
         return leadership
 
-    def result(self, token: int) -> Result:
-        result = self.replies[token]
+    def result(self, call_id: int) -> Result:
+        result = self.replies[call_id]
         assert isinstance(result, Result)
         return result
 
-    def outcomes(self, *tokens: int) -> set[Outcome]:
-        return {self.result(token).outcome for token in tokens}
+    def outcomes(self, *call_ids: int) -> set[Outcome]:
+        return {self.result(call_id).outcome for call_id in call_ids}
 
-    def acked_by(self, token: int) -> list[str]:
+    def acked_by(self, call_id: int) -> list[str]:
         """The followers that had acknowledged a write when it was answered, in order."""
-        return [name for name, _ in self.result(token).acked_by]
+        return [name for name, _ in self.result(call_id).acked_by]
 
-    def read(self, token: int) -> ReadResult:
-        result = self.replies[token]
+    def read(self, call_id: int) -> ReadResult:
+        result = self.replies[call_id]
         assert isinstance(result, ReadResult)
         return result
 
@@ -317,12 +317,12 @@ class Cluster:
         """What a committed read on this node shows."""
         return value(self[name].read_committed(key))
 
-    def assert_committed(self, *tokens: int) -> None:
-        assert self.outcomes(*tokens) == {Outcome.COMMITTED}
+    def assert_committed(self, *call_ids: int) -> None:
+        assert self.outcomes(*call_ids) == {Outcome.COMMITTED}
 
-    def assert_refused(self, token: int, reason: Reason) -> None:
+    def assert_refused(self, call_id: int, reason: Reason) -> None:
         """The write was refused for certain, before it had a version."""
-        result = self.result(token)
+        result = self.result(call_id)
         assert (result.outcome, result.reason, result.version) == (Outcome.NOT_WRITTEN, reason, 0)
 
     def assert_converged(self) -> None:

@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from retinue.core.entries import Change, Configuration, Entry, HardState, Image, Kind, Row, together
+from retinue.core.entries import Change, Configuration, Entry, HardState, Image, Kind, Row, merge_changes
 from retinue.core.events import (
     Effect,
     LinkUp,
@@ -60,7 +60,7 @@ def noop(version: int, epoch: int) -> Entry:
 
 
 def batch(version: int, epoch: int, *changes: Change, request_id: str = "") -> Entry:
-    return together(changes).at(version, epoch, request_id)
+    return merge_changes(changes).at(version, epoch, request_id)
 
 
 def config(version: int, epoch: int, write_quorum: int, members: dict[str, str] | None = None) -> Entry:
@@ -69,7 +69,7 @@ def config(version: int, epoch: int, write_quorum: int, members: dict[str, str] 
 
 
 def write(
-    token: int,
+    call_id: int,
     key: str = "k",
     value: bytes = b"v",
     *,
@@ -80,7 +80,7 @@ def write(
     reads: dict[str, int] | None = None,
 ) -> Write:
     change = Change(kind, key, b"" if kind == Kind.DELETE else value)
-    return Write(token, change, deadline, request_id, acks, reads)
+    return Write(call_id, change, deadline, request_id, acks, reads)
 
 
 # --- one node ---
@@ -204,11 +204,11 @@ def acks(effects: Iterable[Effect]) -> list[Ack]:
 
 
 def replies(effects: Iterable[Effect]) -> dict[int, Result | ReadResult]:
-    return {effect.token: effect.result for effect in only(effects, Reply)}
+    return {effect.call_id: effect.result for effect in only(effects, Reply)}
 
 
-def outcome(effects: list[Effect], token: int = 7) -> tuple[Outcome, Reason]:
-    result = replies(effects)[token]
+def outcome(effects: list[Effect], call_id: int = 7) -> tuple[Outcome, Reason]:
+    result = replies(effects)[call_id]
     assert isinstance(result, Result)
     return result.outcome, result.reason
 

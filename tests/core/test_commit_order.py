@@ -2,7 +2,7 @@
 
 import pytest
 
-from retinue.core.entries import Change, Kind, together
+from retinue.core.entries import Change, Kind, merge_changes
 from retinue.core.events import Outcome, Write
 from tests.core.cluster import silent
 from tests.core.parts import F1, F2, F3, FOREVER, L, write
@@ -10,8 +10,8 @@ from tests.core.parts import F1, F2, F3, FOREVER, L, write
 QUORUM = (F1, F2, F3)
 
 
-def batch(token, *keys):
-    return Write(token, together([Change(Kind.PUT, key, b"batch") for key in keys]), FOREVER)
+def batch(call_id, *keys):
+    return Write(call_id, merge_changes([Change(Kind.PUT, key, b"batch") for key in keys]), FOREVER)
 
 
 @pytest.mark.parametrize(
@@ -48,7 +48,7 @@ def test_a_deferred_write_is_accepted_early_only_if_it_asks_for_less_than_the_qu
     cluster = silent()
     cluster.propose(batch(1, "x", "y"), write(2, "x", acks=2), write(3, "x", acks=3))
     cluster.ack(QUORUM, 2, 3)
-    assert {token: result.outcome for token, result in cluster.replies.items()} == {2: Outcome.ACCEPTED}
+    assert {call_id: result.outcome for call_id, result in cluster.replies.items()} == {2: Outcome.ACCEPTED}
     cluster.ack(QUORUM, 1)
     cluster.assert_committed(3)
 

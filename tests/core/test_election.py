@@ -7,11 +7,11 @@ import pytest
 
 from retinue.core.entries import Configuration, Image
 from retinue.core.events import (
-    CallerGone,
     CloseLinks,
     DiskLow,
     Effect,
     Event,
+    InboundLinkDown,
     LinkDown,
     LinkUp,
     OpenLinks,
@@ -20,7 +20,16 @@ from retinue.core.events import (
     Received,
     SnapshotArriving,
 )
-from retinue.core.messages import Fetch, HandedOver, HandOverRequest, Heartbeat, PreVote, PreVoteAnswer, Request, Seal
+from retinue.core.messages import (
+    Fetch,
+    Heartbeat,
+    PreVote,
+    PreVoteResponse,
+    Request,
+    Seal,
+    TransferReady,
+    TransferRequest,
+)
 from retinue.core.replica import Limits
 from tests.core.cluster import Cluster
 from tests.core.parts import (
@@ -163,9 +172,9 @@ def test_clients_are_not_sent_to_a_leader_that_is_silent_or_gone() -> None:
     assert node.node.heard_leader is None, "a third of the time after which it is replaced"
     node.hear(L, beat(0))
     assert node.node.heard_leader == L
-    node.step(CallerGone(F1))
+    node.step(InboundLinkDown(F1))
     assert node.node.heard_leader == L, "that was not the leader"
-    node.step(CallerGone(L))
+    node.step(InboundLinkDown(L))
     assert node.node.heard_leader is None
 
 
@@ -253,7 +262,7 @@ def asking(*linked: str, image: Image | None = None) -> Candidate:
 def support(node: Candidate, *senders: str, asked: int = 1, **fields: object) -> None:
     """These nodes support follower2 in the round `asked`, or say what `fields` have."""
     for sender in senders:
-        answer = PreVoteAnswer(asked, True, True, f"{sender}.1", 1, 0)
+        answer = PreVoteResponse(asked, True, True, f"{sender}.1", 1, 0)
         node.hear(sender, msgspec.structs.replace(answer, **fields))
 
 
@@ -329,7 +338,7 @@ def test_a_pending_configuration_may_raise_the_support_that_is_needed() -> None:
 
 def stance(node: Candidate, sender: str, *, node_id: str = "", configured: int = 0) -> bool:
     """Whether the node supports this one."""
-    [(to, answer)] = sent(node.hear(sender, PreVote(3, node_id or f"{sender}.1", configured)), PreVoteAnswer)
+    [(to, answer)] = sent(node.hear(sender, PreVote(3, node_id or f"{sender}.1", configured)), PreVoteResponse)
     assert (to, answer.round, answer.node_id) == (sender, 3, "follower2.1")
     return answer.willing
 
@@ -342,7 +351,7 @@ def test_a_node_supports_others_only_while_it_misses_a_leader_itself() -> None:
     assert stance(node, F1)
     node.hear(L, beat(0))
     assert not stance(node, F1)
-    node.step(CallerGone(L))
+    node.step(InboundLinkDown(L))
     assert stance(node, F1)
 
 
@@ -403,7 +412,7 @@ def test_a_disk_that_has_not_heard_of_its_admission_takes_part_in_an_election() 
 def test_a_node_in_quarantine_supports_nobody() -> None:
     node = member(member_image("follower2.1", quarantined=True))
     wait(node, 2000)
-    ((_, answer),) = sent(node.hear(F1, PreVote(1, "follower1.1", 0)), PreVoteAnswer)
+    ((_, answer),) = sent(node.hear(F1, PreVote(1, "follower1.1", 0)), PreVoteResponse)
     assert not answer.willing
 
 
@@ -450,8 +459,8 @@ def test_members_that_are_gone_too_are_passed_over() -> None:
 def test_a_node_that_lacks_much_goes_last() -> None:
     nodes = cluster(limits=msgspec.structs.replace(LIMITS, catch_up_batch=2))
     nodes.hold_appends(F1)
-    for token in range(3):
-        nodes.propose(write(token))
+    for call_id in range(3):
+        nodes.propose(write(call_id))
     nodes.advance(TICK_MS, 2)
     nodes.lose()
     nodes.stop(L)
@@ -462,7 +471,7 @@ def test_a_node_that_lacks_much_goes_last() -> None:
 def test_two_candidates_at_the_same_time_end_with_one_leader() -> None:
     nodes = cluster()
     nodes.stop(L)
-    nodes.hold(lambda sender, to, message: isinstance(message, PreVoteAnswer))
+    nodes.hold(lambda sender, to, message: isinstance(message, PreVoteResponse))
     nodes.advance(TICK_MS, 5)
     assert {F1, F2} <= have_asked(nodes)
     nodes.release()
@@ -605,7 +614,7 @@ def test_the_configured_leader_takes_the_leadership_back_once_after_a_start() ->
     assert leaders(nodes) == [F2]
 
 
-@pytest.mark.parametrize("kind", [HandOverRequest, HandedOver])
+@pytest.mark.parametrize("kind", [TransferRequest, TransferReady])
 def test_the_configured_leader_returns_although_a_message_is_lost(kind: type) -> None:
     nodes = returning()
     nodes.hold(lambda sender, to, message: isinstance(message, kind))
@@ -619,7 +628,7 @@ def test_the_configured_leader_returns_although_a_message_is_lost(kind: type) ->
 def failed_to_return() -> Cluster:
     """All requests of the configured leader's first attempt were lost."""
     nodes = returning()
-    nodes.hold(lambda sender, to, message: isinstance(message, HandOverRequest))
+    nodes.hold(lambda sender, to, message: isinstance(message, TransferRequest))
     nodes.advance(TICK_MS, 40)
     assert nodes.held
     assert (leaders(nodes), nodes[L].role) == ([F1], "follower")

@@ -124,14 +124,17 @@ def test_a_higher_epoch_ends_a_leadership() -> None:
 
 
 @pytest.mark.parametrize(
-    ("birth", "voter"), [("f2.2", True), ("", False), pytest.param("f2.1", False, id="meant for the disk before")]
+    ("first_node_id", "voter"),
+    [("f2.2", True), ("", False), pytest.param("f2.1", False, id="meant for the disk before")],
 )
-def test_a_blank_node_joins_the_cluster_that_seals_it_and_votes_only_if_born_into_it(birth: str, voter: bool) -> None:
+def test_a_blank_node_joins_the_cluster_that_seals_it_and_votes_only_if_born_into_it(
+    first_node_id: str, voter: bool
+) -> None:
     node = replica(F2, blank_image("f2.2"))
     assert hear(node, append(put(1, OWN))) == [], "it answers nothing but a seal"
     node.step(Started(True, "d"), 0.0)
     assert node.role == "candidate", "it wants to found a cluster"
-    effects = hear(node, Seal(OWN, "c", birth, True, 2))
+    effects = hear(node, Seal(OWN, "c", first_node_id, True, 2))
     assert only(effects, CloseLinks)
     (state,) = only(effects, SaveState)
     assert (state.hard.cluster_id, state.hard.voter, state.hard.promised) == ("c", voter, OWN)

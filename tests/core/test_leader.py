@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from retinue.core.entries import Change, Configuration, Kind, together
+from retinue.core.entries import Change, Configuration, Kind, merge_changes
 from retinue.core.events import (
     CloseLinks,
     ConfigureRequested,
@@ -67,9 +67,9 @@ def test_writes_that_waited_together_get_their_versions_in_one_transaction_and_o
 
 def test_after_a_burst_all_nodes_are_equal_without_further_traffic() -> None:
     cluster = Cluster()
-    for token in range(1, 30):
-        cluster.propose(write(token, f"key{token % 7}", str(token).encode()))
-    cluster.propose(Write(30, together([Change(Kind.PUT, "a", b"1"), Change(Kind.DELETE, "key1")]), 1e9))
+    for call_id in range(1, 30):
+        cluster.propose(write(call_id, f"key{call_id % 7}", str(call_id).encode()))
+    cluster.propose(Write(30, merge_changes([Change(Kind.PUT, "a", b"1"), Change(Kind.DELETE, "key1")]), 1e9))
     cluster.advance(100)
     cluster.assert_converged()
     assert {tuple(node.scan()) for node in cluster.nodes.values()} == {tuple(cluster[L].scan())}
@@ -81,7 +81,7 @@ def test_a_batch_takes_one_version_and_an_expiry_travels_with_its_value() -> Non
     cluster = silent()
     cluster.propose(Write(1, Change(Kind.PUT, "a", b"1", expires_ms=7), 1e9))
     changes = [Change(Kind.PUT, "b", b"2", expires_ms=9), Change(Kind.PUT, "c", b"3")]
-    cluster.propose(Write(2, together(changes), 1e9))
+    cluster.propose(Write(2, merge_changes(changes), 1e9))
     wanted = {"a": (1, b"1", 7), "b": (2, b"2", 9), "c": (2, b"3", 0)}
     local = {key: row for key in wanted if (row := cluster[L].read_local(key)) is not None}
     cluster.release()
@@ -166,9 +166,9 @@ def test_a_write_is_refused_before_it_has_a_version_when_too_few_followers_can_b
     cluster.assert_committed(1)
     cluster.stop(F3)
     cluster.propose(write(3))
-    for token, required in ((2, 4), (3, 3)):
-        cluster.assert_refused(token, Reason.NO_QUORUM)
-        assert cluster.result(token).required == required
+    for call_id, required in ((2, 4), (3, 3)):
+        cluster.assert_refused(call_id, Reason.NO_QUORUM)
+        assert cluster.result(call_id).required == required
     assert cluster[L].log.last == 1
 
 

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from retinue.core.quorum import copies_needed, next_epoch, owner_of, promises_needed
+from retinue.core.quorum import next_epoch, owner_of, promises_needed, replicas_needed
 
 
 @pytest.mark.parametrize(("nodes", "quorum"), [(nodes, quorum) for nodes in range(1, 8) for quorum in range(nodes)])
@@ -16,7 +16,7 @@ def test_every_set_of_promises_meets_every_set_of_copies_and_one_promise_fewer_w
     nodes: int, quorum: int
 ) -> None:
     needed = promises_needed(nodes, quorum)
-    copies = [set(c) for c in combinations(range(nodes), copies_needed(quorum))]
+    copies = [set(c) for c in combinations(range(nodes), replicas_needed(quorum))]
     promises, fewer = ([set(p) for p in combinations(range(nodes), count)] for count in (needed, needed - 1))
     assert promises
     assert all(c & p for c in copies for p in promises)

@@ -67,8 +67,8 @@ def test_followers_stay_ready_while_the_leadership_moves() -> None:
 def test_a_follower_that_has_missed_more_than_a_range_is_not_ready() -> None:
     nodes = filled()
     nodes.hold_appends(F2, F5)
-    for token, follower, expected in ((20, F2, []), (30, F5, [F5])):
-        nodes.propose(*map(write, range(token, token + 4)))
+    for call_id, follower, expected in ((20, F2, []), (30, F5, [F5])):
+        nodes.propose(*map(write, range(call_id, call_id + 4)))
         nodes.relink(L, follower)
         nodes.advance(100)
         assert unready(nodes) == expected

@@ -237,8 +237,8 @@ def test_only_learners_that_agree_are_admitted() -> None:
 def forget_what_is_trusted(cluster: Cluster, *forgetful: str) -> None:
     """The trusted prefix is saved now and then: a node may crash before that."""
     for name in forgetful:
-        disk, founding = cluster.disks[name], Configuration(cluster.write_quorum)
-        disk.hard = msgspec.structs.replace(disk.hard, trusted=0, chain=0, configuration=founding)
+        disk, is_bootstrapping = cluster.disks[name], Configuration(cluster.write_quorum)
+        disk.hard = msgspec.structs.replace(disk.hard, trusted=0, chain=0, configuration=is_bootstrapping)
 
 
 def test_a_leader_that_knows_less_counts_a_follower_by_what_that_follower_trusts() -> None:
@@ -317,7 +317,7 @@ def test_a_follower_that_trusts_something_else_goes_into_quarantine() -> None:
     cluster = Cluster(founded=False)
     other = put(1, 1, value=b"other")
     for name, disk in cluster.disks.items():
-        hard = member_image(disk.hard.node_id, founder=name == L).hard
+        hard = member_image(disk.hard.node_id, bootstrapped=name == L).hard
         disk.hard = hard if name != F5 else msgspec.structs.replace(hard, trusted=1, chain=other.checksum())
         disk.log[1] = other if name == F5 else put(1, 1)
         disk.epochs = {1: 1}
@@ -508,17 +508,17 @@ def replaced(*names: str) -> Cluster:
     return cluster
 
 
-def accept_loss(cluster: Cluster, name: str, token: int = 7) -> None:
+def accept_loss(cluster: Cluster, name: str, call_id: int = 7) -> None:
     """Promote a node with an accepted loss, and wait for its deadline."""
-    cluster.promote(name, token, accept_loss=True, within=1000)
+    cluster.promote(name, call_id, accept_loss=True, within=1000)
     cluster.advance(500, times=10)
 
 
-def assert_works(cluster: Cluster, leader: str, token: int = 50) -> None:
+def assert_works(cluster: Cluster, leader: str, call_id: int = 50) -> None:
     """Nothing was lost, writes commit, and all nodes may vote and are equal."""
     assert cluster.value(leader) == b"old"
-    cluster.propose(write(token, "new"), to=leader)
-    cluster.assert_committed(token)
+    cluster.propose(write(call_id, "new"), to=leader)
+    cluster.assert_committed(call_id)
     cluster.advance(2000, times=4)
     cluster.assert_converged()
     assert all(node.may_vote for node in cluster.nodes.values())

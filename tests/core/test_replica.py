@@ -71,13 +71,13 @@ def test_a_hard_state_that_was_saved_does_not_change_afterwards() -> None:
     hard = cluster.disks[L].hard
     cluster.start(F3)
     cluster.run()
-    assert F3 not in hard.births
-    assert F3 in cluster.disks[L].hard.births
+    assert F3 not in hard.first_node_ids
+    assert F3 in cluster.disks[L].hard.first_node_ids
 
 
 def test_the_log_is_dropped_with_the_floor_that_belongs_to_it() -> None:
     cluster = Cluster(0, 0, Limits(retention=1, log_bytes=0))
-    cluster.propose(*(write(token) for token in range(1, 8)))
+    cluster.propose(*(write(call_id) for call_id in range(1, 8)))
     effects = cluster.step(L, Tick())
     assert only(effects, DropLog) == [DropLog(7)]
     assert only(effects, SaveState)[0].hard.floor == 7
@@ -175,12 +175,12 @@ def test_a_deletion_is_shown_as_committed_once_it_is() -> None:
 # --- sessions ---
 
 
-def session(token: int, version: int, *, epoch: int = 1, key: str = "k", deadline: float = 1e9) -> SessionRead:
-    return SessionRead(token, key, epoch, version, deadline)
+def session(call_id: int, version: int, *, epoch: int = 1, key: str = "k", deadline: float = 1e9) -> SessionRead:
+    return SessionRead(call_id, key, epoch, version, deadline)
 
 
-def found(cluster: Cluster, token: int) -> tuple[int, bytes] | None:
-    result = cluster.read(token)
+def found(cluster: Cluster, call_id: int) -> tuple[int, bytes] | None:
+    result = cluster.read(call_id)
     assert result.reason is Reason.OK
     return None if result.row is None else (result.row.version, result.row.value)
 
@@ -291,14 +291,14 @@ def test_a_session_read_on_a_new_leader_waits_for_the_recovery_barrier() -> None
 
 def test_a_history_with_three_leaders_ends_equal_everywhere() -> None:
     cluster = Cluster(limits=Limits(retention=3, log_bytes=200, catch_up_batch=2))
-    token, leader = 100, L
+    call_id, leader = 100, L
     for turn, promoted in enumerate((F3, L, F5)):
         for number in range(4):
-            token += 1
-            cluster.propose(write(token, f"k{number}", str(token).encode(), request_id=f"r{token}"), to=leader)
+            call_id += 1
+            cluster.propose(write(call_id, f"k{number}", str(call_id).encode(), request_id=f"r{call_id}"), to=leader)
         cluster.hold_appends(NAMES[turn + 1])
-        token += 1
-        cluster.propose(write(token, "k0"), to=leader)
+        call_id += 1
+        cluster.propose(write(call_id, "k0"), to=leader)
         cluster.lose()
         cluster.promote(promoted, turn)
         cluster.assert_committed(turn)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from retinue.core.entries import Change, Kind, Row, encode_batch, together
+from retinue.core.entries import Change, Kind, Row, encode_batch, merge_changes
 from retinue.core.table import Table
 
 keys, numbers = st.sampled_from("abc"), st.integers(0, 2**53 - 1)
@@ -20,7 +20,7 @@ def test_a_table_has_what_was_written_and_a_copy_stays_as_it_was(entries: list[t
     expected: dict[str, Row] = {}
     for version, epoch, changes in entries:
         copy = table.copy()
-        table.apply(together(changes).at(version, epoch))
+        table.apply(merge_changes(changes).at(version, epoch))
         assert copy == expected
         for change in changes:
             expected[change.key] = Row(version, epoch, change.value, change.encoding, change.expires_ms)

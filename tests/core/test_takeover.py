@@ -674,8 +674,8 @@ def missed_epochs(followers: int, write_quorum: int, *stale: str) -> Cluster:
     """These nodes were down while the leadership moved many times; now the leader is down."""
     cluster = Cluster(followers, write_quorum)
     cluster.stop(*stale)
-    for token in range(10, 16):
-        cluster.promote(L if token % 2 else F1, token)
+    for call_id in range(10, 16):
+        cluster.promote(L if call_id % 2 else F1, call_id)
         cluster.advance(100, 3)
     assert cluster[L].role == "leader"
     cluster.stop(L)
@@ -693,9 +693,9 @@ def test_a_node_that_needs_no_other_promise_learns_the_latest_epoch_before_it_le
 
 def test_a_node_that_was_rejected_goes_above_that_epoch_the_next_time() -> None:
     cluster = missed_epochs(4, 3, F2, F3)
-    for token in (70, 71):
+    for call_id in (70, 71):
         cluster.hold(lambda sender, to, message: isinstance(message, LinkUp) and sender != F3)
-        cluster.promote(F2, token)
+        cluster.promote(F2, call_id)
         cluster.release()
     cluster.advance(100)
     assert (cluster[F2].role, cluster[F1].leader) == ("leader", F2)
@@ -704,7 +704,7 @@ def test_a_node_that_was_rejected_goes_above_that_epoch_the_next_time() -> None:
 # --- founding a cluster ---
 
 
-def founder(*linked: str) -> Candidate:
+def bootstrapped(*linked: str) -> Candidate:
     """A blank leader, and the blank nodes that it can ask."""
     node = Candidate(L, blank_image("leader.1"))
     node.start()
@@ -713,17 +713,22 @@ def founder(*linked: str) -> Candidate:
 
 
 def test_a_cluster_is_founded_at_once_when_all_nodes_are_there() -> None:
-    node = founder(F1, F2, F3, F4)
+    node = bootstrapped(F1, F2, F3, F4)
     assert node.node.cluster_id == ""
     effects = node.link(F5, promised=0, cluster_id="")
     (state,) = only(effects, SaveState)
-    assert (state.hard.cluster_id, state.hard.founder, state.hard.voter, state.hard.promised) == ("c", True, True, 1)
-    assert state.hard.births == {name: f"{name}.1" for name in FOLLOWERS}
-    assert {to: message.birth for to, message in sent(effects, Seal)} == state.hard.births
+    assert (state.hard.cluster_id, state.hard.bootstrapped, state.hard.voter, state.hard.promised) == (
+        "c",
+        True,
+        True,
+        1,
+    )
+    assert state.hard.first_node_ids == {name: f"{name}.1" for name in FOLLOWERS}
+    assert {to: message.first_node_id for to, message in sent(effects, Seal)} == state.hard.first_node_ids
 
 
 def test_a_cluster_is_founded_by_enough_blank_nodes_after_waiting_for_the_others() -> None:
-    node = founder(F1, F2, F3)
+    node = bootstrapped(F1, F2, F3)
     node.tick(2999)
     assert node.node.promised == 0
     node.tick(3000)
@@ -731,14 +736,14 @@ def test_a_cluster_is_founded_by_enough_blank_nodes_after_waiting_for_the_others
     node.answer(F1)
     node.answer(F2)
     assert node.node.serving
-    told = founder(F1, F2, F3)
+    told = bootstrapped(F1, F2, F3)
     told.promote()
     assert told.node.cluster_id == "c", "a person need not wait"
 
 
 def test_fewer_blank_nodes_than_a_write_needs_found_nothing_however_long_they_wait() -> None:
     """Enough to take over with, at this write quorum; but the others may hold the data of an earlier cluster."""
-    node = founder(F1, F2)
+    node = bootstrapped(F1, F2)
     node.tick(1e6)
     assert (node.role, node.node.cluster_id) == ("candidate", "")
     assert node.node.takeover is not None
@@ -766,7 +771,7 @@ def test_no_second_cluster_is_founded_by_four_new_disks_if_a_write_survives_thei
 
 
 def test_a_person_can_found_a_cluster_without_the_others_but_not_beside_another_cluster() -> None:
-    node = founder()
+    node = bootstrapped()
     node.promote()
     assert outcome(node.tick(5000)) == (Outcome.NOT_WRITTEN, Reason.TOO_FEW_NODES)
     assert node.role == "candidate", "it goes on waiting"
@@ -774,7 +779,7 @@ def test_a_person_can_found_a_cluster_without_the_others_but_not_beside_another_
     node.tick(6000)
     node.tick(7000)
     assert (node.node.serving, node.node.cluster_id) == (True, "c")
-    second = founder()
+    second = bootstrapped()
     second.promote(accept_loss=True)
     assert outcome(second.link(F1, promised=1, cluster_id="old")) == (Outcome.NOT_WRITTEN, Reason.NOT_LEADER)
     assert (second.role, second.node.cluster_id) == ("follower", "")
@@ -782,14 +787,14 @@ def test_a_person_can_found_a_cluster_without_the_others_but_not_beside_another_
 
 def test_a_blank_node_is_born_a_voter_once_under_each_name_that_the_configuration_does_not_know() -> None:
     known = Configuration(3, {F1: "follower1.1"})
-    for image, births in (
-        (member_image("leader.1", founder=True, births={F1: "follower1.0"}), {F1: "", F2: "follower2.1"}),
-        (member_image("leader.1", founder=True, configuration=known), {F1: "", F2: "follower2.1"}),
-        (member_image("leader.1", founder=False, configuration=known), {F1: "", F2: ""}),
+    for image, first_node_ids in (
+        (member_image("leader.1", bootstrapped=True, first_node_ids={F1: "follower1.0"}), {F1: "", F2: "follower2.1"}),
+        (member_image("leader.1", bootstrapped=True, configuration=known), {F1: "", F2: "follower2.1"}),
+        (member_image("leader.1", bootstrapped=False, configuration=known), {F1: "", F2: ""}),
     ):
         node = Candidate(L, image)
         node.start()
-        assert {to: message.birth for to, message in sent(node.link(F1, F2), Seal)} == births
+        assert {to: message.first_node_id for to, message in sent(node.link(F1, F2), Seal)} == first_node_ids
 
 
 # --- a leader that comes back ---

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from retinue.core.events import LinkUp, Outcome, Reason
-from retinue.core.messages import HandedOver
+from retinue.core.messages import TransferReady
 from retinue.core.replica import Limits
 from tests.core.cluster import Cluster
 from tests.core.parts import F1, F2, FOLLOWERS, L, write
@@ -50,7 +50,7 @@ def test_a_leader_without_pending_writes_hands_over_at_once() -> None:
     nodes = cluster()
     nodes.promote(F1)
     nodes.assert_committed(70)
-    assert any(isinstance(message, HandedOver) for _, _, message in nodes.delivered)
+    assert any(isinstance(message, TransferReady) for _, _, message in nodes.delivered)
 
 
 def test_the_heir_waits_for_its_link_to_the_leader() -> None:
@@ -61,14 +61,14 @@ def test_the_heir_waits_for_its_link_to_the_leader() -> None:
     assert (nodes[F1].role, nodes[F1].promised) == ("candidate", 1)
     nodes.release()
     assert nodes[F1].role == "leader"
-    assert any(isinstance(message, HandedOver) for _, _, message in nodes.delivered)
+    assert any(isinstance(message, TransferReady) for _, _, message in nodes.delivered)
 
 
 def test_an_answer_to_an_earlier_attempt_does_not_count() -> None:
     nodes = cluster()
     nodes.hold(lambda sender, to, message: isinstance(message, LinkUp))
     nodes.promote(F1)
-    nodes.send(L, F1, HandedOver(1))
+    nodes.send(L, F1, TransferReady(1))
     nodes.run()
     assert nodes[F1].promised == 1
 
@@ -119,7 +119,7 @@ def test_no_more_writes_are_held_back_than_may_be_pending() -> None:
 @pytest.mark.parametrize(("ticks", "notices"), [(0, True), (20, False)])
 def test_the_leader_goes_on_if_its_heir_does_not_take_over(ticks: int, notices: bool) -> None:
     nodes = cluster()
-    nodes.hold(lambda sender, to, message: isinstance(message, HandedOver))
+    nodes.hold(lambda sender, to, message: isinstance(message, TransferReady))
     nodes.promote(F1)
     nodes.propose(write(1))
     assert not nodes.replies
@@ -137,7 +137,7 @@ def test_the_leader_goes_on_if_its_heir_does_not_take_over(ticks: int, notices: 
 
 def test_a_leader_hands_over_to_one_node_at_a_time() -> None:
     nodes = handing_over()
-    nodes.promote(F2, token=71)
+    nodes.promote(F2, call_id=71)
     nodes.release()
     assert [name for name in nodes.names if nodes[name].role == "leader"] == [F1]
     nodes.assert_committed(70)

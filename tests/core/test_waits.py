@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from retinue.core.entries import Change, Kind, together
+from retinue.core.entries import Change, Kind, merge_changes
 from retinue.core.events import DiskLow, LinkDown, LinkUp, Outcome, ReadResult, Reason, Received, StrongRead, Write
 from retinue.core.messages import Confirm, Confirmed
 from tests.core.cluster import Cluster, silent
@@ -72,7 +72,7 @@ def test_a_committed_write_that_waits_for_more_is_committed_at_the_deadline() ->
 def test_each_request_is_answered_at_its_own_deadline() -> None:
     cluster, deadlines = silent(), {1: 101, 2: 149, 3: 125, 4: 10, 5: 1e9}
     cluster.propose(
-        *(write(token, request_id="x" * (token < 3), deadline=deadline) for token, deadline in deadlines.items())
+        *(write(call_id, request_id="x" * (call_id < 3), deadline=deadline) for call_id, deadline in deadlines.items())
     )
     answered: dict[int, float] = {}
     for _ in range(30):
@@ -122,7 +122,7 @@ def test_a_retry_is_answered_even_when_a_new_write_would_be_refused() -> None:
 @pytest.mark.parametrize("batch", [True, False])
 def test_a_retry_is_recognised_by_a_later_leader_and_after_a_restart(batch: bool) -> None:
     cluster = Cluster()
-    change = together([Change(Kind.PUT, "a", b"1"), Change(Kind.PUT, "b", b"2")][: 2 if batch else 1])
+    change = merge_changes([Change(Kind.PUT, "a", b"1"), Change(Kind.PUT, "b", b"2")][: 2 if batch else 1])
     cluster.propose(Write(1, change, 1e9, request_id="x"))
     cluster.advance(2000)
     cluster.stop(L)
@@ -130,8 +130,8 @@ def test_a_retry_is_recognised_by_a_later_leader_and_after_a_restart(batch: bool
     cluster.propose(Write(2, change, 1e9, request_id="x"), to=F2)
     cluster.restart(F2)
     cluster.propose(Write(3, change, 1e9, request_id="x"), to=F2)
-    for token in (2, 3):
-        assert (cluster.result(token).version, cluster.result(token).replayed) == (1, True)
+    for call_id in (2, 3):
+        assert (cluster.result(call_id).version, cluster.result(call_id).replayed) == (1, True)
     assert cluster[F2].log.last == 1
 
 
@@ -146,8 +146,10 @@ def quiet() -> Cluster:
     return cluster
 
 
-def ask(cluster: Cluster, token: int, key: str = "k", deadline: float = 1e9, to: str = L) -> list[tuple[str, Confirm]]:
-    effects = cluster.step(to, StrongRead(token, key, deadline))
+def ask(
+    cluster: Cluster, call_id: int, key: str = "k", deadline: float = 1e9, to: str = L
+) -> list[tuple[str, Confirm]]:
+    effects = cluster.step(to, StrongRead(call_id, key, deadline))
     cluster.run()
     return sent(effects, Confirm)
 
@@ -157,9 +159,9 @@ def confirm(cluster: Cluster, number: int, *followers: str, epoch: int = 1) -> N
         cluster.step(L, Received(follower, Confirmed(epoch, number)))
 
 
-def shown(cluster: Cluster, token: int) -> bytes | None:
-    assert cluster.read(token).reason is Reason.OK
-    return value(cluster.read(token).row)
+def shown(cluster: Cluster, call_id: int) -> bytes | None:
+    assert cluster.read(call_id).reason is Reason.OK
+    return value(cluster.read(call_id).row)
 
 
 def test_a_strong_read_takes_its_value_at_arrival_and_is_answered_when_k_followers_have_confirmed() -> None:

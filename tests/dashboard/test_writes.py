@@ -9,7 +9,7 @@ from contextlib import closing
 import msgspec
 import pytest
 
-from retinue.client.pool import Servers
+from retinue.client.pool import Pools
 from retinue.dashboard.nodes import Nodes
 from retinue.dashboard.pictures import PICTURES
 from retinue.dashboard.writes import Writes
@@ -74,7 +74,7 @@ def test_events_have_the_shapes_that_nodes_tell(live: Live) -> None:
 
 @in_loop
 async def test_writes_may_be_answered_while_a_new_leader_is_asked(live: Live) -> None:
-    with closing(Servers("")) as servers:
+    with closing(Pools("")) as servers:
         nodes = Nodes(servers, {"leader": live.cluster.url("leader")})
         while nodes.leader is None:
             await nodes.look()

@@ -46,7 +46,7 @@ def test_a_follower_answers_to_probes(cluster: Cluster) -> None:
     assert follower("GET", "/replica?max_lag_ms=0").status == 503
     answer = follower("GET", "/leader")
     assert answer.status == 503
-    assert answer.json()["leader"] == cluster.leader.door.url
+    assert answer.json()["leader"] == cluster.leader.http.url
     assert follower("GET", "/ping").json() == {"role": "follower", "status": "ok"}
     assert follower("GET", "/readyz").json()["role"] == "follower"
 
@@ -55,7 +55,7 @@ def test_status_and_config(cluster: Cluster) -> None:
     status = cluster.leader("GET", "/status").json()
     assert [follower["name"] for follower in status["followers"]] == ["follower1", "follower2"]
     config = cluster.leader("GET", "/config").json()
-    assert config["port"] == cluster.leader.door.port
+    assert config["port"] == cluster.leader.http.port
     assert (config["write_quorum"], config["role"]) == (2, "leader")
     assert len(config["followers"]) == 2
 

@@ -193,7 +193,7 @@ def test_any_bytes_as_a_body(alone: Served, body: bytes) -> None:
 @given(st.text(alphabet=st.characters(min_codepoint=0x21, max_codepoint=0x7E), max_size=60))
 @settings(max_examples=100, suppress_health_check=[HealthCheck.function_scoped_fixture], deadline=None)
 def test_any_address(alone: Served, address: str) -> None:
-    client = Client(alone.door.port)
+    client = Client(alone.http.port)
     answer = client("GET", "/" + address)
     client.close()
     assert answer.status < 500

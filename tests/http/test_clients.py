@@ -112,7 +112,7 @@ def ask(served: Served, request: bytes, *, times: int = 1, pieces: int = 1) -> l
     """Status and body of the answers to `request`, sent several times on one connection, each time in pieces."""
     answers = []
     size = -(-len(request) // pieces)
-    with socket.create_connection(("127.0.0.1", served.door.port), timeout=20) as raw:
+    with socket.create_connection(("127.0.0.1", served.http.port), timeout=20) as raw:
         raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         for _ in range(times):
             for start in range(0, len(request), size):
@@ -165,7 +165,7 @@ def test_requests_of_all_sorts_one_behind_the_other(behind_proxies: Served, seed
     requests = [chance.choice([chance.choice(recorded), own]) for own in numbered]
     last = b"GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
     data = b"".join([*requests, last])
-    with socket.create_connection(("127.0.0.1", behind_proxies.door.port), timeout=20) as raw:
+    with socket.create_connection(("127.0.0.1", behind_proxies.http.port), timeout=20) as raw:
         raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         while data:
             size = chance.choice([1, 30, 500, len(data)])
@@ -188,8 +188,8 @@ def test_load_balancers_tell_the_nodes_apart_by_any_method(cluster: Cluster, met
 
 def test_load_balancers_get_an_answer_when_there_are_too_many_connections(host: Host) -> None:
     served = lone_leader(host, max_connections=1)
-    with socket.create_connection(("127.0.0.1", served.door.port)):
-        wait_until(lambda: len(served.door.connections) == 2)
+    with socket.create_connection(("127.0.0.1", served.http.port)):
+        wait_until(lambda: len(served.http.connections) == 2)
         for client in ("HAProxy httpchk", "HAProxy httpchk /leader", "HAProxy httpchk GET /leader"):
             assert 200 <= ask(served, PROBES[client])[0][0] < 400, client
     host.stop(served)

@@ -84,7 +84,7 @@ def test_followers_refuse_writes_in_every_dialect(cluster: Cluster) -> None:
         answer = follower(method, path, sent)
         assert answer.status == 403, (method, path)
         problem = answer.json()
-        assert problem["leader"] == cluster.leader.door.url
+        assert problem["leader"] == cluster.leader.http.url
         assert (problem["outcome"], problem["acks"]) == ("not_written", 0)
 
 

@@ -30,7 +30,7 @@ GET = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n"
 
 @contextlib.contextmanager
 def connected(served: Served) -> Iterator[socket.socket]:
-    with socket.create_connection(("127.0.0.1", served.door.port), timeout=20) as raw:
+    with socket.create_connection(("127.0.0.1", served.http.port), timeout=20) as raw:
         yield raw
 
 
@@ -63,8 +63,8 @@ def values_stored(served: Served, host: Host, pieces: list[bytes]) -> list[bytes
 
     with connected(served) as raw:
         own = raw.getsockname()
-        wait_until(lambda: any(each.client == own for each in list(served.door.connections)))
-        host.run(give(next(each for each in list(served.door.connections) if each.client == own)))
+        wait_until(lambda: any(each.client == own for each in list(served.http.connections)))
+        host.run(give(next(each for each in list(served.http.connections) if each.client == own)))
         raw.shutdown(socket.SHUT_WR)
         return [json.loads(value).encode() for value in re.findall(rb'"value":("[^"]*")', read_all(raw))]
 
@@ -185,7 +185,7 @@ def test_quiet_connections_are_closed(start_leader: StartLeader) -> None:
     with connected(served) as raw:
         raw.sendall(GET + b"\r\n")
         assert read_all(raw).startswith(b"HTTP/1.1 200 OK")
-    wait_until(lambda: not served.door.connections)
+    wait_until(lambda: not served.http.connections)
 
 
 class HurriedLoop(asyncio.SelectorEventLoop):
@@ -207,13 +207,13 @@ def test_a_connection_may_rest_for_two_minutes_between_requests() -> None:
     loop = HurriedLoop()
     with contextlib.closing(Host(loop)) as host:
         served = lone_leader(host)
-        (kept,) = served.door.connections
+        (kept,) = served.http.connections
         for _ in range(2):
             assert served("GET", "/livez").status == 200
             host.run(loop.pass_time(119))
-            assert served.door.connections == {kept}
+            assert served.http.connections == {kept}
         host.run(loop.pass_time(2))
-        assert not served.door.connections
+        assert not served.http.connections
 
 
 def test_bodies_are_refused_before_they_are_read(alone: Served) -> None:
@@ -334,22 +334,22 @@ def test_an_absolute_address(alone: Served) -> None:
 
 
 def test_a_body_that_breaks_off_changes_nothing(alone: Served) -> None:
-    before, held = alone.last_version, len(alone.door.connections)
+    before, held = alone.last_version, len(alone.http.connections)
     with connected(alone) as raw:
         raw.sendall(HEAD + b"Content-Length: 10\r\n\r\nabc")
-        wait_until(lambda: len(alone.door.connections) > held)
-    wait_until(lambda: len(alone.door.connections) == held)
+        wait_until(lambda: len(alone.http.connections) > held)
+    wait_until(lambda: len(alone.http.connections) == held)
     assert alone.last_version == before
 
 
 def test_too_many_connections(start_leader: StartLeader) -> None:
     served = start_leader(max_connections=3)
     served.client.close()
-    wait_until(lambda: not served.door.connections)
+    wait_until(lambda: not served.http.connections)
     with contextlib.ExitStack() as stack:
         for _ in range(3):
             stack.enter_context(connected(served))
-        wait_until(lambda: len(served.door.connections) == 3)
+        wait_until(lambda: len(served.http.connections) == 3)
         with connected(served) as raw:
             raw.sendall(HEAD + b"Content-Length: 1\r\n\r\na")
             answer = read_all(raw)
@@ -360,7 +360,7 @@ def test_too_many_connections(start_leader: StartLeader) -> None:
             assert status_of(read_all(raw)) == 200
         for _ in range(60):
             stack.enter_context(connected(served))
-        wait_until(lambda: len(served.door.connections) == 35)
+        wait_until(lambda: len(served.http.connections) == 35)
     assert served("GET", "/health").status == 200
 
 
@@ -370,8 +370,8 @@ def test_idle_connections_leave_room_for_health_checks(start_leader: StartLeader
     with contextlib.ExitStack() as stack:
         for _ in range(50):
             stack.enter_context(connected(served))
-        wait_until(lambda: len(served.door.connections) > 3)
-        wait_until(lambda: len(served.door.connections) <= 3)
+        wait_until(lambda: len(served.http.connections) > 3)
+        wait_until(lambda: len(served.http.connections) <= 3)
         assert served("GET", "/health").status == 200
 
 
@@ -379,14 +379,14 @@ def test_too_many_bytes_in_bodies(start_leader: StartLeader) -> None:
     served = start_leader(max_pending_bytes=200_000)
     with connected(served) as raw:
         raw.sendall(HEAD + b"Content-Length: 190000\r\n\r\n" + b"a" * 150_000)
-        wait_until(lambda: served.door.app.held_bytes > 100_000)
+        wait_until(lambda: served.http.app.held_bytes > 100_000)
         answer = served("PUT", "/kv/a", b"a" * 100_000)
         assert (answer.status, answer.headers["Retry-After"]) == (429, "1")
         assert served("GET", "/health").status == 200
         assert served("PUT", "/kv/a", b"a").status == 200
         raw.sendall(b"a" * 40_000)
         assert status_of(raw.recv(65_536)) == 200
-    wait_until(lambda: served.door.app.held_bytes == 0)
+    wait_until(lambda: served.http.app.held_bytes == 0)
 
 
 def test_a_client_that_does_not_read_is_dropped(start_leader: StartLeader) -> None:
@@ -397,8 +397,8 @@ def test_a_client_that_does_not_read_is_dropped(start_leader: StartLeader) -> No
     with connected(served) as raw:
         raw.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         raw.sendall(b"GET /dump HTTP/1.1\r\nHost: localhost\r\n\r\n")
-        wait_until(lambda: len(served.door.connections) > 0)
-        wait_until(lambda: not served.door.connections)
+        wait_until(lambda: len(served.http.connections) > 0)
+        wait_until(lambda: not served.http.connections)
 
 
 class JumpingLoop(asyncio.SelectorEventLoop):
@@ -424,7 +424,7 @@ def test_a_client_that_reads_for_longer_than_the_limit_gets_everything():
             raw.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65_536)
             raw.sendall(b"GET /kv/large HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
             received = bytearray(raw.recv(65_536))
-            (connection,) = (each for each in list(served.door.connections) if each.client == raw.getsockname())
+            (connection,) = (each for each in list(served.http.connections) if each.client == raw.getsockname())
 
             async def unsent():
                 return connection.transport.get_write_buffer_size()
@@ -450,8 +450,8 @@ def test_a_client_that_pipelines_and_does_not_read_is_dropped_without_a_fault(
     with connected(served) as raw:
         raw.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         raw.sendall(b"GET /kv/large HTTP/1.1\r\nHost: localhost\r\nX-Way: long\r\n\r\n" * 12)
-        wait_until(lambda: len(served.door.connections) > 0)
-        wait_until(lambda: not served.door.connections)
+        wait_until(lambda: len(served.http.connections) > 0)
+        wait_until(lambda: not served.http.connections)
     assert caplog.records == []
 
 
@@ -461,11 +461,11 @@ def test_requests_behind_an_answer_that_nobody_reads_cost_little(host: Host, sta
     served = start_leader(value_limit_bytes=size, max_pending_bytes=4 * size)
     served("PUT", "/kv/large", b"a" * size)
     served.client.close()
-    wait_until(lambda: not served.door.connections)
+    wait_until(lambda: not served.http.connections)
     with connected(served) as raw:
         raw.sendall(b"GET /kv/large HTTP/1.1\r\nHost: localhost\r\n\r\n")
-        wait_until(lambda: any(each.flow.write_paused for each in list(served.door.connections)))
-        (connection,) = served.door.connections
+        wait_until(lambda: any(each.flow.write_paused for each in list(served.http.connections)))
+        (connection,) = served.http.connections
         tracemalloc.start()
         raw.sendall(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n" * 10_000)
         wait_until(lambda: connection.flow.read_paused)
@@ -509,8 +509,8 @@ def test_a_stop_does_not_wait_for_a_body_for_ever_and_is_no_fault(
     served = start_leader()
     with connected(served) as raw:
         raw.sendall(HEAD + b"Content-Length: 10\r\n\r\nhalf")
-        wait_until(lambda: served.door.app.held_bytes == 4)
-        host.run(served.door.stop())
+        wait_until(lambda: served.http.app.held_bytes == 4)
+        host.run(served.http.stop())
         assert read_all(raw) == b""
     assert caplog.records == []
 
@@ -527,7 +527,7 @@ def test_unread_answers_have_a_limit(start_leader: StartLeader) -> None:
             clients.append(stack.enter_context(connected(served)))
             clients[-1].sendall(b"GET /kv/large HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
             assert clients[-1].recv(1, socket.MSG_PEEK)
-        wait_until(lambda: len(served.door.connections) < 8)
+        wait_until(lambda: len(served.http.connections) < 8)
         assert len(read_all(clients[-1])) > size
         assert len(read_all(clients[0])) < size
 

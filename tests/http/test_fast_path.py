@@ -7,7 +7,7 @@ import asyncio
 import pytest
 from starlette.responses import Response
 
-from retinue.http import HttpDoor
+from retinue.http import HttpServer
 from retinue.http.fast_path import FIRST_LINE, FastPathError, plain_headers
 from retinue.http.routes import HttpRoute
 from retinue.settings import Settings
@@ -70,7 +70,7 @@ async def awaits_a_future(request):
 
 @pytest.mark.parametrize(("handler", "status"), [(sleeps_zero, 500), (uses_a_timeout, 500), (awaits_a_future, 200)])
 def test_a_handler_that_needs_a_task_fails_with_the_rule(host, alone, caplog, handler, status):
-    server = HttpDoor(alone.node, Settings(port=0), (HttpRoute("GET", "/kv/{key}", Role.READ, handler),))
+    server = HttpServer(alone.node, Settings(port=0), (HttpRoute("GET", "/kv/{key}", Role.READ, handler),))
     host.run(server.start())
     client = Client(server.port)
     try:

@@ -23,7 +23,7 @@ from retinue.live.traces import MINE_PER_TICK
 from tests.serving import PEER_SECRET, Cluster, EventReader, Host, Secured, Served, StartLeader, event_stream
 from tests.waiting import wait_until
 
-Told = TypeVar("Told", HelloEvent, TickEvent, WriteEvent, NoteEvent)
+WatchUpdate = TypeVar("Told", HelloEvent, TickEvent, WriteEvent, NoteEvent)
 decode: Callable[[str], LiveEvent] = msgspec.json.Decoder(LiveEvent).decode
 
 
@@ -33,7 +33,7 @@ class Viewer:
     def __init__(self, reader: EventReader) -> None:
         self.block = reader.block
 
-    def next(self, kind: type[Told], when: Callable[[Told], bool] = lambda _: True) -> Told:
+    def next(self, kind: type[WatchUpdate], when: Callable[[WatchUpdate], bool] = lambda _: True) -> WatchUpdate:
         """The next event of this kind for which `when` is true; others are passed over."""
         while True:
             block = self.block()
@@ -236,14 +236,14 @@ def test_a_viewer_that_does_not_read_is_dropped(start_leader: StartLeader) -> No
         deaf.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1024)
         deaf.connect(("127.0.0.1", leader.client.port))
         deaf.sendall(b"GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n")
-        wait_until(lambda: len(leader.door.app.feed._viewers) == 2)
+        wait_until(lambda: len(leader.http.app.feed._viewers) == 2)
         told_bytes = 0
-        while len(leader.door.app.feed._viewers) == 2 and told_bytes < 20 * UNREAD_LIMIT_BYTES:
+        while len(leader.http.app.feed._viewers) == 2 and told_bytes < 20 * UNREAD_LIMIT_BYTES:
             for _ in range(MINE_PER_TICK):
                 paint(leader, "x" * 1000, 1)
                 told_bytes += 1000
             viewer.next(TickEvent)
-        assert len(leader.door.app.feed._viewers) == 1
+        assert len(leader.http.app.feed._viewers) == 1
         viewer.next(TickEvent)
 
 
@@ -266,7 +266,7 @@ def test_another_web_page_takes_no_place_of_a_viewer(alone: Served) -> None:
 def test_a_node_that_stops_ends_its_events(host: Host, start_leader: StartLeader) -> None:
     leader = start_leader()
     with viewing(leader) as viewer:
-        host._loop.call_soon_threadsafe(leader.door.app.feed.stop)
+        host._loop.call_soon_threadsafe(leader.http.app.feed.stop)
         while viewer.block():
             pass
         assert leader("GET", "/events").status == 503

@@ -83,7 +83,7 @@ def test_a_write_goes_on_when_its_client_leaves(own_cluster: Cluster) -> None:
     assert leader("PATCH", "/config", {"min_delay_ms": 200, "max_delay_ms": 200}).status == 200
     before = leader.last_version
     head = b"PUT /kv/left HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 11\r\n\r\n"
-    with socket.create_connection(("127.0.0.1", leader.door.port)) as raw:
+    with socket.create_connection(("127.0.0.1", leader.http.port)) as raw:
         raw.sendall(head + b'{"value":1}')
         wait_until(lambda: leader.last_version > before)
     wait_until(lambda: leader("GET", "/kv/left").status == 200)
@@ -94,11 +94,11 @@ def test_a_stop_lets_writes_under_way_finish(own_cluster: Cluster) -> None:
     assert leader("PATCH", "/config", {"min_delay_ms": 300, "max_delay_ms": 300}).status == 200
     before = leader.last_version
     answers: list[Reply] = []
-    client = Client(leader.door.port)
+    client = Client(leader.http.port)
     writing = threading.Thread(target=lambda: answers.append(client("PUT", "/kv/stop", {"value": 1})))
     writing.start()
     wait_until(lambda: leader.last_version > before)
-    own_cluster.host.run(leader.door.stop())
+    own_cluster.host.run(leader.http.stop())
     writing.join()
     assert [answer.status for answer in answers] == [200]
     assert answers[0].headers["Connection"] == "close"
@@ -109,7 +109,7 @@ def test_a_change_that_another_one_has_made_impossible_says_what_is_in_force(own
     leader = own_cluster.leader
     followers = [served.node.name for served in own_cluster.followers]
     assert leader("PATCH", "/config", {"max_delay_ms": 100, "cut": followers}).status == 200
-    other_client = Client(leader.door.port)
+    other_client = Client(leader.http.port)
     with ThreadPoolExecutor() as pool:
         # Two followers must have the entry that lowers the quorum, so it waits for the links.
         slow = pool.submit(other_client, "PATCH", "/config", {"write_quorum": 1, "min_delay_ms": 50})

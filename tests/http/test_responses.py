@@ -20,7 +20,7 @@ from retinue.errors import (
     RetinueError,
     Unauthorized,
 )
-from retinue.http import HttpDoor
+from retinue.http import HttpServer
 from retinue.http.requests import NodeRequest
 from retinue.http.responses import problem
 from retinue.http.routes import ROUTES, HttpRoute
@@ -80,7 +80,7 @@ def test_a_fault_is_told_without_its_details(host: Host, alone: Served, caplog: 
         request.key_in_path()
         raise RuntimeError("a fault with a secret in it")
 
-    door = HttpDoor(alone.node, Settings(port=0), (*ROUTES, HttpRoute("PUT", "/broken/{key}", Role.WRITE, fail)))
+    door = HttpServer(alone.node, Settings(port=0), (*ROUTES, HttpRoute("PUT", "/broken/{key}", Role.WRITE, fail)))
     host.run(door.start())
     client = Client(door.port)
     answer = client("PUT", "/broken/a", {"value": 1})

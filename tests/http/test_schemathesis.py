@@ -53,7 +53,7 @@ def find(served: Served, config: str, directory: Path, effort: tuple[str, ...], 
     path.write_text(config + "".join(WITHOUT.format(operation=f"GET {address}") for address in ENDLESS))
     command = [str(Path(sys.executable).with_name("st")), f"--config-file={path}", "run", "--checks=all", "--no-color"]
     found = subprocess.run(
-        [*command, *effort, f"{served.door.url}/openapi.json"],
+        [*command, *effort, f"{served.http.url}/openapi.json"],
         cwd=directory,
         env=os.environ | {"RETINUE_TEST_LEADER": leader},
         capture_output=True,
@@ -68,7 +68,7 @@ def find_in(cluster: Cluster, served: Served, probe: str, directory: Path, effor
     """The same in a cluster, which afterwards takes a write that all its nodes have."""
     session = cluster.leader("PUT", "/kv/first?w=all", {"value": 1}).json()["session"]
     config = IN_A_CLUSTER.format(hooks=HOOKS, session=session) + WITHOUT.format(operation=probe)
-    find(served, config, directory, effort, cluster.leader.door.url)
+    find(served, config, directory, effort, cluster.leader.http.url)
     last = cluster.leader("PUT", "/kv/last?w=all", {"value": 2}).json()["session"]
     shown = [node("GET", f"/kv/last?min_version={last}").json() for node in (cluster.leader, *cluster.followers)]
     assert [found["value"] for found in shown] == [2, 2, 2]

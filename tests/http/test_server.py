@@ -7,13 +7,13 @@ import socket
 import pytest
 
 from retinue.errors import SettingsError
-from retinue.http.server import HttpDoor
+from retinue.http.server import HttpServer
 from retinue.settings import Settings
 from tests.serving import Host, Served
 
 
 def refused(runner: Host, served: Served, **changes: object) -> SettingsError:
-    door = HttpDoor(served.node, Settings(followers=(), **changes))  # type: ignore[arg-type]
+    door = HttpServer(served.node, Settings(followers=(), **changes))  # type: ignore[arg-type]
     with pytest.raises(SettingsError) as caught:
         runner.run(door.start())
     runner.run(door.stop())
@@ -21,7 +21,7 @@ def refused(runner: Host, served: Served, **changes: object) -> SettingsError:
 
 
 def test_port_0_takes_a_free_one(host: Host, alone: Served) -> None:
-    door = HttpDoor(alone.node, Settings(port=0))
+    door = HttpServer(alone.node, Settings(port=0))
     host.run(door.start())
     assert door.port > 0
     assert door.url == f"http://127.0.0.1:{door.port}"
@@ -32,7 +32,7 @@ def test_port_0_takes_a_free_one(host: Host, alone: Served) -> None:
 
 
 def test_a_name_may_stand_for_several_addresses(host: Host, alone: Served) -> None:
-    door = HttpDoor(alone.node, Settings(host="localhost", port=0))
+    door = HttpServer(alone.node, Settings(host="localhost", port=0))
     host.run(door.start())
     for *_, address in socket.getaddrinfo("localhost", door.port, type=socket.SOCK_STREAM):
         socket.create_connection((str(address[0]), door.port), timeout=5).close()
@@ -40,8 +40,8 @@ def test_a_name_may_stand_for_several_addresses(host: Host, alone: Served) -> No
 
 
 def test_a_port_that_is_taken_stops_the_start(host: Host, alone: Served) -> None:
-    error = refused(host, alone, port=alone.door.port)
-    assert error.detail.startswith(f"port={alone.door.port} on 127.0.0.1 cannot be used: ")
+    error = refused(host, alone, port=alone.http.port)
+    assert error.detail.startswith(f"port={alone.http.port} on 127.0.0.1 cannot be used: ")
 
 
 def test_an_address_of_another_machine_stops_the_start(host: Host, alone: Served) -> None:
@@ -50,7 +50,7 @@ def test_an_address_of_another_machine_stops_the_start(host: Host, alone: Served
 
 
 def test_stopping_twice_is_harmless(host: Host, alone: Served) -> None:
-    door = HttpDoor(alone.node, Settings(port=0))
+    door = HttpServer(alone.node, Settings(port=0))
     host.run(door.start())
     host.run(door.stop())
     host.run(door.stop())

@@ -48,7 +48,7 @@ def test_the_tag_of_a_lost_write_does_not_name_its_successor(host: Host) -> None
         old("PUT", "/kv/stock?w=all", {"value": 10}).checked()
         old("PATCH", "/config", {"min_delay_ms": 50_000, "max_delay_ms": 50_000}).checked()
         lost = {}
-        with Client([old.door.url, new.door.url]) as reader:
+        with Client([old.http.url, new.http.url]) as reader:
             for _ in range(5):  # The next leader takes some versions for entries of its own.
                 tag = old("PUT", "/kv/stock?w=0", {"value": 9}).checked().headers["ETag"]
                 assert old("GET", "/kv/stock?read=local").headers["ETag"] == tag
@@ -62,7 +62,7 @@ def test_the_tag_of_a_lost_write_does_not_name_its_successor(host: Host) -> None
         tag = lost[version]
         assert new("GET", "/kv/stock", headers={"If-None-Match": tag}).status == 200
         assert new("PUT", "/kv/stock", {"value": 8}, {"If-Match": tag}).status == 412
-        with Client(new.door.url) as writer, pytest.raises(ConditionFailed):
+        with Client(new.http.url) as writer, pytest.raises(ConditionFailed):
             writer.put("stock", 8, if_version=tag)
         cluster.host.stop(old)
         with reader, pytest.raises(ConditionFailed):
@@ -77,7 +77,7 @@ def test_the_version_of_a_lost_batch_names_no_other_write(host, reads_again):
     old, new = cluster.leader, cluster.followers[0]
     try:
         old("PATCH", "/config", {"min_delay_ms": 50_000, "max_delay_ms": 50_000}).checked()
-        with Client(f"{old.door.url},{new.door.url}") as client:
+        with Client(f"{old.http.url},{new.http.url}") as client:
             lost = [client.batch({"stock": 9}, w=0).version for _ in range(5)]
             assert old("GET", "/kv/stock?read=local", headers={"If-Match": f'"{lost[-1]}"'}).status == 412
             replace_leader(cluster, new)
@@ -101,7 +101,7 @@ def test_the_tag_of_an_uncommitted_write_holds_once_it_commits(cluster: Cluster)
     assert (receipt["committed"], tag) == (False, f'"{receipt["version"]}-{receipt["epoch"]}"')
     wait_until(lambda: leader("GET", "/kv/early", headers={"If-None-Match": tag}).status == 304)
     assert leader("PUT", "/kv/early", {"value": 2}, {"If-Match": tag}).status == 200
-    with Client(leader.door.url) as client:
+    with Client(leader.http.url) as client:
         assert client.put("early", 4, if_version=client.put("early", 3, w=0).version).committed
 
 
@@ -119,7 +119,7 @@ def test_a_replaced_leader_does_not_deny_a_committed_version(host: Host) -> None
     old, new = cluster.leader, cluster.followers[0]
     try:
         replace_leader(cluster, new)
-        with Client(f"{old.door.url},{new.door.url}", timeout_s=60) as client:
+        with Client(f"{old.http.url},{new.http.url}", timeout_s=60) as client:
             client.put("color", "earlier")
             version = client.put("color", "new").version
             assert old.node.replica.serving
@@ -164,7 +164,7 @@ def test_a_node_that_joins_later_names_its_cluster_in_the_stream(host: Host, sta
         assert follower("GET", "/kv", headers={"Retinue-Cluster": "any"}).status == 503
         with event_stream(follower, "/watch", {}) as events:
             assert events.block() == {"id": "0"}
-            leader = start_leader(followers=(follower.door.url,), write_quorum=1)
+            leader = start_leader(followers=(follower.http.url,), write_quorum=1)
             wait_until(lambda: leader("PUT", "/kv/k", b"v").status == 200)
             assert events.block() == {"cluster": leader.node.replica.cluster_id}
             while "data" not in (block := events.block()):

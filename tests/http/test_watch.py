@@ -21,7 +21,7 @@ from retinue.core.entries import Row
 from retinue.http.openapi import describe
 from retinue.http.routes import ROUTES
 from retinue.http.watch import _encoded
-from retinue.node.watches import RECENT_BYTES, Told
+from retinue.node.watches import RECENT_BYTES, WatchUpdate
 from retinue.settings import Settings
 from tests.serving import PEER_SECRET, Cluster, EventReader, Host, Served, StartLeader, event_stream
 from tests.waiting import wait_until
@@ -104,7 +104,7 @@ def test_a_batch_has_its_id_at_its_last_event(alone: Served) -> None:
 
 def test_several_changes_of_a_key_in_one_version_have_one_id() -> None:
     rows = [Row(5, 1, b"a"), Row(5, 1, b"b"), Row(6, 1, b"c")]
-    blocks = _encoded(Told(6, [("k", row) for row in rows])).split(b"\n\n")[:-1]
+    blocks = _encoded(WatchUpdate(6, [("k", row) for row in rows])).split(b"\n\n")[:-1]
     assert [block.partition(b"\n")[0] for block in blocks] == [b"event: put", b"id: 5", b"id: 6"]
     assert [json.loads(block.partition(b"data: ")[2])["value"] for block in blocks] == ["a", "b", "c"]
 

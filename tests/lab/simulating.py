@@ -10,7 +10,7 @@ import numpy as np
 
 from retinue.lab.experiments.contract import Experiment, Run, SampleT, SettingsT
 from retinue.lab.options import NetworkConditions
-from retinue.lab.results import Picture, Summary
+from retinue.lab.results import Plot, Summary
 from retinue.lab.targets.contract import Target, Written
 from retinue.lab.targets.opening import Where, open_target
 from retinue.lab.targets.simulated import SimulatedTarget
@@ -69,7 +69,7 @@ def run_simulated(experiment: Experiment[SettingsT, SampleT], settings: Settings
     return run.samples
 
 
-def drawn(picture: Picture, name: str) -> list[float]:
+def drawn(picture: Plot, name: str) -> list[float]:
     """The heights of the points of one series in the first panel of a picture."""
     [line] = [line for line in picture.figure.axes[0].lines if line.get_label() == name]
     return [float(height) for height in np.asarray(line.get_ydata())]

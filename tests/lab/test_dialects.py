@@ -10,7 +10,7 @@ import pytest
 
 from retinue.checking.replicas import Cell
 from retinue.client.exchange import Response
-from retinue.client.pool import Servers
+from retinue.client.pool import Pools
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError, SettingsError, Unauthorized
 from retinue.lab.targets import dialects
@@ -22,7 +22,7 @@ from tests.lab.serving import Routes, rude_server, serving, store_routes
 
 def spoken_at(url: str, dialect: str | None = None) -> Dialect:
     async def run() -> Dialect:
-        with closing(Servers()) as servers:
+        with closing(Pools()) as servers:
             return await recognise(servers.at(url), dialect)
 
     return asyncio.run(run())
@@ -96,7 +96,7 @@ def test_a_dialect_that_does_not_exist(wrong: str) -> None:
 def test_not_http() -> None:
     async def run() -> None:
         async with rude_server(b"SSH-2.0-OpenSSH_9.2\r\n") as server:
-            await recognise(Servers().at(server.url))
+            await recognise(Pools().at(server.url))
 
     with pytest.raises(ClusterError, match="is not HTTP"):
         asyncio.run(run())

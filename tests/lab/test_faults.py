@@ -12,7 +12,7 @@ import pytest
 from matplotlib.image import imread
 
 from retinue.checking.checks import STRONG_ONLY, check_outcome
-from retinue.checking.history import Level, Verb, load_history
+from retinue.checking.history import Level, OperationKind, load_history
 from retinue.checking.replicas import NodeFacts
 from retinue.core.events import Outcome
 from retinue.errors import SettingsError
@@ -95,7 +95,7 @@ def test_the_history_holds_every_sort_of_operation_and_convicts_a_leader_that_fo
     [attachment] = ran.attachments
     (tmp_path / attachment.name).write_bytes(attachment.content)
     history = load_history(tmp_path / attachment.name)
-    assert {op.kind for op in history} == {Verb.PUT, Verb.DELETE, Verb.READ}
+    assert {op.kind for op in history} == {OperationKind.PUT, OperationKind.DELETE, OperationKind.READ}
     assert {op.level for op in history} >= {Level.STRONG, Level.COMMITTED, Level.SESSION}
     assert len(history) == ran.samples[0].operations
     ended_ms = max(op.completed_ms or op.invoked_ms for op in history) + 1

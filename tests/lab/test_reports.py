@@ -17,7 +17,7 @@ from retinue.lab import results
 from retinue.lab.experiments.quorum import WRITE, QuorumSample, QuorumSettings
 from retinue.lab.reports import folder, page, text
 from retinue.lab.reports.figures import Panel, Series, new_figure, plot
-from retinue.lab.results import NO, UNDECIDED, YES, Picture, Summary, Table, Verdict
+from retinue.lab.results import NO, UNDECIDED, YES, Plot, Summary, Table, Verdict
 
 EVIL = "</pre><script>alert(1)</script>\x1b[31m"
 SAMPLES = [
@@ -119,7 +119,7 @@ def test_samples_and_settings_of_another_version_are_told_plainly() -> None:
 
 
 def report(folder: Path, summary: Summary, **changes: Any) -> str:
-    page.write_report(folder, record(summary=summary, **changes), [Picture("made", EVIL, new_figure(3, 2))])
+    page.write_report(folder, record(summary=summary, **changes), [Plot("made", EVIL, new_figure(3, 2))])
     return (folder / "report.html").read_text()
 
 

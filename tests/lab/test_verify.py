@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from retinue.checking.history import Fate, Operation, Verb, save_history
+from retinue.checking.history import Fate, Operation, OperationKind, save_history
 from retinue.checking.replicas import Cell, Difference, Settled, State
 from retinue.cli import main
 from retinue.cluster.local import Cluster
@@ -23,7 +23,7 @@ def verify(cluster: Cluster, *options: object) -> int:
 
 def put(**fields: object) -> Operation:
     """The put of a key that no node has."""
-    return Operation(client="c", kind=Verb.PUT, key="never-written", value="gone", invoked_ms=10, **fields)  # type: ignore[arg-type]
+    return Operation(client="c", kind=OperationKind.PUT, key="never-written", value="gone", invoked_ms=10, **fields)  # type: ignore[arg-type]
 
 
 def test_the_history_of_an_experiment_is_kept(cluster: Cluster, tmp_path: Path) -> None:

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import msgspec
 import pytest
 
-from retinue.core.entries import Change, Configuration, Entry, Kind, Row, Slice, together
+from retinue.core.entries import Change, Configuration, Entry, Kind, Row, Slice, merge_changes
 from retinue.core.messages import Ack, Append, Heartbeat, Promise, Snapshot
 from retinue.links.frames import (
     CHUNK_BYTES,
@@ -69,7 +69,7 @@ def test_what_clients_may_ask_for_passes() -> None:
     """A follower that refused it would get it again for ever, and nothing behind it would commit."""
     latest_ms = (1 << 63) - 1  # SET key value PXAT 9223372036854775807
     parts = tuple(Change(Kind.PUT, f"k{number}", expires_ms=latest_ms) for number in range(1024))
-    entries = [Entry(3, 7, Kind.PUT, "key", expires_ms=latest_ms), together(parts).at(4, 7)]
+    entries = [Entry(3, 7, Kind.PUT, "key", expires_ms=latest_ms), merge_changes(parts).at(4, 7)]
     message = Append(7, 3, 2, entries)
     assert decode_frame(encode_frame(message)[4:]) == message
 

@@ -118,7 +118,7 @@ async def test_every_node_hears_where_the_others_serve_the_redis_protocol() -> N
 async def test_delays_are_told_to_all_that_answer() -> None:
     async with linked("leader", "follower1", "follower2") as (leader, first, second):
         leader.network.configure(NetworkPatch(max_delay_ms=5, cut=["follower2"]), ["follower1", "follower2"])
-        await leader.peers.tell_delays()
+        await leader.peers.publish_delays()
         assert first.delays["leader"] == leader.network.delays
         assert second.delays["leader"] != leader.network.delays
         leader.network.configure(NetworkPatch(cut=[]), ["follower1", "follower2"])

@@ -5,9 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from retinue.core.entries import Change, Kind, Special
+from retinue.core.entries import Change, Kind, RichValue
 from retinue.core.events import Condition, DiskLow, Outcome, Proposed, Reason, Received
-from retinue.core.messages import HandOverRequest, Rejected
+from retinue.core.messages import Rejected, TransferRequest
 from retinue.core.replica import Limits
 from retinue.node.batch import FULL_BYTES, PIPELINE_BYTES
 from retinue.node.commands import Lane, SoloWrite
@@ -55,7 +55,7 @@ class Bench:
 
     def __init__(self, cluster, name=L):
         self.cluster, self.name, self.timers = cluster, name, []
-        self.requests = Requests(token_step=-1)
+        self.requests = Requests(call_id_step=-1)
         self.executor = Executor(self, cluster[name], self.requests, TIMEOUT_MS)
 
     @property
@@ -98,8 +98,8 @@ class Bench:
         return results
 
     def deliver(self):
-        for token in [token for token in self.cluster.replies if token < 0]:
-            self.requests.answer(token, self.cluster.replies.pop(token))
+        for call_id in [call_id for call_id in self.cluster.replies if call_id < 0]:
+            self.requests.answer(call_id, self.cluster.replies.pop(call_id))
 
     def step(self):
         """Deliver results, end any wait for more clients, and run. Returns the writes of each new entry."""
@@ -110,7 +110,7 @@ class Bench:
         self.cluster.step(self.name, Proposed(writes))
         self.cluster.run()
         for reply in replies:
-            self.requests.answer(reply.token, reply.result)
+            self.requests.answer(reply.call_id, reply.result)
         self.deliver()
         return [
             [(key, None if row.deleted else row.value.decode()) for key, row in write.change.at(1, 1).writes()]
@@ -197,7 +197,7 @@ def test_with_delays_a_write_is_not_put_before_an_entry_that_has_read_its_key():
 
 def test_nothing_runs_during_a_leadership_transfer():
     bench = Bench(Cluster())
-    bench.cluster.step(L, Received(F1, HandOverRequest(bench.cluster[L].epoch)))
+    bench.cluster.step(L, Received(F1, TransferRequest(bench.cluster[L].epoch)))
     command = bench.submit(incr("n"))
     assert (bench.step(), command.found) == ([], None)
     bench.cluster.step(L, Received(F1, Rejected(1, 8)))
@@ -255,7 +255,7 @@ def test_an_update_takes_the_fast_path_only_where_no_rule_concerns_its_key(obsta
 )
 def test_conditions_are_evaluated_against_committed_state(condition, present, missing):
     bench = Bench(Cluster())
-    bench.submit(put("present"), put("deleted"), put("deleted", None), put("expired", Special("v", expires_ms=5)))
+    bench.submit(put("present"), put("deleted"), put("deleted", None), put("expired", RichValue("v", expires_ms=5)))
     bench.step()
     bench.cluster.now = 5
     for key in ("present", "missing", "deleted", "expired"):
@@ -313,7 +313,7 @@ def test_a_leader_without_a_quorum_runs_no_command():
 def test_a_value_stays_while_a_pending_entry_relies_on_it_and_no_longer():
     bench = Bench(Cluster())
     replica = bench.cluster[L]
-    bench.submit(put("lease", Special("v", expires_ms=50)))
+    bench.submit(put("lease", RichValue("v", expires_ms=50)))
     bench.step()
     bench.cluster.hold_appends(*FOLLOWERS)
     bench.submit(Command(["lease"], ["work"]))
@@ -335,7 +335,7 @@ def test_a_value_that_the_batch_has_expired_is_absent_while_a_reader_of_its_key_
     bench.cluster.now = 60
     bench.submit(Command(["k"], ["other"]))
     bench.step()
-    _, reader = bench.submit(put("k", Special("v", expires_ms=1)), Command(["k"]))
+    _, reader = bench.submit(put("k", RichValue("v", expires_ms=1)), Command(["k"]))
     bench.step()
     assert reader.found == [None]
 

@@ -17,9 +17,9 @@ def test_an_answer_that_fails_keeps_nobody_else_from_theirs(caplog: pytest.LogCa
     def fail(_: Answer) -> None:
         raise RuntimeError("this client's fault")
 
-    tokens = [room.enter(heard.append), room.enter(fail), room.enter(heard.append)]
-    for token in tokens:
-        room.answer(token, DONE)
+    call_ids = [room.enter(heard.append), room.enter(fail), room.enter(heard.append)]
+    for call_id in call_ids:
+        room.answer(call_id, DONE)
     assert heard == [DONE, DONE]
     (record,) = caplog.records
     assert "this client's fault" in caplog.text
@@ -29,9 +29,9 @@ def test_an_answer_that_fails_keeps_nobody_else_from_theirs(caplog: pytest.LogCa
 def test_whoever_is_answered_is_answered_once() -> None:
     room = Requests()
     heard: list[Answer] = []
-    token = room.enter(heard.append, deadline=10)
-    room.answer(token, DONE)
-    room.answer(token, DONE)
+    call_id = room.enter(heard.append, deadline=10)
+    room.answer(call_id, DONE)
+    room.answer(call_id, DONE)
     room.expire(20)
     room.close()
     assert heard == [DONE]

@@ -7,7 +7,7 @@ from typing import get_args
 import msgspec
 
 from retinue import errors
-from retinue.core.entries import Configuration, Entry, HardState, Row, Slice, Special
+from retinue.core.entries import Configuration, Entry, HardState, RichValue, Row, Slice
 from retinue.core.messages import (
     Ack,
     Append,
@@ -16,15 +16,15 @@ from retinue.core.messages import (
     Diverged,
     Fetch,
     Fetched,
-    HandedOver,
-    HandOverRequest,
     Heartbeat,
     PreVote,
-    PreVoteAnswer,
+    PreVoteResponse,
     Promise,
     Rejected,
     Seal,
     Snapshot,
+    TransferReady,
+    TransferRequest,
 )
 from retinue.http.openapi import describe
 from retinue.http.routes import ROUTES
@@ -34,12 +34,12 @@ from retinue.simulator.mutants import MUTANTS
 HERE = Path(__file__).parent
 
 ENTRY = Entry(version=1, epoch=2, kind=1, key="k", value=b"v", encoding=0, request_id="id", expires_ms=3)
-CONFIGURATION = Configuration(write_quorum=1, members={"a": "b"}, witnesses=("a",))
+CONFIGURATION = Configuration(write_quorum=1, members={"a": "b"}, surviving_voters=("a",))
 SLICE = Slice(rows={"k": Row(version=1, epoch=2, value=b"v", encoding=1, expires_ms=3)}, requests={"id": (1, 2)})
 SNAPSHOT = Snapshot(epoch=1, start=2, trusted=3, chain=4, configuration=CONFIGURATION, configuration_version=5)
 
 FRAMES = [
-    Seal(epoch=2, cluster_id="s3", birth="s4", tail=True, write_quorum=6, after=7, mode="s8"),
+    Seal(epoch=2, cluster_id="s3", first_node_id="s4", tail=True, write_quorum=6, after=7, mode="s8"),
     Append(epoch=2, start=3, commit=4, entries=[ENTRY]),
     Heartbeat(epoch=2, start=3, commit=4, chain=5, able=True),
     Confirm(epoch=2, round=3),
@@ -48,7 +48,7 @@ FRAMES = [
         epoch=2, start=3, trusted=4, chain=5, configuration=CONFIGURATION, configuration_version=7, slices=[SLICE]
     ),
     PreVote(round=2, node_id="s3", configured=4),
-    HandOverRequest(epoch=2),
+    TransferRequest(epoch=2),
     Promise(
         epoch=2,
         node_id="s3",
@@ -68,8 +68,8 @@ FRAMES = [
     Fetched(epoch=2, after=3, entries=[ENTRY]),
     Rejected(epoch=2, promised=3, foreign=True),
     Diverged(epoch=2, trusted=3),
-    PreVoteAnswer(round=2, willing=True, voter=False, node_id="s5", promised=6, configured=7),
-    HandedOver(epoch=2),
+    PreVoteResponse(round=2, willing=True, voter=False, node_id="s5", promised=6, configured=7),
+    TransferReady(epoch=2),
     Ping(sent_ns=2, redis_ports={"s4": 5}, delays=None),
     Pong(sent_ns=2, redis_port=3),
     SnapshotHead(stream=2, head=SNAPSHOT),
@@ -96,7 +96,7 @@ def test_every_message_keeps_its_encoding():
 
 
 def test_stored_json_keeps_its_fields():
-    state = HardState(node_id="n", configuration=CONFIGURATION, founder=True, births={"a": "b"})
+    state = HardState(node_id="n", configuration=CONFIGURATION, bootstrapped=True, first_node_ids={"a": "b"})
     assert json.loads(msgspec.json.encode(state)) == {
         "node_id": "n",
         "name": "",
@@ -114,5 +114,5 @@ def test_stored_json_keeps_its_fields():
         "quarantined": False,
         "lost_commits": False,
     }
-    value = Special(text="t", base64=b"b", encoding=1, expires_ms=2)
+    value = RichValue(text="t", base64=b"b", encoding=1, expires_ms=2)
     assert json.loads(msgspec.json.encode(value)) == {"text": "t", "base64": "Yg==", "encoding": 1, "expires_ms": 2}

@@ -35,12 +35,12 @@ def resp_port(cluster: Cluster, name: str) -> int:
 def test_followers_name_the_port_that_the_leader_really_has(host: Host) -> None:
     port = free_ports(1)[0]
     followers = [host.start(Settings(role="follower", port=free_ports(1)[0], memory=True)) for _ in range(2)]
-    urls = tuple(follower.door.url for follower in followers)
+    urls = tuple(follower.http.url for follower in followers)
     leader = host.start(Settings(port=free_ports(1)[0], resp_port=port, followers=urls, memory=True))
     talk = Raw(followers[0].resp.port)
     wait_until(lambda: b"The leader is 127.0.0.1:%d" % port in talk("SET", "k", "v"))
     host.run(leader.resp.stop())
-    wait_until(lambda: talk("SET", "k", "v").endswith(b"its HTTP address is " + leader.door.url.encode()))
+    wait_until(lambda: talk("SET", "k", "v").endswith(b"its HTTP address is " + leader.http.url.encode()))
     talk.close()
     for served in (leader, *followers):
         host.stop(served)

@@ -63,7 +63,7 @@ def test_plain_writes_between_increments_lose_nothing(slow: Served, connect: Con
             for turn in range(1, 21):
                 assert talk("SET", "mixed", turn * 100_000) == b"+OK"
         elif number == 1:
-            client = Client(slow.door.port)
+            client = Client(slow.http.port)
             for turn in range(10):
                 assert client("PUT", "/kv/mixed", {"value": 50_000_000 + turn * 100_000}).status == 200
             client.close()

@@ -17,7 +17,7 @@ from prometheus_client import CollectorRegistry
 from retinue.cluster.ports import free_ports
 from retinue.core.events import Save, SaveEntries
 from retinue.node.node import Node
-from retinue.resp import RespDoor
+from retinue.resp import RespServer
 from retinue.settings import Settings
 from retinue.storage.store import Store
 from tests.resp.serving import encoded
@@ -63,14 +63,14 @@ def on_slow_disk(
     async def run() -> None:
         store = SlowStore(data_dir)
         node = Node(settings, store)
-        door = RespDoor(node, settings, CollectorRegistry())
+        server = RespServer(node, settings, CollectorRegistry())
         await node.start(lambda error: None)
-        await door.start()
+        await server.start()
         try:
             await node.promote()
-            await work(store, door.port)
+            await work(store, server.port)
         finally:
-            await door.stop()
+            await server.stop()
             await node.stop()
             store.close()
 

@@ -82,7 +82,7 @@ def test_a_question_waits_for_a_leader(host: Host, connect: Connect) -> None:
     assert b"master,s_down,o_down" in talk("SENTINEL", "MASTER", NAME)
     assert talk("SENTINEL", "CKQUORUM", NAME) == b"-NOQUORUM No leader is known here."
     # With a leader that comes at last, none of the questions in between is left without an answer.
-    leader = host.start(Settings(port=free_ports(1)[0], followers=(follower.door.url,), memory=True))
+    leader = host.start(Settings(port=free_ports(1)[0], followers=(follower.http.url,), memory=True))
     wait_until(lambda: talk("SENTINEL", "get-master-addr-by-name", NAME) == address(leader))
     host.stop(leader)
     host.stop(follower)

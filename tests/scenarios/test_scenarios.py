@@ -55,7 +55,7 @@ class Stage(Cluster):
     """The cluster of a script, whose steps are the methods of `Cluster` and those named `do_...`."""
 
     def __init__(self, replica: type[Replica], script: str) -> None:
-        self.tokens: dict[str, int] = {}
+        self.call_ids: dict[str, int] = {}
         failover = re.search(r"^failover: (\d+)", script, re.MULTILINE)
         super().__init__(replica=replica, limits=Limits(failover_ms=float(failover[1]) if failover else 0))
 
@@ -70,8 +70,8 @@ class Stage(Cluster):
             (getattr(self, f"do_{verb}", None) or getattr(self, verb))(*words)
             self.run()
 
-    def token(self, label: str) -> int:
-        return self.tokens.setdefault(label, len(self.tokens) + 1000)
+    def call_id(self, label: str) -> int:
+        return self.call_ids.setdefault(label, len(self.call_ids) + 1000)
 
     # --- steps ---
 
@@ -80,11 +80,11 @@ class Stage(Cluster):
         given = dict(option.split("=") for option in options)
         put = Change(Kind.PUT, key, text.encode(), expires_ms=int(given.get("expires", 0)))
         change = Change(Kind.DELETE, key) if text == "-" else put
-        write = Write(self.token(label), change, FOREVER, request_id=given.get("id", ""))
+        write = Write(self.call_id(label), change, FOREVER, request_id=given.get("id", ""))
         self.propose(write, to=given.get("at", "leader"))
 
     def do_read(self, label: str, key: str, at: str = "at=leader") -> None:
-        self.step(at.removeprefix("at="), StrongRead(self.token(label), key, FOREVER))
+        self.step(at.removeprefix("at="), StrongRead(self.call_id(label), key, FOREVER))
 
     def do_hold(self, kind: str, *options: str) -> None:
         chosen: dict[str, set[str]] = {"from": set(), "to": set(), "with": set()}
@@ -103,8 +103,8 @@ class Stage(Cluster):
         self.hold(match)
 
     def do_promote(self, node: str, accept_loss: str = "") -> None:
-        token = self.token(f"promote {node} {self.now}")
-        self.promote(node, token, accept_loss=bool(accept_loss), within=1000 if accept_loss else FOREVER)
+        call_id = self.call_id(f"promote {node} {self.now}")
+        self.promote(node, call_id, accept_loss=bool(accept_loss), within=1000 if accept_loss else FOREVER)
 
     def do_start_leader(self, quorum: str = "") -> None:
         self.start("leader", lead=True, quorum=int(quorum.removeprefix("quorum=")) if quorum else None)
@@ -121,7 +121,7 @@ class Stage(Cluster):
     # --- questions ---
 
     def expect_write(self, label: str) -> str:
-        result = self.replies.get(self.token(label))
+        result = self.replies.get(self.call_id(label))
         if result is None:
             return "waiting"
         if isinstance(result, ReadResult):

@@ -6,7 +6,7 @@ import sqlite3
 from contextlib import closing
 from pathlib import Path
 
-from retinue.core.entries import Change, Encoding, Entry, Image, Kind, Row, Slice, together
+from retinue.core.entries import Change, Encoding, Entry, Image, Kind, Row, Slice, merge_changes
 from retinue.core.events import Save
 from retinue.storage.store import Store
 
@@ -16,7 +16,7 @@ def put(version: int, key: str, value: bytes = b"v", *, epoch: int = 1, request_
 
 
 def batch(version: int, *changes: Change, epoch: int = 1, request_id: str = "") -> Entry:
-    return together(changes).at(version, epoch, request_id)
+    return merge_changes(changes).at(version, epoch, request_id)
 
 
 def numbers(count: int) -> list[Entry]:

@@ -20,7 +20,7 @@ from retinue.storage.rows import FORMAT
 from retinue.storage.store import CHECKPOINT_BYTES, Store
 from tests.storage.samples import load, put, puts
 
-HARD = HardState("me", name="follower1", nodes=6, cluster_id="c", promised=7, voter=True, founder=True)
+HARD = HardState("me", name="follower1", nodes=6, cluster_id="c", promised=7, voter=True, bootstrapped=True)
 FILE, LOG, INDEX = "retinue.db", "retinue.db-wal", "retinue.db-shm"
 
 
@@ -50,7 +50,7 @@ def has_lost_its_vote(directory: Path, whole: Image) -> bool:
         if found == whole:
             return False
         assert found.hard.node_id != HARD.node_id
-        assert (found.hard.voter, found.hard.founder) == (False, False)
+        assert (found.hard.voter, found.hard.bootstrapped) == (False, False)
     return True
 
 

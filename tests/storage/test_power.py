@@ -16,7 +16,7 @@ from pathlib import Path
 import apsw
 import pytest
 
-from retinue.core.entries import Change, Entry, HardState, Image, Kind, Row, Slice, together
+from retinue.core.entries import Change, Entry, HardState, Image, Kind, Row, Slice, merge_changes
 from retinue.core.events import Save, SaveEntries, SaveEpoch, SaveSlice, SaveState
 from retinue.errors import DiskFull, SyncFailed
 from retinue.simulator.disk import SimulatedDisk
@@ -250,7 +250,7 @@ def _entry(version: int, epoch: int, draw: random.Random) -> Entry:
     value = draw.randbytes(draw.choice([0, 10, 100, 5000, 300_000]))
     if draw.random() < 0.3:
         changes = [Change(Kind.PUT, f"k{part}", value[: 10 * part]) for part in range(draw.randrange(1, 5))]
-        return together(changes).at(version, epoch)
+        return merge_changes(changes).at(version, epoch)
     return Entry(version, epoch, Kind.PUT, f"key{version}", value)
 
 

@@ -58,8 +58,8 @@ def test_one_commit_carries_entries_state_and_epoch(store: AnyStore) -> None:
         configuration=Configuration(3, {"leader": "n"}),
         configuration_version=5,
         voter=True,
-        founder=True,
-        births={"leader": "n"},
+        bootstrapped=True,
+        first_node_ids={"leader": "n"},
     )
     store.commit([SaveEntries(entries), SaveEpoch(1, 1), SaveEpoch(7, 6), SaveState(hard)])
     assert store.load() == Image(hard, {1: 1, 7: 6}, entries)

@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from retinue.checking.history import Fate, Level, Operation, Verb, by_key
+from retinue.checking.history import Fate, Level, Operation, OperationKind, by_key
 from retinue.checking.linearizability import STEP_CAP, search_key
 from retinue.checking.replicas import Cell
 
@@ -55,7 +55,7 @@ class Loss(NamedTuple):
 
     def __str__(self) -> str:
         now = "the key is absent" if self.found is None else f"the key has {self.found.value!r}"
-        if self.write.kind is Verb.DELETE:
+        if self.write.kind is OperationKind.DELETE:
             return f"the delete of {self.write.key!r} was acknowledged, and {now}"
         return f"{self.write.value!r} was acknowledged for {self.write.key!r}, and {now}"
 
@@ -161,7 +161,7 @@ class _Deletes:
     """The deletes of one key, to tell whether one may have removed a given version before a given time."""
 
     def __init__(self, operations: Sequence[Operation]) -> None:
-        deletes = [op for op in operations if op.kind is Verb.DELETE and op.may_have_effect]
+        deletes = [op for op in operations if op.kind is OperationKind.DELETE and op.may_have_effect]
         deletes.sort(key=lambda op: op.invoked_ms)
         self.invoked = [op.invoked_ms for op in deletes]
         self.newest = [*accumulate((op.version if op.ok else math.inf for op in deletes), max)]
@@ -193,7 +193,7 @@ def _check_sessions(history: Sequence[Operation]) -> Iterator[Violation]:
     deleted: dict[tuple[str, str], int] = defaultdict(int)
     finished = [op for op in history if op.completed_ms is not None and op.ok]
     for op in sorted(finished, key=lambda op: op.completed_ms or 0.0):
-        if op.kind is Verb.SCAN or op.level is Level.LOCAL:
+        if op.kind is OperationKind.SCAN or op.level is Level.LOCAL:
             continue
         place = (op.client, op.key)
         if op.level is Level.SESSION:
@@ -221,7 +221,7 @@ def check_outcome(
         return check_history(history, linearizable)
     blank = Operation(
         client="the final comparison",
-        kind=Verb.READ,
+        kind=OperationKind.READ,
         key="",
         invoked_ms=ended_ms,
         completed_ms=ended_ms,
@@ -258,7 +258,7 @@ def find_losses(history: Iterable[Operation], final: Mapping[str, Cell]) -> list
 
 
 def _explains(op: Operation, cell: Cell | None) -> bool:
-    if op.kind is Verb.DELETE:
+    if op.kind is OperationKind.DELETE:
         return cell is None
     return cell is not None and cell.value == op.value and (not op.version or cell.version in (0, op.version))
 
@@ -328,7 +328,7 @@ def check_list(history: Iterable[Operation], key: str, final: str) -> Iterator[V
 def check_sums(history: Iterable[Operation], prefix: str, total: int) -> Iterator[Violation]:
     """Batches that always write numbers of the same sum to all keys of `prefix`: every scan sees that sum, or none."""
     for op in history:
-        if op.kind is Verb.SCAN and op.key == prefix and op.observed:
+        if op.kind is OperationKind.SCAN and op.key == prefix and op.observed:
             values: dict[str, str] = json.loads(op.observed)
             found = sum(int(value.split(":")[0]) for value in values.values())
             if values and found != total:

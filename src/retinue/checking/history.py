@@ -23,7 +23,7 @@ ABSENT = 0
 """As `Operation.expected`: the key must not be there."""
 
 
-class Verb(enum.Enum):
+class OperationKind(enum.Enum):
     """What a client asked for. A `SCAN` has the prefix as its key, and a JSON object of key to value as observed."""
 
     READ = "read"
@@ -67,7 +67,7 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """
 
     client: str
-    kind: Verb
+    kind: OperationKind
     key: str
     invoked_ms: float
     completed_ms: float | None = None
@@ -89,12 +89,12 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     @property
     def is_read(self) -> bool:
         """Whether it asked for the value of a key."""
-        return self.kind is Verb.READ
+        return self.kind is OperationKind.READ
 
     @property
     def is_write(self) -> bool:
         """Whether it asked for a change."""
-        return self.kind is Verb.PUT or self.kind is Verb.DELETE
+        return self.kind is OperationKind.PUT or self.kind is OperationKind.DELETE
 
     @property
     def may_have_effect(self) -> bool:
@@ -104,7 +104,7 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def brief(self) -> str:
         """The operation in one line, for messages."""
         end = "?" if self.completed_ms is None else f"{self.completed_ms:.1f}"
-        what = self.observed if self.kind is Verb.READ else self.value
+        what = self.observed if self.kind is OperationKind.READ else self.value
         condition = "" if self.expected is None else f" if={self.expected}"
         level = f" {self.level.value}@{self.node}" if self.level is not Level.NONE else ""
         return (
@@ -120,7 +120,7 @@ def by_key(history: Iterable[Operation]) -> dict[str, list[Operation]]:
     """The operations on each key, in their order; scans are on none."""
     found: dict[str, list[Operation]] = defaultdict(list)
     for op in history:
-        if op.kind is not Verb.SCAN:
+        if op.kind is not OperationKind.SCAN:
             found[op.key].append(op)
     return found
 

@@ -20,7 +20,7 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from retinue.checking.history import ABSENT, PRESENT, Fate, Operation, Verb
+from retinue.checking.history import ABSENT, PRESENT, Fate, Operation, OperationKind
 
 STEP_CAP = 20_000
 """States to visit for one key before the search gives up. Ten times as many decide few more keys."""
@@ -100,7 +100,7 @@ class _Searcher:
         while True:
             writes: list[int] = []
             taken = False
-            alike: set[tuple[Verb, int | None]] = set()
+            alike: set[tuple[OperationKind, int | None]] = set()
             for index in self._candidates(done):
                 if index in self.unseen:
                     sort = (operations[index].kind, operations[index].expected)
@@ -141,7 +141,7 @@ class _Searcher:
         op = self.operations[index]
         if not _condition_may_hold(op, state):
             return None
-        if op.kind is Verb.DELETE:
+        if op.kind is OperationKind.DELETE:
             return (None, self.versions[index])
         return (_UNSEEN_VALUE if index in self.unseen else op.value, self.versions[index])
 

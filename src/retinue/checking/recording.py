@@ -15,13 +15,13 @@ import random
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, Protocol
 
-from retinue.checking.history import PRESENT, Fate, Level, Operation, Verb
+from retinue.checking.history import PRESENT, Fate, Level, Operation, OperationKind
 
 RETRY_PAUSE_S = 0.03
 """The pause before the next attempt. A refusal comes at once, so without a pause the client would keep a core busy."""
 
 
-class Told(NamedTuple):
+class Observation(NamedTuple):
     """What a client knows after one attempt to write, or after a read.
 
     `value`: what a read has seen, `None` for an absent key. `version`: that of the write, or of the value that was
@@ -49,10 +49,10 @@ class SystemUnderTest(Protocol):
 
     async def write(
         self, key: str, value: str | None, *, expected: int | None, timeout_ms: float, request_id: str
-    ) -> Told:
+    ) -> Observation:
         """Put a value, or delete the key (`None`). `expected` is the condition, as `Operation.expected` has it."""
 
-    async def read(self, node: str, key: str, *, level: Level, session: str) -> Told:
+    async def read(self, node: str, key: str, *, level: Level, session: str) -> Observation:
         """Read at one node."""
 
     def leading(self) -> str:
@@ -78,22 +78,22 @@ class RecordingClient:
 
     async def put(self, key: str, *, expected: int | None = None, retry_ms: float = 0.0) -> Operation:
         """Write a new value. For `retry_ms`, try again until the outcome is definite."""
-        return await self._write(Verb.PUT, key, expected, retry_ms)
+        return await self._write(OperationKind.PUT, key, expected, retry_ms)
 
     async def delete(self, key: str, *, retry_ms: float = 0.0) -> Operation:
         """Delete a key, on condition that it is there."""
-        return await self._write(Verb.DELETE, key, PRESENT, retry_ms)
+        return await self._write(OperationKind.DELETE, key, PRESENT, retry_ms)
 
-    async def _write(self, kind: Verb, key: str, expected: int | None, retry_ms: float) -> Operation:
+    async def _write(self, kind: OperationKind, key: str, expected: int | None, retry_ms: float) -> Operation:
         self._count += 1
-        value = f"{self.name}-{self._count}" if kind is Verb.PUT else None
+        value = f"{self.name}-{self._count}" if kind is OperationKind.PUT else None
         request_id = f"{self.name}.{self._count}"
         invoked_ms = self._system.now_ms()
-        told = Told(Fate.UNKNOWN)  # stays so if this task is cancelled: the write may be on its way
+        told = Observation(Fate.UNKNOWN)  # stays so if this task is cancelled: the write may be on its way
         try:
             told = await self._attempt(key, value, expected, request_id, invoked_ms + retry_ms)
         finally:
-            if kind is Verb.DELETE and not self._system.idempotent and told.outcome is Fate.OK:
+            if kind is OperationKind.DELETE and not self._system.idempotent and told.outcome is Fate.OK:
                 expected = None  # such a store may say this of an absent key too
             operation = Operation(
                 client=self.name,
@@ -112,7 +112,7 @@ class RecordingClient:
 
     async def _attempt(
         self, key: str, value: str | None, expected: int | None, request_id: str, retry_until_ms: float
-    ) -> Told:
+    ) -> Observation:
         """Send a write until its outcome is definite, or the time is over."""
         doubtful = False
         while True:
@@ -126,7 +126,7 @@ class RecordingClient:
             if not doubtful and told.outcome is Fate.CONDITION_FAILED:
                 return told
             if not self._system.idempotent or self._system.now_ms() >= retry_until_ms:
-                return Told(Fate.UNKNOWN) if doubtful else told
+                return Observation(Fate.UNKNOWN) if doubtful else told
             await asyncio.sleep(RETRY_PAUSE_S)
 
     async def read(self, key: str, level: Level = Level.COMMITTED, node: str = "") -> Operation:
@@ -138,7 +138,7 @@ class RecordingClient:
         self._learn(told.session)
         operation = Operation(
             client=self.name,
-            kind=Verb.READ,
+            kind=OperationKind.READ,
             key=key,
             invoked_ms=invoked_ms,
             completed_ms=self._system.now_ms(),
@@ -190,7 +190,7 @@ async def keep_busy(
             level = dice.choice(mix.levels)
             operation = await client.read(key, level, dice.choice(nodes) if level is Level.SESSION else "")
         if operation.outcome in (Fate.OK, Fate.CONDITION_FAILED):
-            versions[key] = 0 if operation.kind is Verb.DELETE else operation.version
+            versions[key] = 0 if operation.kind is OperationKind.DELETE else operation.version
         failed = operation.outcome is Fate.FAILED
         await asyncio.sleep(RETRY_PAUSE_S if failed else mix.pause_ms * dice.uniform(0.5, 1.5) / 1000)
 

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from retinue.checking.history import Fate, Operation, Verb, by_key
+from retinue.checking.history import Fate, Operation, OperationKind, by_key
 
 SHOWN_KEYS = 3
 
@@ -124,8 +124,8 @@ def known_from(history: Iterable[Operation], settled: Settled, quorum: int = 0) 
     if leader is not None and 0 < followers <= quorum:
         confirmed = {key for key, ops in writes.items() if _is_acknowledged(ops, leader.get(key))}
     return KnownWrites(
-        once={key for key, ops in writes.items() if len(ops) == 1 and ops[0].ok and ops[0].kind is Verb.PUT},
-        deleted={key for key, ops in writes.items() if any(op.kind is Verb.DELETE for op in ops)},
+        once={key for key, ops in writes.items() if len(ops) == 1 and ops[0].ok and ops[0].kind is OperationKind.PUT},
+        deleted={key for key, ops in writes.items() if any(op.kind is OperationKind.DELETE for op in ops)},
         confirmed=confirmed,
     )
 
@@ -133,7 +133,7 @@ def known_from(history: Iterable[Operation], settled: Settled, quorum: int = 0) 
 def _is_acknowledged(writes: Sequence[Operation], cell: Cell | None) -> bool:
     """Whether the write behind a cell was acknowledged; for an absent key, every delete that may explain it."""
     if cell is None:
-        return {op.outcome for op in writes if op.kind is Verb.DELETE} == {Fate.OK}
+        return {op.outcome for op in writes if op.kind is OperationKind.DELETE} == {Fate.OK}
     return any(op.value == cell.value and op.ok for op in writes)
 
 
@@ -211,7 +211,7 @@ def summed(nodes: Iterable[NodeFacts]) -> tuple[NodeFacts, ...]:
 
 def few_copies(history: Sequence[Operation], settled: Settled, quorum: int) -> int:
     """Keys whose value at the leader was acknowledged, and is on fewer followers than the quorum says."""
-    acknowledged = {op.value for op in history if op.kind is Verb.PUT and op.ok}
+    acknowledged = {op.value for op in history if op.kind is OperationKind.PUT and op.ok}
     followers = [dump for node, dump in settled.dumps.items() if node != settled.leader]
     found = 0
     for key, cell in settled.dumps.get(settled.leader, {}).items():

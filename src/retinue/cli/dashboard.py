@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from retinue import tokens
 from retinue.cli import output
 from retinue.cli.local import DEFAULT_FOLLOWERS
-from retinue.cli.options import Verbs, add_verb
+from retinue.cli.options import Verbs, add_subcommand
 from retinue.cluster import processes
 from retinue.cluster.local import Cluster, addresses
 from retinue.cluster.ports import free_ports
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 def register(verbs: Verbs[argparse.ArgumentParser]) -> None:
     """Add this verb."""
-    parser = add_verb(
+    parser = add_subcommand(
         verbs, "dashboard", _dashboard, "show a cluster in the browser, by default a new one", with_json=False
     )
     shown = parser.add_mutually_exclusive_group()

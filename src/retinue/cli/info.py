@@ -9,7 +9,7 @@ from pathlib import Path
 
 from retinue import __version__, tokens
 from retinue.cli import output
-from retinue.cli.options import Verbs, add_verb, warn_of_unknown_variables
+from retinue.cli.options import Verbs, add_subcommand, warn_of_unknown_variables
 from retinue.errors import EXIT_DONE
 from retinue.settings import DEFINITIONS, Setting
 
@@ -57,17 +57,17 @@ A node keeps its data in one SQLite file, `retinue.db`, with a write-ahead log b
 
 def register(verbs: Verbs[argparse.ArgumentParser]) -> None:
     """Add these verbs."""
-    settings = add_verb(verbs, "settings", _settings, "list every setting")
+    settings = add_subcommand(verbs, "settings", _settings, "list every setting")
     settings.add_argument("--markdown", action="store_true", help="as the page of the documentation")
-    token = add_verb(verbs, "token", lambda parsed: _token_help(token), "manage client tokens", with_json=False)
-    create = add_verb(
+    token = add_subcommand(verbs, "token", lambda parsed: _token_help(token), "manage client tokens", with_json=False)
+    create = add_subcommand(
         token.add_subparsers(title="verbs", metavar="VERB"), "create", _create_token, "make a token, shown only now"
     )
     create.add_argument(
         "--role", choices=tokens.ROLES, required=True, help="what it allows; each allows the ones before"
     )
     create.add_argument("--file", type=Path, required=True, help="append its hash to this file, see token_file")
-    add_verb(verbs, "version", _version, "print the version")
+    add_subcommand(verbs, "version", _version, "print the version")
 
 
 def settings_page() -> str:

@@ -12,7 +12,7 @@ from typing import Any
 
 from retinue import tokens
 from retinue.cli import output
-from retinue.cli.options import Verbs, add_url_option, add_verb
+from retinue.cli.options import Verbs, add_subcommand, add_url_option
 from retinue.client.blocking import Client
 from retinue.client.router import KeyValue, WriteReceipt
 from retinue.client.watching import KeyChange
@@ -32,7 +32,7 @@ ACCEPT_LOSS = (
 def register(verbs: Verbs[argparse.ArgumentParser]) -> None:
     """Add these verbs."""
     _register_writes(verbs)
-    get = add_verb(verbs, "get", _get, "print the value of a key")
+    get = add_subcommand(verbs, "get", _get, "print the value of a key")
     get.add_argument("key", metavar="KEY")
     get.add_argument(
         "--read", default="", choices=("committed", "strong", "local"), help="how fresh the answer must be"
@@ -40,32 +40,32 @@ def register(verbs: Verbs[argparse.ArgumentParser]) -> None:
     get.add_argument(
         "--min-version", metavar="TOKEN", default="", help="see at least this: the session token of a write's receipt"
     )
-    scan = add_verb(verbs, "scan", _scan, "list keys and values in order")
+    scan = add_subcommand(verbs, "scan", _scan, "list keys and values in order")
     scan.add_argument("prefix", metavar="PREFIX", nargs="?", default="", help="only keys that begin so")
     scan.add_argument("--after", metavar="KEY", default="", help="only keys behind this one")
     scan.add_argument("--limit", metavar="N", type=int, help="at most N keys (default: all)")
-    watch = add_verb(verbs, "watch", _watch, "print changes of keys as they happen, until Ctrl-C")
+    watch = add_subcommand(verbs, "watch", _watch, "print changes of keys as they happen, until Ctrl-C")
     watch.add_argument("prefix", metavar="PREFIX", nargs="?", default="", help="only keys that begin so")
     begin = watch.add_mutually_exclusive_group()
     begin.add_argument("--since", metavar="N", type=int, help="the changes after this version (default: from now on)")
     begin.add_argument("--all", action="store_true", help="begin with every key as it is")
-    seen = add_verb(verbs, "status", _status, "show the cluster as a node sees it")
-    config = add_verb(verbs, "config", _config, "show or change what is in force on a node")
+    seen = add_subcommand(verbs, "status", _status, "show the cluster as a node sees it")
+    config = add_subcommand(verbs, "config", _config, "show or change what is in force on a node")
     config.add_argument("changes", metavar="NAME=VALUE", nargs="*", help="such as write_quorum=2 or max_delay_ms=50")
-    promote = add_verb(verbs, "promote", _promote, "make a node the leader")
+    promote = add_subcommand(verbs, "promote", _promote, "make a node the leader")
     promote.add_argument("--accept-loss", action="store_true", help=ACCEPT_LOSS)
     for parser in (get, scan, watch, seen, config, promote):
         add_url_option(parser)
 
 
 def _register_writes(verbs: Verbs[argparse.ArgumentParser]) -> None:
-    put = add_verb(verbs, "put", _put, "store a value under a key")
+    put = add_subcommand(verbs, "put", _put, "store a value under a key")
     put.add_argument("key", metavar="KEY")
     put.add_argument("value", metavar="VALUE", nargs="?", help="text; leave it out with --file")
     put.add_argument("--file", metavar="PATH", help="take the bytes of this file as the value; - is standard input")
     put.add_argument("--json-value", action="store_true", help="the value is JSON, such as 42 or [1, 2]")
     put.add_argument("--if-absent", action="store_true", help="only if the key has no value")
-    delete = add_verb(verbs, "delete", _delete, "remove a key")
+    delete = add_subcommand(verbs, "delete", _delete, "remove a key")
     delete.add_argument("key", metavar="KEY")
     for parser in (put, delete):
         parser.add_argument("--if-version", metavar="N", type=int, help="only if this is the version of the key")

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from retinue import tokens
 from retinue.cli import output
-from retinue.cli.options import Verbs, add_setting_options, add_verb, given_settings, warn_of_unknown_variables
+from retinue.cli.options import Verbs, add_setting_options, add_subcommand, given_settings, warn_of_unknown_variables
 from retinue.client.blocking import Client
 from retinue.cluster.local import (
     DEFAULT_DATA_DIR,
@@ -43,14 +43,14 @@ _GIVEN_BY_CLUSTER = PER_NODE - {"port", "data_dir"}
 
 def register(verbs: Verbs[argparse.ArgumentParser]) -> None:
     """Add these verbs."""
-    serve = add_verb(verbs, "serve", _serve, "run one node in the foreground", with_json=False)
+    serve = add_subcommand(verbs, "serve", _serve, "run one node in the foreground", with_json=False)
     serve.add_argument("--config", metavar="FILE", type=Path, help="a TOML or env file with settings")
     add_setting_options(serve)
-    start = add_verb(verbs, "start", _start, "start a local cluster in the background, or what is missing of it")
-    restart = add_verb(verbs, "restart", _restart, "stop and start with the same data and settings")
-    stop = add_verb(verbs, "stop", _stop, "stop the local cluster")
-    nodes = add_verb(verbs, "nodes", _nodes, "show the nodes of the local cluster")
-    logs = add_verb(verbs, "logs", _logs, "print what the nodes of the local cluster wrote", with_json=False)
+    start = add_subcommand(verbs, "start", _start, "start a local cluster in the background, or what is missing of it")
+    restart = add_subcommand(verbs, "restart", _restart, "stop and start with the same data and settings")
+    stop = add_subcommand(verbs, "stop", _stop, "stop the local cluster")
+    nodes = add_subcommand(verbs, "nodes", _nodes, "show the nodes of the local cluster")
+    logs = add_subcommand(verbs, "logs", _logs, "print what the nodes of the local cluster wrote", with_json=False)
     for parser in (start, restart, stop, logs):
         parser.add_argument("node", metavar="NODE", nargs="?", help="only this one")
     logs.add_argument(

@@ -13,7 +13,7 @@ Verbs = argparse._SubParsersAction
 Run = Callable[[argparse.Namespace], int]
 
 
-def add_verb(
+def add_subcommand(
     verbs: Verbs[argparse.ArgumentParser], name: str, run: Run, help_text: str, *, with_json: bool = True
 ) -> argparse.ArgumentParser:
     """Add a verb and what every verb has."""

@@ -18,7 +18,7 @@ import msgspec
 
 from retinue.cli import output
 from retinue.cli.local import add_cluster_options, new_cluster, read_options
-from retinue.cli.options import Verbs, add_verb
+from retinue.cli.options import Verbs, add_subcommand
 from retinue.cluster import processes
 from retinue.cluster.local import Cluster, NodeStatus
 from retinue.errors import EXIT_DONE, ClusterError, RetinueError
@@ -29,7 +29,7 @@ COLUMNS = ("", "node", "role", "state", "T", "lag", "url", "pid")
 
 def register(verbs: Verbs[argparse.ArgumentParser]) -> None:
     """Add this verb."""
-    parser = add_verb(verbs, "up", _up, "run a local cluster until Ctrl-C and watch it")
+    parser = add_subcommand(verbs, "up", _up, "run a local cluster until Ctrl-C and watch it")
     add_cluster_options(parser)
 
 

@@ -4,6 +4,6 @@
 Read `router.py` first: it decides for both which node is asked next, and what may be asked again.
 `session.py` has what a client has seen, `arguments.py` checks what it is given, `results.py` has what it returns.
 
-Two parts are for programs that want one request and its raw outcome: `blocking.call`, and `asynchronous.Servers`, which
+Two parts are for programs that want one request and its raw outcome: `blocking.call`, and `asynchronous.Pools`, which
 the laboratory measures with.
 """

@@ -11,14 +11,14 @@ from typing import Any, Self, TypeVar, Unpack
 from retinue.client.admission import Admission
 from retinue.client.arguments import access_token, whole_number
 from retinue.client.exchange import (
-    AnswerLost,
     NotSent,
     Request,
     Response,
+    ResponseLost,
 )
 from retinue.client.loops import PerLoop
-from retinue.client.pool import AsyncEventStream, Servers
-from retinue.client.router import KeyValue, Listing, Rules, Steps, WriteOptions, WriteReceipt
+from retinue.client.pool import AsyncEventStream, Pools
+from retinue.client.router import KeyValue, Listing, Router, Steps, WriteOptions, WriteReceipt
 from retinue.client.watching import ClientClosed, KeyChange, Watching
 from retinue.errors import SettingsError
 from retinue.tokens import checked
@@ -47,7 +47,7 @@ class AsyncClient:
         token, limit = checked(access_token(token)), whole_number(max_in_flight, "max_in_flight")
         if limit < 1:
             raise SettingsError(f"max_in_flight must be 1 or more, not {limit}.")
-        self._rules = Rules(nodes, shows_token=bool(token), timeout_s=timeout_s, retry=retry)
+        self._rules = Router(nodes, shows_token=bool(token), timeout_s=timeout_s, retry=retry)
         self._loops = PerLoop(partial(_LoopState, token, limit, self._rules.timeout_s))
 
     async def put(
@@ -142,7 +142,7 @@ class _LoopState:
     """What a client has in one event loop. Reads have their own limit, so they go on while writes wait for a leader."""
 
     def __init__(self, token: str, max_in_flight: int, timeout_s: float) -> None:
-        self.servers = Servers(token)
+        self.servers = Pools(token)
         self.reads, self.writes = Admission(max_in_flight, timeout_s), Admission(max_in_flight, timeout_s)
 
     def close(self) -> None:
@@ -157,7 +157,7 @@ async def _perform(steps: Steps[T], send: Callable[[Request], Awaitable[Response
             await asyncio.sleep(request.pause_s)
             try:
                 response = await send(request)
-            except (NotSent, AnswerLost) as failure:
+            except (NotSent, ResponseLost) as failure:
                 request = steps.throw(failure)
             else:
                 request = steps.send(response)

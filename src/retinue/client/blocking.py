@@ -21,17 +21,17 @@ from retinue.client.exchange import (
     EVENTS,
     IDLE_LIMIT_S,
     Address,
-    AnswerLost,
     NotSent,
     Request,
     Response,
+    ResponseLost,
     encoded,
     explained,
     parse_address,
     reason_of,
     tls_context,
 )
-from retinue.client.router import KeyValue, Listing, Rules, Steps, WriteOptions, WriteReceipt
+from retinue.client.router import KeyValue, Listing, Router, Steps, WriteOptions, WriteReceipt
 from retinue.client.watching import SILENCE_S, ClientClosed, KeyChange, Watching
 from retinue.tokens import checked
 
@@ -58,7 +58,7 @@ class Client:
         self, nodes: str | Iterable[str], *, token: str = "", timeout_s: float = DEFAULT_TIMEOUT_S, retry: bool = True
     ) -> None:
         token = access_token(token)
-        self._rules = Rules(nodes, shows_token=bool(token), timeout_s=timeout_s, retry=retry)
+        self._rules = Router(nodes, shows_token=bool(token), timeout_s=timeout_s, retry=retry)
         self._connections = Connections(token)
 
     def put(
@@ -156,7 +156,7 @@ class Client:
                     time.sleep(request.pause_s)
                 try:
                     response = send(request)
-                except (NotSent, AnswerLost) as failure:
+                except (NotSent, ResponseLost) as failure:
                     request = steps.throw(failure)
                 else:
                     request = steps.send(response)
@@ -192,7 +192,7 @@ def call(
     connections = Connections(token)
     try:
         return connections.send(request)
-    except (NotSent, AnswerLost) as failure:
+    except (NotSent, ResponseLost) as failure:
         raise explained(failure, request.address.url, method) from None
     finally:
         connections.close()
@@ -212,7 +212,7 @@ class Connections:
         self.streams: set[EventStream] = set()
 
     def send(self, request: Request) -> Response:
-        """Send one request and read the whole answer. Raises `NotSent` and `AnswerLost`."""
+        """Send one request and read the whole answer. Raises `NotSent` and `ResponseLost`."""
         connection = self._take(request.address, request.timeout_s)
         with _closed_if_it_fails(connection):
             response = self.begin(connection, request)
@@ -343,13 +343,13 @@ def _is_dropped(sock: socket.socket) -> bool:
 
 @contextmanager
 def _closed_if_it_fails(connection: http.client.HTTPConnection) -> Iterator[None]:
-    """Close the connection if the request fails. Raises `AnswerLost` where the other end is the reason."""
+    """Close the connection if the request fails. Raises `ResponseLost` where the other end is the reason."""
     try:
         yield
     except BaseException as error:
         connection.close()
         if isinstance(error, OSError | http.client.HTTPException):
-            raise AnswerLost(reason_of(error)) from None
+            raise ResponseLost(reason_of(error)) from None
         raise
 
 

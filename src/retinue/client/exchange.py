@@ -26,7 +26,7 @@ class NotSent(Exception):
     """The server could not be reached: the request never left, so it has changed nothing."""
 
 
-class AnswerLost(Exception):
+class ResponseLost(Exception):
     """The request left, and no complete answer came. `begun`: a part of it did."""
 
     def __init__(self, reason: str, *, begun: bool = False) -> None:
@@ -115,10 +115,10 @@ class Response(msgspec.Struct, frozen=True):
     @property
     def is_gateway_error(self) -> bool:
         """Whether this is a 5xx that no node wrote. A proxy sends those also after the node has handled the request."""
-        return self.status >= 500 and not str(self.told.get("type")).startswith("urn:retinue:")
+        return self.status >= 500 and not str(self.json_object.get("type")).startswith("urn:retinue:")
 
     @property
-    def told(self) -> dict[str, Any]:
+    def json_object(self) -> dict[str, Any]:
         """The JSON object in the body; empty for another body."""
         try:
             told = self.json()
@@ -126,10 +126,13 @@ class Response(msgspec.Struct, frozen=True):
             return {}
         return told if isinstance(told, dict) else {}
 
+    told = json_object
+    """Deprecated alias."""
+
     def checked(self) -> Response:
         """This response. Raises the error that a retinue node tells with it, and `RetinueError` for another server."""
         if self.status >= 400:
-            raise from_problem(self.status, self.told)
+            raise from_problem(self.status, self.json_object)
         if not (self.body.lstrip().startswith(b"{") or self.is_stream):
             raise RetinueError(f"This is not a retinue node: it answered {self.status} without a JSON object.")
         return self
@@ -155,7 +158,7 @@ def encoded(body: object) -> tuple[bytes | None, Mapping[str, str]]:
     return msgspec.json.encode(body), {"Content-Type": JSON}
 
 
-def explained(failure: NotSent | AnswerLost, url: str, method: str) -> RetinueError:
+def explained(failure: NotSent | ResponseLost, url: str, method: str) -> RetinueError:
     """What a failed exchange means to a caller: only a write whose answer was lost may have changed anything."""
     if isinstance(failure, NotSent):
         return Unreachable(f"No node answers at {url} ({failure}): start it, or give another address.")

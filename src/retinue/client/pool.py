@@ -3,10 +3,10 @@
 The laboratory measures with `Servers(token).at(url).ask("PUT", "/kv/color", {"value": "blue"})`: one request, one raw
 outcome, and no write is tried again. `Response.ended_s` is taken when the last byte is parsed; the client adds a
 fraction of a millisecond to the server's own time. `NotSent` says that the server has never seen the request,
-`AnswerLost` that a write may have happened.
+`ResponseLost` that a write may have happened.
 
 A `ServerConnection` has one request under way at a time; a `Pool` keeps those to one server and opens as many as are
-needed; `Servers` has a pool for each address.
+needed; `Pools` has a pool for each address.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ from retinue.client.exchange import (
     EVENTS,
     IDLE_LIMIT_S,
     Address,
-    AnswerLost,
     NotSent,
     Request,
     Response,
+    ResponseLost,
     encoded,
     parse_address,
     reason_of,
@@ -64,7 +64,7 @@ class ServerConnection(asyncio.Protocol):
         return self._transport is not None and not self._transport.is_closing()
 
     async def send(self, request: Request) -> Response:
-        """Send one request and wait for the answer. Raises `NotSent` and `AnswerLost`.
+        """Send one request and wait for the answer. Raises `NotSent` and `ResponseLost`.
 
         When this call is cancelled, the connection is closed.
         """
@@ -124,7 +124,7 @@ class ServerConnection(asyncio.Protocol):
 
     def _fail(self, why: str) -> None:
         if self._answer is not None and not self._answer.done():
-            self._answer.set_exception(AnswerLost(why, begun=self._begun))
+            self._answer.set_exception(ResponseLost(why, begun=self._begun))
         self.close()
 
     # --- what asyncio and the parser call ---
@@ -263,12 +263,12 @@ class _EventConnection(ServerConnection):
 class AsyncEventStream:
     """The answer to a watch, which has no end, on a connection of its own. Other requests go by `servers`."""
 
-    def __init__(self, servers: Servers) -> None:
+    def __init__(self, servers: Pools) -> None:
         self._servers = servers
         self._connection: _EventConnection | None = None
 
     async def send(self, request: Request) -> Response:
-        """As `Servers.send`; where the answer is a stream, `read` goes on."""
+        """As `Pools.send`; where the answer is a stream, `read` goes on."""
         if request.headers.get("Accept") != EVENTS:
             return await self._servers.send(request)
         self.close()
@@ -305,7 +305,7 @@ class Pool:
         """The address of the server."""
         return self.address.url
 
-    async def ask(
+    async def request(
         self,
         method: str,
         path: str,
@@ -325,13 +325,16 @@ class Pool:
         )
         return await self.send(request)
 
+    ask = request
+    """Deprecated alias."""
+
     async def send(self, request: Request) -> Response:
         """As `ServerConnection.send`; a GET is sent again where the server closed an idle connection meanwhile."""
         connection = self._take()
         reused = connection.connected
         try:
             reply = await connection.send(request)
-        except AnswerLost as lost:
+        except ResponseLost as lost:
             if not reused or lost.begun or request.method != "GET":
                 raise
             connection = ServerConnection(self.address, self._headers)
@@ -368,7 +371,7 @@ class Pool:
         return ServerConnection(self.address, self._headers)
 
 
-class Servers:
+class Pools:
     """The servers that one client talks to, each with its pool. `token` is presented to all of them.
 
     `named`: the addresses that the user gave. Raises `SettingsError` for a token that no header can carry.
@@ -390,7 +393,7 @@ class Servers:
         return self._pools[address]
 
     async def send(self, request: Request) -> Response:
-        """Send a request to its server, and wait for the answer. Raises `NotSent` and `AnswerLost`."""
+        """Send a request to its server, and wait for the answer. Raises `NotSent` and `ResponseLost`."""
         return await self.at(request.address).send(request)
 
     def may_learn_token(self, url: str) -> bool:

@@ -1,6 +1,6 @@
 """Which node is asked next, and what may be asked again: the rules of `Client` and `AsyncClient`, without any I/O.
 
-Each operation is a generator. It yields a `Request`, is given the `Response` (`NotSent` and `AnswerLost` are thrown
+Each operation is a generator. It yields a `Request`, is given the `Response` (`NotSent` and `ResponseLost` are thrown
 into it), and returns the result. The two clients do nothing but carry requests.
 
 | a node                                          | what comes next                                           |
@@ -35,10 +35,10 @@ from retinue.client import arguments
 from retinue.client.exchange import (
     JSON,
     Address,
-    AnswerLost,
     NotSent,
     Request,
     Response,
+    ResponseLost,
     explained,
     is_visible,
     parse_address,
@@ -112,7 +112,7 @@ class _Round:
     foreign: RetinueError | None = None
 
 
-class Rules:
+class Router:
     """What one client knows: the nodes that its user named, which of them led and answered last, and its session.
 
     `timeout_s` and `retry` are those of `Client`.
@@ -392,9 +392,9 @@ class Rules:
         try:
             response = yield request
             if response.is_gateway_error:
-                raise AnswerLost(f"status {response.status} from a proxy")
-        except (NotSent, AnswerLost) as failure:
-            if isinstance(failure, AnswerLost):
+                raise ResponseLost(f"status {response.status} from a proxy")
+        except (NotSent, ResponseLost) as failure:
+            if isinstance(failure, ResponseLost):
                 self._avoided_until_s[address] = time.monotonic() + AVOID_S
             raise explained(failure, address.url, method) from None
         self._avoided_until_s.pop(address, None)

@@ -16,7 +16,7 @@ import msgspec
 
 from retinue.client import arguments
 from retinue.client.exchange import EVENTS
-from retinue.client.router import PAGE_SIZE, SHORTEST_PAUSE_S, KeyValue, Rules, Steps, key_value, query_of
+from retinue.client.router import PAGE_SIZE, SHORTEST_PAUSE_S, KeyValue, Router, Steps, key_value, query_of
 from retinue.client.session import cluster_header, newer
 from retinue.client.sse import EventParser
 from retinue.errors import Compacted, Conflict, RetinueError
@@ -45,7 +45,7 @@ class Watching:
     the newest of them. `_page_ends`, `_page_versions`: the last key and the version of each page of the last list.
     """
 
-    def __init__(self, rules: Rules, prefix: str, since: int | None) -> None:
+    def __init__(self, rules: Router, prefix: str, since: int | None) -> None:
         self._rules = rules
         self._prefix = arguments.prefix_text(prefix)
         self._since = None if since is None else arguments.whole_number(since, "since")

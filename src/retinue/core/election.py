@@ -29,8 +29,8 @@ import msgspec
 from retinue.core.entries import Configuration, Kind
 from retinue.core.events import CloseLinks, LinkUp, OpenLinks, Reason, Send
 from retinue.core.log import decode_configuration
-from retinue.core.messages import PreVote, PreVoteAnswer
-from retinue.core.quorum import copies_needed, owner_of
+from retinue.core.messages import PreVote, PreVoteResponse
+from retinue.core.quorum import owner_of, replicas_needed
 from retinue.core.takeover import Mode, Stage, Takeover
 
 if TYPE_CHECKING:
@@ -99,11 +99,11 @@ class Election:
         self.link_lost = self.led_last = self.failed = False
         self._withdraw()
 
-    def caller_gone(self, name: str) -> None:
+    def inbound_link_down(self, name: str) -> None:
         """A link that another node had opened is closed."""
         leadership = self.replica.leadership
         if leadership is not None:
-            leadership.hand_over.caller_gone(name)
+            leadership.transfer.inbound_link_down(name)
         elif self.is_last_leader(name):
             self.link_lost = True
 
@@ -267,7 +267,7 @@ class Election:
         else:
             goes_first = self.led_last and self.silence_ms < TURN_MS
             willing = (self.misses_leader and not goes_first) or self.is_last_leader(sender)
-        answer = PreVoteAnswer(
+        answer = PreVoteResponse(
             question.round,
             willing and not replica.quarantined and not self.is_replaced(sender, question.node_id, question.configured),
             replica.may_vote,
@@ -286,7 +286,7 @@ class Election:
         known = {} if log.configuration is None else log.configuration.members
         return log.configuration_version > configured and known.get(name, node_id) != node_id
 
-    def answered(self, sender: str, answer: PreVoteAnswer) -> None:
+    def answered(self, sender: str, answer: PreVoteResponse) -> None:
         """Another node says whether it supports this one."""
         if self.asked_ms is None or answer.round != self.round or sender not in self.links:
             return
@@ -296,7 +296,7 @@ class Election:
             self.supporters.add(sender)
             self._take_over_if_enough()
 
-    def _is_admitted(self, name: str, answer: PreVoteAnswer) -> bool:
+    def _is_admitted(self, name: str, answer: PreVoteResponse) -> bool:
         """Whether this node trusts a configuration that admits a learner which has not heard of it yet."""
         log = self.replica.log
         known = {} if log.configuration is None else log.configuration.members
@@ -310,7 +310,7 @@ class Election:
     def needed(self) -> int:
         """Voters that must miss a leader, this node included, whichever of the known configurations is in force."""
         replica, log = self.replica, self.replica.log
-        configurations = [log.configuration or Configuration(replica.founding_quorum)]
+        configurations = [log.configuration or Configuration(replica.bootstrap_quorum)]
         configurations += [decode_configuration(entry) for entry in log.above.values() if entry.kind == Kind.CONFIG]
         quorums = {configuration.write_quorum for configuration in configurations}
-        return max(max(replica.promises_needed(k), copies_needed(k)) for k in quorums)
+        return max(max(replica.promises_needed(k), replicas_needed(k)) for k in quorums)

@@ -87,7 +87,7 @@ class Row(msgspec.Struct, frozen=True, array_like=True, gc=False):
 # --- batches: several keys in one entry ---
 
 
-class Special(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+class RichValue(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
     """A value in a batch that is more than text: bytes (in base64), JSON (`encoding`), or a value that expires."""
 
     text: str = ""
@@ -101,7 +101,7 @@ class Special(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
         return self.base64 or self.text.encode()
 
 
-Content = str | Special | None
+Content = str | RichValue | None
 """What a key has after a batch: text, another value, or nothing."""
 
 # The constraint also takes keys past msgspec's cache of short strings, which is slow where keys seldom repeat.
@@ -151,13 +151,13 @@ def decode_batch(batch: bytes) -> Mapping[str, Content]:
     return _decode_batch(batch) if cached is None else cached[1]
 
 
-def content_of(value: bytes, encoding: int = Encoding.RAW, expires_ms: int = 0) -> str | Special:
+def content_of(value: bytes, encoding: int = Encoding.RAW, expires_ms: int = 0) -> str | RichValue:
     """A value as it stands in a batch."""
     try:
         text = value.decode()
     except UnicodeDecodeError:
-        return Special("", value, encoding, expires_ms)
-    return Special(text, b"", encoding, expires_ms) if encoding or expires_ms else text
+        return RichValue("", value, encoding, expires_ms)
+    return RichValue(text, b"", encoding, expires_ms) if encoding or expires_ms else text
 
 
 def make_row(version: int, epoch: int, content: Content) -> Row:
@@ -190,7 +190,7 @@ def encode_single(key: str, content: Content) -> Change:
     return Change(_PUT, key, content.value, content.encoding, content.expires_ms)
 
 
-def together(changes: Sequence[Change]) -> Change:
+def merge_changes(changes: Sequence[Change]) -> Change:
     """One change that does what all of these do; of two changes to one key the later counts."""
     if len(changes) == 1:
         return changes[0]
@@ -245,7 +245,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
         if self.kind == _BATCH:
             return decode_batch(self.value)
         if self.kind == _PUT:
-            return {self.key: Special("", self.value, self.encoding, self.expires_ms)}
+            return {self.key: RichValue("", self.value, self.encoding, self.expires_ms)}
         return {self.key: None} if self.kind == _DELETE else {}
 
     def rows(self) -> dict[str, Row]:
@@ -258,7 +258,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
             return list(self.rows().items())
         # msgspec keeps only the last of repeated keys. The hook turns nested objects into lists of pairs too.
         pairs = json.loads(self.value, object_pairs_hook=list)
-        contents = [(key, msgspec.convert(dict(raw), Special) if type(raw) is list else raw) for key, raw in pairs]
+        contents = [(key, msgspec.convert(dict(raw), RichValue) if type(raw) is list else raw) for key, raw in pairs]
         return [(key, make_row(self.version, self.epoch, content)) for key, content in contents]
 
     def checksum(self, before: int = 0) -> int:
@@ -280,14 +280,15 @@ class Configuration(msgspec.Struct, frozen=True):
     `members` has the node id of that disk for each member whose disk was replaced. Any other member votes with its
     first disk.
 
-    `witnesses` is set only if a person has accepted a loss, because too few members could vote to admit the new disks.
+    `surviving_voters` is set only if a person has accepted a loss, because too few members could vote to admit the new
+    disks.
     It names the members that could still vote. Once all of them hold everything up to this configuration, its node ids
     count, whatever earlier configurations say.
     """
 
     write_quorum: Number
     members: dict[str, str] = {}
-    witnesses: tuple[str, ...] = ()
+    surviving_voters: tuple[str, ...] = msgspec.field(default=(), name="witnesses")
 
 
 class HardState(msgspec.Struct, frozen=True):
@@ -295,7 +296,8 @@ class HardState(msgspec.Struct, frozen=True):
 
     `node_id` is random and made with the data directory, so it names the disk: a wiped node gets another one.
     `cluster_id` is empty on a blank node. `nodes` is the fixed size of the cluster. `voter`: promises and
-    acknowledgements of this node count. `births`: the first node id seen under each name, which only the founder of the
+    acknowledgements of this node count. `first_node_ids`: the first node id seen under each name, which only the
+    founder of the
     cluster keeps. `chain`: the checksum chain over versions 1 to `trusted`. `configuration`: the one in force at
     `trusted`; `None` on a blank node. `lost_commits`: the disk has lost some of what this node had promised or
     acknowledged, so the node has no vote.
@@ -312,17 +314,19 @@ class HardState(msgspec.Struct, frozen=True):
     configuration: Configuration | None = None
     configuration_version: int = 0
     voter: bool = False
-    founder: bool = False
-    births: dict[str, str] = {}
+    bootstrapped: bool = msgspec.field(default=False, name="founder")
+    first_node_ids: dict[str, str] = msgspec.field(default_factory=dict, name="births")
     quarantined: bool = False
     lost_commits: bool = False
 
     def after_lost_commits(self, node_id: str) -> HardState:
         """The state of a node whose disk has lost commits: what is left, under another id and without a vote.
 
-        The node also gives up `births`, because it may have forgotten some.
+        The node also gives up `first_node_ids`, because it may have forgotten some.
         """
-        return msgspec.structs.replace(self, node_id=node_id, voter=False, founder=False, births={}, lost_commits=True)
+        return msgspec.structs.replace(
+            self, node_id=node_id, voter=False, bootstrapped=False, first_node_ids={}, lost_commits=True
+        )
 
 
 class Slice(msgspec.Struct, frozen=True, array_like=True):

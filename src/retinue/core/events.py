@@ -40,7 +40,7 @@ class Condition(msgspec.Struct, frozen=True):
 
 
 class Write(msgspec.Struct, frozen=True):
-    """A client's write. The driver finds the waiting client by `token`; `deadline` is in ms of the driver's clock.
+    """A client's write. The driver finds the waiting client by `call_id`; `deadline` is in ms of the driver's clock.
 
     `acks` asks for that many follower acknowledgements instead of the write quorum (`None`).
 
@@ -48,7 +48,7 @@ class Write(msgspec.Struct, frozen=True):
     that value has a TTL, else 0. A key with 0 that the write changes itself may be left out. See `CommitOrder`.
     """
 
-    token: int
+    call_id: int
     change: Change
     deadline: float
     request_id: str = ""
@@ -180,7 +180,7 @@ class LinkDown(msgspec.Struct, frozen=True):
     peer: str
 
 
-class CallerGone(msgspec.Struct, frozen=True):
+class InboundLinkDown(msgspec.Struct, frozen=True):
     """The link that `peer` had opened to this node is closed. Only nodes that lead, or want to, open links."""
 
     peer: str
@@ -220,7 +220,7 @@ class Tick(msgspec.Struct, frozen=True):
 class StrongRead(msgspec.Struct, frozen=True):
     """Read `key` as committed, once a round started after this event has confirmed the leadership."""
 
-    token: int
+    call_id: int
     key: str
     deadline: float
 
@@ -231,7 +231,7 @@ class SessionRead(msgspec.Struct, frozen=True):
     Epoch 0 means that the epoch is not known.
     """
 
-    token: int
+    call_id: int
     key: str
     epoch: int
     version: int
@@ -245,7 +245,7 @@ class PromoteRequested(msgspec.Struct, frozen=True):
     then leads with fewer promises than safe, and new disks get a vote without the consent of the old ones.
     """
 
-    token: int
+    call_id: int
     accept_loss: bool
     deadline: float
 
@@ -253,7 +253,7 @@ class PromoteRequested(msgspec.Struct, frozen=True):
 class ConfigureRequested(msgspec.Struct, frozen=True):
     """Change the write quorum."""
 
-    token: int
+    call_id: int
     write_quorum: int
     deadline: float
 
@@ -264,7 +264,7 @@ class Injected(msgspec.Struct, frozen=True):
     Any leader's entry of the same version replaces it. It is never acknowledged, trusted, or proposed by a take-over.
     """
 
-    token: int
+    call_id: int
     version: int
     change: Change
 
@@ -294,7 +294,7 @@ Event = (
     | Received
     | LinkUp
     | LinkDown
-    | CallerGone
+    | InboundLinkDown
     | LinkFull
     | RangeCut
     | SnapshotLeft
@@ -400,9 +400,9 @@ class SendSnapshot(msgspec.Struct, frozen=True):
 
 
 class Reply(msgspec.Struct, frozen=True):
-    """Answer the request that waits under `token`."""
+    """Answer the request that waits under `call_id`."""
 
-    token: int
+    call_id: int
     result: Result | ReadResult
 
 

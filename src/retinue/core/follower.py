@@ -99,7 +99,7 @@ class Follower:
         if not replica.cluster_id:
             replica.step_down(Reason.NOT_LEADER)
             replica.cluster_id = seal.cluster_id
-            replica.voter = seal.birth == replica.node_id
+            replica.voter = seal.first_node_id == replica.node_id
             replica.log.configuration = Configuration(seal.write_quorum)
             replica.save_state()
 
@@ -282,4 +282,4 @@ class Follower:
             log.accept(entry)
             replica.save_entries([entry], [], 0, 0)
         outcome = Outcome.ACCEPTED if reason is Reason.OK else Outcome.NOT_WRITTEN
-        replica.out.append(Reply(event.token, Result(outcome, reason, event.version, replica.promised)))
+        replica.out.append(Reply(event.call_id, Result(outcome, reason, event.version, replica.promised)))

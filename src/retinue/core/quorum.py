@@ -8,14 +8,14 @@ Spiegelman 2016).
 from __future__ import annotations
 
 
-def copies_needed(write_quorum: int) -> int:
+def replicas_needed(write_quorum: int) -> int:
     """`W`: durable copies of a committed write, for a write quorum of `write_quorum` followers."""
     return write_quorum + 1
 
 
 def promises_needed(nodes: int, write_quorum: int) -> int:
     """`P = N - W + 1`: nodes, the candidate included, that must promise before it may lead."""
-    return nodes - copies_needed(write_quorum) + 1
+    return nodes - replicas_needed(write_quorum) + 1
 
 
 def owner_of(epoch: int, nodes: int) -> int:

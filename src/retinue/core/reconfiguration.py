@@ -23,7 +23,7 @@ are here. They count as soon as the remaining voters, the *witnesses*, hold ever
 every take-over in which a witness takes part knows that the old disks do not count. Old disks could still elect a
 leader among themselves, if enough of them came back where no witness is.
 
-The simulator's mutants override `vouch` and `is_witnessed`, to show that the tests notice when a rule is missing.
+The simulator's mutants override `vouch` and `survivors_hold_log`, to show that the tests notice when a rule is missing.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class Transition(msgspec.Struct):
     """
 
     configuration: Configuration
-    token: int | None
+    call_id: int | None
     deadline: float
     cover: int = 0
     version: int = 0
@@ -98,20 +98,20 @@ class Reconfiguration:
         required = max(self.quorum, request.write_quorum)
         if request.write_quorum != trusted.write_quorum and self._able() < required:
             # The entry could not commit, and would block all later changes.
-            leadership.reply(request.token, leadership.refusal(Reason.NO_QUORUM, required))
+            leadership.reply(request.call_id, leadership.refusal(Reason.NO_QUORUM, required))
         elif not leadership.recovered or self.change is not None:
             reason = Reason.BUSY if leadership.recovered else Reason.RECOVERING
-            leadership.reply(request.token, leadership.refusal(reason, self.quorum))
+            leadership.reply(request.call_id, leadership.refusal(reason, self.quorum))
         elif request.write_quorum == trusted.write_quorum:
             leadership.replica.wanted_quorum = None
-            self._done(request.token, leadership.log.configuration_version)
+            self._done(request.call_id, leadership.log.configuration_version)
         else:
             leadership.replica.wanted_quorum = None
-            self._begin(self._transition_to(request.write_quorum, request.token, request.deadline))
+            self._begin(self._transition_to(request.write_quorum, request.call_id, request.deadline))
 
-    def _transition_to(self, write_quorum: int, token: int | None, deadline: float) -> Transition:
+    def _transition_to(self, write_quorum: int, call_id: int | None, deadline: float) -> Transition:
         cover = self.leadership.log.last if write_quorum > self.trusted.write_quorum else 0
-        return Transition(Configuration(write_quorum, self.trusted.members), token, deadline, cover)
+        return Transition(Configuration(write_quorum, self.trusted.members), call_id, deadline, cover)
 
     def apply_setting(self) -> None:
         """Begin the change to a new write quorum of the settings, if there is one and it can commit.
@@ -136,11 +136,11 @@ class Reconfiguration:
         learners = len(leadership.reach.learners) if leadership.needs_every_follower else 0
         return leadership.reachable + learners
 
-    def _done(self, token: int, version: int) -> None:
+    def _done(self, call_id: int, version: int) -> None:
         leadership = self.leadership
         acks = len(leadership.holders(version)) if version else 0
         done = Result(Outcome.COMMITTED, Reason.OK, version, leadership.epoch, acks, self.quorum)
-        leadership.reply(token, done)
+        leadership.reply(call_id, done)
 
     # --- one change at a time ---
 
@@ -178,13 +178,13 @@ class Reconfiguration:
         if self.change is not None and self.change.version == entry.version:
             done, self.change = self.change, None
         self._reconsider()
-        if done is not None and done.token is not None:
-            self._done(done.token, entry.version)
+        if done is not None and done.call_id is not None:
+            self._done(done.call_id, entry.version)
 
     def give_up(self) -> bool:
         """Answer at the deadline of a change. Whether the change is given up, because it has no version yet."""
         change = self.change
-        if change is None or change.token is None or change.deadline > self.leadership.replica.now:
+        if change is None or change.call_id is None or change.deadline > self.leadership.replica.now:
             return False
         self._answer_waiter(change, Reason.TIMEOUT)
         if change.version:
@@ -194,17 +194,17 @@ class Reconfiguration:
         return True
 
     def _answer_waiter(self, change: Transition, reason: Reason) -> None:
-        if change.token is not None:
+        if change.call_id is not None:
             leadership = self.leadership
             outcome = Outcome.UNKNOWN if change.version else Outcome.NOT_WRITTEN
-            leadership.reply(change.token, Result(outcome, reason, change.version, leadership.epoch, 0, self.quorum))
-            change.token = None
+            leadership.reply(change.call_id, Result(outcome, reason, change.version, leadership.epoch, 0, self.quorum))
+            change.call_id = None
 
     def end(self, reason: Reason) -> None:
         """The leadership is over: another leader finds the change, or not."""
-        if self.change is not None and self.change.token is not None:
+        if self.change is not None and self.change.call_id is not None:
             leadership = self.leadership
-            leadership.reply(self.change.token, Result(Outcome.UNKNOWN, reason, epoch=leadership.epoch))
+            leadership.reply(self.change.call_id, Result(Outcome.UNKNOWN, reason, epoch=leadership.epoch))
 
     # --- who may vote ---
 
@@ -214,22 +214,24 @@ class Reconfiguration:
         The configuration in force and all that may follow it must agree, as for the votes of a take-over.
         """
         first, *later = self._configurations()
-        known = first.members.get(name) or self.leadership.replica.births.get(name)
+        known = first.members.get(name) or self.leadership.replica.first_node_ids.get(name)
         return known in (None, node_id) and all(each.members.get(name, node_id) == node_id for each in later)
 
     def _configurations(self) -> list[Configuration]:
         """The configuration in force and all that may follow it. A witnessed one makes all before it void."""
         found = [self.trusted]
         for version, configuration in self.pending.items():
-            if configuration.witnesses and self.is_witnessed(version, configuration):
+            if configuration.surviving_voters and self.survivors_hold_log(version, configuration):
                 found = []
             found.append(configuration)
         return found
 
-    def is_witnessed(self, version: int, configuration: Configuration) -> bool:
+    def survivors_hold_log(self, version: int, configuration: Configuration) -> bool:
         """Whether every witness holds everything up to this configuration, so that none helps an old disk to lead."""
         leadership = self.leadership
-        followers = [leadership.progress[name] for name in configuration.witnesses if name != leadership.replica.name]
+        followers = [
+            leadership.progress[name] for name in configuration.surviving_voters if name != leadership.replica.name
+        ]
         return all(
             follower.node_id == configuration.members[follower.name]
             and follower.contiguous >= version
@@ -261,7 +263,7 @@ class Reconfiguration:
             members = self.trusted.members | {learners[0].name: learners[0].node_id}
             self._begin(Transition(Configuration(self.trusted.write_quorum, members), None, float("inf")))
 
-    def vouch(self, token: int) -> None:
+    def vouch(self, call_id: int) -> None:
         """A person has said that the disks which are not here are gone: let the disks that are here vote.
 
         This replaces any other change on its way, which may be waiting for the vote of a lost disk.
@@ -271,7 +273,10 @@ class Reconfiguration:
             self._answer_waiter(self.change, Reason.BUSY)
         latest = [self.trusted, *self.pending.values()][-1]
         here = {progress.name: progress.node_id for progress in followers if progress.is_here}
-        witnesses = (replica.name, *(progress.name for progress in followers if progress.is_here and progress.voter))
+        surviving_voters = (
+            replica.name,
+            *(progress.name for progress in followers if progress.is_here and progress.voter),
+        )
         members = latest.members | here | {replica.name: replica.node_id}
         deadline = replica.now + VOUCHING_ROUNDS * replica.retransmit_ms
-        self._begin(Transition(Configuration(latest.write_quorum, members, witnesses), token, deadline))
+        self._begin(Transition(Configuration(latest.write_quorum, members, surviving_voters), call_id, deadline))

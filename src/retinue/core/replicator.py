@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from retinue.core.replica import Replica
 
 
-class Supply:
+class Replicator:
     """What the leader sends to each follower, and when it sends it again.
 
     New entries go to all live followers at once (`live_for`). A follower that is behind gets ranges of missing entries,
@@ -50,8 +50,10 @@ class Supply:
         replica, configuration = self.replica, self.log.configuration
         assert configuration is not None
         progress.since_ms = replica.now
-        birth = replica.birth_of(progress.name, progress.node_id)
-        message = Seal(self.epoch, replica.cluster_id, birth, False, configuration.write_quorum, mode=replica.led_by)
+        first_node_id = replica.first_node_id_of(progress.name, progress.node_id)
+        message = Seal(
+            self.epoch, replica.cluster_id, first_node_id, False, configuration.write_quorum, mode=replica.led_by
+        )
         replica.out.append(Send(progress.name, message))
 
     # --- followers that are behind ---

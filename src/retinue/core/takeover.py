@@ -31,8 +31,8 @@ import msgspec
 from retinue.core.entries import Configuration, Entry, Kind
 from retinue.core.events import LinkUp, OpenLinks, Outcome, PromoteRequested, Reason, Reply, Result, Send
 from retinue.core.log import decode_configuration
-from retinue.core.messages import Fetch, Fetched, HandOverRequest, Promise, Seal, Snapshot
-from retinue.core.quorum import copies_needed, next_epoch, owner_of
+from retinue.core.messages import Fetch, Fetched, Promise, Seal, Snapshot, TransferRequest
+from retinue.core.quorum import next_epoch, owner_of, replicas_needed
 
 if TYPE_CHECKING:
     from retinue.core.replica import Replica
@@ -137,7 +137,7 @@ class Mode(enum.Enum):
     """
 
     RESUME = "resume"
-    FOUND = "found"
+    BOOTSTRAP = "found"
     PROMOTE = "promote"
     ELECTION = "election"
     RETURN = "return"
@@ -168,7 +168,7 @@ class Takeover:
         self.cluster_id = cluster_id
         self.stage = Stage.LINKING
         self.begun_ms = self.moved_ms = replica.now
-        self.token: int | None = None
+        self.call_id: int | None = None
         self.deadline = float("inf")
         self.accept_loss = False
         self.forced = False
@@ -184,9 +184,9 @@ class Takeover:
 
     def request(self, request: PromoteRequested) -> None:
         """A person waits for the outcome. A node that had begun by itself is now told to lead."""
-        if self.mode is not Mode.FOUND:
+        if self.mode is not Mode.BOOTSTRAP:
             self.mode = Mode.PROMOTE
-        self.token, self.deadline, self.accept_loss = request.token, request.deadline, request.accept_loss
+        self.call_id, self.deadline, self.accept_loss = request.call_id, request.deadline, request.accept_loss
 
     # --- linking ---
 
@@ -195,18 +195,18 @@ class Takeover:
         """Nodes that must take part, as far as this node knows yet."""
         if self.mode is Mode.RETURN:
             return self.replica.election.needed  # with fewer it could not write, but would replace a leader that can
-        promises = self.replica.promises_needed(self._founding_quorum())
-        return max(promises, self.blank_needed) if self.founding else promises
+        promises = self.replica.promises_needed(self._bootstrap_quorum())
+        return max(promises, self.blank_needed) if self.is_bootstrapping else promises
 
     @property
-    def founding(self) -> bool:
+    def is_bootstrapping(self) -> bool:
         """Whether this node is still blank and would found a cluster."""
-        return self.mode is Mode.FOUND and not self.replica.cluster_id
+        return self.mode is Mode.BOOTSTRAP and not self.replica.cluster_id
 
     @property
     def blank_needed(self) -> int:
         """Nodes that must say that they are blank before this node founds a cluster, itself included."""
-        return copies_needed(self._founding_quorum())
+        return replicas_needed(self._bootstrap_quorum())
 
     @property
     def absent(self) -> list[str]:
@@ -232,7 +232,7 @@ class Takeover:
     def _superseded(self, link: LinkUp) -> bool:
         """Whether the member knows of a leadership, or a cluster, that began while this node was down."""
         replica = self.replica
-        if self.mode is Mode.FOUND:
+        if self.mode is Mode.BOOTSTRAP:
             return link.cluster_id != ""
         later = link.promised > replica.promised and owner_of(link.promised, replica.nodes) != replica.index
         return self.mode is Mode.RESUME and later
@@ -249,13 +249,13 @@ class Takeover:
         A founder does, unless an operator told it to lead. So does a promoted node that needs no promise but its own:
         the links tell it the latest epoch, and in a lower one it would be deposed at once.
         """
-        if self.founding:
-            return self.token is None and self._is_within(self.replica.limits.founding_wait_ms)
+        if self.is_bootstrapping:
+            return self.call_id is None and self._is_within(self.replica.limits.bootstrap_wait_ms)
         return self.mode is Mode.PROMOTE and self.needed == 1 and self._is_within(LINK_GRACE_MS)
 
     def _is_within(self, timeout_ms: float) -> bool:
         """Whether an optional wait goes on. It takes at most half of the time that a promotion has."""
-        limit_ms = timeout_ms if self.token is None else min(timeout_ms, (self.deadline - self.begun_ms) / 2)
+        limit_ms = timeout_ms if self.call_id is None else min(timeout_ms, (self.deadline - self.begun_ms) / 2)
         return self.replica.now < self.begun_ms + limit_ms
 
     def leader_is_finishing(self) -> bool:
@@ -270,11 +270,11 @@ class Takeover:
         is_due = asked_ms is None or (in_time and replica.now >= asked_ms + replica.limits.heartbeat_ms)
         if is_due and leader in self.links:
             self.asked_leader_ms = replica.now
-            replica.out.append(Send(leader, HandOverRequest(replica.promised)))
+            replica.out.append(Send(leader, TransferRequest(replica.promised)))
         is_gone = replica.election.link_lost or replica.election.doubts_leader
         return self.mode is Mode.RETURN or (in_time and not is_gone)
 
-    def handed_over(self) -> None:
+    def transfer_ready(self) -> None:
         """The leader has finished, and begins nothing new for a while. It may mean an earlier attempt: ignore that."""
         if self.asked_leader_ms is not None:
             self.moved_ms = self.replica.now
@@ -284,7 +284,7 @@ class Takeover:
 
     def _begin_sealing(self) -> None:
         replica = self.replica
-        if self.mode is Mode.FOUND:
+        if self.mode is Mode.BOOTSTRAP:
             replica.found(self.cluster_id)
         if not replica.may_vote and not self.accept_loss:
             replica.step_down(Reason.NOT_VOTER)  # while it waited, it heard that another disk votes under its name
@@ -304,11 +304,11 @@ class Takeover:
         replica = self.replica
         self.asked_ms = replica.now
         node_id = self.links[peer].node_id
-        birth = replica.birth_of(peer, node_id)
+        first_node_id = replica.first_node_id_of(peer, node_id)
         if peer in self.parts and self.parts[peer].node_id != node_id:
             del self.parts[peer]
         after, mode = self._heard_upto(peer), self.mode.value
-        message = Seal(self.epoch, replica.cluster_id, birth, True, self._founding_quorum(), after, mode)
+        message = Seal(self.epoch, replica.cluster_id, first_node_id, True, self._bootstrap_quorum(), after, mode)
         replica.out.append(Send(peer, message))
 
     def _seal_the_silent(self) -> None:
@@ -316,9 +316,9 @@ class Takeover:
             if peer not in self.answers:
                 self._seal(peer)
 
-    def _founding_quorum(self) -> int:
+    def _bootstrap_quorum(self) -> int:
         configuration = self.replica.log.configuration
-        return self.replica.founding_quorum if configuration is None else configuration.write_quorum
+        return self.replica.bootstrap_quorum if configuration is None else configuration.write_quorum
 
     def promised(self, peer: str, message: Promise) -> None:
         """A member has promised the epoch and says what it holds, in parts if that is much."""
@@ -388,7 +388,7 @@ class Takeover:
             if entry.kind == Kind.CONFIG and entry.version > best.trusted and entry.epoch > 0
             if not self._is_dead(entry, voters)
         ]
-        return [best.configuration or Configuration(self.replica.founding_quorum), *later]
+        return [best.configuration or Configuration(self.replica.bootstrap_quorum), *later]
 
     def _is_dead(self, entry: Entry, voters: Mapping[str, Promise]) -> bool:
         """Whether a later leader did not find this configuration entry: then it was never committed.
@@ -577,17 +577,17 @@ class Takeover:
             self._fetch_if_enough()
         elif self.stage is Stage.LINKING:
             self._refuse(Reason.TOO_FEW_NODES, len(self.links) + 1)
-            if not self.founding:
+            if not self.is_bootstrapping:
                 self.replica.step_down(Reason.TOO_FEW_NODES)
         else:
             self._refuse(Reason.TIMEOUT, len(self.votes()))
 
     def _refuse(self, reason: Reason, answered: int) -> None:
-        if self.token is not None:
+        if self.call_id is not None:
             outcome = Outcome.UNKNOWN if reason is Reason.TIMEOUT else Outcome.NOT_WRITTEN
             result = Result(outcome, reason, epoch=self.epoch, acks=answered, required=self.needed)
-            self.replica.out.append(Reply(self.token, result))
-            self.token = None
+            self.replica.out.append(Reply(self.call_id, result))
+            self.call_id = None
 
     def end(self, reason: Reason) -> None:
         """The take-over is over without leadership."""

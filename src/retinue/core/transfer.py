@@ -10,14 +10,14 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from retinue.core.events import Reason, Send, Write
-from retinue.core.messages import HandedOver
+from retinue.core.messages import TransferReady
 
 if TYPE_CHECKING:
     from retinue.core.leader import Leadership
 
 
-class HandOver:
-    """What a leader does while it hands over to the member `heir`; nothing while `heir` is empty.
+class LeadershipTransfer:
+    """What a leader does while it hands over to the member `transferee`; nothing while `transferee` is empty.
 
     `held`: writes that have come since, and have no version. `until_ms`: when the leader goes on, if nobody has deposed
     it by then.
@@ -25,34 +25,38 @@ class HandOver:
 
     def __init__(self, leadership: Leadership) -> None:
         self.leadership = leadership
-        self.heir = ""
+        self.transferee = ""
         self.held: list[Write] = []
         self.until_ms = 0.0
         self._told = False
 
-    def begin(self, heir: str) -> None:
+    def begin(self, transferee: str) -> None:
         """A follower wants to lead. It gets no answer if it could not take over at once.
 
         A repeated request gets the response again, which may have been lost. It does not extend the time limit.
         """
-        leadership, progress = self.leadership, self.leadership.progress[heir]
-        if leadership.recovered and not self.heir and progress.live and progress.voter:
-            self.heir = heir
+        leadership, progress = self.leadership, self.leadership.progress[transferee]
+        if leadership.recovered and not self.transferee and progress.live and progress.voter:
+            self.transferee = transferee
             self.until_ms = leadership.replica.now + 2 * leadership.replica.retransmit_ms
-        if heir == self.heir:
+        if transferee == self.transferee:
             self._told = False
             self.advance()
 
     def advance(self) -> None:
         """Tell the heir once it has everything that this leader has begun."""
         leadership, log = self.leadership, self.leadership.log
-        if self.heir and not self._told and log.trusted == log.last <= leadership.progress[self.heir].contiguous:
+        if (
+            self.transferee
+            and not self._told
+            and log.trusted == log.last <= leadership.progress[self.transferee].contiguous
+        ):
             self._told = True
-            leadership.replica.out.append(Send(self.heir, HandedOver(leadership.epoch)))
+            leadership.replica.out.append(Send(self.transferee, TransferReady(leadership.epoch)))
 
     def hold(self, writes: list[Write]) -> bool:
         """Keep new writes back, as many as may be pending. False if there is no hand-over: then they are proposed."""
-        if not self.heir:
+        if not self.transferee:
             return False
         room = self.leadership.replica.limits.max_pending_writes - len(self.held)
         self.held += writes[:room]
@@ -67,17 +71,17 @@ class HandOver:
         for write in held:
             if write.deadline <= now:
                 self.leadership.refuse(write, Reason.RECOVERING)
-        if self.heir and now >= self.until_ms:
+        if self.transferee and now >= self.until_ms:
             self._go_on()
 
-    def caller_gone(self, name: str) -> None:
+    def inbound_link_down(self, name: str) -> None:
         """The heir has closed its link: it has given up, or died."""
-        if name == self.heir:
+        if name == self.transferee:
             self._go_on()
 
     def _go_on(self) -> None:
         """Lead as before, and begin with the writes that were kept back."""
-        self.heir = ""
+        self.transferee = ""
         held, self.held = self.held, []
         self.leadership.propose(held)
 

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 class Waiter(msgspec.Struct, gc=False):
     """A client that waits for a version: until it commits (`acks` is `None`), or until `acks` followers have it."""
 
-    token: int
+    call_id: int
     acks: int | None
     deadline: float
     replayed: bool = False
@@ -92,7 +92,7 @@ class PendingVersions:
         if version not in self.versions:
             holders = self.leadership.holders(version)
             self.versions[version] = Pending(version, self.leadership.replica.now, [], holders, committed=True)
-        self.versions[version].waiters.append(Waiter(write.token, write.acks, write.deadline, replayed))
+        self.versions[version].waiters.append(Waiter(write.call_id, write.acks, write.deadline, replayed))
         if write.deadline < math.inf:
             heapq.heappush(self._deadlines, (write.deadline, version))
         return self.versions[version]
@@ -131,7 +131,7 @@ class PendingVersions:
         result = Result(
             outcome, reason, pending.version, leadership.epoch, len(acked), required, acked, replayed=waiter.replayed
         )
-        leadership.reply(waiter.token, result)
+        leadership.reply(waiter.call_id, result)
 
     def _answer_early(self, pending: Pending, until: float, reason: Reason) -> None:
         """Answer the clients with a deadline up to `until`: as committed if that is certain, else as unknown."""
@@ -176,9 +176,9 @@ class StrongReads:
         """Take the value now; answer after a round that begins now or later."""
         leadership = self.leadership
         if not leadership.recovered:
-            leadership.reply(read.token, ReadResult(Reason.RECOVERING))
+            leadership.reply(read.call_id, ReadResult(Reason.RECOVERING))
         elif leadership.reachable < leadership.quorum:
-            leadership.reply(read.token, ReadResult(Reason.NO_QUORUM))
+            leadership.reply(read.call_id, ReadResult(Reason.NO_QUORUM))
         else:
             session = leadership.replica.session(read.key)
             self.waiting.append((read, ReadResult(Reason.OK, leadership.committed_row(read.key), session)))
@@ -209,7 +209,7 @@ class StrongReads:
     def _finish_if_confirmed(self) -> None:
         if self.confirming and len(self.confirmed_by) >= self.leadership.acks_needed:
             for read, result in self.confirming:
-                self.leadership.reply(read.token, result)
+                self.leadership.reply(read.call_id, result)
             self.confirming = []
             if self.waiting:
                 self._begin_round()
@@ -219,7 +219,7 @@ class StrongReads:
         now = self.leadership.replica.now
         for read, _ in [*self.confirming, *self.waiting]:
             if read.deadline <= now:
-                self.leadership.reply(read.token, ReadResult(Reason.TIMEOUT))
+                self.leadership.reply(read.call_id, ReadResult(Reason.TIMEOUT))
         self.confirming = [item for item in self.confirming if item[0].deadline > now]
         self.waiting = [item for item in self.waiting if item[0].deadline > now]
         if not self.confirming and self.waiting:
@@ -230,4 +230,4 @@ class StrongReads:
     def end(self, reason: Reason) -> None:
         """The leadership is over, so no read can be confirmed."""
         for read, _ in [*self.confirming, *self.waiting]:
-            self.leadership.reply(read.token, ReadResult(reason))
+            self.leadership.reply(read.call_id, ReadResult(reason))

@@ -17,7 +17,7 @@ from retinue.dashboard import actions
 from retinue.dashboard.access import Guard
 from retinue.dashboard.load import MOST_A_SECOND
 from retinue.errors import BadRequest, Forbidden, InvalidValue, MethodNotAllowed, NotFound, RetinueError, TooLarge
-from retinue.http.responses import EVENTS, JsonAnswer, problem
+from retinue.http.responses import EVENTS, JsonResponse, problem
 from retinue.live.assets import PAGE
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from retinue.dashboard.events import Events
     from retinue.dashboard.load import Load
     from retinue.dashboard.nodes import Nodes
-    from retinue.dashboard.restore import FoundRules
+    from retinue.dashboard.restore import ConfigRestorer
     from retinue.dashboard.writes import Writes
 
 BODY_LIMIT_BYTES = 1 << 20
@@ -43,7 +43,7 @@ class Dashboard:
     nodes: Nodes
     writes: Writes
     load: Load
-    rules: FoundRules
+    rules: ConfigRestorer
     events: Events
     cluster: Cluster | None
 
@@ -82,7 +82,7 @@ class Dashboard:
         if isinstance(rate, bool) or not isinstance(rate, int | float) or not 0 <= rate <= MOST_A_SECOND:
             raise InvalidValue(f"writes_per_second must be a number from 0 to {MOST_A_SECOND}.")
         self.load.rate = rate
-        return JsonAnswer({"writes_per_second": rate})
+        return JsonResponse({"writes_per_second": rate})
 
     async def _act(self, request: Request) -> Response:
         if self.cluster is None:
@@ -95,7 +95,7 @@ class Dashboard:
         told = await actions.perform(self.cluster, name, act, body)
         await self.nodes.look()
         self.events.acted(name, actions.DONE[act])
-        return JsonAnswer({"node": name, "pid": self.cluster.pid(name)} | told)
+        return JsonResponse({"node": name, "pid": self.cluster.pid(name)} | told)
 
     async def _forward(self, request: Request) -> Response:
         raw: bytes = request.scope["raw_path"]

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import msgspec
 from starlette.responses import StreamingResponse
 
-from retinue.client.exchange import EVENTS, AnswerLost, NotSent, Request, parse_address
+from retinue.client.exchange import EVENTS, NotSent, Request, ResponseLost, parse_address
 from retinue.client.pool import AsyncEventStream
 from retinue.client.sse import EventParser
 from retinue.dashboard.ticks import now_ms
@@ -24,7 +24,7 @@ from retinue.live.feed import TICK_S, VIEWERS, Viewer, encoded
 if TYPE_CHECKING:
     from starlette.types import Receive, Scope, Send
 
-    from retinue.client.pool import Servers
+    from retinue.client.pool import Pools
     from retinue.dashboard.nodes import Node, Nodes
     from retinue.dashboard.ticks import Ticks
     from retinue.dashboard.writes import Writes
@@ -48,7 +48,7 @@ class Events:
     """
 
     def __init__(
-        self, servers: Servers, nodes: Nodes, writes: Writes, ticks: Ticks, *, page: str, can: Sequence[Ability]
+        self, servers: Pools, nodes: Nodes, writes: Writes, ticks: Ticks, *, page: str, can: Sequence[Ability]
     ) -> None:
         self._servers = servers
         self._nodes = nodes
@@ -99,7 +99,7 @@ class Events:
             leader = self._nodes.leader
             if leader is not None and self.watched:
                 await self._writes.check(leader)
-                with suppress(NotSent, AnswerLost, TimeoutError):
+                with suppress(NotSent, ResponseLost, TimeoutError):
                     await self._follow(leader)
                 self._nodes.hurry()
             await asyncio.sleep(TICK_S)

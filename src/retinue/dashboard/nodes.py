@@ -8,8 +8,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
-from retinue.client.exchange import AnswerLost, NotSent
-from retinue.client.pool import Servers
+from retinue.client.exchange import NotSent, ResponseLost
+from retinue.client.pool import Pools
 from retinue.cluster.local import Cluster
 from retinue.errors import RetinueError
 from retinue.live.events import State
@@ -48,7 +48,7 @@ class Nodes:
     `cluster`: their processes, if they run on this machine.
     """
 
-    def __init__(self, servers: Servers, urls: Mapping[str, str], cluster: Cluster | None = None) -> None:
+    def __init__(self, servers: Pools, urls: Mapping[str, str], cluster: Cluster | None = None) -> None:
         self.are_local = cluster is not None
         self._servers = servers
         self._cluster = cluster
@@ -122,7 +122,7 @@ class Nodes:
         try:
             status = (await pool.ask("GET", "/status", timeout_s=ANSWER_S)).checked().told
             config = (await pool.ask("GET", "/config", timeout_s=ANSWER_S)).checked().told
-        except (NotSent, AnswerLost):
+        except (NotSent, ResponseLost):
             node.status, node.config, node.refusal = {}, {}, ""
         except RetinueError as error:
             node.status, node.config, node.refusal = {}, {}, error.detail

@@ -24,7 +24,7 @@ CONFIG = "/config"
 QUORUM = "write_quorum"
 
 
-class FoundRules:
+class ConfigRestorer:
     """Restores the rules. `_found`: as they were before the pages changed them. `_left`: as the pages left them."""
 
     def __init__(self, writes: Writes) -> None:

@@ -16,7 +16,7 @@ import uvicorn
 import uvloop
 
 from retinue import tokens
-from retinue.client.pool import Servers
+from retinue.client.pool import Pools
 from retinue.cluster import processes
 from retinue.cluster.local import Cluster
 from retinue.dashboard import process
@@ -26,7 +26,7 @@ from retinue.dashboard.events import Events
 from retinue.dashboard.load import Load
 from retinue.dashboard.nodes import Nodes
 from retinue.dashboard.process import Record
-from retinue.dashboard.restore import FoundRules
+from retinue.dashboard.restore import ConfigRestorer
 from retinue.dashboard.ticks import Ticks
 from retinue.dashboard.writes import Writes
 from retinue.errors import RetinueError, SettingsError
@@ -101,12 +101,12 @@ def _listen(plan: Plan, kept: Record | None) -> socket.socket:
 
 async def _serve(plan: Plan, record: Record, listener: socket.socket) -> None:
     token = tokens.from_environment()
-    servers = Servers(token)
+    servers = Pools(token)
     nodes = Nodes(servers, plan.urls, plan.cluster)
     await nodes.look()
     writes = Writes(servers, nodes)
     load = Load(writes)
-    rules = FoundRules(writes)
+    rules = ConfigRestorer(writes)
     acts = plan.cluster if plan.allow_faults else None
     can: list[Ability] = ["load"] if acts is None else ["load", "processes", "promote"]
     page = record.address.partition("/#")[0]
@@ -151,7 +151,7 @@ async def _serve(plan: Plan, record: Record, listener: socket.socket) -> None:
     servers.close()
 
 
-async def _restore(rules: FoundRules) -> None:
+async def _restore(rules: ConfigRestorer) -> None:
     """Restore the rules before this server ends, though pages may still be open."""
     try:
         async with asyncio.timeout(STOP_GRACE_S):

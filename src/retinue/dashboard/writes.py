@@ -14,8 +14,8 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Any
 
-from retinue.client.exchange import AnswerLost, NotSent, Response, explained
-from retinue.client.pool import Servers
+from retinue.client.exchange import NotSent, Response, ResponseLost, explained
+from retinue.client.pool import Pools
 from retinue.dashboard.access import READING
 from retinue.dashboard.nodes import Node, Nodes
 from retinue.errors import NoLeader, NotLeader
@@ -32,7 +32,7 @@ class Writes:
     there any more. `holes` has the keys whose newest acknowledged value is lost.
     """
 
-    def __init__(self, servers: Servers, nodes: Nodes) -> None:
+    def __init__(self, servers: Pools, nodes: Nodes) -> None:
         self.refused = 0
         self.unknown = 0
         self.lost = 0
@@ -72,10 +72,10 @@ class Writes:
         self._under_way[node.name] += 1
         try:
             response = await self._servers.at(node.url).ask(method, path, body, headers, timeout_s)
-        except (NotSent, AnswerLost) as failure:
+        except (NotSent, ResponseLost) as failure:
             self._nodes.hurry()
             self.refused += writes and isinstance(failure, NotSent)
-            self.unknown += writes and isinstance(failure, AnswerLost)
+            self.unknown += writes and isinstance(failure, ResponseLost)
             raise explained(failure, node.url, method) from None
         finally:
             self._under_way[node.name] -= 1
@@ -98,7 +98,7 @@ class Writes:
             asked = dict(self._saved)  # Writes that are under way are answered meanwhile.
             try:
                 lost = [key for key, version in asked.items() if not await self._has(leader, key, version)]
-            except (NotSent, AnswerLost):
+            except (NotSent, ResponseLost):
                 return  # The next leader is asked.
             self._epoch = status["epoch"]
             self.lost += len(lost)

@@ -5,6 +5,6 @@ take and send, and `openapi.py` describes it. `app.py` leads a request to its ro
 `connection.py` is uvicorn's protocol with limits.
 """
 
-from retinue.http.server import HttpDoor
+from retinue.http.server import HttpServer
 
-__all__ = ["HttpDoor"]
+__all__ = ["HttpServer"]

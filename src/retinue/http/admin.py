@@ -10,7 +10,7 @@ from starlette.responses import Response
 from retinue.errors import Forbidden, NotServing, Unauthorized, UnsupportedMediaType
 from retinue.http.live import page_file
 from retinue.http.openapi import describe
-from retinue.http.responses import JsonAnswer
+from retinue.http.responses import JsonResponse
 from retinue.http.schemas import ConfigPatch, PromoteQuery, Promotion, ReplicaQuery, shaped
 from retinue.http.values import without_fraction
 from retinue.node import status as node_status
@@ -26,7 +26,7 @@ async def index(request: NodeRequest) -> Response:
     """Where to find what. Browsers get the live page."""
     if request.prefers("text/html"):
         return await page_file(request)
-    return JsonAnswer(
+    return JsonResponse(
         {
             "name": "retinue",
             "node": request.node.name,
@@ -47,18 +47,18 @@ async def index(request: NodeRequest) -> Response:
 
 async def health(request: NodeRequest) -> Response:
     """Whether this node serves, and why not."""
-    return JsonAnswer(node_status.health(request.node))
+    return JsonResponse(node_status.health(request.node))
 
 
 async def live(request: NodeRequest) -> Response:
     """The process runs and answers."""
-    return JsonAnswer({"status": "alive", "node": request.node.name})
+    return JsonResponse({"status": "alive", "node": request.node.name})
 
 
 async def ready(request: NodeRequest) -> Response:
     """This node can serve reads: it is healthy and has caught up."""
     node_status.check_ready(request.node)
-    return JsonAnswer({"status": "ready", "node": request.node.name, "role": request.node.role})
+    return JsonResponse({"status": "ready", "node": request.node.name, "role": request.node.role})
 
 
 async def leader(request: NodeRequest) -> Response:
@@ -71,7 +71,7 @@ async def leader(request: NodeRequest) -> Response:
             role=node.role,
         )
     node_status.health(node)
-    return JsonAnswer({"role": "leader", "node": node.name, "leader": node.leader_url()})
+    return JsonResponse({"role": "leader", "node": node.name, "leader": node.leader_url()})
 
 
 async def replica(request: NodeRequest) -> Response:
@@ -86,22 +86,22 @@ async def replica(request: NodeRequest) -> Response:
         raise NotServing(
             f"This follower is more than {limit_ms:g} ms behind the leader: ask another one.", role=node.role, lag=lag
         )
-    return JsonAnswer({"role": "follower", "node": node.name, "lag": lag})
+    return JsonResponse({"role": "follower", "node": node.name, "lag": lag})
 
 
 async def ping(request: NodeRequest) -> Response:
     """The role of this node, as one of the labs asked for it."""
-    return JsonAnswer({"role": request.node.role, "status": "ok"})
+    return JsonResponse({"role": request.node.role, "status": "ok"})
 
 
 async def status(request: NodeRequest) -> Response:
     """The cluster as this node sees it."""
-    return JsonAnswer(node_status.cluster_status(request.node))
+    return JsonResponse(node_status.cluster_status(request.node))
 
 
 async def config(request: NodeRequest) -> Response:
     """The settings in force."""
-    return JsonAnswer(request.node.config() | {"port": request.door.port})
+    return JsonResponse(request.node.config() | {"port": request.app.port})
 
 
 async def change_config(request: NodeRequest) -> Response:
@@ -110,15 +110,15 @@ async def change_config(request: NodeRequest) -> Response:
     without_fraction(document, "write_quorum", "seed")
     patch = shaped(document, ConfigPatch)
     if document.keys() - {"write_quorum"}:
-        request.door.guard.check_fault_injection()
-    return JsonAnswer(await request.node.configure(patch, patch.write_quorum) | {"port": request.door.port})
+        request.app.guard.check_fault_injection()
+    return JsonResponse(await request.node.configure(patch, patch.write_quorum) | {"port": request.app.port})
 
 
 async def promote(request: NodeRequest) -> Response:
     """Make this node the leader."""
     query = request.query(PromoteQuery)
     accept_loss = shaped(await _read_document(request), Promotion).accept_loss
-    return JsonAnswer(await request.node.promote(accept_loss, query.get("timeout_ms")))
+    return JsonResponse(await request.node.promote(accept_loss, query.get("timeout_ms")))
 
 
 async def _read_document(request: NodeRequest) -> dict[str, object]:
@@ -131,16 +131,16 @@ async def _read_document(request: NodeRequest) -> dict[str, object]:
 
 async def metrics(request: NodeRequest) -> Response:
     """Counters, gauges and histograms in the Prometheus text form."""
-    return Response(generate_latest(request.door.registry), media_type=CONTENT_TYPE_PLAIN_0_0_4)
+    return Response(generate_latest(request.app.registry), media_type=CONTENT_TYPE_PLAIN_0_0_4)
 
 
 async def description(request: NodeRequest) -> Response:
     """This description, with what this node and its cluster allow."""
-    door, peers = request.door, None
+    app, peers = request.app, None
     try:
         # The description is public. Only clients that may read are told who the members are.
-        door.guard.check_role(Role.READ, request)
-        peers = tuple(name for name in door.node.replica.members if name != door.node.name)
+        app.guard.check_role(Role.READ, request)
+        peers = tuple(name for name in app.node.replica.members if name != app.node.name)
     except (Unauthorized, Forbidden):
         pass
-    return Response(describe(door.routes, peers, door.settings.batch_limit), media_type="application/json")
+    return Response(describe(app.routes, peers, app.settings.batch_limit), media_type="application/json")

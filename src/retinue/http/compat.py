@@ -16,7 +16,7 @@ from starlette.responses import Response
 from retinue.core.entries import Change, Encoding, Kind
 from retinue.errors import BadRequest
 from retinue.http.keys import found_answer, read_one, write_one
-from retinue.http.responses import JsonAnswer, encode_json, streamed
+from retinue.http.responses import JsonResponse, encode_json, streamed
 from retinue.http.schemas import KeyAndValue, KeyQuery, ReadQuery, ReplicatedEntry, RowAnswer, shaped
 from retinue.http.values import json_from_stored, without_fraction
 from retinue.node.node import next_page
@@ -94,4 +94,4 @@ async def replicate(request: NodeRequest) -> Response:
         if entry.value is UNSET:
             raise BadRequest('The member value is missing: send it, or "delete": true.')
         value, encoding = request.stored(entry)
-    return JsonAnswer(await request.node.replicate(key, value, encoding, entry.version, delete=entry.delete))
+    return JsonResponse(await request.node.replicate(key, value, encoding, entry.version, delete=entry.delete))

@@ -18,7 +18,7 @@ from retinue.core.events import Outcome
 from retinue.errors import BadRequest, ConditionFailed, InvalidValue, KeyNotFound
 from retinue.http.etags import entity_tag, matches, parse_tags, provisional_tag
 from retinue.http.requests import checked_key
-from retinue.http.responses import BYTES, LINES, JsonAnswer, encode_json, streamed
+from retinue.http.responses import BYTES, LINES, JsonResponse, encode_json, streamed
 from retinue.http.schemas import (
     PAGE_LIMIT,
     AckedBy,
@@ -40,7 +40,7 @@ from retinue.http.values import json_from_stored
 if TYPE_CHECKING:
     from retinue.core.entries import Row
     from retinue.http.requests import NodeRequest
-    from retinue.node.node import Page, ReadAnswer, Receipt
+    from retinue.node.node import Page, ReadResponse, Receipt
 
 PAGE_DEFAULT = 100
 
@@ -88,13 +88,13 @@ async def get_key(request: NodeRequest) -> Response:
     return response
 
 
-def _is_named(request: NodeRequest, found: ReadAnswer, header: bytes) -> bool:
+def _is_named(request: NodeRequest, found: ReadResponse, header: bytes) -> bool:
     """Whether a header names the value. A session read shows no uncommitted value but the write of its token."""
     is_certain = bool(found.session) or "min_version" in request.query(ReadQuery)
     return matches(request.given[header], found.row.version, found.row.epoch, committed=is_certain)
 
 
-def _changed(found: ReadAnswer) -> ConditionFailed:
+def _changed(found: ReadResponse) -> ConditionFailed:
     """The error of a read whose `If-Match` names another value. It reports the version only if that is committed."""
     committed = {"current": found.row.version, "session": found.session} if found.session else {}
     return ConditionFailed(
@@ -191,10 +191,10 @@ def _to_microsecond(ms: float) -> float:
 def _told(receipt: ReceiptAnswer) -> Response:
     timing = f"replication;dur={receipt.replication_time_ms:.3f}, total;dur={receipt.total_time_ms:.3f}"
     tag = entity_tag(receipt.version) if receipt.committed else provisional_tag(receipt.version, receipt.epoch)
-    return JsonAnswer(receipt, headers={"etag": tag, "server-timing": timing})
+    return JsonResponse(receipt, headers={"etag": tag, "server-timing": timing})
 
 
-async def read_one(request: NodeRequest, key: str, shape: type[ReadQuery]) -> ReadAnswer:
+async def read_one(request: NodeRequest, key: str, shape: type[ReadQuery]) -> ReadResponse:
     """The key at the read level and session that the query asks for; raises `KeyNotFound` and `NotLeader`."""
     node, query = request.node, request.query(shape)
     session = _session(query["min_version"]) if "min_version" in query else None
@@ -207,16 +207,16 @@ def _session(token: str) -> tuple[int, int]:
     return int(epoch or 0), int(version)
 
 
-def found_answer(found: ReadAnswer, status: Literal["success"] | msgspec.UnsetType = UNSET) -> Response:
+def found_answer(found: ReadResponse, status: Literal["success"] | msgspec.UnsetType = UNSET) -> Response:
     """The answer to a read, as JSON."""
     value, encoding = json_from_stored(found.row.value, found.row.encoding)
     shown = FoundAnswer(
         found.key, value, found.row.version, found.node, found.role, bool(found.session), encoding, status
     )
-    return JsonAnswer(shown, headers=_found_headers(found))
+    return JsonResponse(shown, headers=_found_headers(found))
 
 
-def _found_headers(found: ReadAnswer) -> dict[str, str]:
+def _found_headers(found: ReadResponse) -> dict[str, str]:
     """The version of what was read, and the token of a client that has seen it."""
     if found.session:
         return {"etag": entity_tag(found.row.version), "retinue-session": found.session}
@@ -237,7 +237,7 @@ async def list_keys(request: NodeRequest) -> Response:
         response = await streamed(request, _lines(request, first, prefix, limit, level), LINES)
     else:
         page = scan(prefix, query.get("after"), limit or PAGE_DEFAULT, level)
-        response = JsonAnswer(PageAnswer([_item(key, row) for key, row in page.items], page.next, page.version))
+        response = JsonResponse(PageAnswer([_item(key, row) for key, row in page.items], page.next, page.version))
     response.raw_headers.append(_VARY)
     return response
 
@@ -294,7 +294,7 @@ async def write_state(request: NodeRequest) -> Response:
         version = msgspec.convert(request.tail, Version, strict=False)
     except msgspec.ValidationError:
         raise BadRequest("The version must be a whole number from 1 to 2^63 - 1, as in /writes/42.") from None
-    return JsonAnswer(request.node.write_state(version))
+    return JsonResponse(request.node.write_state(version))
 
 
 async def _value_of_put(request: NodeRequest) -> tuple[bytes, Encoding]:

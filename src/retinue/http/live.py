@@ -28,8 +28,8 @@ async def page_file(request: NodeRequest) -> Response:
 async def events(request: NodeRequest) -> Response:
     """Follow what the cluster does, as server-sent events; only on the leader."""
     # A page cannot read the events of another origin, but it could take all the places of viewers.
-    request.door.guard.refuse_other_pages(request)
-    feed = request.door.feed
+    request.app.guard.refuse_other_pages(request)
+    feed = request.app.feed
     feed.refuse()
     viewer = Viewer(request.connection.transport.abort)
     return EventStream(request, _events(request, viewer), feed.watched_by(viewer))
@@ -37,10 +37,10 @@ async def events(request: NodeRequest) -> Response:
 
 async def _events(request: NodeRequest, viewer: Viewer) -> AsyncGenerator[bytes, None]:
     """What the viewer is told, until this node stops or no longer leads, or the token is revoked."""
-    yield encoded(request.door.feed.hello(_abilities(request)))
+    yield encoded(request.app.feed.hello(_abilities(request)))
     try:
         async for piece in viewer.pieces():
-            request.door.guard.check_role(Role.READ, request)
+            request.app.guard.check_role(Role.READ, request)
             yield piece
     except RetinueError as error:
         yield error_event(error)
@@ -48,7 +48,7 @@ async def _events(request: NodeRequest, viewer: Viewer) -> AsyncGenerator[bytes,
 
 def _abilities(request: NodeRequest) -> list[Ability]:
     """What this client may do on this node."""
-    guard = request.door.guard
+    guard = request.app.guard
     can: list[Ability] = []
     try:
         guard.check_role(Role.WRITE, request)

@@ -53,13 +53,13 @@ class NodeRequest:
     they are `/kv/` and `a%2Fb`. `body` is the body, or what ASGI calls for its parts.
     """
 
-    def __init__(self, scope: Scope, body: Receive | bytes, door: HttpApp) -> None:
+    def __init__(self, scope: Scope, body: Receive | bytes, app: HttpApp) -> None:
         self.scope = scope
         self._body = body
         self.method: str = scope["method"]
-        self.door = door
-        self.node = door.node
-        self.settings = door.settings
+        self.app = app
+        self.node = app.node
+        self.settings = app.settings
         path: str = scope["raw_path"].decode("ascii")
         self.address = path[: path.find("/", 1) + 1] or path
         self.tail = path[len(self.address) :]
@@ -170,17 +170,17 @@ class NodeRequest:
 
     def hold(self, count: int) -> None:
         """Keep `count` bytes more in memory until the answer; raises `Overloaded` where that is too much."""
-        door = self.door
-        if door.held_bytes + count > self.settings.max_pending_bytes:
+        app = self.app
+        if app.held_bytes + count > self.settings.max_pending_bytes:
             raise Overloaded(
                 "All requests together hold as many bytes as they may on this node: try again in a moment."
             )
-        door.held_bytes += count
+        app.held_bytes += count
         self._held_bytes += count
 
     def release(self) -> None:
         """The request has been answered: its body counts no longer."""
-        self.door.held_bytes -= self._held_bytes
+        self.app.held_bytes -= self._held_bytes
         self._held_bytes = 0
 
     def is_json(self) -> bool:

@@ -36,7 +36,7 @@ EVENTS = "text/event-stream"
 encode_json = msgspec.json.Encoder().encode
 
 
-class JsonAnswer(Response):
+class JsonResponse(Response):
     """`content` as JSON, with a newline at the end for terminals."""
 
     media_type = "application/json"
@@ -82,7 +82,7 @@ def error_event(error: RetinueError) -> bytes:
     return b"event: error\ndata: %b\n\n" % encode_json(error.problem())
 
 
-class ProblemAnswer(JsonAnswer):
+class ProblemResponse(JsonResponse):
     """An error."""
 
     media_type = "application/problem+json"
@@ -110,7 +110,7 @@ def problem(error: RetinueError, write: Mapping[str, object] | None = None) -> R
         outcome = UNKNOWN if error.status == 500 else NOT_WRITTEN
         for name, value in {"outcome": outcome, "version": version, "acks": 0, **write}.items():
             members.setdefault(name, value)
-    return ProblemAnswer(members, error.status, _headers(error))
+    return ProblemResponse(members, error.status, _headers(error))
 
 
 def _headers(error: RetinueError) -> dict[str, str]:

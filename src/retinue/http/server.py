@@ -73,7 +73,7 @@ class _Server(uvicorn.Server):
         await super().shutdown(sockets)
 
 
-class HttpDoor:
+class HttpServer:
     """Listens for clients of `node`, in the event loop that the node lives in.
 
     Raises `SettingsError` for a token file or peer secret that cannot be used.

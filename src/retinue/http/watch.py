@@ -23,7 +23,7 @@ from retinue.tokens import Role
 if TYPE_CHECKING:
     from retinue.core.entries import Row
     from retinue.http.requests import NodeRequest
-    from retinue.node.watches import Told
+    from retinue.node.watches import WatchUpdate
 
 
 async def watch(request: NodeRequest) -> Response:
@@ -57,7 +57,7 @@ async def _events(request: NodeRequest, prefix: str, since: int, cluster: str) -
     has_begun = False
     try:
         async for told in request.node.watches.follow(prefix, since):
-            request.door.guard.check_role(Role.READ, request)
+            request.app.guard.check_role(Role.READ, request)
             if not cluster and (cluster := request.node.replica.cluster_id):
                 yield b"cluster: %b\n\n" % cluster.encode()
             yield _encoded(told)
@@ -68,7 +68,7 @@ async def _events(request: NodeRequest, prefix: str, since: int, cluster: str) -
         yield error_event(error)
 
 
-def _encoded(told: Told) -> bytes:
+def _encoded(told: WatchUpdate) -> bytes:
     if not told.changes:
         return b"id: %d\n\n" % told.version
     lines: list[bytes] = []

@@ -21,7 +21,7 @@ from retinue.lab.probes import PATIENCE_MS, Choice, Probed
 from retinue.lab.reports.figures import COLOURS, INK, QUIET, new_axes, new_figure
 from retinue.lab.reports.page import REPORT, write_page
 from retinue.lab.reports.text import lines_of, safe
-from retinue.lab.results import Picture, Table, table
+from retinue.lab.results import Plot, Table, table
 from retinue.lab.urls import database_url, refusal
 
 KINDS = (
@@ -265,7 +265,7 @@ def write_report(folder: Path, advice: Advice) -> Path:
     return folder / REPORT
 
 
-def picture_of(advice: Advice) -> Picture:
+def picture_of(advice: Advice) -> Plot:
     """What each further loss that a write survives costs, and which replica makes the difference."""
     figure = new_figure(8.4, 1.9 + ROW_INCHES * len(advice.quorums))
     figure.set_layout_engine("constrained", w_pad=0.15, h_pad=0.15)
@@ -284,7 +284,7 @@ def picture_of(advice: Advice) -> Picture:
     probes = f"{counted(advice.probes, 'probe')}{' each' if advice.is_chosen else ''}"
     probes += "; real writes take longer" if advice.lower_bound else ""
     axes.annotate(safe(f"{advice.cluster}, {probes}"), (0, 1), xytext=(0, 7), fontsize=11, **above)
-    return Picture("advice", "Bars: half of all writes are answered by then. Lines: 95 % of them.", figure)
+    return Plot("advice", "Bars: half of all writes are answered by then. Lines: 95 % of them.", figure)
 
 
 def _draw_heading(axes: Any, advice: Advice, row: QuorumAdvice, place: int) -> None:

@@ -132,7 +132,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     key_figures: dict[str, float | None] = {}
 
 
-class Picture(msgspec.Struct, frozen=True):
+class Plot(msgspec.Struct, frozen=True):
     """A figure with the sentence that stands under it. `name` is its file name without extension."""
 
     name: str

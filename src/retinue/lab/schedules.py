@@ -82,7 +82,7 @@ class Draft:
             self.leader = node
         self.events.append(Event(round(share * self.duration_ms, 1), action, node))
 
-    def mend(self, share: float, node: str) -> None:
+    def heal(self, share: float, node: str) -> None:
         """Undo what was done to a node."""
         self.do(share, REPAIRS[self.broken[node]], node)
 
@@ -107,7 +107,7 @@ class Draft:
 def _one_follower(draft: Draft) -> None:
     """One follower is killed, and started again on its data."""
     draft.do(0.2, Action.KILL, draft.followers[0])
-    draft.mend(0.5, draft.followers[0])
+    draft.heal(0.5, draft.followers[0])
 
 
 def _quorum_lost(fault: Action, draft: Draft) -> None:
@@ -116,20 +116,20 @@ def _quorum_lost(fault: Action, draft: Draft) -> None:
     for node in broken:
         draft.do(0.2, fault, node)
     for node in broken:
-        draft.mend(0.5, node)
+        draft.heal(0.5, node)
 
 
 def _leader_killed(draft: Draft) -> None:
     """The leader is killed and started again; it goes on leading."""
     draft.do(0.2, Action.KILL, draft.leader)
-    draft.mend(0.4, draft.leader)
+    draft.heal(0.4, draft.leader)
 
 
 def _leader_replaced(fault: Action, draft: Draft) -> None:
     """The leader is broken and a follower promoted; the old leader comes back and may believe that it still leads."""
     draft.do(0.2, fault, draft.nodes[0])
     draft.do(0.3, Action.PROMOTE, draft.followers[0])
-    draft.mend(0.6, draft.nodes[0])
+    draft.heal(0.6, draft.nodes[0])
 
 
 def _rolling(draft: Draft) -> None:
@@ -137,7 +137,7 @@ def _rolling(draft: Draft) -> None:
     step = HEALED_AT / (len(draft.nodes) + 1)
     for number, node in enumerate((*draft.followers, draft.leader), 1):
         draft.do(number * step, Action.KILL, node)
-        draft.mend((number + 0.5) * step, node)
+        draft.heal((number + 0.5) * step, node)
 
 
 NAMED: dict[str, Callable[[Draft], None]] = {
@@ -190,7 +190,7 @@ def draw_schedule(
     broken = list(draft.broken)
     dice.shuffle(broken)
     for node in broken:
-        draft.mend(HEALED_AT, node)
+        draft.heal(HEALED_AT, node)
     return draft.finished(f"seed {seed}")
 
 
@@ -205,10 +205,10 @@ def _strike(
             draft.do(share, Action.PROMOTE, dice.choice(heirs))
             return
         if dice.random() < 0.5:
-            draft.mend(share, draft.leader)
+            draft.heal(share, draft.leader)
             return
     if draft.broken and (len(draft.broken) >= most or dice.random() < mending):
-        draft.mend(share, dice.choice(sorted(draft.broken)))
+        draft.heal(share, dice.choice(sorted(draft.broken)))
     elif heirs and dice.random() < 0.08:
         draft.do(share, Action.PROMOTE, dice.choice(heirs))
     else:
@@ -221,7 +221,7 @@ def _strike(
 # --- in deed ---
 
 
-class Deed(msgspec.Struct, kw_only=True):
+class ActionRecord(msgspec.Struct, kw_only=True):
     """Something that was done to a node, `at_ms` after the schedule began; `detail` says why it failed.
 
     Of a repair: `caught_up_ms` is when the node had everything that had been acknowledged at the repair, and
@@ -244,14 +244,14 @@ class SchedulePlayer:
 
     def __init__(self, target: Target, schedule: Schedule) -> None:
         assert target.faults is not None, "schedules are for targets whose nodes can be broken"
-        self.deeds: list[Deed] = []
+        self.deeds: list[ActionRecord] = []
         self.begun_ms = target.now_ms()
         self._faults = target.faults
         self._schedule = schedule
         self._broken: dict[str, Action] = {}
         self._now_ms = target.now_ms
 
-    async def play(self) -> AsyncGenerator[Deed, None]:
+    async def play(self) -> AsyncGenerator[ActionRecord, None]:
         """Do everything at its time, and yield each deed; ends with the schedule, when no node is broken any more."""
         for event in self._schedule.events:
             await self._wait_until(event.at_ms)
@@ -261,12 +261,12 @@ class SchedulePlayer:
             yield await self.do(REPAIRS[action], node)
         await self._wait_until(self._schedule.duration_ms)
 
-    async def do(self, action: Action, node: str) -> Deed:
+    async def do(self, action: Action, node: str) -> ActionRecord:
         """Do this now. A failure is in the deed."""
         if action in REPAIRS:
             # Noted before the attempt, because even a failed action may have taken effect.
             self._broken[node] = action
-        deed = Deed(at_ms=self._now_ms() - self.begun_ms, action=action, node=node)
+        deed = ActionRecord(at_ms=self._now_ms() - self.begun_ms, action=action, node=node)
         try:
             async with asyncio.timeout(PATIENCE_S):
                 await self._faults.do(action, node)

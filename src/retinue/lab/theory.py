@@ -131,8 +131,8 @@ def links_in_order(delay: Any, k: int, n: int, writes_per_s: float) -> Tabulated
     times_ms = np.unique(delay.icdf(_LEVELS))
     total = np.zeros(times_ms.shape)
     for j in range(k, n + 1):
-        together = answers_in_order(delay, j, j, writes_per_s).cdf(times_ms)
-        total += (-1) ** (j - k) * math.comb(j - 1, k - 1) * math.comb(n, j) * together
+        merge_changes = answers_in_order(delay, j, j, writes_per_s).cdf(times_ms)
+        total += (-1) ** (j - k) * math.comb(j - 1, k - 1) * math.comb(n, j) * merge_changes
     return Tabulated(times_ms, total)
 
 

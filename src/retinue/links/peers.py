@@ -20,19 +20,19 @@ from collections.abc import Callable, Mapping
 import msgspec
 
 from retinue.core.entries import Slice
-from retinue.core.events import CallerGone, Event, LinkDown, LinkFull, LinkUp, Received, SnapshotLeft
+from retinue.core.events import Event, InboundLinkDown, LinkDown, LinkFull, LinkUp, Received, SnapshotLeft
 from retinue.core.messages import (
     Ack,
     Append,
     Confirmed,
     Diverged,
     Fetched,
-    HandedOver,
     Message,
-    PreVoteAnswer,
+    PreVoteResponse,
     Promise,
     Rejected,
     Snapshot,
+    TransferReady,
 )
 from retinue.links.delays import DelayedEntries, DrawnDelays
 from retinue.links.frames import encode_frame, snapshot_frames
@@ -79,7 +79,7 @@ FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.05, 1.0
 REFUSAL_SHOWN_S = 5.0
 
 # Looked up by type: `isinstance` asks the metaclass of every class that it is not.
-_ANSWERS = frozenset((Promise, Ack, Confirmed, Fetched, Rejected, Diverged, PreVoteAnswer, HandedOver))
+_ANSWERS = frozenset((Promise, Ack, Confirmed, Fetched, Rejected, Diverged, PreVoteResponse, TransferReady))
 
 _logger = logging.getLogger("retinue.links.peers")
 _jitter = random.Random()  # noqa: S311 - spreads retries, guards nothing
@@ -145,7 +145,8 @@ class Peers:
 
     `identity` is asked whenever this node introduces itself. `on_received` gets what a link has brought at one go.
     `on_event` gets `SnapshotArriving`, one `SnapshotLeft` for every `send_snapshot`, and `LinkUp`, `LinkDown` and
-    `LinkFull` of links that this node dialed; there is no `LinkDown` for a link that this node closes. `CallerGone`
+    `LinkFull` of links that this node dialed; there is no `LinkDown` for a link that this node closes.
+    `InboundLinkDown`
     tells of links that others dialed.
     `on_members(caller, your_name, members)` is called before a caller is welcomed, so that a node can take the name and
     the member list that it is given; it returns "" or the sentence that refuses the caller.
@@ -354,7 +355,7 @@ class Peers:
             if link.is_open and link.dialed:
                 link.ping()
 
-    async def tell_delays(self) -> None:
+    async def publish_delays(self) -> None:
         """Tell the nodes that this one dials what it simulates, and wait until those that answer know it."""
         since_ns = time.monotonic_ns()
         links = [peer.dialed for name, peer in self._peers.items() if peer.dialed and not self.network.cut(name)]
@@ -419,7 +420,7 @@ class Peers:
         peer.received_bytes += link.received_bytes
         if peer.accepted is link:
             peer.accepted = None
-            self.on_event(CallerGone(link.peer))
+            self.on_event(InboundLinkDown(link.peer))
         elif peer.dialed is link:
             peer.dialed = None
             self.on_event(LinkDown(link.peer))

@@ -87,7 +87,7 @@ class Traces:
 
     def on_write(self, write: Write, since_ms: float, *, traced: bool) -> None:
         """A write that came at `since_ms` goes to the core. `traced`: its client asks that it is followed."""
-        self._begun[write.token] = since_ms
+        self._begun[write.call_id] = since_ms
         if write.change.kind != Kind.PUT:
             return
         if traced and self._mine_budget > 0:
@@ -96,7 +96,7 @@ class Traces:
             self._budget -= 1
         else:
             return
-        self._chosen[write.token] = _Chosen(write.change, traced)
+        self._chosen[write.call_id] = _Chosen(write.change, traced)
 
     def on_refused(self, commands: int) -> None:
         """Count commands that were refused before they reached the core."""
@@ -110,15 +110,15 @@ class Traces:
             return
         # Without a write quorum, the answer is among the effects already.
         answered = {
-            effect.result.version: effect.token
+            effect.result.version: effect.call_id
             for effect in effects
             if type(effect) is Reply and type(effect.result) is Result
         }
         for entry in entries:
             pending = self.leadership.pending.versions.get(entry.version)
-            waiters = [] if pending is None else [waiter.token for waiter in pending.waiters]
-            for token in (*waiters, answered.get(entry.version, 0)):
-                if (chosen := self._chosen.pop(token, None)) is not None:
+            waiters = [] if pending is None else [waiter.call_id for waiter in pending.waiters]
+            for call_id in (*waiters, answered.get(entry.version, 0)):
+                if (chosen := self._chosen.pop(call_id, None)) is not None:
                     self._follow(entry.version, chosen, replicate.to, sent_ms)
 
     def _follow(self, version: int, chosen: _Chosen, to: list[str], sent_ms: float) -> None:
@@ -155,10 +155,10 @@ class Traces:
                 if followed.event.outcome != "pending" and followed.is_everywhere:
                     self._tell(followed.event)
 
-    def on_result(self, token: int, result: Answer, clients: int) -> None:
+    def on_result(self, call_id: int, result: Answer, clients: int) -> None:
         """A request is answered, of one client or of several that have written together."""
-        begun_ms = self._begun.pop(token, None)
-        self._chosen.pop(token, None)
+        begun_ms = self._begun.pop(call_id, None)
+        self._chosen.pop(call_id, None)
         if begun_ms is None or type(result) is not Result:
             return
         outcome, now_ms = result.outcome, time.monotonic() * 1000

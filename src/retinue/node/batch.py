@@ -71,12 +71,12 @@ class Batch:
         self.commands += 1
         return True
 
-    def to_write(self, token: int) -> Write:
+    def to_write(self, call_id: int) -> Write:
         """The write that the core gets."""
         reads = None
         if self.reads:
             reads = {key: version for key, version in self.reads.items() if version or key not in self.contents}
-        return Write(token, self._encode(), self.deadline, reads=reads)
+        return Write(call_id, self._encode(), self.deadline, reads=reads)
 
     def _encode(self) -> Change:
         if self._parts:

@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Protocol
 
-from retinue.core.entries import Change, Content, Kind, together
+from retinue.core.entries import Change, Content, Kind, merge_changes
 from retinue.core.events import Condition, Outcome, Reason, Result, Write
 from retinue.node.batch import Batch, Finish, State
 
@@ -95,7 +95,7 @@ class SoloWrite(Batch):
         self.acks = acks
         self.traced = traced
         self.keys = [change.key for change in changes] + [key for key, _ in conditions]
-        self._change = together(changes)
+        self._change = merge_changes(changes)
         self.size_bytes = len(self._change.value)
 
     def failure(self, state: State) -> Result | None:
@@ -111,11 +111,11 @@ class SoloWrite(Batch):
         """The changes that store a value."""
         return [change for change in self.changes if change.kind == Kind.PUT]
 
-    def to_write(self, token: int) -> Write:
+    def to_write(self, call_id: int) -> Write:
         """The write that the core gets."""
         written = {change.key for change in self.changes} if self.reads else ()
         reads = {key: version for key, version in self.reads.items() if version or key not in written}
-        return Write(token, self._change, self.deadline, self.request_id, self.acks, reads)
+        return Write(call_id, self._change, self.deadline, self.request_id, self.acks, reads)
 
 
 def _unmet(condition: Condition, current: int) -> Reason | None:

@@ -26,7 +26,7 @@ import logging
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from retinue.core.entries import ROW_BYTES, Content, Row, Special
+from retinue.core.entries import ROW_BYTES, Content, RichValue, Row
 from retinue.core.events import Outcome, Reason, Reply, Result, Write
 from retinue.core.leader import Leadership
 from retinue.core.replica import Replica
@@ -249,8 +249,10 @@ class Executor:
         return [self._to_write(batch) for batch in batches], replies
 
     def _to_write(self, batch: Batch) -> Write:
-        token = self._requests.enter(partial(self._finish_batch, batch), deadline=batch.deadline, count=batch.commands)
-        write = batch.to_write(token)
+        call_id = self._requests.enter(
+            partial(self._finish_batch, batch), deadline=batch.deadline, count=batch.commands
+        )
+        write = batch.to_write(call_id)
         self.host.on_write(write, batch.since_ms, isinstance(batch, SoloWrite) and batch.traced)
         return write
 
@@ -286,7 +288,7 @@ class Executor:
 
     def transfers_leadership(self, leadership: Leadership) -> bool:
         """Rule 1: the core would keep the entry back, and its keys would not count as undecided."""
-        return bool(leadership.hand_over.heir)
+        return bool(leadership.transfer.transferee)
 
     def _byte_budget(self, lanes: list[Lane]) -> int:
         """Above `max_pending_bytes` the core gets all that waits, so that it refuses the excess."""
@@ -345,7 +347,7 @@ class Executor:
             state.has_written = True
             self._owners[key] = batch
             batch.write(key, content, 0)
-            if isinstance(content, Special):
+            if isinstance(content, RichValue):
                 self._on_put(key, content.expires_ms)
             elif content is not None and key in self.watchers:
                 self.watchers.mark(key)
@@ -436,8 +438,8 @@ class Executor:
         batch = Batch(0.0, lane.deadline)
         batch.clients.append(partial(self.finish_lane, lane, commands))
         batch.commands = len(commands)
-        token = self._requests.enter(partial(self._finish_batch, batch), deadline=self.host.now_ms + self.timeout_ms)
-        self._replies.append(Reply(token, result))
+        call_id = self._requests.enter(partial(self._finish_batch, batch), deadline=self.host.now_ms + self.timeout_ms)
+        self._replies.append(Reply(call_id, result))
 
     def _finish_batch(self, batch: Batch, result: Answer) -> None:
         assert isinstance(result, Result)
@@ -472,7 +474,7 @@ class Executor:
         if not self.pending:
             return
         leadership, now_ms = self.replica.leadership, self.host.now_ms
-        is_leading = leadership is not None and leadership.recovered and not leadership.hand_over.heir
+        is_leading = leadership is not None and leadership.recovered and not leadership.transfer.transferee
         self.refuse(Reason.EXPIRED if is_leading else Reason.RECOVERING, now_ms)
 
     def refuse(self, reason: Reason, until_ms: float) -> None:
@@ -513,11 +515,11 @@ class Executor:
         """Watch a key that has this row now. A write that is pending takes effect later, so it counts as a change."""
         self.watchers.add(watched, key, row, self.replica.epoch)
         leadership = self.replica.leadership
-        if leadership is not None and (leadership.undecided(key) or leadership.hand_over.held):
+        if leadership is not None and (leadership.undecided(key) or leadership.transfer.held):
             watched.is_dirty = True
         if any(batch is not None and key in batch.contents for batch in (*self._closed, self._open)):
             watched.is_dirty = True
 
 
 def _size_of(content: Content) -> int:
-    return len(content.text) + len(content.base64) if isinstance(content, Special) else len(content or "")
+    return len(content.text) + len(content.base64) if isinstance(content, RichValue) else len(content or "")

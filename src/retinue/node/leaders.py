@@ -14,7 +14,7 @@ PATIENCE_S = 2.0
 """How long nobody may lead before a node says what is missing: an election is faster."""
 
 _REASONS = {
-    Mode.FOUND.value: "it founded the cluster",
+    Mode.BOOTSTRAP.value: "it founded the cluster",
     Mode.RESUME.value: "it led before it was restarted",
     Mode.PROMOTE.value: "it was promoted by hand",
     Mode.ELECTION.value: "it was elected, because the leader before was restarted, was not heard, or could not write",

@@ -81,7 +81,7 @@ class Receipt(msgspec.Struct, frozen=True):
     delays_ms: dict[str, float] | None
 
 
-class ReadAnswer(msgspec.Struct, frozen=True):
+class ReadResponse(msgspec.Struct, frozen=True):
     """The answer to a read: the row of `key`, the node that answered, and its role.
 
     `session` is the token of a client that has seen it; empty if the row is not known to be committed.
@@ -292,8 +292,8 @@ class Node:
         Raises `NotFollower` on the leader, `WindowExceeded` for a version too far ahead.
         """
         change = Change(Kind.DELETE, key) if delete else Change(Kind.PUT, key, value, encoding)
-        token, answer = self.driver.waiting.enter_future()
-        self.driver.post(Injected(token, version, change))
+        call_id, answer = self.driver.waiting.enter_future()
+        self.driver.post(Injected(call_id, version, change))
         result = await answer
         assert isinstance(result, Result)
         if result.reason is not _OK:
@@ -306,7 +306,7 @@ class Node:
 
     async def read(
         self, key: str, level: str | None, *, session: tuple[int, int] | None = None, timeout_ms: float | None = None
-    ) -> ReadAnswer:
+    ) -> ReadResponse:
         """Read a key: `committed` (default on the leader), `strong`, or `local` (default elsewhere).
 
         With a `session` token (epoch, version) the read waits until this node has all that the client can have seen.
@@ -348,8 +348,8 @@ class Node:
         await wait_until_trusted(self.driver, version)
 
     async def _ask(self, key: str, read: StrongRead | SessionRead) -> ReadResult:
-        token, answer = self.driver.waiting.enter_future(read.deadline, ReadResult(Reason.TIMEOUT))
-        self.driver.post(msgspec.structs.replace(read, token=token))
+        call_id, answer = self.driver.waiting.enter_future(read.deadline, ReadResult(Reason.TIMEOUT))
+        self.driver.post(msgspec.structs.replace(read, call_id=call_id))
         result = await answer
         assert isinstance(result, ReadResult)
         if result.reason is not _OK:
@@ -358,7 +358,7 @@ class Node:
 
     def _found(
         self, key: str, result: ReadResult, given: tuple[int, int] | None = None, at_ms: int | None = None
-    ) -> ReadAnswer:
+    ) -> ReadResponse:
         """What a read found that was `given` a token: the client goes on with that one if it is newer than the row."""
         row, session = alive(self.replica, key, result.row, at_ms), result.session
         if session is not None and given is not None and given[1] > session[1]:
@@ -366,7 +366,7 @@ class Node:
         token = "" if session is None else f"{session[0]}.{session[1]}"
         if row is None or row.deleted:
             raise KeyNotFound(f"Key {key!r} has no value here.", key=key, **({"session": token} if token else {}))
-        return ReadAnswer(key, row, self.name, self.role, token)
+        return ReadResponse(key, row, self.name, self.role, token)
 
     def _refuse_unrecovered(self) -> None:
         if not self.replica.serving:
@@ -416,7 +416,7 @@ class Node:
         if replica.leadership is not None:
             return replica.leadership.quorum
         configuration = replica.log.configuration
-        return replica.founding_quorum if configuration is None else configuration.write_quorum
+        return replica.bootstrap_quorum if configuration is None else configuration.write_quorum
 
     def leader_url(self) -> str | None:
         """The HTTP address of the leader; `None` where clients should look for it at another node.
@@ -492,7 +492,7 @@ class Node:
                 outcome="committed",
             ) from None
         self.driver.pace()
-        await self.driver.peers.tell_delays()
+        await self.driver.peers.publish_delays()
         return self.config()
 
     async def _set_quorum(self, quorum: int, followers: int) -> None:
@@ -500,8 +500,8 @@ class Node:
             raise not_leader("a change of the write quorum", self.leader_url())
         if quorum > followers:
             raise InvalidValue(f"write_quorum must be a whole number from 0 to {followers}, the number of followers.")
-        token, answer = self.driver.waiting.enter_future()
-        self.driver.post(ConfigureRequested(token, quorum, self.driver.now_ms + CONFIGURE_TIMEOUT_MS))
+        call_id, answer = self.driver.waiting.enter_future()
+        self.driver.post(ConfigureRequested(call_id, quorum, self.driver.now_ms + CONFIGURE_TIMEOUT_MS))
         result = await answer
         assert isinstance(result, Result)
         if result.outcome is not Outcome.COMMITTED:
@@ -519,7 +519,11 @@ class Node:
         replica, leadership = self.replica, self.replica.leadership
         said = [f"Node {self.name} leads in epoch {replica.epoch}."]
         configuration = replica.log.configuration
-        if configuration is not None and configuration.witnesses and version == replica.log.configuration_version:
+        if (
+            configuration is not None
+            and configuration.surviving_voters
+            and version == replica.log.configuration_version
+        ):
             said.append("The nodes with new disks have a vote. Never start their old disks again: wipe them.")
         if leadership is not None and leadership.reachable < leadership.quorum:
             what = "takes no writes" if replica.serving else "neither shows the last writes nor takes new ones"
@@ -532,9 +536,9 @@ class Node:
         Raises `NoQuorum` when too few nodes answer to be sure that no acknowledged write is lost. `accept_loss` says
         that what does not answer is gone: the node leads without it, and nodes with new disks get a vote.
         """
-        token, answer = self.driver.waiting.enter_future()
+        call_id, answer = self.driver.waiting.enter_future()
         deadline = self.driver.now_ms + (PROMOTE_TIMEOUT_MS if timeout_ms is None else timeout_ms)
-        self.driver.post(PromoteRequested(token, accept_loss, deadline))
+        self.driver.post(PromoteRequested(call_id, accept_loss, deadline))
         result = await answer
         assert isinstance(result, Result)
         if result.outcome is not Outcome.COMMITTED:

@@ -28,5 +28,5 @@ class WriteObserver(Protocol):
     def on_received(self, received: list[Received]) -> None:
         """Messages from other nodes have arrived, before the core sees them."""
 
-    def on_result(self, token: int, result: Result | ReadResult, clients: int) -> None:
+    def on_result(self, call_id: int, result: Result | ReadResult, clients: int) -> None:
         """A request has its result. It may stand for several `clients` whose writes share an entry."""

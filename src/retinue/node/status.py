@@ -88,7 +88,7 @@ def _why_not_leading_yet(node: Node) -> str | None:
     replica, takeover, leadership = node.replica, node.replica.takeover, node.replica.leadership
     if takeover is not None:
         answered = len(takeover.votes()) if takeover.answers else len(takeover.links) + 1
-        if takeover.founding:
+        if takeover.is_bootstrapping:
             return _why_not_founded(node.name, takeover, answered)
         return (
             f"Node {node.name} is taking over: {answered} of the {takeover.needed} nodes with a vote that it needs "

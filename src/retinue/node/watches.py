@@ -35,7 +35,7 @@ PIECE_BYTES = 64 << 10
 RECENT_BYTES = 4 << 20
 
 
-class Told(NamedTuple):
+class WatchUpdate(NamedTuple):
     """What a watcher is told: changes in the order of their versions. It has then seen all versions up to `version`."""
 
     version: int
@@ -107,12 +107,12 @@ class Watches:
             if self.count == 0:
                 self._end_reading()
 
-    async def follow(self, prefix: str, since: int) -> AsyncGenerator[Told, None]:
+    async def follow(self, prefix: str, since: int) -> AsyncGenerator[WatchUpdate, None]:
         """The changes of keys with `prefix` after version `since`, until the node stops; first where it begins.
 
         Raises `Compacted` for a watcher that is too slow, and `NotServing` when this node is put in quarantine.
         """
-        yield Told(since, [])
+        yield WatchUpdate(since, [])
         reached, quiet_until_s = since, time.monotonic() + self._bookmark_s
         while not self._stopped:
             self._refuse_if_ended()
@@ -121,7 +121,7 @@ class Watches:
                 reached = piece[-1].version
             changes = [(key, row) for part in piece for key, row in part.rows if key.startswith(prefix)]
             if changes or time.monotonic() >= quiet_until_s:
-                yield Told(reached, changes)
+                yield WatchUpdate(reached, changes)
                 quiet_until_s = time.monotonic() + self._bookmark_s
             if reached < self._durable:
                 await asyncio.sleep(0)  # Others have their turn, however much there is to tell.

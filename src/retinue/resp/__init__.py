@@ -2,10 +2,10 @@
 
 `commands` has every command: begin there. `parser` turns bytes into requests, `connection` keeps their order and sends
 the replies. `changes`, `counters` and `transactions` make write commands for the executor, `keys` finds keys, `info`
-describes the node, and `outside` lets servers of Redis and Valkey copy it. `door` listens, and holds what all clients
+describes the node, and `outside` lets servers of Redis and Valkey copy it. `server` listens, and holds what all clients
 together may take.
 """
 
-from retinue.resp.server import RespDoor
+from retinue.resp.server import RespServer
 
-__all__ = ["RespDoor"]
+__all__ = ["RespServer"]

@@ -24,7 +24,7 @@ from retinue.node.ttl import now_ms
 from retinue.resp import info, sentinel
 from retinue.resp.floats import add_floats, parse_float
 from retinue.resp.keys import PATTERN_LIMIT_BYTES, Pattern, find_all, find_some, key_of
-from retinue.resp.psync import MOST_AT_ONCE, OutsideReplica
+from retinue.resp.psync import MOST_AT_ONCE, PsyncReplica
 from retinue.resp.replies import (
     LOADING,
     NO_LIST,
@@ -46,7 +46,7 @@ from retinue.resp.replies import (
     strings,
     text,
 )
-from retinue.resp.writes import Changes, Held, Steps, check_batch
+from retinue.resp.writes import Changes, Steps, StoredValue, check_batch
 from retinue.tokens import Role
 
 if TYPE_CHECKING:
@@ -122,7 +122,7 @@ def find(client: RespConnection, arguments: list[bytes]) -> Command:
     if client.role == PUBLIC and (found is None or found.role != PUBLIC):
         raise CommandError("NOAUTH Authentication required.")
     if found is None:
-        client.door.calls["unknown"] += 1
+        client.server.calls["unknown"] += 1
         raise _unknown_command(arguments)
     found.allow(client.role)
     if (found := _subcommand(found, arguments)) is None:
@@ -366,12 +366,12 @@ def moment_of(raw: bytes, word: str, name: bytes, *, positive: bool = True) -> i
     return moment if moment > current_ms else _PAST
 
 
-def _with_expiry(held: Held, expires_ms: int) -> Held | None:
+def _with_expiry(held: StoredValue, expires_ms: int) -> StoredValue | None:
     """The same value with another expiry time (0: none). A time in the past deletes it."""
     return None if expires_ms == _PAST else held._replace(expires_ms=expires_ms)
 
 
-def _old(client: RespConnection, held: Held | None) -> bytes:
+def _old(client: RespConnection, held: StoredValue | None) -> bytes:
     return NULLS[client.version] if held is None else bulk(held.value)
 
 
@@ -392,7 +392,7 @@ def set_(client: RespConnection, arguments: list[bytes]) -> Changes | Steps:
     if len(given) == len(timed):
         return (Change(_PUT, key, value, Encoding.RAW, expires_ms),)
 
-    def step(held: Held | None) -> tuple[bytes, Held | None]:
+    def step(held: StoredValue | None) -> tuple[bytes, StoredValue | None]:
         if (
             ("NX" in given and held is not None)
             or ("XX" in given and held is None)
@@ -400,7 +400,7 @@ def set_(client: RespConnection, arguments: list[bytes]) -> Changes | Steps:
         ):
             return _old(client, held) if "GET" in given else NULLS[client.version], held
         until_ms = held.expires_ms if "KEEPTTL" in given and held is not None else expires_ms
-        return _old(client, held) if "GET" in given else OK, Held(value, Encoding.RAW, until_ms)
+        return _old(client, held) if "GET" in given else OK, StoredValue(value, Encoding.RAW, until_ms)
 
     return Steps([key], step)
 
@@ -426,14 +426,14 @@ def mset(client: RespConnection, arguments: list[bytes]) -> Changes:
 @command("setnx", 3, WRITE, ONE_KEY)
 def setnx(client: RespConnection, arguments: list[bytes]) -> Steps:
     """SETNX key value: sets the value of a key that has none."""
-    after = Held(limited(client, arguments[2]))
+    after = StoredValue(limited(client, arguments[2]))
     return Steps([key_of(arguments[1])], lambda held: (ONE, after) if held is None else (ZERO, held))
 
 
 @command("getset", 3, WRITE, ONE_KEY)
 def getset(client: RespConnection, arguments: list[bytes]) -> Steps:
     """GETSET key value: sets a value and returns the one before."""
-    after = Held(limited(client, arguments[2]))
+    after = StoredValue(limited(client, arguments[2]))
     return Steps([key_of(arguments[1])], lambda held: (_old(client, held), after))
 
 
@@ -462,13 +462,13 @@ def delifeq(client: RespConnection, arguments: list[bytes]) -> Steps:
 def append(client: RespConnection, arguments: list[bytes]) -> Steps:
     """APPEND key value: adds to the end of a value."""
 
-    def step(held: Held | None) -> tuple[bytes, Held | None]:
-        before = held or Held(b"")
+    def step(held: StoredValue | None) -> tuple[bytes, StoredValue | None]:
+        before = held or StoredValue(b"")
         try:
             value = limited(client, before.value + arguments[2])
         except CommandError as failed:
             return error(str(failed)), held
-        return integer(len(value)), Held(value, Encoding.RAW, before.expires_ms)
+        return integer(len(value)), StoredValue(value, Encoding.RAW, before.expires_ms)
 
     return Steps([key_of(arguments[1])], step)
 
@@ -486,8 +486,8 @@ def incr(client: RespConnection, arguments: list[bytes]) -> Steps:
             raise CommandError("ERR decrement would overflow")
         amount = -amount
 
-    def step(held: Held | None) -> tuple[bytes, Held | None]:
-        before = held or Held(b"0")
+    def step(held: StoredValue | None) -> tuple[bytes, StoredValue | None]:
+        before = held or StoredValue(b"0")
         try:
             number = integer_of(before.value) + amount
         except CommandError as failed:
@@ -495,7 +495,7 @@ def incr(client: RespConnection, arguments: list[bytes]) -> Steps:
         if not INTEGER_MIN <= number <= INTEGER_MAX:
             return error("ERR increment or decrement would overflow"), held
         # A number that was written as JSON stays one.
-        return integer(number), Held(b"%d" % number, before.encoding, before.expires_ms)
+        return integer(number), StoredValue(b"%d" % number, before.encoding, before.expires_ms)
 
     return Steps([key_of(arguments[1])], step)
 
@@ -505,8 +505,8 @@ def incrbyfloat(client: RespConnection, arguments: list[bytes]) -> Steps:
     """INCRBYFLOAT key number: adds a decimal number."""
     amount = parse_float(arguments[2])
 
-    def step(held: Held | None) -> tuple[bytes, Held | None]:
-        before = held or Held(b"0")
+    def step(held: StoredValue | None) -> tuple[bytes, StoredValue | None]:
+        before = held or StoredValue(b"0")
         try:
             value = limited(client, add_floats(parse_float(before.value), amount))
         except CommandError as failed:
@@ -532,7 +532,7 @@ def expire(client: RespConnection, arguments: list[bytes]) -> Steps:
         raise CommandError("ERR GT and LT options at the same time are not compatible")
     moment = moment_of(arguments[2], word_of(arguments[0]), arguments[0], positive=False)
 
-    def step(held: Held | None) -> tuple[bytes, Held | None]:
+    def step(held: StoredValue | None) -> tuple[bytes, StoredValue | None]:
         if held is None:
             return ZERO, None
         before = held.expires_ms
@@ -551,7 +551,7 @@ def expire(client: RespConnection, arguments: list[bytes]) -> Steps:
 def persist(client: RespConnection, arguments: list[bytes]) -> Steps:
     """PERSIST key: a value expires no more."""
 
-    def step(held: Held | None) -> tuple[bytes, Held | None]:
+    def step(held: StoredValue | None) -> tuple[bytes, StoredValue | None]:
         return (ZERO, held) if held is None or not held.expires_ms else (ONE, held._replace(expires_ms=0))
 
     return Steps([key_of(arguments[1])], step)
@@ -565,7 +565,7 @@ def getex(client: RespConnection, arguments: list[bytes]) -> Steps:
         raise CommandError(SYNTAX_ERROR)
     moments = [0 if word == "PERSIST" else moment_of(raw, word, arguments[0]) for word, raw in given.items()]
 
-    def step(held: Held | None) -> tuple[bytes, Held | None]:
+    def step(held: StoredValue | None) -> tuple[bytes, StoredValue | None]:
         if held is None or not moments or not (moments[0] or held.expires_ms):
             return _old(client, held), held
         return bulk(held.value), _with_expiry(held, moments[0])
@@ -636,9 +636,9 @@ def watch(client: RespConnection, arguments: list[bytes]) -> bytes:
     held_bytes = client.transaction.held_bytes
     try:
         for raw_key in arguments[1:]:
-            client.transaction.watch(raw_key, client.view, client.door.settings.batch_limit_bytes)
+            client.transaction.watch(raw_key, client.view, client.server.settings.batch_limit_bytes)
     finally:
-        client.door.holds_more(client.transaction.held_bytes - held_bytes)
+        client.server.holds_more(client.transaction.held_bytes - held_bytes)
     return OK
 
 
@@ -725,10 +725,10 @@ def psync(client: RespConnection, arguments: list[bytes]) -> None:
     # After the word LOADING a server tries again by itself. Until then it keeps what it has.
     if not client.node.replica.may_vote:
         raise CommandError("LOADING this node has still to get its keys from the leader: try again later")
-    copies = [each.outside_replica for each in client.door.connections.values()]
+    copies = [each.outside_replica for each in client.server.connections.values()]
     if sum([copy is not None and copy.holds_table for copy in copies]) >= MOST_AT_ONCE:
         raise CommandError(f"LOADING {MOST_AT_ONCE} other servers get all keys from this node now: try again later")
-    client.outside_replica = OutsideReplica(client, with_offset=len(arguments) == 3)
+    client.outside_replica = PsyncReplica(client, with_offset=len(arguments) == 3)
 
 
 @command("role", 1, READ)
@@ -891,7 +891,7 @@ CLIENT_TYPES = {"NORMAL": "N", "PUBSUB": "P", "REPLICA": "S", "SLAVE": "S", "MAS
 @command("client|list", -2, READ)
 def client_list(client: RespConnection, arguments: list[bytes]) -> bytes:
     """CLIENT LIST [TYPE NORMAL | PUBSUB | REPLICA | MASTER] or [ID id [id ...]]: describes connections."""
-    connections = client.door.connections
+    connections = client.server.connections
     word, given = word_of(b"".join(arguments[2:3])), arguments[3:]
     if len(arguments) == 2:
         listed = list(connections.values())
@@ -957,7 +957,7 @@ def _client_word(raw: bytes, what: str) -> str:
 @command("info", -1, READ)
 def info_(client: RespConnection, arguments: list[bytes]) -> bytes:
     """INFO [section ...]: about the node."""
-    return page(client.version, info.sections(client.door, {word_of(raw).lower() for raw in arguments[1:]}))
+    return page(client.version, info.sections(client.server, {word_of(raw).lower() for raw in arguments[1:]}))
 
 
 @command("config|get", -3, READ)
@@ -966,7 +966,7 @@ def config(client: RespConnection, arguments: list[bytes]) -> bytes:
     if sum(map(len, arguments)) + len(arguments) > PATTERN_LIMIT_BYTES:
         raise CommandError(f"ERR the patterns have more than {PATTERN_LIMIT_BYTES} bytes")
     patterns = [Pattern(raw.lower()) for raw in arguments[2:]]
-    known = info.redis_settings(client.door)
+    known = info.redis_settings(client.server)
     wanted = [name for name in known if any(pattern.fits(name.encode()) for pattern in patterns)]
     # A setting that is asked for by name comes back in the client's spelling.
     spellings = {_shown(raw.lower()): _shown(raw) for raw in arguments[2:]}

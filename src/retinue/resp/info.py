@@ -16,7 +16,7 @@ from retinue.resp.replies import array, integer, leader_address, strings, text
 
 if TYPE_CHECKING:
     from retinue.node.node import Node
-    from retinue.resp.server import RespDoor
+    from retinue.resp.server import RespServer
 
 # The Redis whose commands these are; clients choose by it what they ask for.
 REDIS_VERSION = "7.2.0"
@@ -58,8 +58,8 @@ def role(node: Node) -> bytes:
     return array([text("slave"), text(host), integer(port), text(state), integer(replica.log.trusted)])
 
 
-def _server(door: RespDoor) -> Section:
-    uptime_s = int(time.monotonic() - door.node.started_s)
+def _server(server: RespServer) -> Section:
+    uptime_s = int(time.monotonic() - server.node.started_s)
     system = os.uname()
     return {
         "redis_version": REDIS_VERSION,
@@ -68,25 +68,25 @@ def _server(door: RespDoor) -> Section:
         "os": f"{system.sysname} {system.release} {system.machine}",
         "arch_bits": sys.maxsize.bit_length() + 1,
         "process_id": os.getpid(),
-        "run_id": door.node.replica.node_id,
-        "tcp_port": door.port,
+        "run_id": server.node.replica.node_id,
+        "tcp_port": server.port,
         "server_time_usec": time.time_ns() // 1000,
         "uptime_in_seconds": uptime_s,
         "uptime_in_days": uptime_s // 86_400,
     }
 
 
-def _clients(door: RespDoor) -> Section:
+def _clients(server: RespServer) -> Section:
     return {
-        "connected_clients": len(door.connections),
-        "maxclients": door.settings.max_connections,
-        "pubsub_clients": sum([bool(client.subscriptions) for client in door.connections.values()]),
+        "connected_clients": len(server.connections),
+        "maxclients": server.settings.max_connections,
+        "pubsub_clients": sum([bool(client.subscriptions) for client in server.connections.values()]),
         "tracking_clients": 0,
-        "blocked_clients": sum([client.waiting is not None for client in door.connections.values()]),
+        "blocked_clients": sum([client.waiting is not None for client in server.connections.values()]),
     }
 
 
-def _memory(door: RespDoor) -> Section:
+def _memory(server: RespServer) -> Section:
     used = int(Path("/proc/self/statm").read_text(encoding="ascii").split()[1]) * _PAGE_BYTES
     peak = max(resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024, used)
     return {
@@ -103,42 +103,42 @@ def _memory(door: RespDoor) -> Section:
     }
 
 
-def _knows_keys(door: RespDoor) -> bool:
+def _knows_keys(server: RespServer) -> bool:
     """Whether this node can show its keys: a new leader does not know at once what is committed."""
-    return door.node.replica.leadership is None or door.node.replica.serving
+    return server.node.replica.leadership is None or server.node.replica.serving
 
 
-def _persistence(door: RespDoor) -> Section:
+def _persistence(server: RespServer) -> Section:
     # A node that takes over the leadership refuses writes, or reads too, with LOADING.
-    loading = door.node.replica.is_candidate or not _knows_keys(door)
+    loading = server.node.replica.is_candidate or not _knows_keys(server)
     return {
         "loading": int(loading),
         **({"loading_eta_seconds": TAKEOVER_S} if loading else {}),
         "async_loading": 0,
         "rdb_bgsave_in_progress": 0,
-        "aof_enabled": int(not door.settings.memory),
+        "aof_enabled": int(not server.settings.memory),
         "aof_rewrite_in_progress": 0,
-        "aof_last_write_status": "err" if door.node.disk_full else "ok",
+        "aof_last_write_status": "err" if server.node.disk_full else "ok",
     }
 
 
-def _stats(door: RespDoor) -> Section:
-    subscriptions = {each for client in door.connections.values() for each in client.subscriptions}
+def _stats(server: RespServer) -> Section:
+    subscriptions = {each for client in server.connections.values() for each in client.subscriptions}
     patterns = sum([kind == b"pmessage" for kind, _ in subscriptions])
     return {
-        "total_connections_received": door.accepted,
-        "total_commands_processed": door.commands_processed,
-        "instantaneous_ops_per_sec": round(door.commands_per_s),
-        "rejected_connections": door.refused,
-        "expired_keys": door.node.expiry.deleted,
+        "total_connections_received": server.accepted,
+        "total_commands_processed": server.commands_processed,
+        "instantaneous_ops_per_sec": round(server.commands_per_s),
+        "rejected_connections": server.refused,
+        "expired_keys": server.node.expiry.deleted,
         "evicted_keys": 0,
         "pubsub_channels": len(subscriptions) - patterns,
         "pubsub_patterns": patterns,
     }
 
 
-def _replication(door: RespDoor) -> Section:
-    node, replica = door.node, door.node.replica
+def _replication(server: RespServer) -> Section:
+    node, replica = server.node, server.node.replica
     if replica.leadership is not None:
         replicas = _replicas(node)
         shown: Section = {"role": "master", "connected_slaves": len(replicas)}
@@ -165,17 +165,17 @@ def _replication(door: RespDoor) -> Section:
     }
 
 
-def _cpu(door: RespDoor) -> Section:
+def _cpu(server: RespServer) -> Section:
     usage = resource.getrusage(resource.RUSAGE_SELF)
     return {"used_cpu_sys": f"{usage.ru_stime:.6f}", "used_cpu_user": f"{usage.ru_utime:.6f}"}
 
 
-def _keyspace(door: RespDoor) -> Section:
-    keys = door.view.count() if _knows_keys(door) else 0
-    return {"db0": f"keys={keys},expires={len(door.node.expiry)},avg_ttl=0"} if keys else {}
+def _keyspace(server: RespServer) -> Section:
+    keys = server.view.count() if _knows_keys(server) else 0
+    return {"db0": f"keys={keys},expires={len(server.node.expiry)},avg_ttl=0"} if keys else {}
 
 
-_SECTIONS: dict[str, Callable[[RespDoor], Section]] = {
+_SECTIONS: dict[str, Callable[[RespServer], Section]] = {
     "Server": _server,
     "Clients": _clients,
     "Memory": _memory,
@@ -189,20 +189,20 @@ _SECTIONS: dict[str, Callable[[RespDoor], Section]] = {
 }
 
 
-def sections(door: RespDoor, wanted: Collection[str]) -> str:
+def sections(server: RespServer, wanted: Collection[str]) -> str:
     """The reply to INFO: the sections of these names, in small letters, or all."""
     if not wanted or {"all", "default", "everything"} & set(wanted):
         wanted = [title.lower() for title in _SECTIONS]
     return "\r\n".join(
-        f"# {title}\r\n" + "".join([f"{field}:{value}\r\n" for field, value in section(door).items()])
+        f"# {title}\r\n" + "".join([f"{field}:{value}\r\n" for field, value in section(server).items()])
         for title, section in _SECTIONS.items()
         if title.lower() in wanted
     )
 
 
-def redis_settings(door: RespDoor) -> dict[str, str]:
+def redis_settings(server: RespServer) -> dict[str, str]:
     """Settings of Redis, as they are here."""
-    settings = door.settings
+    settings = server.settings
     return {
         "appendfsync": {"FULL": "always", "NORMAL": "everysec", "OFF": "no"}[settings.synchronous],
         "appendonly": "no" if settings.memory else "yes",
@@ -213,9 +213,9 @@ def redis_settings(door: RespDoor) -> dict[str, str]:
         "maxclients": str(settings.max_connections),
         "maxmemory": "0",
         "maxmemory-policy": "noeviction",
-        "min-replicas-to-write": str(door.node.write_quorum),
+        "min-replicas-to-write": str(server.node.write_quorum),
         "notify-keyspace-events": "",
-        "port": str(door.port),
+        "port": str(server.port),
         "proto-max-bulk-len": str(settings.value_limit_bytes),
         "save": "",
         "slave-read-only": "yes",

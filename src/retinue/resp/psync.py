@@ -40,7 +40,7 @@ _PING = array([bulk(b"PING")])
 _FIRST_DATABASE = array([bulk(b"SELECT"), bulk(b"0")])
 
 
-class OutsideReplica:
+class PsyncReplica:
     """The server of Redis or Valkey behind a connection. `has_loaded` is set when it has read the file."""
 
     def __init__(self, client: RespConnection, *, with_offset: bool) -> None:
@@ -55,7 +55,7 @@ class OutsideReplica:
         if with_offset:
             # A history of its own: no other server, and not this one later, can go on in the middle of it.
             client.answer(b"+FULLRESYNC %b 0\r\n" % secrets.token_hex(20).encode())
-        self._telling = client.door.loop.create_task(self._tell())
+        self._telling = client.server.loop.create_task(self._tell())
 
     @property
     def holds_table(self) -> bool:

@@ -31,7 +31,7 @@ from retinue.resp.replies import (
 if TYPE_CHECKING:
     from retinue.node.node import Node
     from retinue.resp.connection import RespConnection
-    from retinue.resp.server import RespDoor
+    from retinue.resp.server import RespServer
 
 ANNOUNCE_MS = 250.0
 """How often subscribers hear of replicas that come and go."""
@@ -124,7 +124,7 @@ class _Question:
         self._client = client
         self._answer = answer
         self._slot = client.later()
-        self._timer = client.door.loop.call_later(HOLD_S, self._end)
+        self._timer = client.server.loop.call_later(HOLD_S, self._end)
         client.node.add_step_listener(self._look)
 
     def _look(self) -> None:
@@ -161,9 +161,9 @@ def _described(client: RespConnection, name: str, where: Address, flags: str, mo
 class Succession:
     """Tells the clients of this node when another node leads, at once, and when the replicas change."""
 
-    def __init__(self, door: RespDoor) -> None:
-        self._door = door
-        self._node = door.node
+    def __init__(self, server: RespServer) -> None:
+        self._door = server
+        self._node = server.node
         self._has_led = False
         self._leader: str | None = None
         self._address: Address | None = None

@@ -54,7 +54,7 @@ NO_TOKENS = (
 )
 
 
-class RespDoor(Collector):
+class RespServer(Collector):
     """Listens for Redis clients of `node`, in the event loop that the node lives in.
 
     Raises `SettingsError` for a token file that cannot be used.

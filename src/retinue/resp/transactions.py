@@ -14,7 +14,7 @@ from retinue.resp.keys import View, key_of
 from retinue.resp.parser import ARGUMENT_OVERHEAD_BYTES
 from retinue.resp.replies import NO_LIST, OK, REPLY_LIMIT_BYTES, CommandError, array, error
 from retinue.resp.slots import Slot
-from retinue.resp.writes import Changes, Held, Steps, check_batch, content_for, held_in, sum_of
+from retinue.resp.writes import Changes, Steps, StoredValue, check_batch, content_for, held_in, sum_of
 from retinue.tokens import Role
 
 if TYPE_CHECKING:
@@ -131,7 +131,7 @@ class _Draft(View):
     def __init__(self, node: Node, state: State | None) -> None:
         super().__init__(node)
         self._state = state
-        self.changed: dict[str, Held | None] = {}
+        self.changed: dict[str, StoredValue | None] = {}
 
     def find(self, key: str) -> Row | None:
         if self._state is None:
@@ -163,7 +163,9 @@ class _Draft(View):
 
     def _write(self, wanted: Changes | Steps) -> bytes:
         if not isinstance(wanted, Steps):
-            self.changed |= {change.key: Held(change.value, change.encoding, change.expires_ms) for change in wanted}
+            self.changed |= {
+                change.key: StoredValue(change.value, change.encoding, change.expires_ms) for change in wanted
+            }
             return OK
         replies = []
         for key in wanted.keys:

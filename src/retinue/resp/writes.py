@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from retinue.core.entries import Change, Content, Encoding, Row, Special, content_of
+from retinue.core.entries import Change, Content, Encoding, RichValue, Row, content_of
 from retinue.core.events import Outcome, Result
 from retinue.node.batch import State
 from retinue.node.commands import LARGE_BYTES, Writes
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from retinue.resp.connection import RespConnection
 
 
-class Held(NamedTuple):
+class StoredValue(NamedTuple):
     """What a key holds."""
 
     value: bytes
@@ -26,7 +26,7 @@ class Held(NamedTuple):
 
 Changes = tuple[Change, ...]
 
-KeyStep = Callable[[Held | None], tuple[bytes, Held | None]]
+KeyStep = Callable[[StoredValue | None], tuple[bytes, StoredValue | None]]
 """One command on one key: from what the key holds to the reply, and what the key holds then.
 
 It returns the very same object where nothing is to be written, and has no other effect.
@@ -40,17 +40,17 @@ class Steps(NamedTuple):
     step: KeyStep
 
 
-def held_in(row: Row | None) -> Held | None:
+def held_in(row: Row | None) -> StoredValue | None:
     """What a row holds."""
-    return None if row is None else Held(row.value, row.encoding, row.expires_ms)
+    return None if row is None else StoredValue(row.value, row.encoding, row.expires_ms)
 
 
-def content_for(held: Held | None) -> Content:
+def content_for(held: StoredValue | None) -> Content:
     """The same as it stands in a batch."""
     if held is None:
         return None
     # As text it would be copied twice, and JSON escapes could make it six times as long.
-    return Special("", *held) if len(held.value) >= LARGE_BYTES else content_of(*held)
+    return RichValue("", *held) if len(held.value) >= LARGE_BYTES else content_of(*held)
 
 
 def sum_of(replies: Sequence[bytes]) -> bytes:

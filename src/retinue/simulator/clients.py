@@ -22,12 +22,12 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from retinue.checking.history import ABSENT, PRESENT, Fate, Level, Operation, Verb
+from retinue.checking.history import ABSENT, PRESENT, Fate, Level, Operation, OperationKind
 from retinue.core.entries import Change, Kind
 from retinue.core.events import Condition, Event, Outcome, ReadResult, Reason, Result, SessionRead, StrongRead
 from retinue.core.replica import Replica
 from retinue.simulator.cluster import SimulatedCluster
-from retinue.simulator.network import Answer, Call, NoAnswer, Query
+from retinue.simulator.network import Answer, Call, NoResponse, Query
 
 SUM_PREFIX = "sum/"
 SUM_KEYS = ("sum/a", "sum/b", "sum/c")
@@ -175,12 +175,12 @@ class SimulatedClient:
         invoked_ms, session = self.time.now_ms, self.session
         deadline = invoked_ms + self.habits.timeout_ms
 
-        def request(token: int) -> Event | Query:
+        def request(call_id: int) -> Event | Query:
             if level is Level.STRONG:
-                return StrongRead(token, key, deadline)
+                return StrongRead(call_id, key, deadline)
             if level is Level.SESSION:
-                return SessionRead(token, key, *session, deadline)
-            return partial(self._answer_at_once, token, key, level)
+                return SessionRead(call_id, key, *session, deadline)
+            return partial(self._answer_at_once, call_id, key, level)
 
         answer = yield _Request(node, request)
         if not isinstance(answer, ReadResult) or answer.reason is not Reason.OK:
@@ -190,7 +190,7 @@ class SimulatedClient:
         value = None if row is None or row.deleted else row.value.decode()
         version = 0 if row is None else row.version
         self._record(
-            kind=Verb.READ,
+            kind=OperationKind.READ,
             key=key,
             level=level,
             node=node,
@@ -207,11 +207,11 @@ class SimulatedClient:
         if answer.session is not None and self.learns_from_reads:
             self._learn(answer.session)
 
-    def _answer_at_once(self, token: int, key: str, level: Level, replica: Replica) -> None:
+    def _answer_at_once(self, call_id: int, key: str, level: Level, replica: Replica) -> None:
         """What the doors do for reads that need no event."""
         local = level is Level.LOCAL
         result = replica.read_now(key, local=local) if local or replica.serving else ReadResult(Reason.NOT_LEADER)
-        self.cluster.calls.answer(token, result)
+        self.cluster.calls.answer(call_id, result)
 
     def _learn(self, token: tuple[int, int]) -> None:
         """Keep the session token with the highest version, as clients are told to."""
@@ -225,7 +225,7 @@ class SimulatedClient:
         def scan(replica: Replica) -> None:
             found = {key: row.value.decode() for key, row in replica.scan(SUM_PREFIX)}
             self._record(
-                kind=Verb.SCAN,
+                kind=OperationKind.SCAN,
                 key=SUM_PREFIX,
                 level=Level.PREFIX,
                 node=node,
@@ -280,7 +280,7 @@ class SimulatedClient:
             fate, version = Fate.FAILED, 0  # this says nothing about the keys that it would have written
         for key, value in parts.items():
             self._record(
-                kind=Verb.DELETE if value is None else Verb.PUT,
+                kind=OperationKind.DELETE if value is None else OperationKind.PUT,
                 key=key,
                 invoked_ms=invoked_ms,
                 completed_ms=None if fate is Fate.UNKNOWN else self.time.now_ms,
@@ -299,7 +299,7 @@ class SimulatedClient:
         """What one attempt to write says: its fate, the version that goes with it, and whether to try again."""
         unanswered = (Fate.UNKNOWN, 0, True) if self.unanswered_is_unknown else (Fate.FAILED, 0, False)
         refused = (Fate.FAILED, 0, True)
-        if isinstance(answer, NoAnswer):
+        if isinstance(answer, NoResponse):
             self._look_elsewhere()
             return refused if answer.refused else unanswered
         assert isinstance(answer, Result)

@@ -14,14 +14,14 @@ import msgspec
 
 from retinue.core.entries import Change
 from retinue.core.events import Condition, Paced
-from retinue.core.quorum import copies_needed
+from retinue.core.quorum import replicas_needed
 from retinue.core.replica import Limits, Replica
 from retinue.errors import ClusterError
 from retinue.links.network import NetworkPatch
 from retinue.node.commands import Lane, SoloWrite
 from retinue.node.driver import RANGE_LIMIT_BYTES, TICK_S
 from retinue.settings import Settings
-from retinue.simulator.network import Calls, Pairs, Query, SimulatedNetwork, Weather
+from retinue.simulator.network import Calls, NetworkFaults, Pairs, Query, SimulatedNetwork
 from retinue.simulator.node import SimulatedNode
 from retinue.simulator.oracle import Oracle
 from retinue.simulator.virtual_time import VirtualTime
@@ -53,14 +53,14 @@ class SimulatedCluster:
     """Nodes on virtual time. The first member is the configured leader. `mutant`: see `part`."""
 
     def __init__(
-        self, setup: Setup, seed: int, weather: Weather, *, mutant: type = object, tracing: bool = False
+        self, setup: Setup, seed: int, network_faults: NetworkFaults, *, mutant: type = object, tracing: bool = False
     ) -> None:
         self.setup = setup
         self.names = setup.members
         self.time = VirtualTime(seed, tracing)
         self.oracle = Oracle(self.names, setup.write_quorum)
         self.nodes: dict[str, SimulatedNode] = {}
-        self.network = SimulatedNetwork(self, weather, seed)
+        self.network = SimulatedNetwork(self, network_faults, seed)
         self.calls = Calls(self)
         self._mutant = mutant
         self._isolated: set[str] = set()
@@ -82,7 +82,7 @@ class SimulatedCluster:
             range_bytes=RANGE_LIMIT_BYTES,
             commit_ms=LOCAL_MS,
         )
-        cluster = cls(setup, seed, Weather(latency_ms=LOCAL_MS, silence_ms=Settings.peer_timeout_ms))
+        cluster = cls(setup, seed, NetworkFaults(latency_ms=LOCAL_MS, silence_ms=Settings.peer_timeout_ms))
         cluster.calls.latency_ms = LOCAL_MS
         cluster.simulate(network)
         return cluster
@@ -98,14 +98,14 @@ class SimulatedCluster:
     ) -> Callable[[int], Query]:
         """The request for `Calls.send` that gives a write to the executor of a node, as the HTTP server does."""
 
-        def submit(token: int, replica: Replica) -> None:
-            finish, now_ms = partial(self.calls.answer, token), self.time.now_ms
+        def submit(call_id: int, replica: Replica) -> None:
+            finish, now_ms = partial(self.calls.answer, call_id), self.time.now_ms
             write = SoloWrite(
                 changes, finish, now_ms, deadline, conditions=conditions, request_id=request_id, acks=acks
             )
             self.nodes[node].executor.submit(Lane(), write)
 
-        return lambda token: partial(submit, token)
+        return lambda call_id: partial(submit, call_id)
 
     # --- who leads ---
 
@@ -132,7 +132,7 @@ class SimulatedCluster:
 
     def expect_quorum(self, write_quorum: int) -> None:
         """The write quorum is about to change: from now on fewer copies may be enough."""
-        self.oracle.copies = min(self.oracle.copies, copies_needed(write_quorum))
+        self.oracle.copies = min(self.oracle.copies, replicas_needed(write_quorum))
         self.oracle.ambiguous = True
 
     def simulate(self, network: NetworkPatch) -> None:
@@ -178,7 +178,7 @@ class SimulatedCluster:
         """End `cut_off`. Nothing happens to a node that is not cut off."""
         if name in self._isolated:
             self._isolated.remove(name)
-            self.network.mend(self._links(name))
+            self.network.heal(self._links(name))
 
     def _links(self, name: str) -> Pairs:
         return [pair for other in self.names if other != name for pair in ((name, other), (other, name))]

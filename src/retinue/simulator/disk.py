@@ -57,7 +57,7 @@ class SimulatedDisk(MemoryStore):
         """Durable commits are gone. The node that starts on this disk notices it, and takes a new id."""
         self.hard = self.hard.after_lost_commits(node_id)
 
-    def answer_range(self, effect: SendRange, max_bytes: int) -> Append | Fetched:
+    def range_response(self, effect: SendRange, max_bytes: int) -> Append | Fetched:
         """The message that `effect` asks for: its versions without a gap, up to `max_bytes` but at least one."""
         found = self.read_range(effect.after, effect.upto, max_bytes)
         if effect.fetched:

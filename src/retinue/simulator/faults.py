@@ -22,7 +22,7 @@ from retinue.links.network import LinkConditions
 from retinue.simulator.clients import Habits
 from retinue.simulator.cluster import SimulatedCluster
 from retinue.simulator.disk import SimulatedDisk
-from retinue.simulator.network import Pairs, Weather
+from retinue.simulator.network import NetworkFaults, Pairs
 from retinue.simulator.node import SimulatedNode
 
 SUPERVISION_MS = 150.0
@@ -49,7 +49,7 @@ class SeedPlan(msgspec.Struct, frozen=True, kw_only=True):
     clients: int
     habits: Habits
     limits: Limits
-    weather: Weather
+    network_faults: NetworkFaults
     commit_ms: tuple[float, float]
     client_loss: float
     client_lateness: float
@@ -133,7 +133,7 @@ class Faults:
         node = self.nodes[self.time.random.choice(self.names)]
         if node.up and node.leadership is None:
             node.deliver(
-                PromoteRequested(self.cluster.calls.new_token(), False, self.time.now_ms + PROMOTION_DEADLINE_MS)
+                PromoteRequested(self.cluster.calls.new_call_id(), False, self.time.now_ms + PROMOTION_DEADLINE_MS)
             )
             self._later(100, self.cluster.kill, node.name)
             self.time.after(150, self._do, self.cluster.start, node.name)
@@ -204,7 +204,7 @@ class Faults:
         self.nodes[first].wipe()
         self.cluster.start(first)
         for name in others:
-            self._later(4 * self.plan.limits.founding_wait_ms, self.cluster.start, name)
+            self._later(4 * self.plan.limits.bootstrap_wait_ms, self.cluster.start, name)
 
     def _return_disk(self, node: SimulatedNode) -> None:
         node.put_back(self.time.random.choice(node.former))
@@ -281,8 +281,8 @@ class Faults:
             self._promote(node)
 
     def _promote(self, node: SimulatedNode, accept_loss: bool = False) -> None:
-        token = self.cluster.calls.new_token()
-        node.deliver(PromoteRequested(token, accept_loss, self.time.now_ms + PROMOTION_DEADLINE_MS))
+        call_id = self.cluster.calls.new_call_id()
+        node.deliver(PromoteRequested(call_id, accept_loss, self.time.now_ms + PROMOTION_DEADLINE_MS))
 
     def _supervise(self) -> None:
         """Promote a node when none serves, by chance: what a coordinator does."""
@@ -292,17 +292,17 @@ class Faults:
 
     def reconfigure(self) -> None:
         """Change the write quorum, never below that of the plan: the oracle expects this number of copies."""
-        token = self.cluster.calls.new_token()
+        call_id = self.cluster.calls.new_call_id()
         wanted = self.time.random.randint(self.plan.write_quorum, self._quorum_max)
         for node in self.cluster.serving():
-            node.deliver(ConfigureRequested(token, wanted, self.time.now_ms + 500))
+            node.deliver(ConfigureRequested(call_id, wanted, self.time.now_ms + 500))
 
     def inject(self) -> None:
         """A client puts an entry into a node under a version that a leader has given out, or soon will."""
         node = self.nodes[self.time.random.choice(self.names)]
         if node.replica is not None:
             version = node.replica.log.trusted + self.time.random.randint(1, 4)
-            node.deliver(Injected(self.cluster.calls.new_token(), version, Change(Kind.PUT, "injected", b"")))
+            node.deliver(Injected(self.cluster.calls.new_call_id(), version, Change(Kind.PUT, "injected", b"")))
 
     # --- the network ---
 
@@ -318,7 +318,7 @@ class Faults:
         self._later(longest_ms, self._mend, pairs, flaps)
 
     def _mend(self, pairs: Pairs, flaps: int) -> None:
-        self.cluster.network.mend(pairs)
+        self.cluster.network.heal(pairs)
         if flaps:
             self.time.after(100 * self.time.random.random(), self._do, self._cut, pairs, 300.0, flaps - 1)
 
@@ -343,7 +343,7 @@ class Faults:
         """No more faults. Everything that is broken works again. By chance all nodes restart."""
         self.over = True
         self.time.note("", "all faults are over")
-        self.cluster.network.heal()
+        self.cluster.network.heal_all()
         self.cluster.calls.loss = self.cluster.calls.lateness = 0.0
         restart = self.time.random.random() < 0.5
         for node in self.nodes.values():
@@ -402,7 +402,7 @@ def draw_mixed(source: random.Random) -> SeedPlan:
         clients=source.randint(3, 7),
         habits=_draw_habits(source, compacting),
         limits=_draw_limits(source, compacting, 0.0 if fixed_leader else source.choice((0.0, 150.0, 500.0))),
-        weather=_draw_weather(source),
+        network_faults=_draw_weather(source),
         commit_ms=source.choice(((0.05, 0.2), (0.2, 2.0), (1.0, 8.0))),
         client_loss=source.choice((0.0, 0.0, 0.02)),
         client_lateness=0.0 if compacting else source.choice((0.0, 0.05, 0.2)),
@@ -444,15 +444,15 @@ def _draw_limits(source: random.Random, compacting: bool, failover_ms: float) ->
         retransmit_ms=source.choice((40.0, 150.0)),
         seal_retry_ms=40.0,
         snapshot_retry_ms=200.0,
-        founding_wait_ms=200.0,
+        bootstrap_wait_ms=200.0,
         failover_ms=failover_ms,
         state_save_ms=source.choice((20.0, 200.0, 5000.0)),
     )
 
 
-def _draw_weather(source: random.Random) -> Weather:
+def _draw_weather(source: random.Random) -> NetworkFaults:
     longest_ms = source.choice((0.0, 10.0, 40.0, 200.0))
-    return Weather(
+    return NetworkFaults(
         latency_ms=source.choice(((0.1, 0.5), (0.2, 3.0), (1.0, 15.0))),
         straggler=source.choice((0.0, 0.02, 0.1)),
         delays=LinkConditions(
@@ -481,7 +481,7 @@ def draw_scattered(source: random.Random) -> SeedPlan:
         clients=7,
         habits=Habits(("r0", "r1"), mix=(10, 60, 10, 4, 4, 0, 0, 0), think_ms=4.0, timeout_ms=120.0, attempts=6),
         limits=msgspec.structs.replace(plan.limits, retention=100_000, window=65_536, catch_up_batch=3),
-        weather=Weather(
+        network_faults=NetworkFaults(
             straggler=0.1, delays=LinkConditions(max_delay_ms=300.0), loss=0.1, duplication=0.02, silence_ms=60.0
         ),
         commit_ms=(0.05, 0.2),
@@ -509,7 +509,7 @@ def draw_deserted(source: random.Random) -> SeedPlan:
         habits=Habits(
             ("r0",), (60, 40, 0, 0, 0, 0, 0, 0), think_ms=4.0, timeout_ms=60.0, attempts=attempts, local_share=0.0
         ),
-        weather=Weather(latency_ms=(0.2, 3.0), silence_ms=400.0),
+        network_faults=NetworkFaults(latency_ms=(0.2, 3.0), silence_ms=400.0),
         commit_ms=(0.05, 0.2),
         burst=1,
     )
@@ -536,7 +536,7 @@ def draw_replaced(source: random.Random) -> SeedPlan:
             fixed_leader=False,
             clients=7,
             habits=Habits(("r0", "r1"), mix=(10, 60, 10, 4, 4, 0, 0, 0), think_ms=4.0, timeout_ms=300.0, attempts=1),
-            weather=Weather(
+            network_faults=NetworkFaults(
                 straggler=0.1,
                 delays=LinkConditions(max_delay_ms=source.choice((40.0, 200.0))),
                 loss=source.choice((0.0, 0.0, 0.02)),

@@ -26,7 +26,7 @@ from retinue.core.events import (
 )
 from retinue.core.follower import Follower
 from retinue.core.leader import Leadership
-from retinue.core.messages import PreVoteAnswer, Promise, Request
+from retinue.core.messages import PreVoteResponse, Promise, Request
 from retinue.core.reconfiguration import Reconfiguration
 from retinue.core.replica import Replica
 from retinue.core.takeover import Merge, Takeover
@@ -124,13 +124,13 @@ class _ReproposalsCountInAnyOrder(Leadership):
 
 @mutant("a person can give new disks a vote when too few old ones are left", draw_disaster)
 class _NoLossAccepted(Reconfiguration):
-    def vouch(self, token: int) -> None:
+    def vouch(self, call_id: int) -> None:
         pass
 
 
 @mutant("after an accepted loss new disks count once all other voters know of it", draw_disaster)
 class _NoWitnesses(Reconfiguration):
-    def is_witnessed(self, version: int, configuration: Configuration) -> bool:
+    def survivors_hold_log(self, version: int, configuration: Configuration) -> bool:
         return True
 
 
@@ -235,7 +235,7 @@ class _UnconfirmedReads(Leadership):
     def strong_read(self, read: StrongRead) -> None:
         reason = Reason.OK if self.recovered else Reason.RECOVERING
         row = self.committed_row(read.key) if self.recovered else None
-        self.replica.out.append(Reply(read.token, ReadResult(reason, row)))
+        self.replica.out.append(Reply(read.call_id, ReadResult(reason, row)))
 
 
 @mutant("nothing is shown before the recovery barrier", draw_deserted)
@@ -269,10 +269,10 @@ class _DirtyReads(Replica):
 
 @mutant("of the versions above its token a session read shows committed ones only")
 class _SessionsSeePending(Replica):
-    def answer_session(self, read: SessionRead) -> ReadResult | None:
+    def session_result(self, read: SessionRead) -> ReadResult | None:
         row = self.log.newest(read.key)
         is_newer = self.leadership is None and row is not None and row.version >= read.version
-        return ReadResult(Reason.OK, row, self.session(read.key)) if is_newer else super().answer_session(read)
+        return ReadResult(Reason.OK, row, self.session(read.key)) if is_newer else super().session_result(read)
 
 
 @mutant("a retry gets the first answer")
@@ -293,7 +293,7 @@ class _NoQuestion(Election):
 
 @mutant("an answer counts only in the round in which it was asked for")
 class _OldAnswersCount(Election):
-    def answered(self, sender: str, answer: PreVoteAnswer) -> None:
+    def answered(self, sender: str, answer: PreVoteResponse) -> None:
         super().answered(sender, msgspec.structs.replace(answer, round=self.round))
 
 

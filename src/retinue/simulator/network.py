@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from retinue.core.events import CallerGone, Event, LinkDown, LinkFull, LinkUp, ReadResult, Received, Result
-from retinue.core.messages import Append, Confirm, Fetch, HandOverRequest, Heartbeat, Message, PreVote, Seal, Snapshot
+from retinue.core.events import Event, InboundLinkDown, LinkDown, LinkFull, LinkUp, ReadResult, Received, Result
+from retinue.core.messages import Append, Confirm, Fetch, Heartbeat, Message, PreVote, Seal, Snapshot, TransferRequest
 from retinue.core.replica import Replica
 from retinue.links.network import LinkConditions, Network
 
@@ -28,13 +28,13 @@ SWEEP_MS = 25.0
 INBOX_LIMIT = 400
 """Messages that may wait at a paused node. Further ones are dropped, and the sender is told."""
 
-_REQUESTS = frozenset((Seal, Append, Heartbeat, Confirm, Fetch, PreVote, HandOverRequest))
+_REQUESTS = frozenset((Seal, Append, Heartbeat, Confirm, Fetch, PreVote, TransferRequest))
 
 Pairs = list[tuple[str, str]]
 """Directions between two nodes, from the first to the second."""
 
 
-class Weather(msgspec.Struct):
+class NetworkFaults(msgspec.Struct):
     """What the network does to messages. Mutable, because all faults end before a run does.
 
     `latency_ms` bounds the time of each message; a share of `straggler` takes up to 30 times as long. `delays`: the
@@ -73,13 +73,13 @@ class _Assigned(NamedTuple):
 class SimulatedNetwork:
     """All links between nodes. `delays` draws the simulated delays, as a real node with this seed does."""
 
-    def __init__(self, cluster: SimulatedCluster, weather: Weather, seed: int) -> None:
+    def __init__(self, cluster: SimulatedCluster, network_faults: NetworkFaults, seed: int) -> None:
         self.time = cluster.time
         self.nodes = cluster.nodes
-        self.weather = weather
+        self.network_faults = network_faults
         self.cuts: Counter[tuple[str, str]] = Counter()
         self.links: dict[tuple[str, str], _Link] = {}
-        self.delays = Network(weather.delays, seed=seed)
+        self.delays = Network(network_faults.delays, seed=seed)
         self._assigned: OrderedDict[tuple[int, int], _Assigned] = OrderedDict()
         self._dialers: dict[str, int] = {}
         self.time.after(SWEEP_MS, self._sweep)
@@ -91,15 +91,15 @@ class SimulatedNetwork:
         self.time.note("network", f"cut {pairs}")
         self.cuts.update(pairs)
 
-    def mend(self, pairs: Pairs) -> None:
+    def heal(self, pairs: Pairs) -> None:
         """Undo one `cut` of the same pairs, unless all were undone."""
-        self.time.note("network", f"mend {pairs}")
+        self.time.note("network", f"heal {pairs}")
         self.cuts -= Counter(pairs)
 
-    def heal(self) -> None:
+    def heal_all(self) -> None:
         """Undo all cuts, and lose, duplicate and hold up no more messages. Simulated delays stay."""
         self.cuts.clear()
-        self.weather.loss = self.weather.duplication = self.weather.straggler = 0.0
+        self.network_faults.loss = self.network_faults.duplication = self.network_faults.straggler = 0.0
 
     # --- messages ---
 
@@ -152,19 +152,19 @@ class SimulatedNetwork:
         link = self.links.get((sender, to) if is_request else (to, sender))
         if link is None:
             return
-        weather, random = self.weather, self.time.random.random
-        if weather.loss and random() < weather.loss:
+        network_faults, random = self.network_faults, self.time.random.random
+        if network_faults.loss and random() < network_faults.loss:
             return
         way = (sender, to, self.nodes[to].life, None if is_request else link, message)
-        low, high = weather.latency_ms
+        low, high = network_faults.latency_ms
         latency = low + (high - low) * random()
-        if weather.straggler and random() < weather.straggler:
+        if network_faults.straggler and random() < network_faults.straggler:
             latency *= 30 * random()
         due_ms = self.time.now_ms + (delay_ms + latency)
         if in_order:
             due_ms = link.latest_ms = max(due_ms, link.latest_ms)
         self.time.at(due_ms, self._arrive, *way)
-        if weather.duplication and random() < weather.duplication:
+        if network_faults.duplication and random() < network_faults.duplication:
             self.time.after(delay_ms + latency * (1 + 20 * random()), self._arrive, *way)
 
     def _arrive(self, sender: str, to: str, life: int, dialed: _Link | None, message: Message) -> None:
@@ -203,12 +203,12 @@ class SimulatedNetwork:
     def _close(self, dialer: str, peer: str) -> None:
         """Close a link. The other side notices after the time that a message takes, if one could reach it."""
         link = self.links.pop((dialer, peer))
-        self.time.after(self.weather.latency_ms[1], self._tell_closed, dialer, peer, link.life)
+        self.time.after(self.network_faults.latency_ms[1], self._tell_closed, dialer, peer, link.life)
 
     def _tell_closed(self, dialer: str, peer: str, life: int) -> None:
         node = self.nodes[peer]
         if node.life == life and (dialer, peer) not in self.links and (dialer, peer) not in self.cuts:
-            node.deliver(CallerGone(dialer))
+            node.deliver(InboundLinkDown(dialer))
 
     def _sweep(self) -> None:
         for dialer in list(self._dialers):
@@ -240,7 +240,7 @@ class SimulatedNetwork:
             return
         if link.silent_since is None:
             link.silent_since = self.time.now_ms
-        if node.life != link.life or self.time.now_ms - link.silent_since > self.weather.silence_ms:
+        if node.life != link.life or self.time.now_ms - link.silent_since > self.network_faults.silence_ms:
             self._close(dialer, peer)
             self.nodes[dialer].deliver(LinkDown(peer))
 
@@ -251,14 +251,14 @@ Query = Callable[[Replica], None]
 """A request that is no event of the core: a read that is answered at once, or a write for the executor."""
 
 
-class NoAnswer(msgspec.Struct, frozen=True):
+class NoResponse(msgspec.Struct, frozen=True):
     """What a client sees of a node that does not answer. `refused`: the node never got the request."""
 
     refused: bool
     detail: str
 
 
-Answer = Result | ReadResult | NoAnswer
+Answer = Result | ReadResult | NoResponse
 
 
 class Call(msgspec.Struct, eq=False):
@@ -288,61 +288,61 @@ class Calls:
         self.latency_ms = (0.1, 1.1)
         self.loss = 0.0
         self.lateness = 0.0
-        self._token = 0
+        self._call_id = 0
         self._open: dict[int, Call] = {}
 
-    def new_token(self) -> int:
+    def new_call_id(self) -> int:
         """A token for a request whose answer does not matter."""
-        self._token += 1
-        return self._token
+        self._call_id += 1
+        return self._call_id
 
     def send(self, call: Call, request: Callable[[int], Event | Query], patience_ms: float) -> None:
         """Send the request that `request` makes for a token, and wait for the answer at most this long."""
-        token = self.new_token()
-        self._open[token] = call
+        call_id = self.new_call_id()
+        self._open[call_id] = call
         time = self.time
-        time.after(patience_ms, self._end, token, NoAnswer(False, f"{call.node} did not answer in time."))
+        time.after(patience_ms, self._end, call_id, NoResponse(False, f"{call.node} did not answer in time."))
         if not time.chance(self.loss):
             delay_ms = 1500 * time.random.random() if time.chance(self.lateness) else self._latency_ms()
-            time.after(delay_ms, self._arrive, token, call.node, request(token))
+            time.after(delay_ms, self._arrive, call_id, call.node, request(call_id))
 
-    def answer(self, token: int, result: Result | ReadResult) -> None:
+    def answer(self, call_id: int, result: Result | ReadResult) -> None:
         """A node answers."""
-        call = self._open.get(token)
+        call = self._open.get(call_id)
         if call is None:
             return
         call.replied = True
         if call.request_id and isinstance(result, Result):
             self.oracle.answered(call.node, call.request_id, result)
         if not self.time.chance(self.loss):
-            self.time.after(self._latency_ms(), self._end, token, result)
+            self.time.after(self._latency_ms(), self._end, call_id, result)
 
     def died(self, node: str) -> None:
         """A node was killed: clients that wait for its answer see the connection break."""
-        lost = NoAnswer(False, f"{node} died before it answered.")
-        for token, call in self._open.items():
+        lost = NoResponse(False, f"{node} died before it answered.")
+        for call_id, call in self._open.items():
             if call.node == node and call.arrived and not call.replied:
-                self.time.after(self._latency_ms(), self._end, token, lost)
+                self.time.after(self._latency_ms(), self._end, call_id, lost)
 
     def close(self) -> None:
         """No call gets an answer any more."""
-        for token in list(self._open):
-            self._end(token, NoAnswer(False, "The simulated cluster was closed before it answered."))
+        for call_id in list(self._open):
+            self._end(call_id, NoResponse(False, "The simulated cluster was closed before it answered."))
 
     def _latency_ms(self) -> float:
         return self.time.random.uniform(*self.latency_ms)
 
-    def _arrive(self, token: int, name: str, request: Event | Query) -> None:
-        node, call = self.nodes[name], self._open.get(token)
+    def _arrive(self, call_id: int, name: str, request: Event | Query) -> None:
+        node, call = self.nodes[name], self._open.get(call_id)
         if node.up:
             if call is not None:
                 call.arrived = True
             node.deliver(request)
         elif call is not None:
-            refused = NoAnswer(True, f"{name} does not run, so nothing was done: start it.")
-            self.time.after(self._latency_ms(), self._end, token, refused)
+            refused = NoResponse(True, f"{name} does not run, so nothing was done: start it.")
+            self.time.after(self._latency_ms(), self._end, call_id, refused)
 
-    def _end(self, token: int, answer: Answer) -> None:
-        call = self._open.pop(token, None)
+    def _end(self, call_id: int, answer: Answer) -> None:
+        call = self._open.pop(call_id, None)
         if call is not None:
             call.answered(answer)

@@ -123,7 +123,7 @@ class SimulatedNode:
             self.name, setup.members, self.disk.load(), write_quorum=setup.write_quorum, limits=setup.limits
         )
         # The tokens of the executor are negative, to be told from those of calls.
-        self._requests = Requests(token_step=-1)
+        self._requests = Requests(call_id_step=-1)
         self.executor = cluster.part(Executor)(_Host(self), self.replica, self._requests, setup.write_timeout_ms)
         if setup.has_ttls:
             Expiry(self.executor).start()
@@ -300,7 +300,7 @@ class SimulatedNode:
             if isinstance(effect, Send):
                 network.send(self.name, effect.to, effect.message)
             elif isinstance(effect, Reply):
-                (self._requests if effect.token < 0 else self.cluster.calls).answer(effect.token, effect.result)
+                (self._requests if effect.call_id < 0 else self.cluster.calls).answer(effect.call_id, effect.result)
             elif isinstance(effect, SendRange):
                 self._send_range(effect)
             elif isinstance(effect, SendSnapshot):
@@ -313,7 +313,7 @@ class SimulatedNode:
                 network.close_links(self.name)
 
     def _send_range(self, effect: SendRange) -> None:
-        message = self.disk.answer_range(effect, self.cluster.setup.range_bytes)
+        message = self.disk.range_response(effect, self.cluster.setup.range_bytes)
         if not isinstance(message, Append):
             self.cluster.network.send(self.name, effect.to, message)
             return

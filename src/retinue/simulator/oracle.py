@@ -20,7 +20,7 @@ from retinue.checking.checks import Violation
 from retinue.checking.history import PRESENT
 from retinue.core.entries import Entry, HardState, Kind, Row
 from retinue.core.events import Install, Outcome, Result, Save, SaveEntries
-from retinue.core.quorum import copies_needed
+from retinue.core.quorum import replicas_needed
 from retinue.simulator.disk import SimulatedDisk
 
 _MOST_VIOLATIONS = 20
@@ -47,7 +47,7 @@ class Oracle:
     def __init__(self, members: Sequence[str], write_quorum: int) -> None:
         self.ambiguous = False
         self.bits = {name: 1 << index for index, name in enumerate(members)}
-        self.copies = copies_needed(write_quorum)
+        self.copies = replicas_needed(write_quorum)
         self.violations: list[Violation] = []
         self.conditions: dict[str, tuple[tuple[str, int], ...]] = {}
         self.decided: dict[int, Entry] = {}

@@ -79,8 +79,8 @@ class Simulation:
             write_timeout_ms=plan.habits.timeout_ms,
             has_ttls=plan.pipelines > 0,
         )
-        weather = msgspec.structs.replace(plan.weather)
-        self.cluster = SimulatedCluster(setup, seed, weather, mutant=mutant, tracing=tracing)
+        network_faults = msgspec.structs.replace(plan.network_faults)
+        self.cluster = SimulatedCluster(setup, seed, network_faults, mutant=mutant, tracing=tracing)
         self.time, self.oracle, self.nodes = self.cluster.time, self.cluster.oracle, self.cluster.nodes
         self.oracle.ambiguous = plan.has("reconfigure", "wipe", "damage")
         self.faults = Faults(plan, self.cluster)
@@ -152,7 +152,7 @@ class Simulation:
         for client in self._all_clients:
             client.stopped = True
         healed_ms = self.time.now_ms
-        limit_ms = healed_ms + CONVERGENCE_MS + 3 * self.plan.weather.delays.max_delay_ms
+        limit_ms = healed_ms + CONVERGENCE_MS + 3 * self.plan.network_faults.delays.max_delay_ms
         promoted_ms = healed_ms + 300
         read_back = False
         while self.time.now_ms < limit_ms:

@@ -16,7 +16,7 @@ from typing import Any, Literal, NamedTuple
 import msgspec
 from zlib_ng.zlib_ng import crc32
 
-from retinue.core.entries import Change, Encoding, Entry, Kind, Migrated, content_of, together
+from retinue.core.entries import Change, Encoding, Entry, Kind, Migrated, content_of, merge_changes
 from retinue.storage.rows import DamagedRow
 
 FORMAT = 3
@@ -123,7 +123,7 @@ def _batch(first: Entry, changes: list[Change]) -> Entry:
     head = struct.pack("<4q3I", first.version, Kind.BATCH, 0, 0, 0, len(request_id), len(packed))
     chained = head + request_id + packed
     # A retry has members of `Encoding`. Unlike a plain 0 they are written out in the JSON, so the fingerprint has them.
-    retry = together([msgspec.structs.replace(c, encoding=Encoding(c.encoding)) for c in changes])
+    retry = merge_changes([msgspec.structs.replace(c, encoding=Encoding(c.encoding)) for c in changes])
     original = Migrated(crc32(chained), len(chained), retry.fingerprint())
     contents = {
         c.key: None if c.kind == Kind.DELETE else content_of(c.value, c.encoding, c.expires_ms) for c in changes

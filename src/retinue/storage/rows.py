@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 from zlib_ng.zlib_ng import crc32
 
-from retinue.core.entries import Entry, Number, Slice, Special, content_of, make_row
+from retinue.core.entries import Entry, Number, RichValue, Slice, content_of, make_row
 
 FORMAT = 4
 """Version of the layout; `migration` converts the files of earlier releases."""
@@ -116,7 +116,7 @@ _pack_slice = struct.Struct("<qqqq").pack
 
 _encode = msgspec.json.Encoder().encode
 _decode_state = msgspec.json.Decoder(
-    tuple[dict[str, tuple[Number, str | Special]], dict[str, tuple[Number, Number]]]
+    tuple[dict[str, tuple[Number, str | RichValue]], dict[str, tuple[Number, Number]]]
 ).decode
 
 

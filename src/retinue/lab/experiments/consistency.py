@@ -26,7 +26,7 @@ from retinue.lab.experiments.contract import Experiment, Report, Run, check_targ
 from retinue.lab.loads import closed_loop, new_keys
 from retinue.lab.options import LARGEST, Count, Delivery, LargestDelay, SeveralQuorums
 from retinue.lab.reports.figures import INK, Panel, Series, curve, new_figure, plot
-from retinue.lab.results import Latency, Picture, Row, Summary, Verdict, grouped, judged, table
+from retinue.lab.results import Latency, Plot, Row, Summary, Verdict, grouped, judged, table
 from retinue.lab.settling import Snapshot, replicas_after
 from retinue.lab.targets.contract import Target, Unsuitable, Written
 from retinue.lab.theory import Array, Load, simulated
@@ -233,7 +233,7 @@ def _summary(
     )
 
 
-def _pictures(settings: ConsistencySettings, quorums: Mapping[int, Sequence[CellSample]]) -> Iterator[Picture]:
+def _pictures(settings: ConsistencySettings, quorums: Mapping[int, Sequence[CellSample]]) -> Iterator[Plot]:
     """How fast the followers catch up, where that takes time, and every cell of one burst."""
     *looks_ms, _ = settings.moments_ms
     times_ms = np.linspace(0, looks_ms[-1], 200)
@@ -375,7 +375,7 @@ LOOKS = {
 MOST_KEYS_SHOWN = 24
 
 
-def _grid(settings: ConsistencySettings, quorums: Mapping[int, Sequence[CellSample]]) -> Picture:
+def _grid(settings: ConsistencySettings, quorums: Mapping[int, Sequence[CellSample]]) -> Plot:
     """Every key at every follower in the first burst of each quorum: at first, halfway, and at the last snapshot."""
     figure = new_figure(8.4, 0.75 * len(quorums) + 1.6)
     panels: Any = figure.subplots(len(quorums), 3, squeeze=False)
@@ -403,7 +403,7 @@ def _grid(settings: ConsistencySettings, quorums: Mapping[int, Sequence[CellSamp
     heading = f"Cells that differ from the leader's, {settings.delays}"
     figure.suptitle(heading, x=0.01, ha="left", color=INK, fontsize=12, fontweight="bold")
     caption = "One burst of each quorum: every key (across) at every follower (down), compared with the leader."
-    return Picture("consistency-grid", caption, figure)
+    return Plot("consistency-grid", caption, figure)
 
 
 def _draw_cells(axes: Any, cells: Sequence[CellSample]) -> None:

@@ -14,7 +14,7 @@ from typing import ClassVar, Generic, NamedTuple, TypeVar
 import msgspec
 
 from retinue.lab.options import ExperimentSettings, check_quorums
-from retinue.lab.results import Attachment, Picture, Summary
+from retinue.lab.results import Attachment, Plot, Summary
 from retinue.lab.targets.contract import Target, Unsuitable
 
 NO_THEORY = (
@@ -27,7 +27,7 @@ class Report(NamedTuple):
     """What samples say. The pictures are drawn as they are asked for; the first one opens the report."""
 
     summary: Summary
-    pictures: Iterator[Picture]
+    pictures: Iterator[Plot]
 
 
 SettingsT = TypeVar("SettingsT", bound=ExperimentSettings)

@@ -30,7 +30,7 @@ from msgspec import Meta
 
 from retinue.checking.checks import FIXED_LEADER, STRONG_ONLY, check_outcome
 from retinue.checking.history import Fate, Level, Operation, by_key, encode_history
-from retinue.checking.recording import OperationMix, RecordingClient, Told, keep_busy, newer_session
+from retinue.checking.recording import Observation, OperationMix, RecordingClient, keep_busy, newer_session
 from retinue.checking.replicas import NodeFacts, Settled, few_copies, known_from, node_facts
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError, NoQuorum, RetinueError, SettingsError
@@ -42,7 +42,7 @@ from retinue.lab.results import Attachment
 from retinue.lab.schedules import (
     NAMED,
     REPAIRS,
-    Deed,
+    ActionRecord,
     Schedule,
     SchedulePlayer,
     draw_quorum,
@@ -176,23 +176,23 @@ class Observed:
 
     async def write(
         self, key: str, value: str | None, *, expected: int | None, timeout_ms: float, request_id: str
-    ) -> Told:
+    ) -> Observation:
         """Put a value, or delete the key; the only condition that targets know is that a deleted key was there."""
         written = await self._target.write(key, value, None, timeout_ms, request_id)
         self.attempts.append(Attempt(written.begun_ms, written.ended_ms, written.outcome, written.detail))
         if written.session:
             self.newest_session = newer_session(self.newest_session, written.session)
         outcome = Fate.CONDITION_FAILED if written.absent else _OUTCOMES[written.outcome]
-        return Told(outcome, written.version if outcome is Fate.OK else 0, session=written.session)
+        return Observation(outcome, written.version if outcome is Fate.OK else 0, session=written.session)
 
-    async def read(self, node: str, key: str, *, level: Level, session: str) -> Told:
+    async def read(self, node: str, key: str, *, level: Level, session: str) -> Observation:
         """Read at one node."""
         asked = level.value if level in (Level.COMMITTED, Level.STRONG) else ""
         seen = await self._target.read(node, key, session=session, level=asked)
         if not seen.answered:
-            return Told(Fate.FAILED)
+            return Observation(Fate.FAILED)
         value, version = (None, 0) if seen.cell is None else seen.cell
-        return Told(Fate.OK, version, value, seen.session)
+        return Observation(Fate.OK, version, value, seen.session)
 
 
 # --- when writes went through ---
@@ -296,7 +296,7 @@ class _Trial(ABC):
         self.name = name
         patience_ms = PROBE_PATIENCE_MS if target.faults is None else settings.write_timeout_ms
         self.observed = Observed(target, leader, patience_ms)
-        self.deeds: list[Deed] = []
+        self.deeds: list[ActionRecord] = []
         self._target = target
         self._mark = mark
         self._settings = settings
@@ -429,7 +429,7 @@ class _Drill(_Trial):
                 self.observed.leader = await self._target.leader() or self.observed.leader
             await asyncio.sleep(LOOK_S)
 
-    def _follow_up(self, deed: Deed) -> None:
+    def _follow_up(self, deed: ActionRecord) -> None:
         """Tell the clients about a new leader, and measure how long a mended node takes to catch up."""
         session = self.observed.newest_session
         if deed.detail:
@@ -456,7 +456,7 @@ class _Drill(_Trial):
                     raise
             await asyncio.sleep(LOOK_S)
 
-    async def _catch_up(self, deed: Deed, session: str) -> None:
+    async def _catch_up(self, deed: ActionRecord, session: str) -> None:
         """Measure how long a mended node takes to have every write that a client had seen when it was mended."""
         while self._now_ms() < deed.at_ms + CATCH_UP_LIMIT_MS:
             if (await self._target.read(deed.node, self._keys[0], session=session)).answered:

@@ -15,8 +15,8 @@ from matplotlib.patches import Patch
 from retinue.checking.diagnosis import Facts, NamedFault, counted, diagnose
 from retinue.checking.replicas import NodeFacts, summed
 from retinue.lab.reports.figures import COLOURS, INK, QUIET, new_axes, new_figure, title
-from retinue.lab.results import NO, UNDECIDED, YES, Picture, Row, Summary, Verdict, all_of, grouped, table
-from retinue.lab.schedules import REPAIRS, Deed
+from retinue.lab.results import NO, UNDECIDED, YES, Plot, Row, Summary, Verdict, all_of, grouped, table
+from retinue.lab.schedules import REPAIRS, ActionRecord
 from retinue.lab.settling import EQUAL, KEPT, LINEARIZABLE
 from retinue.lab.targets.contract import Action
 
@@ -113,7 +113,7 @@ class Course(msgspec.Struct, frozen=True, kw_only=True):
 
     schedule: str
     quorum: int
-    deeds: list[Deed] = []
+    deeds: list[ActionRecord] = []
     bins: list[Bin] = []
     longest_outage_ms: float = 0.0
     complaints: list[Complaint] = []
@@ -312,7 +312,7 @@ def _reading(courses: Sequence[Course]) -> list[str]:
 # --- in pictures ---
 
 
-def draw(courses: Sequence[Course]) -> Iterator[Picture]:
+def draw(courses: Sequence[Course]) -> Iterator[Plot]:
     """All pictures that these courses are enough for."""
     worst = max(courses, key=lambda course: (course.longest_outage_ms, course.schedule))
     if any(sum(each[1:]) for each in worst.bins):
@@ -321,7 +321,7 @@ def draw(courses: Sequence[Course]) -> Iterator[Picture]:
         yield _overview(courses)
 
 
-def _outcomes(course: Course) -> Picture:
+def _outcomes(course: Course) -> Plot:
     """Writes of one schedule by outcome, with what was done to the nodes above them."""
     figure = new_figure(9.5, 4.4 + 0.16 * len(course.deeds))
     axes = new_axes(figure, "time since the schedule began (s)", f"writes per {BIN_MS:.0f} ms")
@@ -338,7 +338,7 @@ def _outcomes(course: Course) -> Picture:
     axes.set_yticks([tick for tick in axes.get_yticks() if 0 <= tick <= top * 1.05])
     title(axes, f"Writes by outcome: {course.schedule}{f', quorum {course.quorum}' if course.quorum else ''}")
     figure.legend(loc="outside lower center", ncols=len(OUTCOMES), frameon=False, fontsize=9.5)
-    return Picture(
+    return Plot(
         "outcomes",
         "Attempts to write, counted when they end. Waited through: open during the whole bar, longer than usual.",
         figure,
@@ -357,7 +357,7 @@ def _stack(axes: Axes, found: Sequence[Bin]) -> float:
     return max(below) or 1.0
 
 
-def _mark(axes: Axes, deed: Deed, y: float) -> None:
+def _mark(axes: Axes, deed: ActionRecord, y: float) -> None:
     shape, face = MARKS[deed.action]
     # A rim of the other shade, so that a mark can be seen on light and on dark.
     rim = "white" if face == INK else INK
@@ -365,7 +365,7 @@ def _mark(axes: Axes, deed: Deed, y: float) -> None:
     axes.plot(deed.at_ms / 1000, y, shape, markersize=size, mfc=face, mec=rim, markeredgewidth=0.7, zorder=4)
 
 
-def _overview(courses: Sequence[Course]) -> Picture:
+def _overview(courses: Sequence[Course]) -> Plot:
     """A row for each schedule: the share of writes that committed, and what was done to the nodes."""
     figure = new_figure(9.5, 1.6 + 0.24 * len(courses))
     axes = new_axes(figure, "time since the schedule began (s)")
@@ -392,7 +392,7 @@ def _overview(courses: Sequence[Course]) -> Picture:
         if action in seen
     ]
     figure.legend(handles=[*shades, *marks], loc="outside lower center", ncols=10, frameon=False, fontsize=8.5)
-    return Picture(
+    return Plot(
         "availability",
         "Each row is a schedule; the darker, the fewer of the writes of 200 ms were committed. Filled marks take a "
         "node away, hollow ones give it back, a star makes another node the leader.",

@@ -21,7 +21,7 @@ from retinue.lab.inference import allowed_ms, latency_verdict, standard_error_in
 from retinue.lab.loads import IN_FLIGHT_LIMIT, new_keys, open_loop
 from retinue.lab.options import LARGEST, Count, ExperimentSettings, LargestDelay, check_quorums
 from retinue.lab.reports.figures import Panel, Series, plot, points
-from retinue.lab.results import Latency, Picture, Row, Summary, all_succeeded, grouped, table
+from retinue.lab.results import Latency, Plot, Row, Summary, all_succeeded, grouped, table
 from retinue.lab.targets.contract import Target, Unsuitable
 from retinue.lab.theory import answers_in_order, links_in_order
 
@@ -150,7 +150,7 @@ def _summary(settings: OrderingSettings, samples: Sequence[OrderingSample], rows
     )
 
 
-def _pictures(settings: OrderingSettings, rows: Sequence[Row]) -> Iterator[Picture]:
+def _pictures(settings: OrderingSettings, rows: Sequence[Row]) -> Iterator[Plot]:
     """Mean and p95 over the rate."""
     if not rows:
         return

@@ -40,7 +40,7 @@ from retinue.lab.reports.figures import Panel, Series, curve, plot, points
 from retinue.lab.results import (
     UNDECIDED,
     Latency,
-    Picture,
+    Plot,
     Row,
     Summary,
     Verdict,
@@ -219,7 +219,7 @@ def _summary(settings: QuorumSettings, samples: Sequence[QuorumSample], rows: Se
     )
 
 
-def _pictures(settings: QuorumSettings, samples: Sequence[QuorumSample], rows: Sequence[Row]) -> Iterator[Picture]:
+def _pictures(settings: QuorumSettings, samples: Sequence[QuorumSample], rows: Sequence[Row]) -> Iterator[Plot]:
     """Latency by quorum, and the share of writes that were answered within a time."""
     acknowledged = grouped(_acknowledged(samples), "quorum")
     latencies = {quorum: [write.latency_ms for write in done] for quorum, done in acknowledged.items()}

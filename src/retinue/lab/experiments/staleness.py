@@ -34,7 +34,7 @@ from retinue.lab.inference import BLOCKS, standard_error
 from retinue.lab.loads import new_keys, open_loop
 from retinue.lab.options import Count, Delivery, LargestDelay, SeveralQuorums, some_quorums
 from retinue.lab.reports.figures import Panel, Series, curve, plot, points
-from retinue.lab.results import UNDECIDED, Latency, Picture, Row, Summary, Verdict, grouped, judged, table
+from retinue.lab.results import UNDECIDED, Latency, Plot, Row, Summary, Verdict, grouped, judged, table
 from retinue.lab.targets.contract import Target, Unsuitable, Written
 from retinue.lab.tasks import tasks
 from retinue.lab.theory import MOST_DRAWN_WRITES, Array, Load, missed_by_readers, simulated, stale_probability
@@ -175,7 +175,7 @@ def _summary(
     )
 
 
-def _pictures(settings: StalenessSettings, moments: Sequence[Row], readers: Sequence[Row]) -> Iterator[Picture]:
+def _pictures(settings: StalenessSettings, moments: Sequence[Row], readers: Sequence[Row]) -> Iterator[Plot]:
     """The probability of a stale read over time, and over the number of followers that are read."""
     if not moments:
         return
@@ -313,12 +313,12 @@ def _against_theory(settings: StalenessSettings, quorum: int, reads: Sequence[Re
     """
     excess = np.array([read.stale for read in reads]) - _expected(settings, quorum, reads)
     numbers, writes = np.unique([read.write for read in reads], return_inverse=True)
-    together = math.ceil(numbers.size / BLOCKS) if settings.delivery is Delivery.IN_ORDER else 1
+    merge_changes = math.ceil(numbers.size / BLOCKS) if settings.delivery is Delivery.IN_ORDER else 1
     return {
         "quorum": quorum,
         "writes": numbers.size,
         "above expected": 100 * float(excess.mean()),
-        "allowed ±": 100 * max(CHANCE * standard_error(excess, writes // together), SMALL),
+        "allowed ±": 100 * max(CHANCE * standard_error(excess, writes // merge_changes), SMALL),
     }
 
 

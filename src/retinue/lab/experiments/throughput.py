@@ -28,7 +28,7 @@ from retinue.lab.experiments.contract import Experiment, Report, Run, check_targ
 from retinue.lab.loads import closed_loop, new_keys, open_loop
 from retinue.lab.options import SeveralQuorums, some_quorums
 from retinue.lab.reports.figures import Panel, Series, plot, points
-from retinue.lab.results import NO, YES, Latency, Picture, Row, Summary, Verdict, all_succeeded, grouped, table
+from retinue.lab.results import NO, YES, Latency, Plot, Row, Summary, Verdict, all_succeeded, grouped, table
 from retinue.lab.targets.contract import Seen, Target, Unsuitable, Written
 from retinue.lab.targets.redis import RedisConnection
 
@@ -268,7 +268,7 @@ def _summary(
     )
 
 
-def _pictures(settings: ThroughputSettings, virtual: bool, closed: Rows, opened: Sequence[Row]) -> Iterator[Picture]:
+def _pictures(settings: ThroughputSettings, virtual: bool, closed: Rows, opened: Sequence[Row]) -> Iterator[Plot]:
     """Throughput and latency over clients, latency over rate; of measurements in which a request succeeded."""
     closed = {name: answered for name, rows in closed.items() if (answered := _answered(rows))}
     opened = _answered(opened)
@@ -288,7 +288,7 @@ def _answered(rows: Sequence[Row]) -> list[Row]:
     return [row for row in rows if row["answered (1/s)"]]
 
 
-def _clients_picture(closed: Rows, virtual: bool) -> Picture:
+def _clients_picture(closed: Rows, virtual: bool) -> Plot:
     rates, latencies = (
         [Series(name, points(rows, "clients", column), joined=True) for name, rows in closed.items()]
         for column in ("answered (1/s)", "p99 (ms)")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import closing
 from urllib.parse import SplitResult
 
-from retinue.client.pool import Servers
+from retinue.client.pool import Pools
 from retinue.errors import ClusterError
 from retinue.lab.probes import Probed, etcd, retinue
 from retinue.lab.targets.http import ask
@@ -17,7 +17,7 @@ async def probe(url: SplitResult, probes: int) -> Probed:
     """Probe the cluster at `url`. Raises `ClusterError` where neither retinue nor etcd answers, and what both raise."""
     if url.scheme == "https":
         etcd.present_certificate()
-    with closing(Servers()) as servers:
+    with closing(Pools()) as servers:
         server = servers.at(http_url("--url", url.geturl()))
         if "etcdserver" in (await ask(server, "/version")).told:
             return await etcd.probe(url, probes)

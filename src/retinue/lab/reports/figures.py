@@ -19,7 +19,7 @@ from matplotlib.backends.backend_agg import FigureCanvasAgg
 from matplotlib.figure import Figure
 from matplotlib.ticker import FixedLocator, FuncFormatter, LogLocator, NullLocator
 
-from retinue.lab.results import Picture
+from retinue.lab.results import Plot
 
 # Labels hold names that users chose, such as $POD_$ZONE: they are text, not formulas.
 matplotlib.rcParams.update({"text.parse_math": False, "text.usetex": False})
@@ -130,7 +130,7 @@ class Panel(NamedTuple):
     top: float | None = None
 
 
-def plot(name: str, caption: str, *panels: Panel) -> Picture:
+def plot(name: str, caption: str, *panels: Panel) -> Plot:
     """A picture of one panel, or of several side by side. `name` is its file name without extension."""
     figure = new_figure(8.4 if len(panels) == 1 else 5.2 * len(panels), 4.8)
     for number, panel in enumerate(panels, 1):
@@ -140,7 +140,7 @@ def plot(name: str, caption: str, *panels: Panel) -> Picture:
         _scale(axes, panel)
         title(axes, panel.heading)
     _legend(figure, "points: measured; lines: theory" if any(s.theory for p in panels for s in p.series) else None)
-    return Picture(name, caption, figure)
+    return Plot(name, caption, figure)
 
 
 def _legend(figure: Any, heading: str | None) -> None:

@@ -15,14 +15,14 @@ from retinue.errors import SettingsError
 from retinue.lab.reports.figures import Panel, Series, plot, png
 from retinue.lab.reports.folder import COMPLETE, Record, write_file
 from retinue.lab.reports.text import numeric, shown, told
-from retinue.lab.results import NO, YES, Picture, Table, TableCell, name_and_unit, table
+from retinue.lab.results import NO, YES, Plot, Table, TableCell, name_and_unit, table
 
 REPORT = "report.html"
 MOST_PANELS = 2
 MOST_TICKS = 10
 
 
-def write_report(folder: Path, record: Record, pictures: Iterable[Picture]) -> None:
+def write_report(folder: Path, record: Record, pictures: Iterable[Plot]) -> None:
     """Write the pictures and the page of a run, whose record has its summary."""
     summary = record.summary
     alerts = [("partial", f"Not complete: {record.note}")] if record.state != COMPLETE else []
@@ -52,7 +52,7 @@ def write_report(folder: Path, record: Record, pictures: Iterable[Picture]) -> N
 
 def write_page(
     folder: Path,
-    pictures: Iterable[Picture],
+    pictures: Iterable[Plot],
     *,
     title: str,
     question: str,
@@ -152,7 +152,7 @@ def _compared(a: Compared, b: Compared) -> list[str]:
     ]
 
 
-def draw_comparison(a: Compared, b: Compared) -> list[Picture]:
+def draw_comparison(a: Compared, b: Compared) -> list[Plot]:
     """One picture of the first columns that differ, over the last key; none where that key is no number."""
     first = a.record.summary.tables[0]
     if any(not isinstance(key[-1], int | float) for key in a.rows):

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from retinue.checking.replicas import Cell
-from retinue.client.exchange import AnswerLost, NotSent, Response, parse_address
+from retinue.client.exchange import NotSent, Response, ResponseLost, parse_address
 from retinue.client.pool import Pool
 from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError, QuorumTimeout, RetinueError, Unauthorized, Unreachable
@@ -71,7 +71,7 @@ class Gateway:
             answer = await self._pool.ask("POST", path, body, timeout_s=timeout_s)
         except NotSent as error:
             raise Unreachable(f"No etcd answers at {self.url} ({error}): start it, or give another address.") from None
-        except AnswerLost as error:
+        except ResponseLost as error:
             raise QuorumTimeout(
                 f"The etcd at {self.url} did not answer {path} ({error}): look whether a majority of its members runs."
             ) from None
@@ -125,7 +125,7 @@ class Gateway:
     async def _metrics(self) -> str:
         try:
             return (await self._pool.ask("GET", "/metrics", timeout_s=PATIENCE_S)).body.decode(errors="replace")
-        except (NotSent, AnswerLost):
+        except (NotSent, ResponseLost):
             return ""
 
     def close(self) -> None:
@@ -255,7 +255,7 @@ async def _serves(port: int) -> bool:
     with closing(Pool(parse_address(f"{HOST}:{port}"))) as member:
         try:
             return (await member.ask("GET", "/version")).status == 200
-        except (NotSent, AnswerLost):
+        except (NotSent, ResponseLost):
             return False
 
 

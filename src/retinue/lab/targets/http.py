@@ -9,7 +9,7 @@ from contextlib import suppress
 
 from retinue.checking.diagnosis import counted
 from retinue.checking.replicas import Cell
-from retinue.client.exchange import AnswerLost, NotSent, Response
+from retinue.client.exchange import NotSent, Response, ResponseLost
 from retinue.client.pool import Pool
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError, RetinueError, Unauthorized, Unreachable
@@ -42,7 +42,7 @@ async def ask(pool: Pool, path: str, method: str = "GET") -> Response:
         return await pool.ask(method, path, timeout_s=PROBE_PATIENCE_S)
     except NotSent as error:
         raise Unreachable(f"No server answers at {pool.url} ({error}): start it, or give another address.") from None
-    except AnswerLost as error:
+    except ResponseLost as error:
         raise ClusterError(f"The server at {pool.url} did not answer {method} {path} ({error}).") from None
 
 
@@ -85,7 +85,7 @@ async def follows(pool: Pool) -> bool:
 
 def _why(error: Exception, node: str) -> str:
     """Why a request to a node has no answer, one sentence."""
-    return f"{node} did not answer: {error}." if isinstance(error, NotSent | AnswerLost) else str(error)
+    return f"{node} did not answer: {error}." if isinstance(error, NotSent | ResponseLost) else str(error)
 
 
 class HttpTarget(Target):
@@ -180,8 +180,8 @@ class HttpTarget(Target):
             reply = await self._pools[self._leading].ask(form.method, path, body, headers, patience_s)
             if self._moved(reply):
                 reply = await self._pools[self._leading].ask(form.method, path, body, headers, patience_s)
-        except (NotSent, AnswerLost, RetinueError, UnicodeError) as error:
-            outcome = Outcome.UNKNOWN if isinstance(error, AnswerLost) else Outcome.NOT_WRITTEN
+        except (NotSent, ResponseLost, RetinueError, UnicodeError) as error:
+            outcome = Outcome.UNKNOWN if isinstance(error, ResponseLost) else Outcome.NOT_WRITTEN
             detail = _why(error, self._leading)
             return Written(outcome=outcome, begun_ms=begun_ms, ended_ms=self.now_ms(), detail=detail)
         return written_from(reply, begun_ms, deleting=value is None, wanted_acks=acks)
@@ -200,7 +200,7 @@ class HttpTarget(Target):
         try:
             path = joined(form.address(key), query)
             reply = await self._pools[node].ask(form.method, path, form.body(key), timeout_s=patience_s)
-        except (NotSent, AnswerLost, RetinueError) as error:
+        except (NotSent, ResponseLost, RetinueError) as error:
             return Seen(begun_ms=begun_ms, ended_ms=self.now_ms(), answered=False, detail=_why(error, node))
         return seen_from(reply, begun_ms, key)
 
@@ -217,7 +217,7 @@ class HttpTarget(Target):
         pool = self._pools[node]
         try:
             return await pool.ask(method, path, body, timeout_s=PATIENCE_S)
-        except (NotSent, AnswerLost) as error:
+        except (NotSent, ResponseLost) as error:
             raise ClusterError(redact(f"{node} at {pool.url} did not answer {method} {path}: {error}.")) from None
 
 

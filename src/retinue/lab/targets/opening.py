@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from retinue import tokens
-from retinue.client.pool import Servers
+from retinue.client.pool import Pools
 from retinue.errors import ClusterError, SettingsError
 from retinue.lab.options import ENGINES, ExperimentSettings
 from retinue.lab.targets.contract import Target
@@ -62,7 +62,7 @@ async def open_target(where: Where, settings: ExperimentSettings) -> AsyncIterat
             yield started
     else:
         token = tokens.from_environment() if where.token is None else where.token
-        with closing(Servers(token, (where.url, *where.followers, *where.named))) as servers:
+        with closing(Pools(token, (where.url, *where.followers, *where.named))) as servers:
             target = await _connect(servers, where, where.url, settings.seed, token)
             try:
                 yield target
@@ -91,7 +91,7 @@ def _check(where: Where) -> None:
         raise SettingsError("--restart would start the same server each time: put {quorum} where its quorum is set.")
 
 
-async def _connect(servers: Servers, where: Where, url: str, seed: int, token: str) -> HttpTarget:
+async def _connect(servers: Pools, where: Where, url: str, seed: int, token: str) -> HttpTarget:
     """Find out what kind of server runs at `url`, how it is asked, and whether its followers answer."""
     leader = servers.at(url)
     health = await ask(leader, "/health")

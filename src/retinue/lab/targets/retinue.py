@@ -15,8 +15,8 @@ from urllib.parse import quote
 
 import msgspec
 
-from retinue.client.exchange import AnswerLost, NotSent, Response, parse_address
-from retinue.client.pool import Pool, Servers
+from retinue.client.exchange import NotSent, Response, ResponseLost, parse_address
+from retinue.client.pool import Pool, Pools
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError, NoLeader, NotLeader, RetinueError, SettingsError, Unauthorized
@@ -90,7 +90,7 @@ class Found:
     changes_network: bool
 
 
-async def find_cluster(servers: Servers, url: str, followers: Sequence[str] = ()) -> Found:
+async def find_cluster(servers: Pools, url: str, followers: Sequence[str] = ()) -> Found:
     """The cluster of the node at `url`. `followers`: their addresses, if the node tells others than those used here.
 
     Raises `NoLeader` when no node leads, `Unauthorized` without the token that reading needs, `ClusterError`, and
@@ -163,7 +163,7 @@ async def _may(pool: Pool, same: Mapping[str, object]) -> bool:
     """Whether this client may change the configuration; asked with a change that changes nothing."""
     try:
         return (await pool.ask("PATCH", "/config", same)).status not in _REFUSED
-    except (NotSent, AnswerLost) as error:
+    except (NotSent, ResponseLost) as error:
         raise ClusterError(f"The node at {pool.url} did not answer PATCH /config ({error}).") from None
 
 
@@ -173,7 +173,7 @@ async def newest_leader(pools: Mapping[str, Pool]) -> str | None:
     async def epoch_led(pool: Pool) -> int:
         try:
             health = await pool.ask("GET", "/health", timeout_s=SILENT_AFTER_S)
-        except (NotSent, AnswerLost):
+        except (NotSent, ResponseLost):
             return -1
         epoch = health.told.get("epoch")
         return epoch if health.status == 200 and health.told.get("role") == "leader" and isinstance(epoch, int) else -1
@@ -254,7 +254,7 @@ class RunningCluster(HttpTarget):
             await self._patch(patch)
 
         async def follow(node: str) -> None:
-            with suppress(NotSent, AnswerLost):
+            with suppress(NotSent, ResponseLost):
                 for patch in self._patches(node, networks[node]):
                     await self._pools[node].ask("PATCH", "/config", patch, timeout_s=SILENT_AFTER_S)
 
@@ -363,7 +363,7 @@ class LocalCluster(RunningCluster):
 @asynccontextmanager
 async def opened(cluster: Cluster, worker: ThreadPoolExecutor, seed: int = 0) -> AsyncIterator[LocalCluster]:
     """A cluster on this machine that runs already, as a target whose nodes can be broken."""
-    with closing(Servers()) as servers:
+    with closing(Pools()) as servers:
         yield LocalCluster(cluster, worker, await find_cluster(servers, cluster.url("leader")), seed)
 
 

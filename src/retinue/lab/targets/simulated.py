@@ -35,7 +35,7 @@ from retinue.node.node import CONFIGURE_TIMEOUT_MS, PROMOTE_TIMEOUT_MS
 from retinue.node.refusals import read_error, takeover_error, write_error
 from retinue.settings import DEFAULT_WRITE_QUORUM, Settings
 from retinue.simulator.cluster import SimulatedCluster
-from retinue.simulator.network import Answer, Call, NoAnswer, Query
+from retinue.simulator.network import Answer, Call, NoResponse, Query
 from retinue.simulator.virtual_time import VirtualLoop
 
 POLL_S = 0.01
@@ -124,7 +124,7 @@ class SimulatedTarget(Target):
     ) -> Result | ReadResult:
         """What a node answers; raises `ClusterError` if it does not."""
         answer = await self._call(node, request, timeout_ms)
-        if isinstance(answer, NoAnswer):
+        if isinstance(answer, NoResponse):
             raise ClusterError(answer.detail)
         return answer
 
@@ -166,7 +166,7 @@ class SimulatedTarget(Target):
 
     def _written(self, key: str, begun_ms: float, answer: Answer, acks: int | None) -> Written:
         ended_ms = self.now_ms()
-        if isinstance(answer, NoAnswer):
+        if isinstance(answer, NoResponse):
             outcome = Outcome.NOT_WRITTEN if answer.refused else Outcome.UNKNOWN
             return Written(outcome=outcome, begun_ms=begun_ms, ended_ms=ended_ms, detail=answer.detail)
         assert isinstance(answer, Result), "a write is answered by a result"
@@ -201,12 +201,12 @@ class SimulatedTarget(Target):
         deadline = self.now_ms() + Settings.write_timeout_ms
         if session:
             epoch, version = map(int, session.split("."))
-            found = await self._found(node, key, lambda token: SessionRead(token, key, epoch, version, deadline))
+            found = await self._found(node, key, lambda call_id: SessionRead(call_id, key, epoch, version, deadline))
         if level == "strong":
-            found = await self._found(node, key, lambda token: StrongRead(token, key, deadline))
+            found = await self._found(node, key, lambda call_id: StrongRead(call_id, key, deadline))
             self._cluster.oracle.shown(node, key, found.row, level)
         elif level or not session:
-            found = await self._found(node, key, lambda token: partial(self._look_up, token, key, level))
+            found = await self._found(node, key, lambda call_id: partial(self._look_up, call_id, key, level))
         return found
 
     async def _found(self, node: str, key: str, request: Callable[[int], Event | Query]) -> ReadResult:
@@ -216,7 +216,7 @@ class SimulatedTarget(Target):
             raise read_error(answer.reason, self._cluster.leader())
         return answer
 
-    def _look_up(self, token: int, key: str, level: str, replica: Replica) -> None:
+    def _look_up(self, call_id: int, key: str, level: str, replica: Replica) -> None:
         """A read that a node answers at once: by default the leader what is committed, others what they have."""
         leading = replica.leadership is not None
         if not level and not leading:
@@ -226,13 +226,13 @@ class SimulatedTarget(Target):
             self._cluster.oracle.shown(replica.name, key, result.row, "committed")
         else:
             result = ReadResult(Reason.RECOVERING if leading else Reason.NOT_LEADER)
-        self._cluster.calls.answer(token, result)
+        self._cluster.calls.answer(call_id, result)
 
     async def dump(self, node: str) -> dict[str, Cell]:
         """Everything one node has; on the leader, everything that is committed."""
         found: dict[str, Cell] = {}
 
-        def look(token: int, replica: Replica) -> None:
+        def look(call_id: int, replica: Replica) -> None:
             leading = replica.leadership is not None
             read = replica.read_committed if leading else replica.read_local
             for key in sorted(replica.log.rows.keys() | replica.log.versions_of.keys()):
@@ -240,9 +240,9 @@ class SimulatedTarget(Target):
                 if cell is not None:
                     found[key] = cell
             reason = Reason.RECOVERING if leading and not replica.serving else Reason.OK
-            self._cluster.calls.answer(token, ReadResult(reason))
+            self._cluster.calls.answer(call_id, ReadResult(reason))
 
-        await self._found(node, "", lambda token: partial(look, token))
+        await self._found(node, "", lambda call_id: partial(look, call_id))
         return found
 
     # --- settings in force ---
@@ -253,7 +253,7 @@ class SimulatedTarget(Target):
         deadline = self.now_ms() + CONFIGURE_TIMEOUT_MS
         answer = await self._ask(
             self._cluster.leader() or self._leader,
-            lambda token: ConfigureRequested(token, quorum, deadline),
+            lambda call_id: ConfigureRequested(call_id, quorum, deadline),
             CONFIGURE_TIMEOUT_MS,
         )
         assert isinstance(answer, Result), "a change is answered by a result"
@@ -292,7 +292,7 @@ class SimulatedTarget(Target):
 
     async def _promote(self, node: str) -> None:
         deadline = self.now_ms() + PROMOTE_TIMEOUT_MS
-        answer = await self._ask(node, lambda token: PromoteRequested(token, False, deadline), PROMOTE_TIMEOUT_MS)
+        answer = await self._ask(node, lambda call_id: PromoteRequested(call_id, False, deadline), PROMOTE_TIMEOUT_MS)
         assert isinstance(answer, Result), "a change is answered by a result"
         if answer.outcome is not Outcome.COMMITTED:
             raise takeover_error(answer, node)
