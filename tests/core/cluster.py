@@ -1,8 +1,8 @@
-"""A cluster in memory for tests of the core: messages wait in one queue until a test lets them go.
+"""An in-memory cluster for tests of the core: messages wait in one queue until a test delivers them.
 
-Nothing happens by chance and nothing by itself: `run` delivers all that is under way in the order in which it was sent,
-`advance` moves the clock and ticks every node. A test holds messages back, loses them, cuts nodes off, stops and wipes
-them.
+Nothing is random or spontaneous: `run` delivers all messages in flight in the order in which they were sent, and
+`advance` moves the clock and ticks every node. A test can hold back or drop messages, and partition, stop or wipe
+nodes.
 """
 
 from __future__ import annotations
@@ -54,12 +54,7 @@ Match = Callable[[str, str, Message | LinkUp], bool]
 
 
 class Cluster:
-    """Nodes, their disks, and the messages between them.
-
-    `replica`: the core, or a mutant of it. `range_bytes`: a range is cut after this many bytes of values.
-    `links_are_fast`: a snapshot has left at once; otherwise a test says when.
-    `under_way`: messages not yet delivered. `held`: those that a `hold` keeps back. `replies`: answers by token.
-    """
+    """Nodes, their disks, and the messages between them."""
 
     def __init__(
         self,
@@ -67,30 +62,36 @@ class Cluster:
         write_quorum: int = 3,
         limits: Limits | None = None,
         *,
-        founded: bool = True,
+        bootstrapped: bool = True,
         replica: type[Replica] = Replica,
     ) -> None:
         self.names = names(followers)
         self.write_quorum = write_quorum
         self.limits = limits
         self.replica = replica
+        """The core's class, or a mutant of it."""
         self.range_bytes = 1 << 60
+        """A range is truncated after this many bytes of values."""
         self.links_are_fast = True
+        """A snapshot is sent instantly; otherwise the test steps `SnapshotLeft` itself."""
         self.now = 0.0
-        self.lives = dict.fromkeys(self.names, 1)
+        self.incarnations = dict.fromkeys(self.names, 1)
         self.disks = {name: SimulatedDisk(f"{name}.1") for name in self.names}
         self.former: dict[str, SimulatedDisk] = {}
         self.nodes: dict[str, Replica] = {}
-        self.under_way: deque[Sent] = deque()
+        self.in_flight: deque[Sent] = deque()
+        """Messages not yet delivered."""
         self.held: list[Sent] = []
+        """Messages that a `hold` keeps back."""
         self.delivered: list[Sent] = []
         self.effects: list[tuple[str, Effect]] = []
         self.replies: dict[int, Result | ReadResult] = {}
+        """Results by call id."""
         self._holds: list[Match] = []
         self._cut: set[str] = set()
         self._refused: set[tuple[str, str]] = set()
         self._dialers: set[str] = set()
-        if founded:
+        if bootstrapped:
             for name in reversed(self.names):
                 self.start(name, lead=name == L)
             self.run()
@@ -111,7 +112,7 @@ class Cluster:
         """Kill nodes: what is not on their disks is gone, and so is what they were sent."""
         for name in stopped:
             del self.nodes[name]
-            self.under_way = deque(item for item in self.under_way if name not in item[:2])
+            self.in_flight = deque(item for item in self.in_flight if name not in item[:2])
             self._close_links(name)
             for dialer in sorted(self._dialers):
                 self.step(dialer, LinkDown(name))
@@ -124,9 +125,9 @@ class Cluster:
     def wipe(self, *wiped: str) -> None:
         """Give stopped nodes empty disks, with new node ids."""
         for name in wiped:
-            self.lives[name] += 1
+            self.incarnations[name] += 1
             self.former[name] = self.disks[name]
-            self.disks[name] = SimulatedDisk(f"{name}.{self.lives[name]}")
+            self.disks[name] = SimulatedDisk(f"{name}.{self.incarnations[name]}")
 
     def put_back(self, name: str) -> None:
         """Give a stopped node the disk that it had before the last `wipe`."""
@@ -152,7 +153,7 @@ class Cluster:
         self._cut.clear()
 
     def redial(self) -> None:
-        """The links come up that could not be opened because of a cut."""
+        """Open the links that a cut had prevented."""
         refused, self._refused = self._refused, set()
         for dialer, peer in sorted(refused):
             if dialer in self._dialers:
@@ -169,11 +170,11 @@ class Cluster:
         """Deliver what was held back, and hold no more."""
         self._holds.clear()
         held, self.held = self.held, []
-        self.under_way.extend(held)
+        self.in_flight.extend(held)
         self.run()
 
     def deliver_only(self, version: int) -> None:
-        """Of the entries that are held back, deliver those of this version and lose the rest; go on holding."""
+        """Of the held entries, deliver those of this version and drop the rest; keep holding."""
         held, self.held = self.held, []
         for sender, to, message in held:
             if isinstance(message, Append) and to in self.nodes:
@@ -187,7 +188,7 @@ class Cluster:
         self.held.clear()
 
     def send(self, sender: str, to: str, message: Message) -> None:
-        self.under_way.append((sender, to, message))
+        self.in_flight.append((sender, to, message))
 
     def _link(self, dialer: str, peer: str) -> None:
         if {dialer, peer} & self._cut:
@@ -195,10 +196,10 @@ class Cluster:
         elif peer in self.nodes:
             hard = self.disks[peer].hard
             link = LinkUp(peer, hard.node_id, hard.cluster_id, hard.promised)
-            self.under_way.append((peer, dialer, link))
+            self.in_flight.append((peer, dialer, link))
 
     def _close_links(self, dialer: str) -> None:
-        """Close what a node has dialed; those that it can reach notice."""
+        """Close the links that a node has dialed; the peers that it can reach notice."""
         reached = self.nodes.keys() - self._cut - {dialer} if dialer in self._dialers - self._cut else ()
         self._dialers.discard(dialer)
         for peer in sorted(reached):
@@ -210,7 +211,7 @@ class Cluster:
         self._link(dialer, peer)
         self.run()
 
-    # --- going on ---
+    # --- stepping ---
 
     def step(self, name: str, event: Event) -> list[Effect]:
         """One event into one node; saves are durable before anything else is performed."""
@@ -242,7 +243,7 @@ class Cluster:
             if self.links_are_fast:
                 self.step(name, SnapshotLeft(effect.to, effect.head.trusted, whole=True))
         elif isinstance(effect, Reply):
-            assert effect.call_id not in self.replies, "every request is answered once"
+            assert effect.call_id not in self.replies, "every request gets one result"
             self.replies[effect.call_id] = effect.result
         elif isinstance(effect, OpenLinks) and name not in self._dialers:
             self._dialers.add(name)
@@ -253,9 +254,9 @@ class Cluster:
             self._close_links(name)
 
     def run(self) -> None:
-        """Deliver everything that is under way, and what follows from it."""
-        while self.under_way:
-            sender, to, message = self.under_way.popleft()
+        """Deliver all messages in flight, and those that they cause."""
+        while self.in_flight:
+            sender, to, message = self.in_flight.popleft()
             if any(match(sender, to, message) for match in self._holds):
                 self.held.append((sender, to, message))
             elif to in self.nodes and sender in self.nodes and not {sender, to} & self._cut:
@@ -270,7 +271,7 @@ class Cluster:
                 self.step(name, Tick())
             self.run()
 
-    # --- what tests do often ---
+    # --- common actions ---
 
     def propose(self, *writes: Write, to: str = L) -> None:
         self.step(to, Proposed([*writes]))
@@ -285,11 +286,11 @@ class Cluster:
         self.run()
 
     def ack(self, senders: str | tuple[str, ...], *versions: int, contiguous: int = 0, to: str = L) -> None:
-        """Acknowledgements, made up."""
+        """Inject fabricated acknowledgements."""
         for sender in (senders,) if isinstance(senders, str) else senders:
             self.step(to, Received(sender, Ack(self[to].promised, [*versions], contiguous, 0)))
 
-    # --- what tests ask often ---
+    # --- common queries ---
 
     def leading(self, name: str = L) -> Leadership:
         leadership = self.nodes[name].leadership
@@ -305,7 +306,7 @@ class Cluster:
         return {self.result(call_id).outcome for call_id in call_ids}
 
     def acked_by(self, call_id: int) -> list[str]:
-        """The followers that had acknowledged a write when it was answered, in order."""
+        """The followers that had acknowledged a write when its result was returned, in order."""
         return [name for name, _ in self.result(call_id).acked_by]
 
     def read(self, call_id: int) -> ReadResult:
@@ -314,19 +315,19 @@ class Cluster:
         return result
 
     def value(self, name: str, key: str = "k") -> bytes | None:
-        """What a committed read on this node shows."""
+        """The value that a committed read on this node returns."""
         return value(self[name].read_committed(key))
 
     def assert_committed(self, *call_ids: int) -> None:
         assert self.outcomes(*call_ids) == {Outcome.COMMITTED}
 
     def assert_refused(self, call_id: int, reason: Reason) -> None:
-        """The write was refused for certain, before it had a version."""
+        """Assert that the write was definitely refused, before it had a version."""
         result = self.result(call_id)
         assert (result.outcome, result.reason, result.version) == (Outcome.NOT_WRITTEN, reason, 0)
 
     def assert_converged(self) -> None:
-        """All nodes that run trust the same history and have nothing above it."""
+        """Assert that all running nodes trust the same history and have nothing above it."""
         states = {(node.log.trusted, node.log.chain) for node in self.nodes.values()}
         assert len(states) == 1, {name: node.log.trusted for name, node in self.nodes.items()}
         assert not any(node.log.above for node in self.nodes.values())

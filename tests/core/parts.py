@@ -1,4 +1,4 @@
-"""What tests of the core are made of: names, entries, single nodes, and what a step asked for."""
+"""Building blocks for tests of the core: names, entries, single nodes, and filters for effects."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from retinue.core.replica import Limits, Replica
 
 FOREVER = float("inf")
 
-# Epochs: of the founder, and when it resumes; of follower1 after a promotion; of follower2 as a candidate.
+# Epochs: of the bootstrap node, and when it resumes; of follower1 after a promotion; of follower2 as a candidate.
 OWN, RESUMED, PROMOTED, EPOCH = 1, 7, 8, 9
 
 T = TypeVar("T")
@@ -108,12 +108,12 @@ def replica(name: str, image: Image, *, members: tuple[str, ...] = NAMES, limits
 
 
 def follower(*entries: Entry, promised: int = OWN, trusted: int = 0, limits: Limits | None = None) -> Replica:
-    """follower2, with these entries of the founder's epoch."""
+    """follower2, with these entries of the bootstrap epoch."""
     epochs = {OWN: 1} if entries else {}
     return replica(F2, member_image("f2.1", *entries, promised=promised, trusted=trusted, epochs=epochs), limits=limits)
 
 
-def hear(node: Replica, message: Message, sender: str = L) -> list[Effect]:
+def receive(node: Replica, message: Message, sender: str = L) -> list[Effect]:
     return node.step(Received(sender, message), 10.0)
 
 
@@ -125,7 +125,7 @@ def beat(commit: int, *, chain: int = 0, epoch: int = OWN, start: int = 1) -> He
     return Heartbeat(epoch, start, commit, chain)
 
 
-def answer(
+def make_promise(
     *entries: Entry, epoch: int = EPOCH, node_id: str = "", epochs: dict[int, int] | None = None, **fields: Any
 ) -> Promise:
     """A promise. Without `epochs`, those of its entries began at version 1."""
@@ -136,7 +136,7 @@ def answer(
 
 
 class Candidate:
-    """A node on its way to leadership; the test speaks for all others."""
+    """A candidate on its own; the test plays all other nodes."""
 
     def __init__(self, name: str, image: Image, limits: Limits | None = None) -> None:
         self.node = replica(name, image, limits=limits)
@@ -151,21 +151,21 @@ class Candidate:
     def promote(self, *, accept_loss: bool = False, deadline: float = 5000.0) -> list[Effect]:
         return self.step(PromoteRequested(7, accept_loss, deadline))
 
-    def link(self, *peers: str, promised: int = 1, cluster_id: str = "c", life: int = 1) -> list[Effect]:
-        return [e for peer in peers for e in self.step(LinkUp(peer, f"{peer}.{life}", cluster_id, promised))]
+    def link(self, *peers: str, promised: int = 1, cluster_id: str = "c", incarnation: int = 1) -> list[Effect]:
+        return [e for peer in peers for e in self.step(LinkUp(peer, f"{peer}.{incarnation}", cluster_id, promised))]
 
     def tick(self, at: float) -> list[Effect]:
         self.now = at
         return self.step(Tick())
 
-    def hear(self, sender: str, message: Message) -> list[Effect]:
+    def receive(self, sender: str, message: Message) -> list[Effect]:
         return self.step(Received(sender, message))
 
-    def answer(self, sender: str, *entries: Entry, life: int = 1, **rest: Any) -> list[Effect]:
+    def promise_from(self, sender: str, *entries: Entry, incarnation: int = 1, **rest: Any) -> list[Effect]:
         takeover = self.node.takeover
         assert takeover is not None
-        told = answer(*entries, node_id=f"{sender}.{life}", epoch=takeover.epoch, **rest)
-        return self.hear(sender, told)
+        promise = make_promise(*entries, node_id=f"{sender}.{incarnation}", epoch=takeover.epoch, **rest)
+        return self.receive(sender, promise)
 
     @property
     def role(self) -> str:
@@ -175,14 +175,14 @@ class Candidate:
 def promoted(
     *linked: str, image: Image | None = None, accept_loss: bool = False, deadline: float = 5000.0
 ) -> Candidate:
-    """follower2 is promoted, and these nodes can be asked."""
+    """follower2 is promoted, and has links to these nodes."""
     node = Candidate(F2, image or member_image("follower2.1"))
     node.promote(accept_loss=accept_loss, deadline=deadline)
     node.link(*linked)
     return node
 
 
-# --- what a step asked for ---
+# --- effects of a step ---
 
 
 def only(effects: Iterable[Effect], kind: type[T]) -> list[T]:
@@ -214,5 +214,5 @@ def outcome(effects: list[Effect], call_id: int = 7) -> tuple[Outcome, Reason]:
 
 
 def value(row: Row | None) -> bytes | None:
-    """The value that a read shows; `None` for an absent key."""
+    """The value that a read returns; `None` for an absent key."""
     return None if row is None or row.deleted else row.value

@@ -1,4 +1,4 @@
-"""Which versions may commit before an earlier one."""
+"""Commit order: which versions may commit before an earlier one."""
 
 import pytest
 
@@ -44,7 +44,7 @@ def test_a_chain_of_deferred_versions_commits_with_its_first():
     cluster.assert_committed(2, 3, 4)
 
 
-def test_a_deferred_write_is_accepted_early_only_if_it_asks_for_less_than_the_quorum():
+def test_a_deferred_write_is_accepted_early_only_if_it_requests_less_than_the_quorum():
     cluster = silent()
     cluster.propose(batch(1, "x", "y"), write(2, "x", acks=2), write(3, "x", acks=3))
     cluster.ack(QUORUM, 2, 3)
@@ -53,7 +53,7 @@ def test_a_deferred_write_is_accepted_early_only_if_it_asks_for_less_than_the_qu
     cluster.assert_committed(3)
 
 
-def test_a_value_is_pinned_until_the_entry_that_found_it_is_trusted():
+def test_a_value_is_pinned_until_the_entry_that_read_it_is_trusted():
     cluster = silent()
     cluster.propose(write(1, "hole"), write(2, "x", reads={"x": 7}))
     order = cluster[L].leadership.commit_order

@@ -1,4 +1,4 @@
-"""Which node tries to lead, and when: silence, the question to the others, turns, and who never tries."""
+"""Leader election: failure detection, pre-vote, turns, and eligibility."""
 
 from __future__ import annotations
 
@@ -67,20 +67,20 @@ def leaders(nodes: Cluster) -> list[str]:
 
 
 def epochs(nodes: Cluster) -> set[int]:
-    """What the nodes have promised: a second epoch means that a node has tried to lead."""
+    """The promised epochs: a second one means that a node has tried to lead."""
     return {node.promised for node in nodes.nodes.values()}
 
 
-def apart(nodes: Cluster, *pairs: set[str]) -> None:
-    """These pairs of nodes do not hear each other."""
+def partition(nodes: Cluster, *pairs: set[str]) -> None:
+    """Partition these pairs of nodes."""
     nodes.hold(lambda sender, to, message: {sender, to} in pairs)
 
 
-def have_asked(nodes: Cluster) -> set[str]:
+def pre_voters(nodes: Cluster) -> set[str]:
     return {sender for sender, _, message in nodes.delivered if isinstance(message, PreVote)}
 
 
-# --- silence ---
+# --- failure detection ---
 
 
 def test_a_leader_that_is_silent_for_too_long_is_replaced_by_the_next_member() -> None:
@@ -116,17 +116,17 @@ def test_silence_counts_only_the_time_in_which_the_node_ran() -> None:
 
 def test_a_follower_that_misses_only_the_leader_changes_nothing() -> None:
     nodes = cluster()
-    apart(nodes, {L, F1})
+    partition(nodes, {L, F1})
     nodes.advance(TICK_MS, 100)
-    assert have_asked(nodes) == {F1}
+    assert pre_voters(nodes) == {F1}
     assert (leaders(nodes), epochs(nodes)) == ([L], {1})
     nodes.lose()
     nodes.delivered.clear()
     nodes.advance(TICK_MS, 20)
-    assert have_asked(nodes) == set(), "it hears the leader again"
+    assert pre_voters(nodes) == set(), "it has contact with the leader again"
 
 
-def test_elections_are_off_unless_the_limits_say_how_long_a_leader_may_be_silent() -> None:
+def test_elections_are_disabled_without_a_failover_timeout() -> None:
     nodes = Cluster()
     nodes.stop(L)
     nodes.advance(TICK_MS, 100)
@@ -134,9 +134,9 @@ def test_elections_are_off_unless_the_limits_say_how_long_a_leader_may_be_silent
 
 
 def member(image: Image | None = None, limits: Limits = LIMITS) -> Candidate:
-    """follower2, which has heard its leader once; the test speaks for all others."""
+    """follower2, after one heartbeat from its leader; the test plays all other nodes."""
     node = Candidate(F2, image or member_image("follower2.1"), limits)
-    node.hear(L, beat(0))
+    node.receive(L, beat(0))
     return node
 
 
@@ -150,15 +150,15 @@ def wait(node: Candidate, ms: float) -> list[Effect]:
     [
         pytest.param(beat(0), True, id="a heartbeat"),
         pytest.param(Heartbeat(1, 1, 0, 0, able=False), False, id="not that of a leader that cannot write"),
-        pytest.param(append(), False, id="nor entries: they do not say whether it can"),
+        pytest.param(append(), False, id="nor entries: they lack the able flag"),
         pytest.param(Seal(7, "c", "", True, 3), True, id="the first promise to a new epoch"),
         pytest.param(Seal(1, "c", "", True, 3), False, id="not the same seal again"),
-        pytest.param(Seal(1, "c", "", True, 3, after=1), True, id="a candidate that has had a part of a promise"),
+        pytest.param(Seal(1, "c", "", True, 3, after=1), True, id="a candidate that has received a chunk of a promise"),
         pytest.param(Fetch(1, 0), True, id="a candidate that fetches"),
-        pytest.param(SnapshotArriving(L), True, id="a part of a snapshot"),
+        pytest.param(SnapshotArriving(L), True, id="a snapshot chunk"),
     ],
 )
-def test_what_ends_the_silence(event: Request | SnapshotArriving, ends: bool) -> None:
+def test_which_events_reset_the_election_timer(event: Request | SnapshotArriving, ends: bool) -> None:
     node = member()
     wait(node, 1400)
     node.step(event if isinstance(event, SnapshotArriving) else Received(L, event))
@@ -170,7 +170,7 @@ def test_clients_are_not_sent_to_a_leader_that_is_silent_or_gone() -> None:
     assert node.node.heard_leader == L
     wait(node, 500)
     assert node.node.heard_leader is None, "a third of the time after which it is replaced"
-    node.hear(L, beat(0))
+    node.receive(L, beat(0))
     assert node.node.heard_leader == L
     node.step(InboundLinkDown(F1))
     assert node.node.heard_leader == L, "that was not the leader"
@@ -178,7 +178,7 @@ def test_clients_are_not_sent_to_a_leader_that_is_silent_or_gone() -> None:
     assert node.node.heard_leader is None
 
 
-def test_clients_look_elsewhere_when_a_leader_cannot_write() -> None:
+def test_clients_rediscover_the_leader_when_it_cannot_write() -> None:
     nodes = cluster()
     nodes.step(L, DiskLow(True))
     nodes.advance(TICK_MS, 4)
@@ -194,7 +194,7 @@ def test_clients_look_elsewhere_when_a_leader_cannot_write() -> None:
 def test_a_node_in_quarantine_knows_that_there_is_a_leader() -> None:
     node = member(member_image("follower2.1", quarantined=True))
     wait(node, 500)
-    node.hear(L, beat(0))
+    node.receive(L, beat(0))
     assert not node.node.election.doubts_leader
 
 
@@ -204,7 +204,7 @@ def test_a_node_in_quarantine_knows_that_there_is_a_leader() -> None:
 def test_a_leader_that_reaches_too_few_followers_supports_its_successor() -> None:
     nodes = cluster()
     nodes.stop(F4, F5)
-    apart(nodes, {L, F3})
+    partition(nodes, {L, F3})
     nodes.advance(TICK_MS, 16)
     nodes.propose(write(1))
     nodes.assert_refused(1, Reason.NO_QUORUM)
@@ -235,11 +235,11 @@ def test_a_leader_whose_disk_is_nearly_full_is_replaced() -> None:
     nodes.assert_committed(1)
 
 
-def test_a_leader_that_nobody_can_replace_goes_on_when_its_followers_return() -> None:
+def test_an_irreplaceable_leader_resumes_when_its_followers_return() -> None:
     nodes = cluster()
     nodes.stop(F3, F4, F5)
     nodes.advance(TICK_MS, 50)
-    assert have_asked(nodes) == {F1, F2}
+    assert pre_voters(nodes) == {F1, F2}
     nodes.start(F3)
     nodes.advance(TICK_MS, 20)
     assert (leaders(nodes), epochs(nodes)) == ([L], {1})
@@ -247,11 +247,11 @@ def test_a_leader_that_nobody_can_replace_goes_on_when_its_followers_return() ->
     nodes.assert_committed(1)
 
 
-# --- the question to the others ---
+# --- pre-vote ---
 
 
-def asking(*linked: str, image: Image | None = None) -> Candidate:
-    """follower2 misses its leader, and can ask these nodes."""
+def pre_voting(*linked: str, image: Image | None = None) -> Candidate:
+    """follower2 is running a pre-vote, with links to these nodes."""
     node = member(image)
     while node.node.election.asked_ms is None:
         wait(node, TICK_MS)
@@ -259,15 +259,15 @@ def asking(*linked: str, image: Image | None = None) -> Candidate:
     return node
 
 
-def support(node: Candidate, *senders: str, asked: int = 1, **fields: object) -> None:
-    """These nodes support follower2 in the round `asked`, or say what `fields` have."""
+def support(node: Candidate, *senders: str, round_number: int = 1, **fields: object) -> None:
+    """These nodes grant follower2's pre-vote of round `round_number`; `fields` override their responses."""
     for sender in senders:
-        answer = PreVoteResponse(asked, True, True, f"{sender}.1", 1, 0)
-        node.hear(sender, msgspec.structs.replace(answer, **fields))
+        response = PreVoteResponse(round_number, True, True, f"{sender}.1", 1, 0)
+        node.receive(sender, msgspec.structs.replace(response, **fields))
 
 
-def test_a_node_asks_before_it_changes_anything_and_takes_over_with_enough_support() -> None:
-    node = asking()
+def test_a_node_runs_a_pre_vote_before_it_changes_anything_and_takes_over_with_enough_support() -> None:
+    node = pre_voting()
     assert sent(node.link(F1), PreVote) == [(F1, PreVote(1, "follower2.1", 0))]
     node.link(F3, F4)
     support(node, F1, F3)
@@ -279,16 +279,16 @@ def test_a_node_asks_before_it_changes_anything_and_takes_over_with_enough_suppo
 @pytest.mark.parametrize(
     "fields",
     [
-        pytest.param({"willing": False}, id="it hears a leader"),
+        pytest.param({"willing": False}, id="it has a leader"),
         pytest.param({"voter": False, "configured": 5}, id="it has no vote"),
         pytest.param({"voter": False, "node_id": "follower4.2"}, id="its new disk was not admitted"),
-        pytest.param({"asked": 0}, id="it answers an earlier question"),
+        pytest.param({"round_number": 0}, id="it responds to an earlier round"),
         pytest.param({"node_id": "follower4.0"}, id="its disk was replaced"),
     ],
 )
-def test_an_answer_that_does_not_count(fields: dict[str, object]) -> None:
+def test_pre_vote_responses_that_do_not_count(fields: dict[str, object]) -> None:
     replaced = member_image("follower2.1", configuration=Configuration(3, {F4: "follower4.1"}), configuration_version=5)
-    node = asking(F1, F3, F4, image=replaced)
+    node = pre_voting(F1, F3, F4, image=replaced)
     support(node, F1, F3)
     support(node, F4, **fields)  # type: ignore[arg-type]
     assert node.role == "follower"
@@ -296,89 +296,89 @@ def test_an_answer_that_does_not_count(fields: dict[str, object]) -> None:
     assert node.role == "candidate"
 
 
-def test_the_answer_of_a_disk_counts_that_was_admitted_by_an_entry_that_is_not_here_yet() -> None:
+def test_the_response_of_a_disk_counts_if_an_entry_not_yet_received_admitted_it() -> None:
     behind = member_image("follower2.1", configuration=Configuration(3, {F4: "follower4.1"}), configuration_version=5)
-    node = asking(F1, F3, F4, image=behind)
+    node = pre_voting(F1, F3, F4, image=behind)
     support(node, F1, F3)
     support(node, F4, node_id="follower4.2", configured=6)
     assert node.role == "candidate"
 
 
-def test_an_answer_counts_only_in_its_own_round() -> None:
-    node = asking(F1, F3, F4)
+def test_a_pre_vote_response_counts_only_in_its_own_round() -> None:
+    node = pre_voting(F1, F3, F4)
     support(node, F1, F3)
-    assert receivers(wait(node, 500), PreVote) == [F1, F3, F4], "it asks again"
-    support(node, F4, asked=1)
-    support(node, F4, asked=2)
-    assert node.role == "follower", "the others may hear a leader by now"
-    support(node, F1, F3, asked=2)
+    assert receivers(wait(node, 500), PreVote) == [F1, F3, F4], "it starts a new round"
+    support(node, F4, round_number=1)
+    support(node, F4, round_number=2)
+    assert node.role == "follower", "the others may have a leader by now"
+    support(node, F1, F3, round_number=2)
     assert node.role == "candidate"
 
 
-def test_what_a_node_has_answered_stays_valid_when_its_link_is_lost() -> None:
-    node = asking(F1, F3, F4)
+def test_a_pre_vote_response_stays_valid_when_its_link_is_lost() -> None:
+    node = pre_voting(F1, F3, F4)
     support(node, F1)
     node.step(LinkDown(F1))
     node.step(LinkDown(F4))
     support(node, F4)
     support(node, F3)
-    assert node.role == "follower", "an answer over a link that is lost is out of date"
+    assert node.role == "follower", "a response over a lost link is stale"
     node.link(F4)
     support(node, F4)
     assert node.role == "candidate"
 
 
 def test_a_pending_configuration_may_raise_the_support_that_is_needed() -> None:
-    node = asking(F1, F3, F4, F5, image=member_image("follower2.1", config(1, 1, 1)))
+    node = pre_voting(F1, F3, F4, F5, image=member_image("follower2.1", config(1, 1, 1)))
     support(node, F1, F3, F4)
     assert node.role == "follower", "with k = 1 a take-over needs 5 of 6 nodes"
     support(node, F5)
     assert node.role == "candidate"
 
 
-def stance(node: Candidate, sender: str, *, node_id: str = "", configured: int = 0) -> bool:
-    """Whether the node supports this one."""
-    [(to, answer)] = sent(node.hear(sender, PreVote(3, node_id or f"{sender}.1", configured)), PreVoteResponse)
-    assert (to, answer.round, answer.node_id) == (sender, 3, "follower2.1")
-    return answer.willing
+def grants(node: Candidate, sender: str, *, node_id: str = "", configured: int = 0) -> bool:
+    """Whether the node grants the pre-vote of `sender`."""
+    [(to, response)] = sent(node.receive(sender, PreVote(3, node_id or f"{sender}.1", configured)), PreVoteResponse)
+    assert (to, response.round, response.node_id) == (sender, 3, "follower2.1")
+    return response.willing
 
 
 def test_a_node_supports_others_only_while_it_misses_a_leader_itself() -> None:
     node = member()
-    assert not stance(node, F1)
-    assert stance(node, L), "its leader was restarted, and may lead again"
+    assert not grants(node, F1)
+    assert grants(node, L), "its leader was restarted, and may lead again"
     wait(node, 1500)
-    assert stance(node, F1)
-    node.hear(L, beat(0))
-    assert not stance(node, F1)
+    assert grants(node, F1)
+    node.receive(L, beat(0))
+    assert not grants(node, F1)
     node.step(InboundLinkDown(L))
-    assert stance(node, F1)
+    assert grants(node, F1)
 
 
 def test_a_node_whose_elections_are_off_supports_only_its_last_leader() -> None:
     node = member(limits=Limits())
     wait(node, 5000)
-    assert (stance(node, F1), stance(node, L)) == (False, True), "others may have switched them on already"
+    assert (grants(node, F1), grants(node, L)) == (False, True), "others may have switched them on already"
 
 
-def test_a_candidate_supports_another_one_once_it_has_had_its_time() -> None:
-    node = asking(F1, F3, F4)
+def test_a_candidate_supports_another_one_once_it_has_stalled() -> None:
+    node = pre_voting(F1, F3, F4)
     support(node, F1, F3, F4)
-    assert not stance(node, F5)
-    node.answer(F1, trusted=4)
-    node.answer(F3, trusted=4)
+    assert not grants(node, F5)
+    node.promise_from(F1, trusted=4)
+    node.promise_from(F3, trusted=4)
     wait(node, 1500)
     assert node.role == "candidate", "it fetches what it lacks, and that may take long"
-    assert stance(node, F5)
+    assert grants(node, F5)
 
 
 def test_a_replaced_disk_gets_no_support() -> None:
     known = Configuration(3, {F3: "follower3.2"})
     node = member(member_image("follower2.1", configuration=known, configuration_version=5))
     wait(node, 1500)
-    assert not stance(node, F3)
-    assert stance(node, F3, node_id="follower3.2")
-    assert stance(node, F3, node_id="follower3.3", configured=6), "it was admitted by an entry that is not here yet"
+    assert not grants(node, F3)
+    assert grants(node, F3, node_id="follower3.2")
+    assert grants(node, F3, node_id="follower3.3", configured=6), "it was admitted by an entry that is not here yet"
 
 
 def test_a_replaced_disk_that_comes_back_does_not_keep_others_from_leading() -> None:
@@ -391,11 +391,11 @@ def test_a_replaced_disk_that_comes_back_does_not_keep_others_from_leading() -> 
     nodes.start(*FOLLOWERS)
     assert nodes[F1].may_vote, "it does not know better"
     nodes.advance(TICK_MS, 40)
-    assert have_asked(nodes) == {F1, F2}
+    assert pre_voters(nodes) == {F1, F2}
     assert (leaders(nodes), epochs(nodes)) == ([F2], {9})
 
 
-def test_a_disk_that_has_not_heard_of_its_admission_takes_part_in_an_election() -> None:
+def test_a_disk_unaware_of_its_admission_takes_part_in_an_election() -> None:
     nodes = Cluster(2, 1, LIMITS)
     nodes.propose(write(1))
     nodes.hold(lambda sender, to, message: to == F1 and isinstance(message, Heartbeat))
@@ -412,8 +412,8 @@ def test_a_disk_that_has_not_heard_of_its_admission_takes_part_in_an_election() 
 def test_a_node_in_quarantine_supports_nobody() -> None:
     node = member(member_image("follower2.1", quarantined=True))
     wait(node, 2000)
-    ((_, answer),) = sent(node.hear(F1, PreVote(1, "follower1.1", 0)), PreVoteResponse)
-    assert not answer.willing
+    ((_, response),) = sent(node.receive(F1, PreVote(1, "follower1.1", 0)), PreVoteResponse)
+    assert not response.willing
 
 
 def lowered_on(*holders: str) -> Cluster:
@@ -449,14 +449,14 @@ def test_a_lower_quorum_that_may_have_committed_is_not_bypassed() -> None:
 # --- turns ---
 
 
-def test_members_that_are_gone_too_are_passed_over() -> None:
+def test_members_that_are_down_too_are_skipped() -> None:
     nodes = cluster()
     nodes.stop(L, F1)
     nodes.advance(TICK_MS, 5)
     assert leaders(nodes) == [F2]
 
 
-def test_a_node_that_lacks_much_goes_last() -> None:
+def test_a_node_that_is_far_behind_goes_last() -> None:
     nodes = cluster(limits=msgspec.structs.replace(LIMITS, catch_up_batch=2))
     nodes.hold_appends(F1)
     for call_id in range(3):
@@ -473,7 +473,7 @@ def test_two_candidates_at_the_same_time_end_with_one_leader() -> None:
     nodes.stop(L)
     nodes.hold(lambda sender, to, message: isinstance(message, PreVoteResponse))
     nodes.advance(TICK_MS, 5)
-    assert {F1, F2} <= have_asked(nodes)
+    assert {F1, F2} <= pre_voters(nodes)
     nodes.release()
     assert len(epochs(nodes)) == 1
     [leader] = leaders(nodes)
@@ -483,26 +483,26 @@ def test_two_candidates_at_the_same_time_end_with_one_leader() -> None:
     assert leaders(nodes) == [leader]
 
 
-def test_a_candidate_that_does_not_get_on_gives_up_and_lets_the_others_go_first() -> None:
-    node = asking(F1, F3, F4)
+def test_a_stalled_candidate_gives_up_and_lets_the_others_go_first() -> None:
+    node = pre_voting(F1, F3, F4)
     support(node, F1, F3, F4)
     assert only(wait(node, 1400), CloseLinks) == []
     assert len(only(wait(node, 100), CloseLinks)) == 1
     assert node.role == "follower"
-    assert stance(node, F5)
+    assert grants(node, F5)
     assert only(wait(node, 1600), OpenLinks) == []
     assert len(only(wait(node, 100), OpenLinks)) == 1
 
 
-def test_a_candidate_that_a_person_has_told_to_lead_does_not_give_up() -> None:
-    node = asking(F1, F3, F4)
+def test_a_candidate_that_an_operator_has_promoted_does_not_give_up() -> None:
+    node = pre_voting(F1, F3, F4)
     support(node, F1, F3, F4)
     node.promote(deadline=node.now + 5000)
     assert outcome(wait(node, 5000)) == (Outcome.UNKNOWN, Reason.TIMEOUT)
     assert node.role == "candidate"
 
 
-def test_too_few_nodes_go_on_asking_until_another_one_is_back() -> None:
+def test_too_few_nodes_repeat_the_pre_vote_until_another_one_is_back() -> None:
     nodes = cluster(write_quorum=1)
     nodes.stop(L, F5)
     nodes.advance(TICK_MS, 100)
@@ -513,26 +513,26 @@ def test_too_few_nodes_go_on_asking_until_another_one_is_back() -> None:
     assert len(leaders(nodes)) == 1
 
 
-# --- who never tries ---
+# --- eligibility ---
 
 
 @pytest.mark.parametrize(
     ("image", "event", "tries"),
     [
-        pytest.param(member_image("follower2.1"), DiskLow(False), True, id="a voter with room on its disk"),
+        pytest.param(member_image("follower2.1"), DiskLow(False), True, id="a voter with free disk space"),
         pytest.param(member_image("follower2.1"), DiskLow(True), False, id="a node whose disk is nearly full"),
         pytest.param(member_image("follower2.2", voter=False), DiskLow(False), False, id="a learner"),
         pytest.param(member_image("follower2.1", quarantined=True), DiskLow(False), False, id="a node in quarantine"),
     ],
 )
-def test_who_tries_to_lead(image: Image, event: Event, tries: bool) -> None:
+def test_which_nodes_are_eligible_to_lead(image: Image, event: Event, tries: bool) -> None:
     node = member(image)
     node.step(event)
     assert (only(wait(node, 10_000), OpenLinks) != []) == tries
 
 
-def test_a_node_asks_no_more_when_its_disk_is_nearly_full() -> None:
-    node = asking(F1, F3, F4)
+def test_a_node_cancels_its_pre_vote_when_its_disk_is_nearly_full() -> None:
+    node = pre_voting(F1, F3, F4)
     node.step(DiskLow(True))
     assert only(wait(node, 100), CloseLinks)
     support(node, F1, F3, F4)
@@ -635,7 +635,7 @@ def failed_to_return() -> Cluster:
     return nodes
 
 
-def test_the_configured_leader_tries_again_with_growing_pauses() -> None:
+def test_the_configured_leader_retries_with_exponential_backoff() -> None:
     nodes = failed_to_return()
     nodes.advance(TICK_MS, 560)
     attempts = [effect for name, effect in nodes.effects if name == L and isinstance(effect, OpenLinks)]
@@ -653,7 +653,7 @@ def test_a_promotion_ends_the_attempts_of_the_configured_leader() -> None:
     assert leaders(nodes) == [F2]
 
 
-def test_the_configured_leader_does_not_return_if_it_is_not_to() -> None:
+def test_the_configured_leader_does_not_return_if_leader_returns_is_off() -> None:
     nodes = returning(msgspec.structs.replace(LIMITS, leader_returns=False))
     nodes.advance(TICK_MS, 50)
     assert leaders(nodes) == [F1]

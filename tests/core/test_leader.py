@@ -1,4 +1,4 @@
-"""Leading: giving versions, counting acknowledgements, refusing, supplying followers, being deposed."""
+"""Leader role: assigning versions, counting acknowledgements, refusing writes, replication, stepping down."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ from tests.core.parts import (
 # --- versions ---
 
 
-def test_writes_that_waited_together_get_their_versions_in_one_transaction_and_one_message() -> None:
+def test_batched_writes_get_their_versions_in_one_transaction_and_one_message() -> None:
     cluster = Cluster()
     effects = cluster.step(L, Proposed([write(1, "a"), write(2, "b")]))
     rows = [put(1, 1, "a"), put(2, 1, "b")]
@@ -96,7 +96,7 @@ def test_a_batch_takes_one_version_and_an_expiry_travels_with_its_value() -> Non
 # --- counting acknowledgements ---
 
 
-def test_a_write_returns_with_its_quorum_and_goes_on_to_all_followers() -> None:
+def test_a_write_returns_with_its_quorum_and_still_reaches_all_followers() -> None:
     cluster = silent()
     cluster.propose(write(1))
     cluster.now = 5
@@ -172,7 +172,7 @@ def test_a_write_is_refused_before_it_has_a_version_when_too_few_followers_can_b
     assert cluster[L].log.last == 1
 
 
-def test_a_write_is_refused_when_the_disk_is_low_and_taken_when_it_is_not() -> None:
+def test_a_write_is_refused_only_while_the_disk_is_low() -> None:
     cluster = Cluster()
     cluster.step(L, DiskLow(True))
     cluster.propose(write(1))
@@ -193,7 +193,7 @@ def test_writes_are_refused_when_too_many_or_too_many_bytes_are_pending(limits: 
 
 
 def test_what_committed_above_a_hole_counts_as_pending_bytes() -> None:
-    """A take-over has to collect it, so it must not grow without end."""
+    """A take-over has to collect it, so it must be bounded."""
     cluster = silent(limits=Limits(max_pending_bytes=10))
     cluster.propose(write(1, "k", value=b"1"))
     cluster.propose(write(2, "l", value=b"123456789"))
@@ -209,7 +209,7 @@ def test_what_committed_above_a_hole_counts_as_pending_bytes() -> None:
 # --- being deposed ---
 
 
-def test_a_deposed_leader_answers_every_request_as_precisely_as_it_can() -> None:
+def test_a_deposed_leader_gives_every_request_the_most_precise_result_it_can() -> None:
     cluster = silent()
     cluster.propose(write(1), write(2, "j", acks=5))
     cluster.ack(QUORUM, 2)
@@ -229,7 +229,7 @@ def test_a_deposed_leader_answers_every_request_as_precisely_as_it_can() -> None
 # --- a follower's promise ---
 
 
-def test_a_leader_asks_each_follower_that_can_be_reached_for_its_promise() -> None:
+def test_a_leader_requests_a_promise_from_each_reachable_follower() -> None:
     cluster = Cluster()
     cluster.hold(lambda sender, to, message: isinstance(message, Seal))
     assert sent(cluster.step(L, LinkUp(F5, "follower5.1", "c", 1)), Seal) == [
@@ -251,14 +251,14 @@ def test_a_follower_that_trusts_what_its_leader_does_not_have_diverged(trusted: 
     cluster.propose(write(1))
     for follower in FOLLOWERS:
         cluster.step(L, LinkUp(follower, f"{follower}.1", "c", 1))
-        told = Promise(1, f"{follower}.1", True, trusted, 0, 0, trusted, epochs, Configuration(3), [])
-        cluster.step(L, Received(follower, told))
+        promise = Promise(1, f"{follower}.1", True, trusted, 0, 0, trusted, epochs, Configuration(3), [])
+        cluster.step(L, Received(follower, promise))
         assert progress_of(cluster, follower).diverged
     assert 1 not in cluster.replies
     assert cluster.leading().reachable == 0
 
 
-def test_promises_that_no_longer_fit_are_ignored() -> None:
+def test_stale_promises_are_ignored() -> None:
     cluster, known = Cluster(), Configuration(3)
     cluster.step(L, LinkUp(F1, "follower1.1", "c", 1))
     for late in (
@@ -273,7 +273,7 @@ def test_promises_that_no_longer_fit_are_ignored() -> None:
     assert progress_of(cluster, F1).voter
 
 
-def test_a_follower_in_quarantine_hears_heartbeats_but_is_neither_counted_nor_sent_entries() -> None:
+def test_a_quarantined_follower_gets_heartbeats_but_is_neither_counted_nor_sent_entries() -> None:
     cluster = silent()
     cluster.propose(write(1))
     cluster.step(L, Received(F1, Diverged(7, 0)))
@@ -366,10 +366,10 @@ def test_a_follower_beyond_the_window_leaves_live_mode_and_the_others_do_not_not
     cluster.assert_converged()
 
 
-# --- sending again ---
+# --- retransmission ---
 
 
-def test_a_lost_entry_or_range_is_sent_again_after_a_while() -> None:
+def test_a_lost_entry_or_range_is_retransmitted_after_a_timeout() -> None:
     cluster = Cluster()
     cluster.hold_appends(F5)
     fill(cluster, 3)
@@ -426,7 +426,7 @@ def test_a_slow_simulated_network_makes_the_leader_wait_longer() -> None:
     assert ranges(cluster) == [(0, 1)]
 
 
-def test_what_is_sent_again_is_one_batch_at_a_time() -> None:
+def test_retransmission_sends_one_batch_at_a_time() -> None:
     cluster = Cluster(limits=Limits(catch_up_batch=2))
     cluster.hold_appends(F5)
     fill(cluster, 5)
@@ -439,7 +439,7 @@ def test_what_is_sent_again_is_one_batch_at_a_time() -> None:
     cluster.assert_converged()
 
 
-def test_a_queue_that_was_dropped_is_made_up_from_what_is_acknowledged() -> None:
+def test_a_dropped_send_queue_is_recovered_from_the_last_acknowledgement() -> None:
     cluster = Cluster()
     cluster.hold_appends(F5)
     fill(cluster, 3)
@@ -457,12 +457,12 @@ def test_a_queue_that_was_dropped_is_made_up_from_what_is_acknowledged() -> None
 
 
 def snapshots(cluster: Cluster) -> int:
-    """How many the nodes have begun to send."""
+    """The number of snapshots that the nodes have begun to send."""
     return len([effect for _, effect in cluster.effects if isinstance(effect, SendSnapshot)])
 
 
 def needing_a_snapshot(*, links_are_fast: bool = False, wiped: bool = False) -> Cluster:
-    """F5 lacks what the leader has compacted, and the snapshot is on its way."""
+    """F5 lacks what the leader has compacted, and the snapshot is in flight."""
     cluster = Cluster(limits=Limits(retention=2, log_bytes=200))
     cluster.stop(F5)
     fill(cluster, 10, keys=2)
@@ -505,14 +505,14 @@ def test_a_lost_snapshot_is_sent_again() -> None:
     cluster.advance(900)
     assert snapshots(cluster) == 1
     cluster.advance(100, times=4)
-    assert snapshots(cluster) == 2, "the follower was heard a second later, and without it"
+    assert snapshots(cluster) == 2, "the follower responded a second later, without it"
     cluster.assert_converged()
 
 
 def test_a_snapshot_may_take_as_long_as_the_link_and_the_follower_need() -> None:
     cluster = needing_a_snapshot()
     cluster.advance(10_000, times=20)
-    cluster.hold(lambda sender, to, message: sender == F5)  # it stores, and answers nothing
+    cluster.hold(lambda sender, to, message: sender == F5)  # it is storing the snapshot and does not respond
     cluster.step(L, SnapshotLeft(F5, 12, whole=True))
     cluster.advance(10_000, times=20)
     cluster.release()
@@ -521,8 +521,8 @@ def test_a_snapshot_may_take_as_long_as_the_link_and_the_follower_need() -> None
     assert snapshots(cluster) == 1
 
 
-def test_a_follower_is_asked_nothing_while_a_snapshot_leaves_for_it() -> None:
-    """On a slow link its answer would come after the snapshot has left, and look as if the snapshot were lost."""
+def test_a_follower_gets_no_heartbeat_while_its_snapshot_is_streaming() -> None:
+    """On a slow link its response would arrive after the last chunk is sent, as if the snapshot were lost."""
     cluster = needing_a_snapshot()
     cluster.now += 5000
     assert F5 not in [to for to, _ in sent(cluster.step(L, Tick()), Heartbeat)]
@@ -540,7 +540,7 @@ def test_a_node_that_is_sent_a_snapshot_has_a_leader() -> None:
 
 
 @pytest.mark.parametrize("ended", ["broken off", "new link"])
-def test_a_snapshot_that_broke_off_begins_again(ended: str) -> None:
+def test_an_aborted_snapshot_is_restarted(ended: str) -> None:
     cluster = needing_a_snapshot()
     cluster.lose()
     cluster.links_are_fast = True
@@ -581,12 +581,12 @@ def test_what_a_link_reports_too_late_changes_nothing() -> None:
 # --- heartbeats ---
 
 
-def test_an_idle_follower_hears_the_commit_point_and_the_chain_from_time_to_time() -> None:
+def test_an_idle_follower_gets_the_commit_point_and_the_chain_periodically() -> None:
     cluster = Cluster()
     cluster.advance(300)
     fill(cluster, 1)
     cluster.now += 1
-    assert len(sent(cluster.step(L, Tick()), Heartbeat)) == 5, "a new commit point is told at the next tick"
+    assert len(sent(cluster.step(L, Tick()), Heartbeat)) == 5, "a new commit point is sent at the next tick"
     cluster.run()
     chain = cluster[L].log.chain
     assert chain == cluster[F1].log.chain != 0

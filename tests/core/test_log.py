@@ -1,4 +1,4 @@
-"""The log and its compaction, against a naive twin that keeps every entry and recomputes everything from scratch."""
+"""The log and its compaction, against a naive model that keeps every entry and recomputes everything from scratch."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ others = st.just(noop(0, 0).change) | st.builds(lambda quorum: config(0, 0, quor
 contents = st.tuples(puts | deletes | batches | others, st.sampled_from(IDS))
 
 
-class Twin:
-    """Every entry that was ever accepted and not undone; each question is answered by walking through all of them."""
+class NaiveLog:
+    """A reference model: every entry that was accepted and not undone. Each query scans all of them."""
 
     def __init__(self) -> None:
         self.entries: dict[int, Entry] = {}
@@ -49,7 +49,7 @@ class Twin:
 
 
 def alive(row: Row | None) -> tuple[int, bytes, int] | None:
-    """What is the same on all disks: a checkpoint forgets the accept epoch, which means nothing below the prefix."""
+    """The part of a row that is equal on all disks: a checkpoint drops the accept epoch, unused below the prefix."""
     return None if row is None or row.deleted else (row.version, row.value, row.encoding)
 
 
@@ -60,7 +60,7 @@ class LogModel(RuleBasedStateMachine):
     def begin(self, retention: int, log_bytes: int, size: int) -> None:
         self.limits = (retention, log_bytes, size)
         self.disk = SimulatedDisk("d.1")
-        self.twin = Twin()
+        self.naive = NaiveLog()
         self.start()
 
     def start(self) -> None:
@@ -69,36 +69,36 @@ class LogModel(RuleBasedStateMachine):
 
     def put_in(self, version: int, epoch: int, content: tuple[Change, str]) -> None:
         change, request_id = content
-        trusted = {entry.request_id for entry in self.twin.entries.values() if entry.version <= self.twin.trusted}
+        trusted = {entry.request_id for entry in self.naive.entries.values() if entry.version <= self.naive.trusted}
         if request_id in trusted:  # no leader gives a second version to an id that is decided
             request_id = ""
         entry = change.at(version, epoch, request_id)
         self.log.accept(entry)
-        self.twin.entries[version] = entry
+        self.naive.entries[version] = entry
         self.disk.commit([SaveEntries([entry])])
 
     @rule(ahead=st.integers(1, 5), epoch=st.integers(1, 4), content=contents)
     def accept(self, ahead: int, epoch: int, content: tuple[Change, str]) -> None:
-        self.put_in(self.twin.trusted + ahead, epoch, content)
+        self.put_in(self.naive.trusted + ahead, epoch, content)
 
-    @precondition(lambda self: any(v > self.twin.trusted for v in self.twin.entries))
+    @precondition(lambda self: any(v > self.naive.trusted for v in self.naive.entries))
     @rule(data=st.data())
     def drop(self, data: st.DataObject) -> None:
-        above = [v for v in self.twin.entries if v > self.twin.trusted]
+        above = [v for v in self.naive.entries if v > self.naive.trusted]
         gone = data.draw(st.lists(st.sampled_from(above), unique=True))
         self.log.drop(gone)
         self.disk.commit([SaveEntries([], gone)])
         for version in gone:
-            del self.twin.entries[version]
+            del self.naive.entries[version]
 
     @rule(content=contents, many=st.integers(1, 3))
     def settle(self, content: tuple[Change, str], many: int) -> None:
         for _ in range(many):
-            version = self.twin.trusted + 1
-            if version not in self.twin.entries:
+            version = self.naive.trusted + 1
+            if version not in self.naive.entries:
                 self.put_in(version, 1, content)
-            assert self.log.settle() == self.twin.entries[version]
-            self.twin.trusted = version
+            assert self.log.settle() == self.naive.entries[version]
+            self.naive.trusted = version
 
     @rule(times=st.integers(1, 4))
     def compact(self, times: int) -> None:
@@ -135,35 +135,35 @@ class LogModel(RuleBasedStateMachine):
         log.install(old.trusted, old.chain, slices)
         log.configuration, log.configuration_version = old.configuration, old.configuration_version
         disk.commit([SaveEntries(above), Install(old.trusted, slices)])
-        self.twin.entries = {v: e for v, e in self.twin.entries.items() if kept or v <= self.twin.trusted}
+        self.naive.entries = {v: e for v, e in self.naive.entries.items() if kept or v <= self.naive.trusted}
         self.log, self.disk = log, disk
         self.compaction = Compaction(log, *self.limits)
 
-    # --- what must hold ---
+    # --- invariants ---
 
     @invariant()
     def same_prefix(self) -> None:
-        assert self.log.trusted == self.twin.trusted
-        assert self.log.chain == self.twin.chain()
-        assert self.log.last == max([self.twin.trusted, *self.twin.entries])
-        assert self.log.above == {v: e for v, e in self.twin.entries.items() if v > self.twin.trusted}
+        assert self.log.trusted == self.naive.trusted
+        assert self.log.chain == self.naive.chain()
+        assert self.log.last == max([self.naive.trusted, *self.naive.entries])
+        assert self.log.above == {v: e for v, e in self.naive.entries.items() if v > self.naive.trusted}
 
     @invariant()
     def same_newest_rows(self) -> None:
-        trusted = {version for version in self.twin.entries if version <= self.twin.trusted}
-        above = set(self.twin.entries) - trusted
+        trusted = {version for version in self.naive.entries if version <= self.naive.trusted}
+        above = set(self.naive.entries) - trusted
         odd = {version for version in above if version % 2}
         for key in KEYS:
-            assert alive(self.log.newest(key)) == alive(self.twin.newest(key, trusted | above))
-            assert alive(self.log.newest_in(key, odd)) == alive(self.twin.newest(key, trusted | odd))
-            touched = self.twin.touching(key)
+            assert alive(self.log.newest(key)) == alive(self.naive.newest(key, trusted | above))
+            assert alive(self.log.newest_in(key, odd)) == alive(self.naive.newest(key, trusted | odd))
+            touched = self.naive.touching(key)
             assert self.log.undecided(key, odd) == any(not version % 2 for version in touched)
             assert self.log.versions_of.get(key, []) == touched
 
     @invariant()
     def same_keys_in_order(self) -> None:
-        trusted = {version for version in self.twin.entries if version <= self.twin.trusted}
-        keys = [key for key in KEYS if self.twin.newest(key, trusted)]
+        trusted = {version for version in self.naive.entries if version <= self.naive.trusted}
+        keys = [key for key in KEYS if self.naive.newest(key, trusted)]
         for prefix in ("", "a", "b", "zz"):
             for after in (None, "", "a", "b"):
                 wanted = [k for k in keys if k.startswith(prefix) and (after is None or k > after)]
@@ -171,13 +171,13 @@ class LogModel(RuleBasedStateMachine):
 
     @invariant()
     def request_ids_are_known_for_the_retention(self) -> None:
-        for entry in self.twin.entries.values():
+        for entry in self.naive.entries.values():
             known = self.log.request(entry.request_id)
-            if entry.request_id and entry.version > self.twin.trusted - self.limits[0]:
+            if entry.request_id and entry.version > self.naive.trusted - self.limits[0]:
                 assert known is not None
             if known is not None:
-                asked = self.twin.entries[known[0]]
-                assert (asked.request_id, asked.change.fingerprint()) == (entry.request_id, known[1])
+                original = self.naive.entries[known[0]]
+                assert (original.request_id, original.change.fingerprint()) == (entry.request_id, known[1])
 
     @invariant()
     def the_disk_has_every_version_above_the_floor(self) -> None:
@@ -185,11 +185,11 @@ class LogModel(RuleBasedStateMachine):
 
     @invariant()
     def same_configuration(self) -> None:
-        configs = [v for v, e in self.twin.entries.items() if e.kind == Kind.CONFIG and v <= self.twin.trusted]
+        configs = [v for v, e in self.naive.entries.items() if e.kind == Kind.CONFIG and v <= self.naive.trusted]
         assert self.log.configuration_version == max(configs, default=0)
         if configs:
             assert self.log.configuration is not None
-            assert self.twin.entries[max(configs)].value == config(0, 0, self.log.configuration.write_quorum).value
+            assert self.naive.entries[max(configs)].value == config(0, 0, self.log.configuration.write_quorum).value
 
 
 LogModel.TestCase.settings = settings(
@@ -225,7 +225,7 @@ def test_undoing_one_of_two_entries_with_a_request_id_leaves_the_other() -> None
     assert log.request("x") is None
 
 
-def test_a_stale_copy_above_does_not_hide_where_a_request_is_trusted() -> None:
+def test_a_stale_entry_above_does_not_hide_where_a_request_is_trusted() -> None:
     log = Log(member_image("d.1", put(1, 1, request_id="x"), trusted=1))
     log.accept(put(3, 1, request_id="x"))
     assert log.request("x") == log.requests["x"]
@@ -320,12 +320,12 @@ def test_no_checkpoint_is_saved_while_the_disk_is_low() -> None:
     assert only(compaction.step(), SaveSlice)
 
 
-def test_the_log_that_a_copied_state_needs_is_kept_unless_it_grows_too_large() -> None:
+def test_the_log_that_a_snapshot_needs_is_kept_unless_it_grows_too_large() -> None:
     floors = []
     for log_bytes in (500, 100):
         compaction = Compaction(log := written(10), retention=0, log_bytes=log_bytes, slice_bytes=0)
         for _ in range(20):
-            compaction.step(copied=3)
+            compaction.step(snapshot_version=3)
         floors.append(log.floor)
     assert floors == [3, 7]
 
@@ -344,7 +344,7 @@ def test_the_configuration_in_force_survives_a_restart() -> None:
 # --- checksums, order ---
 
 
-def test_copies_of_a_version_have_one_checksum_in_every_epoch_and_another_for_other_content() -> None:
+def test_replicas_of_a_version_have_one_checksum_in_every_epoch_and_another_for_other_content() -> None:
     assert put(1, 1).checksum() == put(1, 7).checksum()
     others = [put(2, 1), put(1, 1, "k2"), put(1, 1, value=b"w"), delete(1, 1), put(1, 1, request_id="x")]
     others.append(Entry(1, 1, Kind.PUT, "k", b"v", expires_ms=1))

@@ -1,4 +1,4 @@
-"""Values in entries: what was put comes out again, whether it travelled alone or in a batch."""
+"""Round trips of values in entries, alone and in a batch."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One follower as the leader sees it, against a set of versions."""
+"""`Progress`, against a model that is a set of versions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The counting rules, against counting every set of nodes."""
+"""Quorum sizes, against an enumeration of all sets of nodes."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from retinue.core.quorum import next_epoch, owner_of, promises_needed, replicas_
 
 
 @pytest.mark.parametrize(("nodes", "quorum"), [(nodes, quorum) for nodes in range(1, 8) for quorum in range(nodes)])
-def test_every_set_of_promises_meets_every_set_of_copies_and_one_promise_fewer_would_not(
+def test_every_promise_quorum_intersects_every_write_quorum_and_one_promise_fewer_would_not(
     nodes: int, quorum: int
 ) -> None:
     needed = promises_needed(nodes, quorum)
-    copies = [set(c) for c in combinations(range(nodes), replicas_needed(quorum))]
+    replicas = [set(c) for c in combinations(range(nodes), replicas_needed(quorum))]
     promises, fewer = ([set(p) for p in combinations(range(nodes), count)] for count in (needed, needed - 1))
     assert promises
-    assert all(c & p for c in copies for p in promises)
-    assert any(not c & p for c in copies for p in fewer)
+    assert all(c & p for c in replicas for p in promises)
+    assert any(not c & p for c in replicas for p in fewer)
 
 
 @given(st.integers(0, 1000), st.integers(1, 9), st.data())
@@ -32,6 +32,6 @@ def test_the_next_epoch_is_higher_than_any_seen_and_ones_own(seen: int, nodes: i
     assert epoch - seen < 2 * nodes
 
 
-def test_a_first_member_that_missed_a_promotion_asks_for_a_lower_epoch() -> None:
+def test_a_first_member_that_missed_a_promotion_requests_a_lower_epoch() -> None:
     assert next_epoch(0, 0, 6) == 1
     assert next_epoch(1, 0, 6) < min(next_epoch(1, index, 6) for index in range(1, 6))

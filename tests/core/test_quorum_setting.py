@@ -110,7 +110,7 @@ def test_the_configured_leader_applies_its_setting_when_it_returns() -> None:
     assert (nodes[L].role, in_force(nodes)) == ("leader", {2})
 
 
-def test_a_follower_drops_its_setting_when_it_hears_a_leader() -> None:
+def test_a_follower_drops_its_setting_once_it_has_a_leader() -> None:
     nodes = Cluster()
     nodes.restart(F2, quorum=5)
     nodes.advance(100, 2)

@@ -1,4 +1,4 @@
-"""When a node has caught up far enough to be offered for reads."""
+"""Readiness: when a node has caught up enough to be offered for reads."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Changing the write quorum, and which disk votes for a member."""
+"""Reconfiguration: changing the write quorum, and which disk votes for a member."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from tests.core.parts import F1, F2, F3, F4, F5, FOLLOWERS, QUORUM, L, config, m
 # --- the write quorum ---
 
 
-def test_a_higher_quorum_is_demanded_before_the_smaller_p_is_published() -> None:
+def test_a_higher_quorum_is_enforced_before_the_smaller_p_is_published() -> None:
     cluster = silent()
     cluster.propose(write(1))
     cluster.ack(QUORUM, 1)
     cluster.configure(2, 4)
     assert cluster.leading().quorum == 4
-    assert cluster[L].log.last == 1, "version 1 has too few copies for the smaller P"
+    assert cluster[L].log.last == 1, "version 1 has too few replicas for the smaller P"
     cluster.propose(write(3))
     cluster.ack(QUORUM, 2)
     assert 3 not in cluster.replies, "what is assigned meanwhile needs the larger W"
@@ -84,7 +84,7 @@ def test_one_change_at_a_time_and_none_before_the_recovery_barrier() -> None:
     cluster.assert_refused(1, Reason.RECOVERING)
 
 
-def test_a_change_that_never_got_a_version_is_given_up_at_its_deadline() -> None:
+def test_a_change_that_never_got_a_version_is_abandoned_at_its_deadline() -> None:
     cluster = silent()
     cluster.propose(write(1))
     cluster.configure(3, 5, within=50)
@@ -96,7 +96,7 @@ def test_a_change_that_never_got_a_version_is_given_up_at_its_deadline() -> None
     cluster.assert_committed(1)
 
 
-def test_a_change_with_a_version_goes_on_after_its_deadline() -> None:
+def test_a_change_with_a_version_continues_after_its_deadline() -> None:
     cluster = silent()
     cluster.configure(1, 2, within=50)
     cluster.advance(50)
@@ -105,7 +105,7 @@ def test_a_change_with_a_version_goes_on_after_its_deadline() -> None:
     assert cluster.leading().quorum == 2
 
 
-def test_a_new_leader_demands_the_quorum_of_a_change_that_it_found_until_it_is_decided() -> None:
+def test_a_new_leader_enforces_the_quorum_of_a_recovered_change_until_it_is_decided() -> None:
     cluster = Cluster()
     cluster.hold_appends(F1, F3, F4, F5)
     cluster.configure(1, 4)
@@ -159,7 +159,7 @@ def test_an_acknowledgement_that_admits_a_learner_counts_once() -> None:
     promises = [sent for sent in cluster.held if isinstance(sent[2], Promise)]
     cluster.lose()
     cluster.hold_appends(F4)
-    cluster.under_way.extend(promises)
+    cluster.in_flight.extend(promises)
     cluster.run()
     assert cluster.leading().progress[F5].voter
     assert 2 not in cluster.replies, "follower4 does not have it"
@@ -210,7 +210,7 @@ def test_where_every_follower_is_needed_one_in_quarantine_still_does_not_count()
     assert cluster[L].log.last == 1, "and it is not admitted"
 
 
-def test_an_old_disk_under_a_name_that_was_born_with_another_is_only_a_learner() -> None:
+def test_a_disk_that_is_not_the_first_node_id_of_its_name_is_only_a_learner() -> None:
     cluster = Cluster()
     cluster.stop(F5)
     cluster.disks[F5].hard = member_image("follower5.0").hard
@@ -235,7 +235,7 @@ def test_only_learners_that_agree_are_admitted() -> None:
 
 
 def forget_what_is_trusted(cluster: Cluster, *forgetful: str) -> None:
-    """The trusted prefix is saved now and then: a node may crash before that."""
+    """The trusted prefix is saved periodically, so a node may crash before that."""
     for name in forgetful:
         disk, is_bootstrapping = cluster.disks[name], Configuration(cluster.write_quorum)
         disk.hard = msgspec.structs.replace(disk.hard, trusted=0, chain=0, configuration=is_bootstrapping)
@@ -314,7 +314,7 @@ def test_what_a_follower_trusts_beyond_the_leader_is_committed() -> None:
 
 
 def test_a_follower_that_trusts_something_else_goes_into_quarantine() -> None:
-    cluster = Cluster(founded=False)
+    cluster = Cluster(bootstrapped=False)
     other = put(1, 1, value=b"other")
     for name, disk in cluster.disks.items():
         hard = member_image(disk.hard.node_id, bootstrapped=name == L).hard
@@ -361,8 +361,8 @@ def test_neither_disk_counts_while_an_entry_that_replaces_one_by_the_other_is_un
 
 
 @pytest.mark.parametrize("other_change", [False, True])
-def test_an_admitted_follower_that_has_not_heard_of_it_counts_without_a_second_entry(other_change: bool) -> None:
-    """A write needs four of five. Another change on its way may need this follower, and must not block it."""
+def test_a_follower_unaware_of_its_admission_counts_without_a_second_entry(other_change: bool) -> None:
+    """A write needs four of five. Another change in flight may need this follower, and must not block it."""
     cluster = Cluster(write_quorum=4)
     cluster.propose(write(1))
     cluster.hold(lambda _, to, m: to == F3 and isinstance(m, Heartbeat))
@@ -396,17 +396,17 @@ def test_an_admitted_follower_that_has_not_heard_of_it_counts_without_a_second_e
 def test_a_learner_that_counted_counts_no_more_when_not_every_follower_is_needed(
     write_quorum: int, wanted: int
 ) -> None:
-    """A write needs every follower until the quorum is lowered, or until a raise is given up after two seconds."""
+    """A write needs every follower until the quorum is lowered, or until a raise is abandoned after two seconds."""
     cluster = Cluster(write_quorum=write_quorum)
     cluster.propose(write(1))
     cluster.advance(2000, times=3)
-    unasked = {F5}
+    unsealed = {F5}
     cluster.hold(lambda sender, _, m: sender == F4 and isinstance(m, Ack))
-    cluster.hold(lambda _, to, m: to in unasked and isinstance(m, Seal))
+    cluster.hold(lambda _, to, m: to in unsealed and isinstance(m, Seal))
     cluster.replace(F5)
     cluster.configure(2, wanted, within=2000)
     cluster.propose(write(3))
-    unasked.clear()
+    unsealed.clear()
     cluster.advance(1000)
     leadership, last = cluster.leading(), cluster[L].log.last
     assert {name for name, _ in leadership.pending.versions[last].acked} == {F1, F2, F3, F5}
@@ -455,7 +455,7 @@ def test_a_disk_is_not_admitted_when_an_undecided_entry_replaces_it_again() -> N
 # --- disks that have lost commits ---
 
 
-def test_a_leader_whose_disk_has_lost_commits_follows_until_it_has_copied_them() -> None:
+def test_a_leader_whose_disk_has_lost_commits_follows_until_it_has_replicated_them() -> None:
     cluster = Cluster()
     cluster.propose(write(1))
     disk = cluster.disks[L]
@@ -473,7 +473,7 @@ def test_a_leader_whose_disk_has_lost_commits_follows_until_it_has_copied_them()
     assert (cluster[L].may_vote, cluster[L].lost_commits) == (True, False)
 
 
-def test_a_node_without_followers_leads_again_once_a_person_accepts_the_loss() -> None:
+def test_a_node_without_followers_leads_again_once_an_operator_accepts_the_loss() -> None:
     cluster = Cluster(followers=0, write_quorum=0)
     cluster.propose(write(1))
     cluster.stop(L)
@@ -488,8 +488,8 @@ def test_a_node_without_followers_leads_again_once_a_person_accepts_the_loss() -
     assert cluster[L].serving
 
 
-def test_a_disk_that_has_lost_everything_founds_no_cluster() -> None:
-    cluster = Cluster(followers=0, write_quorum=0, founded=False)
+def test_a_disk_that_has_lost_everything_bootstraps_no_cluster() -> None:
+    cluster = Cluster(followers=0, write_quorum=0, bootstrapped=False)
     cluster.disks[L].hard = HardState("leader.1").after_lost_commits("leader.2")
     cluster.start(L, lead=True)
     assert cluster[L].role == "follower"
@@ -524,9 +524,9 @@ def assert_works(cluster: Cluster, leader: str, call_id: int = 50) -> None:
     assert all(node.may_vote for node in cluster.nodes.values())
 
 
-def test_too_many_new_disks_never_get_a_vote_unless_a_person_accepts_the_loss() -> None:
+def test_too_many_new_disks_never_get_a_vote_unless_an_operator_accepts_the_loss() -> None:
     cluster = replaced(F3, F4, F5)
-    assert [cluster[name].log.trusted for name in (F3, F4, F5)] == [1, 1, 1], "they have copied everything"
+    assert [cluster[name].log.trusted for name in (F3, F4, F5)] == [1, 1, 1], "they have replicated everything"
     cluster.propose(write(2))
     cluster.assert_refused(2, Reason.NO_QUORUM)
     assert cluster.result(2).reach == Reach(able=(F1, F2), missing=(), learners=(F3, F4, F5))
@@ -597,17 +597,17 @@ def test_a_node_without_a_vote_may_lead_only_if_no_voter_is_left() -> None:
     assert_works(cluster, F3)
 
 
-def to_witnesses(_: str, to: str, message: Message | LinkUp) -> bool:
+def to_surviving_voters(_: str, to: str, message: Message | LinkUp) -> bool:
     return isinstance(message, Append) and to in (F1, F2)
 
 
 @pytest.mark.parametrize("known_to", ["the leader", "the new disks", "all but the commit"])
-def test_a_leader_that_crashes_on_the_way_goes_on_when_it_is_back(known_to: str) -> None:
+def test_a_leader_that_crashes_midway_continues_after_its_restart(known_to: str) -> None:
     cluster = replaced(F3, F4, F5)
     if known_to == "the leader":
         cluster.hold(lambda _, __, message: isinstance(message, Append))
     elif known_to == "the new disks":
-        cluster.hold(to_witnesses)
+        cluster.hold(to_surviving_voters)
     else:
         cluster.hold(lambda sender, _, message: sender != L and not isinstance(message, LinkUp))
     accept_loss(cluster, L)
@@ -622,7 +622,7 @@ def test_a_leader_that_crashes_on_the_way_goes_on_when_it_is_back(known_to: str)
 
 
 def test_a_request_that_accepts_a_loss_replaces_a_promotion_that_stalls() -> None:
-    """The leader died right after a write, with two followers: F1 leads, and cannot show the last write."""
+    """The leader died right after a write, with two followers: F1 leads, and cannot return the last write."""
     cluster = Cluster()
     cluster.hold(lambda _, __, message: isinstance(message, Heartbeat))
     cluster.propose(write(1, value=b"old"))
@@ -641,7 +641,7 @@ def test_a_request_that_accepts_a_loss_replaces_a_promotion_that_stalls() -> Non
 
 
 def test_a_node_that_forgot_its_epochs_leads_in_none_of_them_again() -> None:
-    """Else the nodes that followed it then would take its new entries and their old ones for the same."""
+    """Otherwise its former followers would mistake its new entries for their old ones."""
     cluster = Cluster()
     disk = cluster.disks[L]
     before = disk.hard
@@ -659,7 +659,7 @@ def test_a_node_that_forgot_its_epochs_leads_in_none_of_them_again() -> None:
 
 
 def test_an_accepted_loss_ends_a_change_under_which_new_disks_counted() -> None:
-    """Where all followers must acknowledge, those without a vote count; the change to that is given up here."""
+    """If all followers must acknowledge, those without a vote count; the change to that is abandoned here."""
     cluster = silent()
     cluster.propose(write(1, value=b"old"))
     cluster.configure(2, 5)

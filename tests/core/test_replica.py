@@ -1,4 +1,4 @@
-"""What binds a node in every role: what it saves, what a read may return, how it is told who it is."""
+"""`Replica` in every role: what it saves, what a read may return, and how it learns its identity."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def test_a_trusted_prefix_that_grew_is_saved_after_a_while() -> None:
 
 
 def test_a_hard_state_that_was_saved_does_not_change_afterwards() -> None:
-    cluster = Cluster(founded=False)
+    cluster = Cluster(bootstrapped=False)
     cluster.start(L, lead=True)
     cluster.start(F1, F2)
     cluster.run()
@@ -118,7 +118,7 @@ def test_roles() -> None:
     assert outcome(effects) == (Outcome.NOT_WRITTEN, Reason.NOT_LEADER)
 
 
-# --- reads that are answered at once ---
+# --- reads that never wait ---
 
 
 def test_a_follower_shows_the_newest_row_and_knows_its_trusted_prefix_to_be_committed() -> None:
@@ -130,7 +130,7 @@ def test_a_follower_shows_the_newest_row_and_knows_its_trusted_prefix_to_be_comm
     assert [(key, row.value) for key, row in node.all_rows()] == [("b", b"new"), ("c", b"v")]
 
 
-def test_all_rows_are_those_of_one_moment() -> None:
+def test_all_rows_is_a_point_in_time_view() -> None:
     cluster = Cluster()
     cluster.propose(write(1, "a"), write(2, "b"), write(3, "c"))
     cluster.propose(write(4, "a", kind=Kind.DELETE))
@@ -217,7 +217,7 @@ def test_a_session_read_waits_until_its_version_is_here_or_its_deadline_has_come
     assert found(cluster, 2) == (1, b"1")
 
 
-def test_a_session_read_on_the_leader_does_not_go_back_while_versions_commit_in_another_order() -> None:
+def test_session_reads_on_the_leader_are_monotonic_while_versions_commit_out_of_order() -> None:
     cluster = silent()
     cluster.propose(write(1, "i"), write(2, "j"), *(write(version, value=b"%d" % version) for version in (3, 4, 5)))
     seen = []
@@ -229,8 +229,8 @@ def test_a_session_read_on_the_leader_does_not_go_back_while_versions_commit_in_
     assert cluster.read(11).session == (1, 5)
 
 
-def test_a_session_goes_on_with_what_it_has_read_on_another_node() -> None:
-    """F1 has not heard yet that the newest versions are committed, nor F2 that there are any."""
+def test_a_session_continues_on_another_node_from_what_it_has_read() -> None:
+    """F1 does not know yet that the newest versions are committed, nor F2 that they exist."""
     cluster = Cluster()
     cluster.propose(write(1, value=b"1"))
     cluster.hold_appends(F2)
@@ -259,7 +259,7 @@ def test_a_client_that_has_found_a_key_deleted_does_not_see_its_value_again() ->
     assert value(cluster.read(3).row) is None
 
 
-def test_a_node_in_quarantine_answers_no_session_and_calls_nothing_committed() -> None:
+def test_a_quarantined_node_serves_no_session_read_and_reports_nothing_as_committed() -> None:
     node = replica(F1, member_image("f1.1", put(1, 1), trusted=1, quarantined=True))
     assert replies(node.step(session(1, 1), 0.0)) == {}
     assert node.read_now("k", local=True) == ReadResult(Reason.OK, Row(1, 1, b"v"))

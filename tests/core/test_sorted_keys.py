@@ -1,4 +1,4 @@
-"""The order of keys against sorting all of them, whatever comes and goes in between."""
+"""The key indexes, against sorting all keys, under arbitrary inserts and deletes."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def scanned(order: SortedKeys, place: int, count: int) -> tuple[int, list[str]]:
 def test_a_scan_finds_what_is_there_from_its_beginning_to_its_end(
     pages: list[tuple[int, int, int]],
 ) -> None:
-    """Whatever comes and goes between its pages, also when the order is built anew."""
+    """This holds whatever is inserted or deleted between its pages, and when the index is rebuilt."""
     table = {f"stays:{number}": 0 for number in range(50)}
     order = SortedKeys(table)
     found, place = set[str](), 0
@@ -99,7 +99,7 @@ def test_a_scan_finds_what_is_there_from_its_beginning_to_its_end(
     assert sorted(order.scattered().page(0, 1 << 30)[1]) == sorted(table)
 
 
-def test_a_scan_goes_on_while_the_order_is_built_anew() -> None:
+def test_a_scan_continues_while_the_index_is_rebuilt() -> None:
     table = {"first": 0}
     order = SortedKeys(table)
     order.scattered()

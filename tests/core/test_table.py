@@ -1,4 +1,4 @@
-"""The table shows the same rows in whichever form it keeps them."""
+"""The table returns the same rows in either internal representation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""From the first link to leadership: who must answer, what is fetched, how it is merged, what a new leader shows."""
+"""Take-over: which nodes must promise, fetching, merging, the recovery barrier, and bootstrap."""
 
 from __future__ import annotations
 
@@ -43,10 +43,10 @@ from tests.core.parts import (
     RESUMED,
     Candidate,
     L,
-    answer,
     append,
     blank_image,
     config,
+    make_promise,
     member_image,
     noop,
     only,
@@ -63,7 +63,7 @@ from tests.core.parts import (
 # --- linking and sealing ---
 
 
-def test_a_node_changes_nothing_before_enough_nodes_can_be_asked() -> None:
+def test_a_node_changes_nothing_before_enough_nodes_are_reachable() -> None:
     node = Candidate(F2, member_image("follower2.1"))
     assert [type(effect) for effect in node.promote()] == [OpenLinks]
     assert node.link(F1) == []
@@ -72,7 +72,7 @@ def test_a_node_changes_nothing_before_enough_nodes_can_be_asked() -> None:
     assert only(effects, SaveState)[0].hard.promised == EPOCH
     seal = Seal(EPOCH, "c", "", True, 3, mode="promote")
     assert sent(effects, Seal) == [(F1, seal), (F3, seal)]
-    assert receivers(node.link(F5), Seal) == [F5], "a node that can be reached later is asked too"
+    assert receivers(node.link(F5), Seal) == [F5], "a node that becomes reachable later is sealed too"
 
 
 def test_the_epoch_is_higher_than_any_that_a_linked_node_has_promised() -> None:
@@ -81,9 +81,9 @@ def test_the_epoch_is_higher_than_any_that_a_linked_node_has_promised() -> None:
     assert node.node.promised == 21
 
 
-def test_nodes_that_have_not_answered_are_asked_again() -> None:
+def test_seals_are_resent_to_nodes_that_have_not_responded() -> None:
     node = promoted(F1, F3)
-    node.answer(F1)
+    node.promise_from(F1)
     assert receivers(node.tick(499), Seal) == []
     assert receivers(node.tick(500), Seal) == [F3]
     node.step(LinkDown(F3))
@@ -94,7 +94,7 @@ REPLACES_F3 = {F3: "follower3.2"}
 
 
 @pytest.mark.parametrize(
-    ("told", "last", "write_quorum", "wanted_quorum"),
+    ("earlier", "last", "write_quorum", "wanted_quorum"),
     [
         pytest.param([[F1], [F1]], [F3], 3, 3, id="P nodes must promise, the candidate included, and each counts once"),
         pytest.param([[F1, False], [F3]], [F4], 3, 3, id="learners and nodes in quarantine do not count"),
@@ -131,21 +131,21 @@ REPLACES_F3 = {F3: "follower3.2"}
         ),
     ],
 )
-def test_whose_answers_count(
-    told: list[list[object]], last: list[object], write_quorum: int, wanted_quorum: int
+def test_which_promises_count(
+    earlier: list[list[object]], last: list[object], write_quorum: int, wanted_quorum: int
 ) -> None:
-    """The node is still a candidate after the answers `told`, and leads after the last one."""
+    """The node is still a candidate after the promises `earlier`, and leads after the last one."""
     node = promoted(F1, F3, F4, image=member_image("follower2.1", write_quorum=write_quorum))
 
-    def hear(peer: object, *what: object) -> None:
+    def receive(peer: object, *what: object) -> None:
         entries = [each for each in what if isinstance(each, Entry)]
         epochs = next((each for each in what if isinstance(each, dict)), None)
-        node.answer(str(peer), *entries, epochs=epochs, voter=False not in what)
+        node.promise_from(str(peer), *entries, epochs=epochs, voter=False not in what)
 
-    for each in told:
-        hear(*each)
+    for each in earlier:
+        receive(*each)
     assert node.role == "candidate"
-    hear(*last)
+    receive(*last)
     assert node.role == "leader"
     assert node.node.leadership is not None
     assert node.node.leadership.quorum == wanted_quorum
@@ -154,23 +154,23 @@ def test_whose_answers_count(
 def test_the_configuration_at_the_highest_trusted_prefix_counts_unless_its_node_is_in_quarantine() -> None:
     for voter, base, stage in ((True, 4, Stage.FETCHING), (False, 0, Stage.SEALING)):
         node = promoted(F1, F3)
-        node.answer(F1, config(10, 1, 5), trusted=4, configuration=Configuration(5), voter=voter)
+        node.promise_from(F1, config(10, 1, 5), trusted=4, configuration=Configuration(5), voter=voter)
         assert node.node.takeover is not None
         assert (node.node.takeover.base, node.node.takeover.stage) == (base, stage), "with k = 5 one promise is enough"
 
 
 def test_a_disk_that_was_replaced_does_not_lead() -> None:
     node, known = promoted(F1, F3, F4), Configuration(3, {F2: "follower2.2"})
-    node.answer(F1, trusted=4, configuration=known)
-    node.answer(F3, trusted=4, configuration=known)
-    effects = node.answer(F4, trusted=4, configuration=known)
+    node.promise_from(F1, trusted=4, configuration=known)
+    node.promise_from(F3, trusted=4, configuration=known)
+    effects = node.promise_from(F4, trusted=4, configuration=known)
     assert outcome(effects) == (Outcome.NOT_WRITTEN, Reason.NOT_VOTER)
     assert node.role == "follower"
     assert only(effects, CloseLinks)
     node = promoted(F1)
-    node.hear(L, append(config(1, 1, 3, {F2: "follower2.2"}), commit=1))
+    node.receive(L, append(config(1, 1, 3, {F2: "follower2.2"}), commit=1))
     node.link(F3, F4)
-    assert outcome(node.tick(1000)) == (Outcome.NOT_WRITTEN, Reason.NOT_VOTER), "it heard of it while it waited"
+    assert outcome(node.tick(1000)) == (Outcome.NOT_WRITTEN, Reason.NOT_VOTER), "it learned of it while it waited"
     assert node.node.promised == 1, "no node was sealed"
 
 
@@ -183,21 +183,21 @@ def test_a_learner_and_a_node_in_quarantine_cannot_be_promoted(image: Image) -> 
 
 def test_only_a_higher_promise_in_the_same_cluster_ends_the_take_over() -> None:
     node = promoted()
-    node.hear(F1, Rejected(3, 8))  # late, for an earlier epoch
+    node.receive(F1, Rejected(3, 8))  # late, for an earlier epoch
     node.link(F1, F3, promised=8)
-    node.hear(F1, Rejected(3, 8))
-    node.hear(F4, Rejected(EPOCH, 99, foreign=True))
-    node.hear(F1, answer(epoch=3, node_id="follower1.1"))
+    node.receive(F1, Rejected(3, 8))
+    node.receive(F4, Rejected(EPOCH, 99, foreign=True))
+    node.receive(F1, make_promise(epoch=3, node_id="follower1.1"))
     assert node.role == "candidate"
-    effects = node.hear(F1, Rejected(15, 20))
+    effects = node.receive(F1, Rejected(15, 20))
     assert node.role == "follower"
     assert outcome(effects) == (Outcome.NOT_WRITTEN, Reason.LEADERSHIP_LOST)
 
 
 def test_messages_for_candidates_and_leaders_mean_nothing_to_a_follower() -> None:
     node = Candidate(F2, member_image("follower2.1"))
-    for message in (answer(), Rejected(1, 9), Fetched(1, 0, []), Diverged(1, 0)):
-        assert node.hear(F1, message) == []
+    for message in (make_promise(), Rejected(1, 9), Fetched(1, 0, []), Diverged(1, 0)):
+        assert node.receive(F1, message) == []
     assert node.link(F1) == []
     assert node.step(LinkDown(F1)) == []
 
@@ -214,43 +214,43 @@ def test_a_promotion_that_reaches_too_few_nodes_changes_nothing() -> None:
     assert only(effects, CloseLinks)
 
 
-def test_a_promotion_that_has_sealed_nodes_goes_on_after_its_deadline() -> None:
+def test_a_promotion_that_has_sealed_nodes_continues_after_its_deadline() -> None:
     node = promoted(F1, F3, deadline=1000)
-    node.answer(F1)
+    node.promise_from(F1)
     assert outcome(node.tick(1000)) == (Outcome.UNKNOWN, Reason.TIMEOUT)
     assert node.role == "candidate"
     assert replies(node.tick(2000)) == {}
-    assert replies(node.answer(F3)) == {}, "no answer is given twice"
+    assert replies(node.promise_from(F3)) == {}, "no result is returned twice"
     assert node.role == "leader"
 
 
-def test_a_loss_is_accepted_only_at_the_deadline_and_after_asking_all_that_can_be_reached() -> None:
+def test_a_loss_is_accepted_only_at_the_deadline_and_after_sealing_all_reachable_nodes() -> None:
     node = promoted(F1, image=member_image("follower2.1", put(1, 1)), accept_loss=True, deadline=1000)
     assert node.node.promised == 1
     assert receivers(node.tick(1000), Seal) == [F1]
-    node.answer(F1, put(2, 1))
+    node.promise_from(F1, put(2, 1))
     assert node.role == "candidate"
     node.tick(1500)
     assert node.role == "leader"
     assert node.node.log.above == {1: put(1, EPOCH), 2: put(2, EPOCH)}
-    assert not node.node.serving, "a loss of promises is accepted, not a loss of copies"
+    assert not node.node.serving, "a loss of promises is accepted, not a loss of replicas"
 
 
 def test_a_loss_that_need_not_be_accepted_is_not() -> None:
     node = promoted(F1, F3, accept_loss=True, deadline=1000)
-    node.answer(F1)
-    node.answer(F3)
+    node.promise_from(F1)
+    node.promise_from(F3)
     assert node.role == "leader"
     node.link(F4)
     assert outcome(node.tick(50)) == (Outcome.COMMITTED, Reason.OK), "enough followers for a write"
-    assert node.node.log.last == 0, "no disk was given up"
+    assert node.node.log.last == 0, "no disk was declared lost"
 
 
 def test_a_promotion_waits_no_longer_than_its_deadline_for_the_recovery_barrier() -> None:
     node = promoted(F1, F3, image=member_image("follower2.1", put(1, 1)), deadline=1000)
     assert outcome(node.promote()) == (Outcome.NOT_WRITTEN, Reason.BUSY), "one promotion at a time"
-    node.answer(F1)
-    node.answer(F3)
+    node.promise_from(F1)
+    node.promise_from(F3)
     assert (node.role, node.node.serving) == ("leader", False)
     assert outcome(node.promote()) == (Outcome.NOT_WRITTEN, Reason.BUSY)
     assert replies(node.tick(999)) == {}
@@ -264,11 +264,11 @@ def test_a_serving_leader_is_promoted_at_once() -> None:
     assert cluster.result(7) == Result(Outcome.COMMITTED, Reason.OK, 0, 1, 6)
 
 
-# --- a promise in parts ---
+# --- a promise in chunks ---
 
 
 def test_no_promise_outgrows_a_frame_however_much_is_undecided() -> None:
-    """A link that is sent a larger frame is closed, and would be each time that the promise is asked for."""
+    """A link that is sent a larger frame is closed, and would be closed again on every request for the promise."""
     cluster = Cluster(limits=Limits(max_pending_bytes=1 << 30))
     cluster.hold(lambda _, to, message: to == L and isinstance(message, Ack))
     mib = b"v" * (1 << 20)
@@ -284,37 +284,37 @@ def test_no_promise_outgrows_a_frame_however_much_is_undecided() -> None:
 
 
 def with_a_tail(*entries: Entry) -> tuple[Candidate, Promise]:
-    """A candidate that has the first part of F1's promise, and that part."""
+    """A candidate that has the first chunk of F1's promise, and that chunk."""
     node = promoted(F1, F3)
-    first = msgspec.structs.replace(answer(*entries, node_id="follower1.1"), more=True)
-    assert [seal.after for _, seal in sent(node.hear(F1, first), Seal)] == [len(entries)]
+    first = msgspec.structs.replace(make_promise(*entries, node_id="follower1.1"), more=True)
+    assert [seal.after for _, seal in sent(node.receive(F1, first), Seal)] == [len(entries)]
     return node, first
 
 
-def test_a_promise_counts_once_all_its_parts_are_here() -> None:
+def test_a_promise_counts_once_all_its_chunks_have_arrived() -> None:
     node, first = with_a_tail(put(1, 1), put(2, 1))
-    node.answer(F3)
-    assert node.hear(F1, first) == [], "it came twice"
+    node.promise_from(F3)
+    assert node.receive(F1, first) == [], "it came twice"
     assert node.role == "candidate"
-    assert node.hear(F1, msgspec.structs.replace(first, entries=[put(9, 1)], after=2, node_id="follower1.9")) == []
-    node.hear(F1, msgspec.structs.replace(first, entries=[put(3, 1)], after=2, more=False))
+    assert node.receive(F1, msgspec.structs.replace(first, entries=[put(9, 1)], after=2, node_id="follower1.9")) == []
+    node.receive(F1, msgspec.structs.replace(first, entries=[put(3, 1)], after=2, more=False))
     assert node.role == "leader"
     assert node.node.log.last == 3
 
 
-def test_a_part_that_does_not_come_is_asked_for_again_and_of_another_disk_everything() -> None:
+def test_a_missing_chunk_is_requested_again_and_a_new_disk_starts_from_the_first() -> None:
     node, first = with_a_tail(put(1, 1), put(2, 1))
     assert [(to, seal.after) for to, seal in sent(node.tick(500), Seal)] == [(F1, 2), (F3, 0)]
     node.step(LinkDown(F1))
     assert [seal.after for _, seal in sent(node.link(F1), Seal)] == [2]
     node.step(LinkDown(F1))
-    assert [seal.after for _, seal in sent(node.link(F1, life=2), Seal)] == [0]
+    assert [seal.after for _, seal in sent(node.link(F1, incarnation=2), Seal)] == [0]
     node, first = with_a_tail(put(1, 1), put(2, 1))
     node.step(LinkDown(F1))
-    assert node.hear(F1, msgspec.structs.replace(first, entries=[put(3, 1)], after=2)) == [], "it is out of reach"
+    assert node.receive(F1, msgspec.structs.replace(first, entries=[put(3, 1)], after=2)) == [], "it is out of reach"
 
 
-def test_a_part_without_entries_does_not_stop_the_candidate() -> None:
+def test_a_chunk_without_entries_does_not_stop_the_candidate() -> None:
     with_a_tail()
 
 
@@ -322,35 +322,35 @@ def test_a_part_without_entries_does_not_stop_the_candidate() -> None:
 
 
 def fetching() -> tuple[Candidate, list[Effect]]:
-    """A candidate that trusts 2 versions and is told that others trust 4."""
+    """A candidate that trusts 2 versions and has learned that others trust 4."""
     rows = [put(1, 1), put(2, 1), put(3, 1, value=b"unsure")]
     node = promoted(F1, F3, F4, image=member_image("follower2.1", *rows, trusted=2, epochs={1: 1}))
-    node.answer(F1, trusted=4)
-    return node, node.answer(F3, trusted=4)
+    node.promise_from(F1, trusted=4)
+    return node, node.promise_from(F3, trusted=4)
 
 
 def test_what_is_missing_up_to_the_base_is_fetched_from_a_node_that_trusts_it() -> None:
     node, effects = fetching()
     assert sent(effects, Fetch) == [(F1, Fetch(EPOCH, 2))]
-    effects = node.hear(F1, Fetched(EPOCH, 2, [put(3, 1)]))
+    effects = node.receive(F1, Fetched(EPOCH, 2, [put(3, 1)]))
     assert only(effects, SaveEntries) == [SaveEntries([put(3, 1)])]
     assert only(effects, SaveState)[-1].hard.trusted == 3
     assert sent(effects, Fetch) == [(F1, Fetch(EPOCH, 3))]
-    node.answer(F4, put(9, 1), trusted=8)  # a late promise changes nothing any more
-    node.hear(F1, Fetched(EPOCH, 3, [put(4, 1), put(5, 1)]))
+    node.promise_from(F4, put(9, 1), trusted=8)  # a late promise changes nothing any more
+    node.receive(F1, Fetched(EPOCH, 3, [put(4, 1), put(5, 1)]))
     assert node.role == "leader"
     assert (node.node.log.trusted, node.node.log.last) == (4, 4), "only what is trusted up to the base is adopted"
 
 
-def test_an_answer_that_brings_nothing_new_is_not_followed_by_another_question() -> None:
+def test_a_fetch_response_with_nothing_new_triggers_no_further_fetch() -> None:
     node, _ = fetching()
     for late in (Fetched(EPOCH, 2, []), Fetched(EPOCH, 1, [put(2, 1)]), Fetched(3, 2, [put(3, 1)])):
-        assert node.hear(F1, late) == []
-    assert node.hear(F1, Fetched(EPOCH, 3, [put(4, 1)])) == []
+        assert node.receive(F1, late) == []
+    assert node.receive(F1, Fetched(EPOCH, 3, [put(4, 1)])) == []
     assert node.node.log.trusted == 2
 
 
-def test_a_node_that_does_not_send_what_it_has_is_passed_over() -> None:
+def test_a_donor_that_does_not_send_is_skipped() -> None:
     node, _ = fetching()
     assert sent(node.tick(499), Fetch) == []
     assert sent(node.tick(500), Fetch) == [(F3, Fetch(EPOCH, 2))]
@@ -359,41 +359,41 @@ def test_a_node_that_does_not_send_what_it_has_is_passed_over() -> None:
     assert sent(node.tick(1500), Fetch) == [(F1, Fetch(EPOCH, 2))]
     node.link(F3)
     assert sent(node.tick(2000), Fetch) == [(F3, Fetch(EPOCH, 2))]
-    node.hear(F1, Fetched(EPOCH, 2, [put(3, 1), put(4, 1)]))
-    assert node.role == "leader", "a late answer counts too"
+    node.receive(F1, Fetched(EPOCH, 2, [put(3, 1), put(4, 1)]))
+    assert node.role == "leader", "a late response counts too"
 
 
-def test_when_no_node_that_has_it_can_be_asked_other_answers_will_do() -> None:
+def test_when_no_holder_is_reachable_other_promises_will_do() -> None:
     node, _ = fetching()
-    node.hear(F1, Fetched(EPOCH, 2, [put(3, 1)]))
+    node.receive(F1, Fetched(EPOCH, 2, [put(3, 1)]))
     node.step(LinkDown(F1))
     node.step(LinkDown(F3))
     effects = node.tick(500)
     assert sent(effects, Fetch) == []
     assert receivers(effects, Seal) == [F4]
-    node.answer(F4, trusted=1)
-    assert node.role == "candidate", "two of three answers"
+    node.promise_from(F4, trusted=1)
+    assert node.role == "candidate", "two of three promises"
     node.link(F5)
-    node.answer(F5, trusted=2)
+    node.promise_from(F5, trusted=2)
     assert node.role == "leader"
     assert node.node.log.trusted == 3, "what it has fetched before counts"
 
 
-def test_a_node_that_has_it_and_comes_back_answers_again() -> None:
+def test_a_holder_that_comes_back_promises_again() -> None:
     node, _ = fetching()
     node.step(LinkDown(F1))
     node.step(LinkDown(F3))
     node.tick(500)
     assert receivers(node.link(F3), Seal) == [F3]
-    node.answer(F3, trusted=4)
-    assert sent(node.answer(F4, trusted=1), Fetch) == [(F3, Fetch(EPOCH, 2))]
+    node.promise_from(F3, trusted=4)
+    assert sent(node.promise_from(F4, trusted=1), Fetch) == [(F3, Fetch(EPOCH, 2))]
 
 
 def test_a_loss_that_is_accepted_is_accepted_again_without_nodes_that_have_gone() -> None:
     image = member_image("follower2.1", put(1, 1), trusted=1)
     node = promoted(F1, image=image, accept_loss=True, deadline=100)
     node.tick(100)
-    node.answer(F1, trusted=4)
+    node.promise_from(F1, trusted=4)
     assert sent(node.tick(600), Fetch) == [(F1, Fetch(EPOCH, 1))]
     node.step(LinkDown(F1))
     node.tick(700)
@@ -405,22 +405,22 @@ def test_a_loss_that_is_accepted_is_accepted_again_without_nodes_that_have_gone(
 def test_no_loss_is_accepted_before_its_deadline() -> None:
     image = member_image("follower2.1", put(1, 1), trusted=1)
     node = promoted(F1, F3, image=image, accept_loss=True, deadline=30_000)
-    node.answer(F3, trusted=1)
-    node.answer(F1, trusted=4)
+    node.promise_from(F3, trusted=1)
+    node.promise_from(F1, trusted=4)
     node.step(LinkDown(F1))
     for at in (100, 600, 1200, 29_000):
         node.tick(at)
         assert node.role == "candidate"
     node.link(F1)
-    node.answer(F1, trusted=4)
-    node.hear(F1, Fetched(EPOCH, 1, [put(2, 1), put(3, 1), put(4, 1)]))
+    node.promise_from(F1, trusted=4)
+    node.receive(F1, Fetched(EPOCH, 1, [put(2, 1), put(3, 1), put(4, 1)]))
     assert node.role == "leader"
 
 
 def test_a_snapshot_may_take_longer_than_a_range_but_not_without_its_sender() -> None:
     node = promoted(F1, F3, image=member_image("follower2.1", put(1, 1), put(2, 1), trusted=2))
-    node.answer(F1, trusted=4, floor=3)
-    assert sent(node.answer(F3, trusted=4, floor=3), Fetch) == [(F1, Fetch(EPOCH, 2))]
+    node.promise_from(F1, trusted=4, floor=3)
+    assert sent(node.promise_from(F3, trusted=4, floor=3), Fetch) == [(F1, Fetch(EPOCH, 2))]
     for at in range(4000, 100_000, 4000):
         assert sent(node.tick(at), Fetch) == []
         node.step(SnapshotArriving(F1))
@@ -429,51 +429,51 @@ def test_a_snapshot_may_take_longer_than_a_range_but_not_without_its_sender() ->
     node.link(F1)
     node.step(SnapshotArriving(F1))
     assert sent(node.tick(105_000), Fetch) == []
-    assert sent(node.tick(105_050), Fetch) == [(F1, Fetch(EPOCH, 2))], "no part of it has come for five seconds"
+    assert sent(node.tick(105_050), Fetch) == [(F1, Fetch(EPOCH, 2))], "no chunk has arrived for five seconds"
 
 
-def test_what_a_lost_link_was_bringing_is_asked_for_again_at_once_unless_the_disk_is_another() -> None:
+def test_a_fetch_over_a_lost_link_is_repeated_at_once_unless_the_disk_has_changed() -> None:
     node, _ = fetching()
     node.step(LinkDown(F1))
     assert sent(node.link(F1), Fetch) == [(F1, Fetch(EPOCH, 2))]
     node.step(LinkDown(F3))
     assert sent(node.link(F3), Fetch) == []
     node.step(LinkDown(F1))
-    assert sent(node.link(F1, life=2), Fetch) == []
-    for sender in (F1, F4):  # neither has answered that it trusts this
-        assert node.hear(sender, Fetched(EPOCH, 2, [put(3, 1)])) == []
+    assert sent(node.link(F1, incarnation=2), Fetch) == []
+    for sender in (F1, F4):  # neither has reported that it trusts this
+        assert node.receive(sender, Fetched(EPOCH, 2, [put(3, 1)])) == []
     for at in (500, 1000):
         assert sent(node.tick(at), Fetch) == [(F3, Fetch(EPOCH, 2))]
 
 
 def test_a_candidate_that_fetches_what_replaces_its_own_disk_gives_up_when_it_can_fetch_no_more() -> None:
     node, _ = fetching()
-    node.hear(F1, Fetched(EPOCH, 2, [config(3, 1, 3, {F2: "follower2.9"})]))
+    node.receive(F1, Fetched(EPOCH, 2, [config(3, 1, 3, {F2: "follower2.9"})]))
     node.step(LinkDown(F1))
     node.step(LinkDown(F3))
     assert outcome(node.tick(500)) == (Outcome.NOT_WRITTEN, Reason.NOT_VOTER)
     assert node.role == "follower"
 
 
-def test_only_voters_are_asked_for_what_they_trust() -> None:
+def test_only_voters_are_donors() -> None:
     node = promoted(F1, F3, F4, F5)
-    node.answer(F1, trusted=9, voter=False)
-    node.answer(F5, trusted=2, voter=False)
-    node.answer(F3, trusted=2)
-    assert sent(node.answer(F4, trusted=2), Fetch) == [(F3, Fetch(EPOCH, 0))]
+    node.promise_from(F1, trusted=9, voter=False)
+    node.promise_from(F5, trusted=2, voter=False)
+    node.promise_from(F3, trusted=2)
+    assert sent(node.promise_from(F4, trusted=2), Fetch) == [(F3, Fetch(EPOCH, 0))]
     assert sent(node.tick(500), Fetch) == [(F4, Fetch(EPOCH, 0))]
     assert sent(node.tick(1000), Fetch) == [(F3, Fetch(EPOCH, 0))]
 
 
-def test_a_snapshot_brings_a_candidate_to_the_base_if_it_was_asked_for() -> None:
+def test_a_snapshot_brings_a_candidate_to_the_base_if_it_was_requested() -> None:
     head = Snapshot(EPOCH, 0, 4, 77, Configuration(3), 0)
     node = promoted(F1, F3)
-    node.hear(F1, head)
+    node.receive(F1, head)
     assert node.node.log.trusted == 0
     node, _ = fetching()
-    assert node.hear(F1, msgspec.structs.replace(head, epoch=1)) == []
-    assert node.hear(F1, msgspec.structs.replace(head, trusted=2)) == []
-    node.hear(F1, head)
+    assert node.receive(F1, msgspec.structs.replace(head, epoch=1)) == []
+    assert node.receive(F1, msgspec.structs.replace(head, trusted=2)) == []
+    node.receive(F1, head)
     assert node.role == "leader"
     assert (node.node.log.trusted, node.node.log.chain, node.node.log.last) == (4, 77, 4)
 
@@ -489,51 +489,54 @@ def test_a_deadline_while_fetching_ends_the_waiting_but_not_the_take_over() -> N
 
 
 @pytest.mark.parametrize(
-    ("answers", "base", "wanted"),
+    ("responses", "base", "wanted"),
     [
-        pytest.param([answer(), answer(trusted=3)], 3, [], id="nothing above the base"),
+        pytest.param([make_promise(), make_promise(trusted=3)], 3, [], id="nothing above the base"),
         pytest.param(
-            [answer(), answer(put(1, 1))], 0, [put(1, EPOCH)], id="what one node has is proposed in the new epoch"
+            [make_promise(), make_promise(put(1, 1))],
+            0,
+            [put(1, EPOCH)],
+            id="what one node has is proposed in the new epoch",
         ),
         pytest.param(
             [
-                answer(put(1, 1, value=b"old"), epochs={1: 1, 3: 2}),
-                answer(put(1, 3, value=b"new"), epochs={1: 1, 3: 2}),
+                make_promise(put(1, 1, value=b"old"), epochs={1: 1, 3: 2}),
+                make_promise(put(1, 3, value=b"new"), epochs={1: 1, 3: 2}),
             ],
             0,
             [put(1, EPOCH, value=b"new")],
             id="the highest accept epoch wins",
         ),
         pytest.param(
-            [answer(put(1, 1), put(2, 1), put(3, 1)), answer(put(2, 3, value=b"new"), epochs={3: 2})],
+            [make_promise(put(1, 1), put(2, 1), put(3, 1)), make_promise(put(2, 3, value=b"new"), epochs={3: 2})],
             0,
             [put(1, EPOCH), put(2, EPOCH, value=b"new"), noop(3, EPOCH)],
             id="an entry is a ghost if a later epoch began at or below its version",
         ),
         pytest.param(
-            [answer(put(3, 1)), answer(epochs={3: 1})],
+            [make_promise(put(3, 1)), make_promise(epochs={3: 1})],
             0,
             [noop(1, EPOCH), noop(2, EPOCH), noop(3, EPOCH)],
             id="the version of a ghost is not given out again",
         ),
         pytest.param(
-            [answer(put(1, 3), epochs={1: 1, 3: 1})],
+            [make_promise(put(1, 3), epochs={1: 1, 3: 1})],
             0,
             [put(1, EPOCH)],
             id="its own epoch makes no ghost of an entry",
         ),
         pytest.param(
-            [answer(put(1, 1), put(2, 1)), answer(put(4, 1))],
+            [make_promise(put(1, 1), put(2, 1)), make_promise(put(4, 1))],
             1,
             [put(2, EPOCH), noop(3, EPOCH), put(4, EPOCH)],
             id="holes become noops, and what is below the base stays",
         ),
-        pytest.param([answer(put(1, 0), epochs={})], 0, [], id="entries of epoch 0 came from no leader"),
+        pytest.param([make_promise(put(1, 0), epochs={})], 0, [], id="entries of epoch 0 came from no leader"),
     ],
 )
-def test_a_merge(answers: list[Promise], base: int, wanted: list[Entry]) -> None:
-    assert Merge(EPOCH, base, answers, {}, 100).entries() == wanted
-    assert Merge(EPOCH, base, answers[::-1], {}, 100).entries() == wanted
+def test_a_merge(responses: list[Promise], base: int, wanted: list[Entry]) -> None:
+    assert Merge(EPOCH, base, responses, {}, 100).entries() == wanted
+    assert Merge(EPOCH, base, responses[::-1], {}, 100).entries() == wanted
 
 
 @pytest.mark.parametrize("newer", [2, 4])
@@ -541,33 +544,33 @@ def test_of_two_versions_of_one_request_the_one_with_the_highest_accept_epoch_st
     older = 6 - newer
     epochs = {newer: 3, older: 1}
     rows = [put(version, epochs[version], request_id="x") for version in (2, 4)]
-    found = answer(*rows, put(3, 1, request_id="y"), epochs={1: 1, 3: 5})
+    found = make_promise(*rows, put(3, 1, request_id="y"), epochs={1: 1, 3: 5})
     result = Merge(EPOCH, 1, [found], {}, 100).entries()
     assert {entry.version: entry.request_id for entry in result} == {newer: "x", 3: "y", older: ""}
 
 
 def test_a_request_that_is_trusted_at_one_version_is_not_proposed_again_at_another() -> None:
-    later = answer(put(4, 1, request_id="z"), put(5, 2, request_id="x"), epochs={1: 1, 2: 5}, trusted=3)
+    later = make_promise(put(4, 1, request_id="z"), put(5, 2, request_id="x"), epochs={1: 1, 2: 5}, trusted=3)
     result = Merge(EPOCH, 3, [later], {"x": (2, 0)}, 100).entries()
     assert result == [put(4, EPOCH, request_id="z"), noop(5, EPOCH)]
 
 
 def test_an_id_that_the_leader_had_forgotten_stands_for_another_request() -> None:
-    found = answer(put(4, 1, request_id="x"), put(5, 1, request_id="y"), put(8, 1, request_id="y"), epochs={1: 1})
+    found = make_promise(put(4, 1, request_id="x"), put(5, 1, request_id="y"), put(8, 1, request_id="y"), epochs={1: 1})
     result = Merge(EPOCH, 3, [found], {"x": (1, 0)}, 2).entries()
     assert [entry.version for entry in result if entry.request_id] == [4, 5, 8]
 
 
-copies = st.builds(put, st.integers(1, 6), st.integers(0, 4), request_id=st.sampled_from(["", "", "x", "y"]))
+puts = st.builds(put, st.integers(1, 6), st.integers(0, 4), request_id=st.sampled_from(["", "", "x", "y"]))
 promises = st.builds(
-    lambda rows, epochs: answer(*{row.version: row for row in rows}.values(), epochs=epochs),
-    st.lists(copies, max_size=5),
+    lambda rows, epochs: make_promise(*{row.version: row for row in rows}.values(), epochs=epochs),
+    st.lists(puts, max_size=5),
     st.dictionaries(st.integers(1, 4), st.integers(1, 6), max_size=3),
 )
 
 
 @given(st.lists(promises, min_size=1, max_size=3), st.integers(0, 3))
-def test_a_merge_is_what_the_rules_say_version_by_version(found: list[Promise], base: int) -> None:
+def test_a_merge_matches_the_rules_version_by_version(found: list[Promise], base: int) -> None:
     rows = [row for each in found for row in each.entries if row.version > base and row.epoch > 0]
     later = {(epoch, start) for each in found for epoch, start in each.epochs.items()}
     result = Merge(EPOCH, base, found, {}, 100).entries()
@@ -594,7 +597,7 @@ def test_a_merge_is_what_the_rules_say_version_by_version(found: list[Promise], 
 # --- the recovery barrier ---
 
 
-def test_nothing_is_committed_acknowledged_or_shown_before_everything_found_is_committed() -> None:
+def test_nothing_is_committed_acknowledged_or_visible_before_all_recovered_entries_are_committed() -> None:
     cluster = recovering()
     cluster.propose(write(2, "j"), write(3, "j", acks=0), write(4, "new"), to=F2)
     cluster.propose(write(7, value=b"tail", request_id="x"), to=F2)  # a retry
@@ -701,18 +704,18 @@ def test_a_node_that_was_rejected_goes_above_that_epoch_the_next_time() -> None:
     assert (cluster[F2].role, cluster[F1].leader) == ("leader", F2)
 
 
-# --- founding a cluster ---
+# --- bootstrap ---
 
 
 def bootstrapped(*linked: str) -> Candidate:
-    """A blank leader, and the blank nodes that it can ask."""
+    """A blank leader, with links to these blank nodes."""
     node = Candidate(L, blank_image("leader.1"))
     node.start()
     node.link(*linked, promised=0, cluster_id="")
     return node
 
 
-def test_a_cluster_is_founded_at_once_when_all_nodes_are_there() -> None:
+def test_a_cluster_is_bootstrapped_at_once_when_all_nodes_are_there() -> None:
     node = bootstrapped(F1, F2, F3, F4)
     assert node.node.cluster_id == ""
     effects = node.link(F5, promised=0, cluster_id="")
@@ -727,21 +730,21 @@ def test_a_cluster_is_founded_at_once_when_all_nodes_are_there() -> None:
     assert {to: message.first_node_id for to, message in sent(effects, Seal)} == state.hard.first_node_ids
 
 
-def test_a_cluster_is_founded_by_enough_blank_nodes_after_waiting_for_the_others() -> None:
+def test_a_cluster_is_bootstrapped_by_enough_blank_nodes_after_waiting_for_the_others() -> None:
     node = bootstrapped(F1, F2, F3)
     node.tick(2999)
     assert node.node.promised == 0
     node.tick(3000)
     assert node.node.promised == 1
-    node.answer(F1)
-    node.answer(F2)
+    node.promise_from(F1)
+    node.promise_from(F2)
     assert node.node.serving
-    told = bootstrapped(F1, F2, F3)
-    told.promote()
-    assert told.node.cluster_id == "c", "a person need not wait"
+    by_operator = bootstrapped(F1, F2, F3)
+    by_operator.promote()
+    assert by_operator.node.cluster_id == "c", "an operator need not wait"
 
 
-def test_fewer_blank_nodes_than_a_write_needs_found_nothing_however_long_they_wait() -> None:
+def test_fewer_blank_nodes_than_a_write_needs_never_bootstrap() -> None:
     """Enough to take over with, at this write quorum; but the others may hold the data of an earlier cluster."""
     node = bootstrapped(F1, F2)
     node.tick(1e6)
@@ -754,7 +757,7 @@ def test_fewer_blank_nodes_than_a_write_needs_found_nothing_however_long_they_wa
 
 
 @pytest.mark.parametrize("write_quorum", [4, 5])
-def test_no_second_cluster_is_founded_by_four_new_disks_if_a_write_survives_their_loss(write_quorum: int) -> None:
+def test_four_new_disks_bootstrap_no_second_cluster_if_a_write_survives_their_loss(write_quorum: int) -> None:
     cluster = Cluster(write_quorum=write_quorum)
     cluster.propose(write(1, value=b"kept"))
     cluster.stop(*cluster.names)
@@ -770,11 +773,11 @@ def test_no_second_cluster_is_founded_by_four_new_disks_if_a_write_survives_thei
     assert cluster[F5].read_local("k") is not None
 
 
-def test_a_person_can_found_a_cluster_without_the_others_but_not_beside_another_cluster() -> None:
+def test_an_operator_can_bootstrap_without_the_others_but_not_beside_another_cluster() -> None:
     node = bootstrapped()
     node.promote()
     assert outcome(node.tick(5000)) == (Outcome.NOT_WRITTEN, Reason.TOO_FEW_NODES)
-    assert node.role == "candidate", "it goes on waiting"
+    assert node.role == "candidate", "it keeps waiting"
     node.promote(accept_loss=True, deadline=6000)
     node.tick(6000)
     node.tick(7000)
@@ -785,7 +788,7 @@ def test_a_person_can_found_a_cluster_without_the_others_but_not_beside_another_
     assert (second.role, second.node.cluster_id) == ("follower", "")
 
 
-def test_a_blank_node_is_born_a_voter_once_under_each_name_that_the_configuration_does_not_know() -> None:
+def test_the_first_blank_node_under_each_name_that_the_configuration_does_not_know_is_a_voter() -> None:
     known = Configuration(3, {F1: "follower1.1"})
     for image, first_node_ids in (
         (member_image("leader.1", bootstrapped=True, first_node_ids={F1: "follower1.0"}), {F1: "", F2: "follower2.1"}),
@@ -816,25 +819,25 @@ def test_a_leader_that_comes_back_seals_its_own_cluster_in_a_new_epoch() -> None
     node.start(lead=False)
     node.link(F1, F2)
     assert node.node.promised == RESUMED
-    node.answer(F1, put(1, 1))
-    effects = node.answer(F2)
+    node.promise_from(F1, put(1, 1))
+    effects = node.promise_from(F2)
     assert node.role == "leader"
     assert only(effects, SaveEntries) == [SaveEntries([put(1, RESUMED)])]
     assert only(effects, SaveEpoch) == [SaveEpoch(RESUMED, 2)]
 
 
 @pytest.mark.parametrize(
-    ("told", "promised", "role"),
+    ("by_operator", "promised", "role"),
     [
         pytest.param(False, 3, "follower", id="it gives way to a node that was promoted meanwhile"),
         pytest.param(False, RESUMED, "candidate", id="its own epoch does not stop it"),
-        pytest.param(True, 3, "candidate", id="a person has told it to lead"),
+        pytest.param(True, 3, "candidate", id="an operator has promoted it"),
     ],
 )
-def test_a_leader_that_comes_back_finds_a_later_epoch(told: bool, promised: int, role: str) -> None:
+def test_a_leader_that_comes_back_finds_a_later_epoch(by_operator: bool, promised: int, role: str) -> None:
     node = Candidate(L, member_image("leader.1"))
     node.start()
-    if told:
+    if by_operator:
         node.promote()
     effects = node.link(F1, promised=promised)
     assert node.role == role
@@ -853,7 +856,7 @@ def test_an_acknowledged_write_survives_the_loss_of_its_leader_and_of_two_follow
     cluster.stop(L, F1, F2)
     cluster.promote(F4)
     assert cluster[F4].role == "leader", "three of six promised"
-    assert not cluster[F4].serving, "three copies of six are too few"
+    assert not cluster[F4].serving, "three replicas of six are too few"
     cluster.start(F1)
     cluster.run()
     cluster.assert_committed(70)
@@ -866,14 +869,14 @@ def test_a_request_is_written_once_however_many_leaders_gave_it_a_version() -> N
         image=member_image("follower2.1", put(3, RESUMED, request_id="x"), trusted=3, epochs={1: 1, RESUMED: 7})
     )
     node.link(F1, F3, promised=RESUMED)
-    node.answer(F1, put(3, 2), put(4, 2), put(5, 2, request_id="x"), trusted=2, epochs={2: 3})
-    node.answer(F3, trusted=2)
+    node.promise_from(F1, put(3, 2), put(4, 2), put(5, 2, request_id="x"), trusted=2, epochs={2: 3})
+    node.promise_from(F3, trusted=2)
     assert node.role == "leader"
     assert node.node.log.above == {4: put(4, 15), 5: noop(5, 15)}
     assert node.node.log.requests["x"][0] == 3
 
 
-def test_a_follower_that_trusts_what_was_given_up_is_quarantined_and_never_counted() -> None:
+def test_a_follower_that_trusts_what_was_discarded_is_quarantined_and_never_counted() -> None:
     cluster = Cluster()
     cluster.propose(write(1), write(2, "j"))
     cluster.advance(100)

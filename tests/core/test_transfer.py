@@ -1,4 +1,4 @@
-"""A leader that makes room for another one: what it finishes, what it holds back, and when it goes on."""
+"""Leadership transfer: what the leader finishes, what it holds back, and when it aborts."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ LIMITS = Limits(failover_ms=1500)
 
 
 def cluster(limits: Limits = LIMITS) -> Cluster:
-    """All followers have heard their leader."""
+    """A cluster whose followers have all had a heartbeat."""
     nodes = Cluster(limits=limits)
     nodes.advance(100)
     return nodes
 
 
-def handing_over(limits: Limits = LIMITS) -> Cluster:
+def transferring(limits: Limits = LIMITS) -> Cluster:
     """follower1 is to lead, but write 1 is pending, and write 2 came after that."""
     nodes = cluster(limits)
     nodes.hold_appends(*FOLLOWERS)
@@ -35,8 +35,8 @@ with_and_without_elections = pytest.mark.parametrize("limits", [LIMITS, Limits(f
 
 
 @with_and_without_elections
-def test_the_leader_finishes_what_it_has_begun_and_begins_nothing_new(limits: Limits) -> None:
-    nodes = handing_over(limits)
+def test_the_leader_finishes_its_pending_writes_and_starts_no_new_ones(limits: Limits) -> None:
+    nodes = transferring(limits)
     assert (nodes[F1].role, nodes[F1].promised) == ("candidate", 1)
     assert not nodes.replies
     nodes.release()
@@ -46,14 +46,14 @@ def test_the_leader_finishes_what_it_has_begun_and_begins_nothing_new(limits: Li
     assert nodes.value(F1) == b"first"
 
 
-def test_a_leader_without_pending_writes_hands_over_at_once() -> None:
+def test_a_leader_without_pending_writes_transfers_at_once() -> None:
     nodes = cluster()
     nodes.promote(F1)
     nodes.assert_committed(70)
     assert any(isinstance(message, TransferReady) for _, _, message in nodes.delivered)
 
 
-def test_the_heir_waits_for_its_link_to_the_leader() -> None:
+def test_the_transferee_waits_for_its_link_to_the_leader() -> None:
     nodes = cluster()
     nodes.hold(lambda sender, to, message: isinstance(message, LinkUp) and sender == L)
     nodes.promote(F1)
@@ -64,7 +64,7 @@ def test_the_heir_waits_for_its_link_to_the_leader() -> None:
     assert any(isinstance(message, TransferReady) for _, _, message in nodes.delivered)
 
 
-def test_an_answer_to_an_earlier_attempt_does_not_count() -> None:
+def test_a_response_to_an_earlier_attempt_does_not_count() -> None:
     nodes = cluster()
     nodes.hold(lambda sender, to, message: isinstance(message, LinkUp))
     nodes.promote(F1)
@@ -83,7 +83,7 @@ def test_a_promotion_with_a_short_timeout_does_not_spend_it_all_on_the_leader(li
 
 
 @with_and_without_elections
-def test_an_heir_does_not_wait_for_a_leader_that_is_gone(limits: Limits) -> None:
+def test_a_transferee_does_not_wait_for_a_leader_that_is_gone(limits: Limits) -> None:
     nodes = cluster(limits)
     nodes.stop(L)
     nodes.promote(F2)
@@ -92,7 +92,7 @@ def test_an_heir_does_not_wait_for_a_leader_that_is_gone(limits: Limits) -> None
 
 @with_and_without_elections
 def test_a_leader_that_does_not_finish_in_time_is_deposed(limits: Limits) -> None:
-    nodes = handing_over(limits)
+    nodes = transferring(limits)
     nodes.advance(100, 9)
     assert nodes[L].role == "leader"
     nodes.advance(100)
@@ -102,7 +102,7 @@ def test_a_leader_that_does_not_finish_in_time_is_deposed(limits: Limits) -> Non
 
 
 def test_a_write_that_is_held_back_is_refused_at_its_deadline() -> None:
-    nodes = handing_over()
+    nodes = transferring()
     nodes.advance(100, 2)
     assert not nodes.replies
     nodes.advance(100)
@@ -110,14 +110,14 @@ def test_a_write_that_is_held_back_is_refused_at_its_deadline() -> None:
 
 
 def test_no_more_writes_are_held_back_than_may_be_pending() -> None:
-    nodes = handing_over(msgspec.structs.replace(LIMITS, max_pending_writes=2))
+    nodes = transferring(msgspec.structs.replace(LIMITS, max_pending_writes=2))
     nodes.propose(write(3), write(4))
     assert nodes.replies.keys() == {4}
     nodes.assert_refused(4, Reason.OVERLOADED)
 
 
 @pytest.mark.parametrize(("ticks", "notices"), [(0, True), (20, False)])
-def test_the_leader_goes_on_if_its_heir_does_not_take_over(ticks: int, notices: bool) -> None:
+def test_the_leader_aborts_the_transfer_if_the_transferee_does_not_take_over(ticks: int, notices: bool) -> None:
     nodes = cluster()
     nodes.hold(lambda sender, to, message: isinstance(message, TransferReady))
     nodes.promote(F1)
@@ -135,8 +135,8 @@ def test_the_leader_goes_on_if_its_heir_does_not_take_over(ticks: int, notices: 
     assert nodes[L].promised == 1
 
 
-def test_a_leader_hands_over_to_one_node_at_a_time() -> None:
-    nodes = handing_over()
+def test_a_leader_transfers_to_one_node_at_a_time() -> None:
+    nodes = transferring()
     nodes.promote(F2, call_id=71)
     nodes.release()
     assert [name for name in nodes.names if nodes[name].role == "leader"] == [F1]

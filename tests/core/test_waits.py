@@ -1,4 +1,4 @@
-"""Clients that wait on a leader: for acknowledgements, for the confirmation of a read."""
+"""Requests in flight on a leader: writes that wait for acknowledgements, reads that wait for confirmation."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_a_request_may_wait_for_more_acknowledgements_than_a_commit_needs() -> N
     assert not cluster.leading().pending.versions
 
 
-def test_a_request_that_asks_for_fewer_is_accepted_and_still_commits() -> None:
+def test_a_write_that_requests_fewer_is_accepted_and_still_commits() -> None:
     cluster = silent()
     cluster.propose(write(1, acks=1), write(2, acks=0))
     assert cluster.result(2).outcome is Outcome.ACCEPTED
@@ -69,16 +69,16 @@ def test_a_committed_write_that_waits_for_more_is_committed_at_the_deadline() ->
     assert not cluster.leading().pending.versions
 
 
-def test_each_request_is_answered_at_its_own_deadline() -> None:
+def test_each_request_times_out_at_its_own_deadline() -> None:
     cluster, deadlines = silent(), {1: 101, 2: 149, 3: 125, 4: 10, 5: 1e9}
     cluster.propose(
         *(write(call_id, request_id="x" * (call_id < 3), deadline=deadline) for call_id, deadline in deadlines.items())
     )
-    answered: dict[int, float] = {}
+    replied_at: dict[int, float] = {}
     for _ in range(30):
         cluster.advance(5)
-        answered |= dict.fromkeys(cluster.replies.keys() - answered.keys(), cluster.now)
-    assert answered == {1: 105, 2: 150, 3: 125, 4: 10}
+        replied_at |= dict.fromkeys(cluster.replies.keys() - replied_at.keys(), cluster.now)
+    assert replied_at == {1: 105, 2: 150, 3: 125, 4: 10}
     cluster.propose(write(6, deadline=1))
     cluster.advance(50)
     assert cluster.result(6).outcome is Outcome.UNKNOWN, "its deadline had passed before it came"
@@ -109,7 +109,7 @@ def test_a_retry_waits_for_the_first_attempt_and_may_wait_for_more() -> None:
     assert cluster.acked_by(3) == [*QUORUM, F4]
 
 
-def test_a_retry_is_answered_even_when_a_new_write_would_be_refused() -> None:
+def test_a_retry_gets_its_result_even_when_a_new_write_would_be_refused() -> None:
     cluster = Cluster()
     cluster.propose(write(1, request_id="x"))
     cluster.stop(*QUORUM)
@@ -139,14 +139,14 @@ def test_a_retry_is_recognised_by_a_later_leader_and_after_a_restart(batch: bool
 
 
 def quiet() -> Cluster:
-    """A cluster with one key, where confirmations are made up by the test."""
+    """A cluster with one key, in which the test fabricates the confirmations."""
     cluster = Cluster()
     cluster.propose(write(1, value=b"old"))
     cluster.hold(lambda sender, to, message: isinstance(message, Confirm))
     return cluster
 
 
-def ask(
+def strong_read(
     cluster: Cluster, call_id: int, key: str = "k", deadline: float = 1e9, to: str = L
 ) -> list[tuple[str, Confirm]]:
     effects = cluster.step(to, StrongRead(call_id, key, deadline))
@@ -164,9 +164,9 @@ def shown(cluster: Cluster, call_id: int) -> bytes | None:
     return value(cluster.read(call_id).row)
 
 
-def test_a_strong_read_takes_its_value_at_arrival_and_is_answered_when_k_followers_have_confirmed() -> None:
+def test_a_strong_read_takes_its_value_at_arrival_and_returns_when_k_followers_have_confirmed() -> None:
     cluster = quiet()
-    assert ask(cluster, 2) == [(follower, Confirm(1, 1)) for follower in FOLLOWERS]
+    assert strong_read(cluster, 2) == [(follower, Confirm(1, 1)) for follower in FOLLOWERS]
     cluster.propose(write(3, value=b"new"))
     confirm(cluster, 1, F1, F2, F2)
     confirm(cluster, 1, *FOLLOWERS, epoch=7)
@@ -179,47 +179,47 @@ def test_a_strong_read_shows_neither_a_pending_write_nor_an_absent_key() -> None
     cluster = quiet()
     cluster.hold_appends(*FOLLOWERS)
     cluster.propose(write(2, value=b"pending"))
-    ask(cluster, 3)
+    strong_read(cluster, 3)
     confirm(cluster, 1, *QUORUM)
-    ask(cluster, 4, "missing")
+    strong_read(cluster, 4, "missing")
     confirm(cluster, 2, *QUORUM)
     assert (shown(cluster, 3), shown(cluster, 4)) == (b"old", None)
 
 
-def test_one_round_answers_all_reads_that_waited_when_it_began() -> None:
+def test_one_round_serves_all_reads_that_waited_when_it_began() -> None:
     cluster = quiet()
-    assert ask(cluster, 2)
-    assert ask(cluster, 3) == ask(cluster, 4) == []
+    assert strong_read(cluster, 2)
+    assert strong_read(cluster, 3) == strong_read(cluster, 4) == []
     confirm(cluster, 1, *FOLLOWERS)
     assert cluster.replies.keys() == {1, 2}, "the round began before the other reads"
     confirm(cluster, 2, *QUORUM)
     assert shown(cluster, 3) == shown(cluster, 4) == b"old"
-    assert ask(cluster, 5)
+    assert strong_read(cluster, 5)
 
 
 def test_only_followers_that_can_be_reached_and_may_vote_count() -> None:
     cluster = quiet()
     cluster.step(L, LinkDown(F5))
-    assert [to for to, _ in ask(cluster, 2)] == [F1, F2, F3, F4]
+    assert [to for to, _ in strong_read(cluster, 2)] == [F1, F2, F3, F4]
     cluster.step(L, LinkUp(F1, "another disk", "c", 1))
     confirm(cluster, 1, *QUORUM)
     assert 2 not in cluster.replies
     cluster.stop(F2, F3)
-    ask(cluster, 3)
+    strong_read(cluster, 3)
     assert cluster.read(3) == ReadResult(Reason.NO_QUORUM)
 
 
-def test_with_a_quorum_of_zero_no_follower_is_asked() -> None:
+def test_with_a_quorum_of_zero_no_confirmation_is_requested() -> None:
     cluster = Cluster(1, 0)
-    ask(cluster, 2)
+    strong_read(cluster, 2)
     assert shown(cluster, 2) is None
 
 
 def test_a_read_that_is_not_confirmed_by_its_deadline_has_timed_out() -> None:
     cluster = quiet()
-    ask(cluster, 2, deadline=50)
-    ask(cluster, 3, deadline=80)
-    ask(cluster, 4, deadline=500)
+    strong_read(cluster, 2, deadline=50)
+    strong_read(cluster, 3, deadline=80)
+    strong_read(cluster, 4, deadline=500)
     cluster.advance(50)
     assert cluster.read(2) == ReadResult(Reason.TIMEOUT)
     assert {3, 4}.isdisjoint(cluster.replies)
@@ -231,9 +231,9 @@ def test_a_read_that_is_not_confirmed_by_its_deadline_has_timed_out() -> None:
     assert shown(cluster, 4) == b"old"
 
 
-def test_followers_that_have_not_confirmed_are_asked_again() -> None:
+def test_confirmation_requests_are_resent_to_followers_that_have_not_confirmed() -> None:
     cluster = quiet()
-    ask(cluster, 2)
+    strong_read(cluster, 2)
     cluster.lose()
     cluster.advance(499)
     assert 2 not in cluster.replies
@@ -241,20 +241,20 @@ def test_followers_that_have_not_confirmed_are_asked_again() -> None:
     assert shown(cluster, 2) == b"old"
 
 
-def test_a_deposed_leader_answers_no_strong_read() -> None:
+def test_a_deposed_leader_serves_no_strong_read() -> None:
     cluster = Cluster()
     cluster.propose(write(1, value=b"old"))
     cluster.cut(L)
     cluster.promote(F2)
     cluster.advance(1000)
     cluster.propose(write(2, value=b"new"), to=F2)
-    ask(cluster, 3)
-    ask(cluster, 4)
+    strong_read(cluster, 3)
+    strong_read(cluster, 4)
     assert {3, 4}.isdisjoint(cluster.replies)
     cluster.heal()
     cluster.advance(500)
     assert cluster.read(3) == cluster.read(4) == ReadResult(Reason.LEADERSHIP_LOST)
-    ask(cluster, 5)
+    strong_read(cluster, 5)
     assert cluster.read(5) == ReadResult(Reason.NOT_LEADER)
 
 

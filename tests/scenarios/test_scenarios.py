@@ -1,11 +1,11 @@
-"""Tricky schedules, step by step, with the outcome that the protocol promises.
+"""Scripted scenarios: tricky schedules, step by step, with the outcome that the protocol guarantees.
 
-Each `*.txt` beside this file is one script: a cluster of six nodes in memory, in which nothing happens by chance. A
-line is a step or, with `expect`, a question and its answer. Node names are `leader`, `f1` .. `f5`. A line
-`kills: NAME ...` names the mutants of the protocol that must not get through the script. With a line `failover: MS`
+Each `*.txt` beside this file is one script: a cluster of six nodes in memory, in which nothing is random. A
+line is a step or, with `expect`, an assertion. Node names are `leader`, `f1` .. `f5`. A line
+`kills: NAME ...` names the mutants of the protocol that the script must catch. With a line `failover: MS`
 the nodes elect a leader when theirs has been silent for so long.
 
-    write ID KEY=VALUE [at=NODE] [id=REQUEST] [expires=MS]             ask a node to write; `KEY=-` deletes
+    write ID KEY=VALUE [at=NODE] [id=REQUEST] [expires=MS]             send a write; `KEY=-` deletes
     read ID KEY [at=NODE]                                              a strong read
     hold KIND|all [from NODE ..] [to NODE ..] [with VERSION ..]        keep messages back: append, ack, seal, ...
     release | lose                                                     deliver what is held back, or lose it
@@ -60,14 +60,14 @@ class Stage(Cluster):
         super().__init__(replica=replica, limits=Limits(failover_ms=float(failover[1]) if failover else 0))
 
     def play(self, line: str) -> None:
-        """One line of a script."""
+        """Run one line of a script."""
         step, _, wanted = re.sub(r"\bf(\d)\b", r"follower\1", line).partition(": ")
-        verb, *words = step.split()
-        if verb == "expect":
+        action, *words = step.split()
+        if action == "expect":
             found = getattr(self, f"expect_{words[0]}")(*words[1:])
             assert found == wanted, found
         else:
-            (getattr(self, f"do_{verb}", None) or getattr(self, verb))(*words)
+            (getattr(self, f"do_{action}", None) or getattr(self, action))(*words)
             self.run()
 
     def call_id(self, label: str) -> int:
@@ -118,7 +118,7 @@ class Stage(Cluster):
     def do_advance(self, ms: str) -> None:
         self.advance(TICK_MS, int(ms) // TICK_MS)
 
-    # --- questions ---
+    # --- assertions ---
 
     def expect_write(self, label: str) -> str:
         result = self.replies.get(self.call_id(label))

@@ -1,4 +1,4 @@
-"""The exceptions to committing versions in any order.
+"""Commit order: the exceptions to out-of-order commit.
 
 A version commits as soon as it has its quorum, and readers see it from then on. If it overtakes an earlier write of one
 key, that write counts as having happened just before it. That explanation fails when the earlier entry involves a
@@ -10,8 +10,8 @@ So a version does not commit before an earlier one that
 * is a batch and writes one of its keys, or
 * has read one of its keys.
 
-It is replicated at once all the same. Links deliver in order, so this matters only with simulated delays or after a
-loss.
+It is still replicated immediately. Links deliver in order, so this matters only with simulated delays or after a
+message is lost.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from retinue.core.log import Log
 
 
 class CommitOrder:
-    """What the entries above the trusted prefix of one leadership depend on."""
+    """Dependencies among the entries above the trusted prefix, for one leadership."""
 
     def __init__(self, log: Log, committed: Collection[int]) -> None:
         self._log = log

@@ -1,11 +1,11 @@
-"""Compaction: saving the state now and then, so that the log before it can be deleted.
+"""Log compaction: periodic checkpoints of the state, so that the log before them can be deleted.
 
-The store keeps each entry as it came. A *checkpoint* writes the state at one version beside them, in slices, one or a
-few a tick. When all slices are there, a restart does not need the log up to that version any more. It is deleted in
-small steps as well. Its newest part stays: a follower that was away for a while gets that instead of a snapshot.
+The store keeps each entry as it arrived. A *checkpoint* also writes the state at one version, in slices, one or a few
+per tick. Once all slices are saved, a restart no longer needs the log up to that version, and it is deleted in small
+steps too. Its tail is retained, so that a follower that was briefly down needs no snapshot.
 
-A restart takes the slices in the order in which they were written, and then plays back the log. A checkpoint that was
-not completed does no harm, because the log still has everything since the one before.
+A restart loads the slices in the order in which they were written, then replays the log. An incomplete checkpoint is
+harmless, because the log still has everything since the previous one.
 """
 
 from __future__ import annotations
@@ -16,18 +16,15 @@ from retinue.core.entries import Slice
 from retinue.core.events import DropLog, Save, SaveSlice
 from retinue.core.log import Log
 
-HELD_LOGS = 4
-"""How many times as large as usual the log may be while a follower gets a copy of the state."""
+SNAPSHOT_LOG_FACTOR = 4
+"""The log may grow to this multiple of its usual size while a follower receives a snapshot."""
 
 
 class Compaction:
-    """What a node saves of its state and deletes of its log. `step` is called at every tick.
+    """Incremental checkpointing and log truncation for one node. `step` is called on every tick.
 
-    `retention` and `log_bytes` bound the log that stays, in versions and in bytes (about). `slice_bytes` is the size of
-    a slice; 0 for a node in memory, which never restarts from its store and needs no checkpoints.
-
-    `_kept_bytes`: the size of the log in the store, about. `_slices`: what is left of the checkpoint that is being
-    written, of version `_begun`, when the log had `_begun_bytes`.
+    `retention` and `log_bytes` bound the retained log, in versions and in approximate bytes. `slice_bytes` is the size
+    of a slice; 0 for an in-memory node, which never restarts from its store and needs no checkpoints.
     """
 
     def __init__(self, log: Log, retention: int, log_bytes: int, slice_bytes: int) -> None:
@@ -35,15 +32,15 @@ class Compaction:
         self._retention = retention
         self._log_bytes = self._measure_at_bytes = log_bytes
         self._slice_bytes = slice_bytes
-        self._seen_bytes = self._kept_bytes = log.written_bytes
-        self._slices: Iterator[Slice] | None = None
-        self._begun = self._begun_bytes = 0
+        self._seen_bytes = self._kept_bytes = log.written_bytes  # `_kept_bytes`: approximate size of the stored log
+        self._slices: Iterator[Slice] | None = None  # remaining slices of the checkpoint in progress
+        self._begun = self._begun_bytes = 0  # its version, and `log.written_bytes` when it began
 
-    def step(self, copied: int | None = None, *, disk_low: bool = False) -> list[Save]:
-        """What to save and delete now. It keeps pace with the writes, so neither the log nor a checkpoint grows.
+    def step(self, snapshot_version: int | None = None, *, disk_low: bool = False) -> list[Save]:
+        """Return what to save and delete now. The amount keeps pace with writes, so that no backlog builds up.
 
-        `copied`: a follower gets the state at this version, and will need the log after it. While the disk is low no
-        more is saved, because a checkpoint needs room before it frees any.
+        `snapshot_version`: a follower is receiving a snapshot at this version, and will need the log after it. Nothing
+        is saved while the disk is low, because a checkpoint takes space before it frees any.
         """
         log = self._log
         log.forget_requests(log.trusted - self._retention)
@@ -51,10 +48,10 @@ class Compaction:
         self._seen_bytes = log.written_bytes
         self._kept_bytes += fresh_bytes
         budget = max(self._slice_bytes, fresh_bytes)
-        return [*(() if disk_low else self._save(budget)), *self._drop(2 * budget, copied)]
+        return [*(() if disk_low else self._save(budget)), *self._drop(2 * budget, snapshot_version)]
 
     def _save(self, budget: int) -> Iterator[Save]:
-        """The next slices of the checkpoint under way, or of a checkpoint that is due."""
+        """Yield the next slices of the checkpoint in progress, or start one that is due."""
         log = self._log
         if not self._slice_bytes:
             log.covered = log.trusted
@@ -75,8 +72,8 @@ class Compaction:
     def _is_due(self) -> bool:
         """Whether the log has grown by `log_bytes`, and by twice the size of the state, since the last checkpoint.
 
-        Before that a checkpoint would take more room than the part of the log that it replaces. The size of the state
-        takes long to find out, so it is measured again only when the log has grown by half of it.
+        Before that, a checkpoint would be larger than the log it replaces. Measuring the state is slow, so it is
+        repeated only when the log has grown by half of the last measurement.
         """
         written_bytes = self._log.written_bytes
         if written_bytes <= self._measure_at_bytes:
@@ -85,8 +82,8 @@ class Compaction:
         self._measure_at_bytes = written_bytes + max(self._log_bytes, state_bytes // 2)
         return written_bytes - self._begun_bytes > 2 * state_bytes
 
-    def _drop(self, budget: int, copied: int | None) -> Iterator[Save]:
-        """The part of the log that is neither needed for a restart nor kept for followers, as far as `budget` goes."""
+    def _drop(self, budget: int, snapshot_version: int | None) -> Iterator[Save]:
+        """Truncate the log that neither a restart nor a follower needs, up to `budget` bytes."""
         log = self._log
         versions = log.trusted - log.floor
         if not versions:
@@ -94,8 +91,8 @@ class Compaction:
         entry_bytes = max(1.0, self._kept_bytes / versions)
         kept = min(self._retention, int(self._log_bytes / entry_bytes))
         floor = min(log.covered, log.trusted - kept, log.floor + 1 + int(budget / entry_bytes))
-        if copied is not None and self._kept_bytes < HELD_LOGS * self._log_bytes:
-            floor = min(floor, copied)
+        if snapshot_version is not None and self._kept_bytes < SNAPSHOT_LOG_FACTOR * self._log_bytes:
+            floor = min(floor, snapshot_version)
         if floor > log.floor:
             self._kept_bytes -= int((floor - log.floor) * entry_bytes)
             log.floor = floor

@@ -1,21 +1,20 @@
-"""Elections: which node tries to lead, and when.
+"""Leader election: failure detection, pre-vote, and the order in which nodes campaign.
 
-`takeover` makes it safe that any node tries at any time. What is decided here only spares the cluster attempts that
-would help nobody. This is the one place of the core where a guess about time decides anything, and a wrong guess costs
-an attempt, never data.
+`takeover` is safe for any node at any time. This module only avoids useless attempts. It is the one place in the core
+where a timing guess decides anything, and a wrong guess costs an attempt, never data.
 
-1. A leader is *able* while as many followers as a write needs have answered it lately, and its disk has room. Its
-   heartbeats say so. If it is not able, it refuses writes, but goes on leading, and supports any node that wants to
-   replace it.
-2. A follower *misses* a leader when it has heard no able one for `failover_ms`. Only the time in which it ran itself
-   counts: after a pause, or on a busy machine, the silence may have been its own.
-3. A node that misses a leader first asks all others whether they miss one too (in Raft: the pre-vote). This changes
-   nothing anywhere. It takes over only if `max(P, W)` voters agree, itself included: `P` to take over, and `W` because
-   a leader that cannot write helps nobody. As `P + W = N + 1`, that is always a majority.
-4. A leader that was restarted asks in the same way, but at once. So it never replaces a leader elected meanwhile.
-   During its turn it supports no other node: all that lacked only its vote would take over at the same moment.
+1. A leader is *able* while a write quorum of followers has responded recently (in Raft: check quorum) and its disk has
+   free space. Its heartbeats carry that flag. A leader that is not able refuses writes but stays leader, and supports
+   any node that wants to replace it.
+2. A follower *misses* a leader after `failover_ms`, the election timeout, without contact from an able one. Only its
+   own run time counts: after a pause, or on a busy machine, the follower itself may have caused the silence.
+3. A node that misses a leader first runs a pre-vote, which changes no state on any node. It takes over only if
+   `max(P, W)` voters, itself included, miss a leader too: `P` to take over, and `W` because a leader that cannot write
+   is useless. As `P + W = N + 1`, that is always a majority.
+4. A restarted leader also runs a pre-vote, but immediately. So it never deposes a leader elected in the meantime.
+   During its turn it supports no other node: all nodes that lacked only its vote would take over simultaneously.
 
-Members try in turn, beginning after the last leader, because the core has no dice that could keep two of them apart.
+Members campaign in turn, starting after the last leader, because the core has no randomness to stagger timeouts.
 
 The simulator's mutants override methods of `Election`, to show that the tests notice when a rule is missing.
 """
@@ -38,69 +37,73 @@ if TYPE_CHECKING:
 
 
 LONGEST_TICK_MS = 100.0
-"""If more time has passed between two ticks, the node stood still, and the rest does not count as running."""
+"""A longer gap between two ticks means that the node was paused; the excess does not count as run time."""
 
 LINK_LOST_MS = 200.0
-"""How long a follower waits for a leader whose link was closed: its process is probably dead."""
+"""Election timeout after the leader's link has closed: its process is probably dead."""
 
 TURN_MS = 150.0
-"""How long each member waits for the one whose turn comes before it."""
+"""Delay between the turns of two consecutive members."""
 
 RETURN_MS = 2000.0
-"""How long the configured leader runs after a start before it takes the leadership back."""
+"""Run time after a start before the configured leader takes the leadership back."""
 
 LONGEST_RETURN_PAUSE_MS = 60_000.0
-"""After an attempt to return has failed, the pause doubles up to this: each attempt may hold writes back."""
+"""Upper bound of the exponential backoff between attempts to return: each attempt may delay writes."""
 
 
 class Election:
-    """Whether this node misses a leader, and its question to the others.
-
-    `ran_ms`: for how long this node has run, without pauses. `heard_ms`: when it heard an able leader, on that clock.
-    `heard_once`: it has heard one since it was started. `link_lost`: the leader has closed its link. `led_last`: this
-    node led last, so it need not wait. `failed`: its last attempt has failed, so the others go first. `returns`: this
-    node is the configured leader and has not led since it was started. `links`: members that can be asked.
-    `supporters`: those that have agreed in this `round`; `asked_ms`: when it began, or `None` if nothing is asked.
-    """
+    """The failure detector and pre-vote of one node."""
 
     def __init__(self, replica: Replica) -> None:
         self.replica = replica
         self.ran_ms = 0.0
+        """Run time of this node, excluding pauses."""
         self.heard_ms = 0.0
+        """Last contact with an able leader, on the clock of `ran_ms`."""
         self.heard_once = False
+        """There has been such a contact since the start."""
         self.link_lost = False
+        """The leader has closed its link."""
         self.led_last = False
+        """This node led last, so it need not wait."""
         self.failed = False
+        """Its last attempt failed, so the others go first."""
         self.returns = False
+        """This node is the configured leader and has not led since it started."""
         self._return_ms = self._return_pause_ms = RETURN_MS
         self._return_epoch = 0
         self.round = 0
+        """Number of the current pre-vote round."""
         self.asked_ms: float | None = None
+        """When that round began; `None` if no pre-vote is in progress."""
         self.links: dict[str, LinkUp] = {}
+        """Members that a pre-vote can reach."""
         self.supporters: set[str] = set()
+        """Members that have granted the pre-vote in this round."""
         self._ticked_ms = replica.now
 
     @property
     def enabled(self) -> bool:
-        """Whether nodes take over by themselves. If not, a person promotes one."""
+        """Whether failover is automatic. If not, an operator promotes a node."""
         return self.replica.limits.failover_ms > 0
 
     @property
     def will_return(self) -> bool:
-        """Whether this node is the configured leader and is still to take the leadership back."""
+        """Whether this node is the configured leader and has yet to take the leadership back."""
         return self.returns and self.enabled
 
-    # --- hearing a leader ---
+    # --- failure detection ---
 
-    def hear(self) -> None:
-        """This node hears an able leader, is one, or has promised the epoch of a candidate with enough support."""
+    def reset_timer(self) -> None:
+        """Reset the election timer: there is an able leader (maybe this node), or a candidate with enough support."""
         self.heard_ms = self.ran_ms
         self.heard_once = True
         self.link_lost = self.led_last = self.failed = False
-        self._withdraw()
+        self._cancel_pre_vote()
 
     def inbound_link_down(self, name: str) -> None:
-        """A link that another node had opened is closed."""
+        """Handle the close of a link that another node had opened."""
         leadership = self.replica.leadership
         if leadership is not None:
             leadership.transfer.inbound_link_down(name)
@@ -114,24 +117,24 @@ class Election:
 
     @property
     def silence_ms(self) -> float:
-        """For how long this node has run without hearing an able leader, or being one."""
+        """Run time since this node last had contact with an able leader, or was one."""
         return self.ran_ms - self.heard_ms
 
     @property
     def misses_leader(self) -> bool:
-        """Whether this node supports a candidate: never while its own elections are off."""
+        """Whether this node supports a candidate. Never true while its own elections are disabled."""
         silent = self.link_lost or self.led_last or self.silence_ms >= self.replica.limits.failover_ms
         return self.enabled and silent
 
     @property
     def doubts_leader(self) -> bool:
-        """Whether clients should look for a new leader: the present one, maybe this node, seems to be gone."""
+        """Whether clients should rediscover the leader: the current one, maybe this node, seems to have failed."""
         return self.enabled and (self.link_lost or self.silence_ms >= self.replica.limits.failover_ms / 3)
 
-    # --- whose turn it is ---
+    # --- turns ---
 
     def tick(self) -> None:
-        """Count the time in which this node ran; ask the others when it is time for that."""
+        """Advance the run time, and start or repeat a pre-vote when one is due."""
         replica, now = self.replica, self.replica.now
         self.ran_ms += min(now - self._ticked_ms, LONGEST_TICK_MS)
         self._ticked_ms = now
@@ -140,18 +143,18 @@ class Election:
         if replica.leadership is not None:
             self.returns = False
             if replica.leadership.able:
-                self.hear()
+                self.reset_timer()
         elif replica.takeover is not None:
             if self._is_stuck(replica.takeover):
                 replica.step_down(Reason.TIMEOUT)
         elif not self.may_lead:
-            self._withdraw()
+            self._cancel_pre_vote()
         elif self.asked_ms is not None:
             if now >= self.asked_ms + replica.limits.seal_retry_ms:
-                self._ask()
+                self._start_pre_vote()
         elif self.is_due:
             replica.out.append(OpenLinks())
-            self._ask()
+            self._start_pre_vote()
         elif self._may_return:
             self._return()
 
@@ -167,32 +170,32 @@ class Election:
         replica.take_over(Mode.RETURN)
 
     def _is_stuck(self, takeover: Takeover) -> bool:
-        """Whether a candidate that no person chose has had its time. To go on would depose the next leader."""
-        unasked = takeover.mode in (Mode.ELECTION, Mode.RETURN)
-        return unasked and takeover.stage is not Stage.FETCHING and self._is_late(takeover)
+        """Whether an automatic take-over has timed out. Continuing it would depose the next leader."""
+        automatic = takeover.mode in (Mode.ELECTION, Mode.RETURN)
+        return automatic and takeover.stage is not Stage.FETCHING and self._has_stalled(takeover)
 
-    def _is_late(self, takeover: Takeover) -> bool:
-        """Whether a take-over has not come further for so long that another node may try."""
+    def _has_stalled(self, takeover: Takeover) -> bool:
+        """Whether a take-over has made no progress for so long that another node may try."""
         return self.replica.now >= takeover.moved_ms + self.replica.limits.failover_ms
 
     @property
     def may_lead(self) -> bool:
-        """Whether this node would be of use as a leader."""
+        """Whether this node is eligible to lead."""
         return self.replica.may_vote and self.replica.cluster_id != "" and not self.replica.disk_low
 
     @property
     def is_due(self) -> bool:
-        """Whether it is this node's turn to ask the others."""
+        """Whether it is this node's turn to start a pre-vote."""
         if self.led_last:
             return True
-        patience_ms = LINK_LOST_MS if self.link_lost else self.replica.limits.failover_ms
+        timeout_ms = LINK_LOST_MS if self.link_lost else self.replica.limits.failover_ms
         if not self.heard_once:
-            patience_ms *= 2  # all nodes may just have been started: the last leader goes first
-        return self.silence_ms >= patience_ms + self._turn * TURN_MS
+            timeout_ms *= 2  # the whole cluster may have just started: the last leader goes first
+        return self.silence_ms >= timeout_ms + self._turn * TURN_MS
 
     @property
     def _turn(self) -> int:
-        """How many members go first: those between the last leader and this node, and all if it lacks much."""
+        """How many members go first: those between the last leader and this node; a full round more if it is behind."""
         replica = self.replica
         turn = (replica.index - owner_of(replica.promised, replica.nodes) - 1) % replica.nodes
         return turn + replica.nodes if self.failed or self._is_behind else turn
@@ -204,103 +207,103 @@ class Election:
 
     @property
     def _may_return(self) -> bool:
-        """Whether the configured leader tries to take the leadership back now, from a leader that it hears."""
+        """Whether the configured leader should now take the leadership back from a healthy leader."""
         in_step = self.replica.leader is not None and not self.doubts_leader and not self._is_behind
         return self.returns and in_step and self.ran_ms >= self._return_ms
 
     def attempt_failed(self) -> None:
-        """This node has tried to lead in vain: let all others have their turn first."""
+        """Back off after a failed take-over, so that all other members get their turn first."""
         self.failed = True
         self.link_lost = self.led_last = False
         self.heard_ms = max(self.heard_ms, self.ran_ms - self.replica.limits.failover_ms)
 
-    # --- asking the others ---
+    # --- pre-vote ---
 
-    def _ask(self) -> None:
-        """Ask all in a new round. Answers to an earlier one may be out of date."""
+    def _start_pre_vote(self) -> None:
+        """Start a new pre-vote round. Responses to an earlier one may be stale."""
         self.asked_ms = self.replica.now
         self.round += 1
         self.supporters.clear()
         for peer in sorted(self.links):
-            self._ask_one(peer)
+            self._send_pre_vote(peer)
         self._take_over_if_enough()
 
-    def _ask_one(self, peer: str) -> None:
+    def _send_pre_vote(self, peer: str) -> None:
         replica = self.replica
-        question = PreVote(self.round, replica.node_id, replica.log.configuration_version)
-        replica.out.append(Send(peer, question))
+        request = PreVote(self.round, replica.node_id, replica.log.configuration_version)
+        replica.out.append(Send(peer, request))
 
     def link_up(self, link: LinkUp) -> None:
-        """Another member can be asked."""
+        """Include a newly linked member in the pre-vote, if one is in progress."""
         if self.asked_ms is not None:
             self.links[link.peer] = link
-            self._ask_one(link.peer)
+            self._send_pre_vote(link.peer)
 
     @property
     def absent(self) -> list[str]:
-        """Members that cannot be asked now."""
+        """Members that this node has no link to."""
         return [name for name in self.replica.members if name != self.replica.name and name not in self.links]
 
     def link_down(self, peer: str) -> None:
-        """A member is out of reach. What it has answered stays valid."""
+        """Forget the link to a member. Its response stays valid."""
         self.links.pop(peer, None)
 
-    def stop_asking(self) -> dict[str, LinkUp]:
-        """Ask no more; the links that are open."""
+    def end_pre_vote(self) -> dict[str, LinkUp]:
+        """End the pre-vote and return the open links."""
         links, self.links = self.links, {}
         self.asked_ms = None
         return links
 
-    def _withdraw(self) -> None:
-        """Take the question back, if there is one."""
+    def _cancel_pre_vote(self) -> None:
+        """Cancel the pre-vote, if one is in progress."""
         if self.asked_ms is not None:
-            self.stop_asking()
+            self.end_pre_vote()
             self.replica.out.append(CloseLinks())
 
-    def answer(self, sender: str, question: PreVote) -> None:
-        """Another node wants to lead: say whether this one supports it."""
+    def on_pre_vote(self, sender: str, request: PreVote) -> None:
+        """Grant or deny the pre-vote of another node."""
         replica = self.replica
         if replica.leadership is not None:
             willing = not replica.leadership.able
         elif replica.takeover is not None:
-            willing = self._is_late(replica.takeover)
+            willing = self._has_stalled(replica.takeover)
         else:
             goes_first = self.led_last and self.silence_ms < TURN_MS
             willing = (self.misses_leader and not goes_first) or self.is_last_leader(sender)
-        answer = PreVoteResponse(
-            question.round,
-            willing and not replica.quarantined and not self.is_replaced(sender, question.node_id, question.configured),
+        response = PreVoteResponse(
+            request.round,
+            willing and not replica.quarantined and not self.is_replaced(sender, request.node_id, request.configured),
             replica.may_vote,
             replica.node_id,
             replica.promised,
             replica.log.configuration_version,
         )
-        replica.out.append(Send(sender, answer))
+        replica.out.append(Send(sender, response))
 
     def is_replaced(self, name: str, node_id: str, configured: int) -> bool:
         """Whether a newer configuration than that of version `configured` names another disk for a member.
 
-        The old disk could not lead, but would try for ever.
+        The old disk cannot lead, but would campaign forever.
         """
         log = self.replica.log
         known = {} if log.configuration is None else log.configuration.members
         return log.configuration_version > configured and known.get(name, node_id) != node_id
 
-    def answered(self, sender: str, answer: PreVoteResponse) -> None:
-        """Another node says whether it supports this one."""
-        if self.asked_ms is None or answer.round != self.round or sender not in self.links:
+    def on_pre_vote_response(self, sender: str, response: PreVoteResponse) -> None:
+        """Count a response to this node's pre-vote."""
+        if self.asked_ms is None or response.round != self.round or sender not in self.links:
             return
-        self.links[sender] = msgspec.structs.replace(self.links[sender], promised=answer.promised)
-        is_voter = answer.voter or self._is_admitted(sender, answer)
-        if answer.willing and is_voter and not self.is_replaced(sender, answer.node_id, answer.configured):
+        self.links[sender] = msgspec.structs.replace(self.links[sender], promised=response.promised)
+        is_voter = response.voter or self._is_admitted(sender, response)
+        if response.willing and is_voter and not self.is_replaced(sender, response.node_id, response.configured):
             self.supporters.add(sender)
             self._take_over_if_enough()
 
-    def _is_admitted(self, name: str, answer: PreVoteResponse) -> bool:
-        """Whether this node trusts a configuration that admits a learner which has not heard of it yet."""
+    def _is_admitted(self, name: str, response: PreVoteResponse) -> bool:
+        """Whether this node trusts a configuration that admits a learner which does not know of it yet."""
         log = self.replica.log
         known = {} if log.configuration is None else log.configuration.members
-        return log.configuration_version > answer.configured and known.get(name) == answer.node_id
+        return log.configuration_version > response.configured and known.get(name) == response.node_id
 
     def _take_over_if_enough(self) -> None:
         if len(self.supporters) + 1 >= self.needed:

@@ -16,7 +16,7 @@ from zlib_ng.zlib_ng import crc32, crc32_combine
 
 
 class Kind(enum.IntEnum):
-    """What an entry does to the state."""
+    """The type of a log entry."""
 
     NOOP = 0
     PUT = 1
@@ -26,47 +26,44 @@ class Kind(enum.IntEnum):
 
 
 KindNumber = Annotated[int, msgspec.Meta(ge=min(Kind).value, le=max(Kind).value)]
-"""A `Kind`, as a plain number: a member of an enumeration costs a lookup each time."""
+"""A `Kind` as an `int`, which avoids an enum lookup on every use."""
 
 
 class Encoding(enum.IntEnum):
-    """How the bytes of a value are meant.
-
-    `RAW` is a string of bytes; a JSON string is stored as its UTF-8 bytes. `JSON` is the text of any other JSON value.
-    """
+    """The interpretation of a value's bytes."""
 
     RAW = 0
+    """A byte string. A JSON string is stored as its UTF-8 bytes."""
     JSON = 1
+    """The text of any other JSON value."""
 
 
 Number = Annotated[int, msgspec.Meta(ge=0, lt=1 << 53)]
-"""A version, an epoch or a count. Every client can read it from JSON. A message with another number is refused."""
+"""A version, epoch or count, in the range that every JSON client can read. A message with any other is rejected."""
 
-Moment = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
+Timestamp = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 """Wall-clock time in milliseconds since 1970; 0 means never."""
 
 EncodingNumber = Annotated[int, msgspec.Meta(ge=Encoding.RAW.value, le=Encoding.JSON.value)]
-"""An `Encoding`, as a plain number."""
+"""An `Encoding` as an `int`."""
 
 
 class Change(msgspec.Struct, frozen=True, gc=False):
-    """What one write does: a key put or deleted, or (`kind` is `BATCH`, `key` is empty) several at once.
-
-    From `expires_ms` on the value counts as absent. The core carries that time and never compares it with a clock.
-    """
+    """The effect of one write: a put or delete of one key, or a batch (`kind` is `BATCH`, `key` is empty)."""
 
     kind: int
     key: str
     value: bytes = b""
     encoding: int = Encoding.RAW
     expires_ms: int = 0
+    """TTL expiry: from then on the value counts as absent. The core stores it and never compares it with a clock."""
 
     def at(self, version: int, epoch: int, request_id: str = "") -> Entry:
         """The log entry with this change."""
         return Entry(version, epoch, self.kind, self.key, self.value, self.encoding, request_id, self.expires_ms)
 
     def fingerprint(self) -> int:
-        """CRC-32 of what a client asked for: equal for a retry, different for another request under the same id."""
+        """CRC-32 of the client's request: equal for a retry, different for another request under the same id."""
         if self.kind == _BATCH and self.key:
             return decode_migrated(self.key).fingerprint
         checksum = crc32(self.value, crc32(f"{self.kind:d} {self.encoding:d} {self.key}".encode()))
@@ -80,7 +77,7 @@ class Row(msgspec.Struct, frozen=True, array_like=True, gc=False):
     epoch: Number
     value: bytes
     encoding: EncodingNumber = 0
-    expires_ms: Moment = 0
+    expires_ms: Timestamp = 0
     deleted: bool = False
 
 
@@ -88,12 +85,12 @@ class Row(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class RichValue(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """A value in a batch that is more than text: bytes (in base64), JSON (`encoding`), or a value that expires."""
+    """A batch value that is more than text: bytes (as base64), JSON (`encoding`), or a value with a TTL."""
 
     text: str = ""
     base64: bytes = b""
     encoding: EncodingNumber = 0
-    expires_ms: Moment = 0
+    expires_ms: Timestamp = 0
 
     @property
     def value(self) -> bytes:
@@ -102,9 +99,9 @@ class RichValue(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_
 
 
 Content = str | RichValue | None
-"""What a key has after a batch: text, another value, or nothing."""
+"""The content of a key after a batch: text, a rich value, or `None` if it is deleted."""
 
-# The constraint also takes keys past msgspec's cache of short strings, which is slow where keys seldom repeat.
+# The constraint also bypasses msgspec's cache of short strings, which is slow when keys seldom repeat.
 _decode_batch = msgspec.json.Decoder(dict[Annotated[str, msgspec.Meta(min_length=1)], Content]).decode
 _encode_lines = msgspec.json.Encoder().encode_lines
 
@@ -114,7 +111,7 @@ CACHED_BATCHES, CACHED_BATCH_BYTES = 8, 256 << 10
 
 
 def _cache(batch: bytes, contents: Mapping[str, Content]) -> bytes:
-    """Keep the contents for the next `decode_batch`: a node applies a batch soon after it has made or checked it."""
+    """Cache the contents for the next `decode_batch`: a node applies a batch soon after encoding or checking it."""
     if len(batch) <= CACHED_BATCH_BYTES:
         if len(_cached) >= CACHED_BATCHES:
             _cached.clear()
@@ -141,7 +138,7 @@ decode_migrated = msgspec.json.Decoder(Migrated).decode
 
 
 def check_batch(batch: bytes) -> None:
-    """Raise `msgspec.MsgspecError` if the bytes are no batch."""
+    """Raise `msgspec.MsgspecError` unless the bytes are a valid batch."""
     _cache(batch, _decode_batch(batch))
 
 
@@ -152,7 +149,7 @@ def decode_batch(batch: bytes) -> Mapping[str, Content]:
 
 
 def content_of(value: bytes, encoding: int = Encoding.RAW, expires_ms: int = 0) -> str | RichValue:
-    """A value as it stands in a batch."""
+    """Convert a value to its representation in a batch."""
     try:
         text = value.decode()
     except UnicodeDecodeError:
@@ -175,7 +172,7 @@ def encode_batch(contents: Mapping[str, Content]) -> Change:
 
 
 def encode_parts(parts: Sequence[Mapping[str, Content]], contents: Mapping[str, Content]) -> Change:
-    """One change with the writes of all `parts` in order; `contents` is what they leave behind. No part is empty."""
+    """One change with the writes of all `parts` in order; `contents` is their net effect. No part may be empty."""
     # JSON escapes every newline inside a string, so these can only be the borders between parts.
     joined = _encode_lines(parts).replace(b"}\n{", b",")[:-1]
     return Change(_BATCH, "", _cache(joined, contents))
@@ -191,7 +188,7 @@ def encode_single(key: str, content: Content) -> Change:
 
 
 def merge_changes(changes: Sequence[Change]) -> Change:
-    """One change that does what all of these do; of two changes to one key the later counts."""
+    """Merge changes into one. Of two changes to the same key, the later wins."""
     if len(changes) == 1:
         return changes[0]
     return encode_batch(
@@ -205,7 +202,7 @@ def merge_changes(changes: Sequence[Change]) -> Change:
 # --- the log ---
 
 ROW_BYTES = 80
-"""What a row takes beside its key and value, about."""
+"""Approximate size of a row without its key and value."""
 
 _PUT, _DELETE, _BATCH = int(Kind.PUT), int(Kind.DELETE), int(Kind.BATCH)
 
@@ -213,31 +210,33 @@ _pack_head = struct.Struct("<qqqqIII").pack
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One slot of the log: what the leader gave `version` in `epoch`.
-
-    `epoch` is the accept epoch: the epoch of the leader that last sent this copy. The copies of a committed version are
-    equal in everything else. It is 0 for a provisional copy, which no leader has sent (see `Injected`). The value of a
-    batch is a JSON object: each key with its new content (`decode_batch`). A key that is written several times
-    appears that often, and the last one counts.
-    """
+    """One slot of the log: the change that a leader assigned to `version`."""
 
     version: Number
     epoch: Number
+    """The accept epoch: that of the leader that last sent this entry. 0 marks a provisional entry (see `Injected`).
+
+    All replicas of a committed version are equal in every other field.
+    """
     kind: KindNumber
     key: str = ""
     value: bytes = b""
+    """For a batch, a JSON object that maps each key to its new content (`decode_batch`).
+
+    A key appears once for each write to it, and the last one wins.
+    """
     encoding: EncodingNumber = 0
     request_id: str = ""
-    expires_ms: Moment = 0
+    expires_ms: Timestamp = 0
 
     @property
     def size_bytes(self) -> int:
-        """How much room the entry takes, about."""
+        """Approximate size of the entry."""
         return ROW_BYTES + len(self.key) + len(self.value)
 
     @property
     def change(self) -> Change:
-        """What the entry does, without its place in the log."""
+        """The entry's change, without its position in the log."""
         return Change(self.kind, self.key, self.value, self.encoding, self.expires_ms)
 
     def contents(self) -> Mapping[str, Content]:
@@ -253,7 +252,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return {key: make_row(self.version, self.epoch, content) for key, content in self.contents().items()}
 
     def writes(self) -> list[tuple[str, Row]]:
-        """Every write of this entry in order, also those that a later write of the same key replaces."""
+        """Every write of this entry in order, including those that a later write of the same key overwrites."""
         if self.kind != _BATCH:
             return list(self.rows().items())
         # msgspec keeps only the last of repeated keys. The hook turns nested objects into lists of pairs too.
@@ -264,7 +263,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     def checksum(self, before: int = 0) -> int:
         """CRC-32 of the content, continued from the checksum `before` of all earlier versions.
 
-        The accept epoch is left out: copies of one version agree on all but that.
+        The accept epoch is excluded, because it is the one field in which replicas of a version may differ.
         """
         if self.kind == _BATCH and self.key:
             original = decode_migrated(self.key)
@@ -275,54 +274,51 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Configuration(msgspec.Struct, frozen=True):
-    """What the log holds beside keys: the write quorum, and which disk votes for a member.
-
-    `members` has the node id of that disk for each member whose disk was replaced. Any other member votes with its
-    first disk.
-
-    `surviving_voters` is set only if a person has accepted a loss, because too few members could vote to admit the new
-    disks.
-    It names the members that could still vote. Once all of them hold everything up to this configuration, its node ids
-    count, whatever earlier configurations say.
-    """
+    """The cluster configuration, stored in the log: the write quorum, and which disk votes for each member."""
 
     write_quorum: Number
     members: dict[str, str] = {}
+    """The voting node id of each member whose disk was replaced. Any other member votes with its first disk."""
     surviving_voters: tuple[str, ...] = msgspec.field(default=(), name="witnesses")
+    """The members that could still vote when an operator accepted a loss; otherwise empty.
+
+    That is needed when too few voters are left to admit the new disks. Once all surviving voters hold everything up to
+    this configuration, its node ids count, regardless of earlier configurations.
+    """
 
 
 class HardState(msgspec.Struct, frozen=True):
-    """What a node must never forget: one row of the store, written in the same transaction as the entries.
-
-    `node_id` is random and made with the data directory, so it names the disk: a wiped node gets another one.
-    `cluster_id` is empty on a blank node. `nodes` is the fixed size of the cluster. `voter`: promises and
-    acknowledgements of this node count. `first_node_ids`: the first node id seen under each name, which only the
-    founder of the
-    cluster keeps. `chain`: the checksum chain over versions 1 to `trusted`. `configuration`: the one in force at
-    `trusted`; `None` on a blank node. `lost_commits`: the disk has lost some of what this node had promised or
-    acknowledged, so the node has no vote.
-    """
+    """A node's persistent state: one row of the store, written in the same transaction as the entries."""
 
     node_id: str
+    """Random, and created with the data directory, so it identifies the disk: a wiped node gets a new one."""
     name: str = ""
     nodes: int = 0
+    """The fixed size of the cluster."""
     cluster_id: str = ""
+    """Empty on a blank node."""
     promised: int = 0
     trusted: int = 0
     floor: int = 0
     chain: int = 0
+    """The checksum chain over versions 1 to `trusted`."""
     configuration: Configuration | None = None
+    """The configuration in force at `trusted`; `None` on a blank node."""
     configuration_version: int = 0
     voter: bool = False
+    """This node's promises and acknowledgements count."""
     bootstrapped: bool = msgspec.field(default=False, name="founder")
+    """This node bootstrapped the cluster."""
     first_node_ids: dict[str, str] = msgspec.field(default_factory=dict, name="births")
+    """The first node id seen under each name. Only the bootstrap node keeps these."""
     quarantined: bool = False
     lost_commits: bool = False
+    """The disk has lost some of what this node had promised or acknowledged, so the node has no vote."""
 
     def after_lost_commits(self, node_id: str) -> HardState:
-        """The state of a node whose disk has lost commits: what is left, under another id and without a vote.
+        """The state of a node whose disk has lost commits: what remains, under a new id and without a vote.
 
-        The node also gives up `first_node_ids`, because it may have forgotten some.
+        `first_node_ids` is cleared too, because it may be incomplete.
         """
         return msgspec.structs.replace(
             self, node_id=node_id, voter=False, bootstrapped=False, first_node_ids={}, lost_commits=True
@@ -330,22 +326,20 @@ class HardState(msgspec.Struct, frozen=True):
 
 
 class Slice(msgspec.Struct, frozen=True, array_like=True):
-    """A part of the state at some trusted version: rows by key, and request ids that are still known.
-
-    A request id stands for the version that it got, and the fingerprint of what was asked.
-    """
+    """A chunk of a checkpoint or snapshot: part of the state at a trusted version."""
 
     rows: Mapping[str, Row] = {}
     requests: dict[str, tuple[Number, Number]] = {}
+    """The version and fingerprint of each request id that is still retained."""
 
     @property
     def size_bytes(self) -> int:
-        """How much room the slice takes, about."""
+        """Approximate size of the slice."""
         texts = sum([len(key) + len(row.value) for key, row in self.rows.items()])
         return texts + ROW_BYTES * (len(self.rows) + len(self.requests))
 
     def cut(self, size_bytes: int) -> Iterator[Slice]:
-        """The same in slices of about this size; a larger value is in a slice with few others."""
+        """Split into slices of about `size_bytes`. A larger value shares its slice with few others."""
         rows, requests, held = {}, {}, 0
         for key, row in self.rows.items():
             rows[key] = row
@@ -363,15 +357,13 @@ class Slice(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Image(msgspec.Struct, frozen=True):
-    """A node's whole durable state, as the store loads it.
-
-    `slices`: the state as checkpoints have saved it, in the order in which they were saved; the last row of a key
-    counts. `covered`: the version of the last complete checkpoint. `entries`: the log above the floor, in order. It has
-    whatever the slices lack.
-    """
+    """A node's whole durable state, as the store loads it."""
 
     hard: HardState
     epochs: dict[int, int]
     entries: list[Entry]
+    """The log above the floor, in order. It has whatever the slices lack."""
     slices: list[Slice] = []
+    """The checkpointed state, in the order in which it was saved. The last row of a key wins."""
     covered: int = 0
+    """The version of the last complete checkpoint."""

@@ -24,40 +24,40 @@ from retinue.core.messages import (
     Snapshot,
 )
 
-# --- what clients ask, and what they are told ---
+# --- client requests and their results ---
 
 
 class Condition(msgspec.Struct, frozen=True):
-    """A condition on the committed state of one key: its version, that it is absent, or that it is present.
-
-    `versions` names several of which one must be the key's; with none named the condition never holds.
-    """
+    """A precondition on the committed state of one key: its version, its absence or its presence."""
 
     version: int | None = None
     versions: tuple[int, ...] | None = None
+    """The key must have one of these versions. An empty tuple never matches."""
     absent: bool = False
     present: bool = False
 
 
 class Write(msgspec.Struct, frozen=True):
-    """A client's write. The driver finds the waiting client by `call_id`; `deadline` is in ms of the driver's clock.
-
-    `acks` asks for that many follower acknowledgements instead of the write quorum (`None`).
-
-    `reads` has the keys whose committed state the write was computed from, each with the version of the value found if
-    that value has a TTL, else 0. A key with 0 that the write changes itself may be left out. See `CommitOrder`.
-    """
+    """A client's write request."""
 
     call_id: int
+    """Identifies the waiting client to the driver."""
     change: Change
     deadline: float
+    """When the request times out, in ms on the driver's clock."""
     request_id: str = ""
     acks: int | None = None
+    """Follower acknowledgements to wait for; `None` means the write quorum."""
     reads: Mapping[str, int] | None = None
+    """The read set: the keys whose committed state the write was computed from. See `CommitOrder`.
+
+    Each maps to the version that was read if its value has a TTL, else to 0. A key with 0 may be omitted if the write
+    changes it.
+    """
 
 
 class Reason(enum.Enum):
-    """Why a request ended as it did."""
+    """The reason for a request's outcome."""
 
     OK = "ok"
     NOT_LEADER = "not_leader"
@@ -80,69 +80,68 @@ class Reason(enum.Enum):
 
 
 class Outcome(enum.Enum):
-    """`ACCEPTED`: enough acknowledgements for what the request asked, fewer than a commit needs."""
+    """Whether a request took effect."""
 
     COMMITTED = "committed"
     ACCEPTED = "accepted"
+    """It has the acknowledgements that it requested, which are fewer than a commit needs."""
     NOT_WRITTEN = "not_written"
     UNKNOWN = "unknown"
 
 
 class Reach(msgspec.Struct, frozen=True):
-    """Which followers a leader can count on now, by name.
-
-    `able` can acknowledge. `missing` cannot be reached, or are in quarantine. `learners` can be reached and have no
-    vote yet, because their disks are new.
-    """
+    """The followers of a leader by name, grouped by whether they count towards the write quorum now."""
 
     able: tuple[str, ...]
+    """Can acknowledge writes."""
     missing: tuple[str, ...]
+    """Unreachable or quarantined."""
     learners: tuple[str, ...]
+    """Reachable, but without a vote yet, because their disks are new."""
 
 
 class Result(msgspec.Struct, frozen=True):
-    """The answer to a write, a promotion or a change of configuration.
-
-    `acked_by` has (node, ms from assignment to acknowledgement), in order of arrival. `current` is the version that a
-    failed condition met. `replayed` marks the answer to a retry. `reach` comes with a refusal for lack of followers.
-    For a promotion `required` and `acks` count nodes.
-    """
+    """The result of a write, a promotion or a configuration change."""
 
     outcome: Outcome
     reason: Reason
     version: int = 0
     epoch: int = 0
     acks: int = 0
+    """Acknowledgements received. For a promotion, this and `required` count nodes."""
     required: int = 0
     acked_by: tuple[tuple[str, float], ...] = ()
+    """(node, ms from assignment to acknowledgement), in order of arrival."""
     current: int = 0
+    """The key's version when a condition failed."""
     replayed: bool = False
+    """This is the result of a retry."""
     reach: Reach | None = None
+    """Set when the request is refused for lack of followers."""
 
 
 class ReadResult(msgspec.Struct, frozen=True):
-    """The answer to a read. `row` is `None` for an absent key.
-
-    `session` is the session token (epoch, version) of this answer; `None` if it may show something uncommitted.
-    """
+    """The result of a read."""
 
     reason: Reason
     row: Row | None = None
+    """`None` for an absent key."""
     session: tuple[int, int] | None = None
+    """The session token (epoch, version) of this result; `None` if the row may be uncommitted."""
 
 
 # --- events ---
 
 
 class Started(msgspec.Struct, frozen=True):
-    """The node is up. `lead`: the settings call it the leader; `cluster_id`: the id to use if it founds a cluster.
-
-    `write_quorum`: that of the settings, if it has changed since the last start.
-    """
+    """The node has started."""
 
     lead: bool
+    """The settings make this node the leader."""
     cluster_id: str
+    """The id to use if it bootstraps a cluster."""
     write_quorum: int | None = None
+    """The write quorum of the settings, if it has changed since the last start."""
 
 
 class Joined(msgspec.Struct, frozen=True):
@@ -153,7 +152,7 @@ class Joined(msgspec.Struct, frozen=True):
 
 
 class Proposed(msgspec.Struct, frozen=True):
-    """Writes that waited together: they get their versions in one step."""
+    """A batch of writes that get their versions in one step."""
 
     writes: list[Write]
 
@@ -166,7 +165,7 @@ class Received(msgspec.Struct, frozen=True):
 
 
 class LinkUp(msgspec.Struct, frozen=True):
-    """The link that this node opened to `peer` works. The other fields are what the peer says of itself."""
+    """The link that this node opened to `peer` is up. The other fields come from the peer's handshake."""
 
     peer: str
     node_id: str
@@ -175,7 +174,7 @@ class LinkUp(msgspec.Struct, frozen=True):
 
 
 class LinkDown(msgspec.Struct, frozen=True):
-    """The link to `peer` is gone."""
+    """The link to `peer` is down."""
 
     peer: str
 
@@ -187,20 +186,20 @@ class InboundLinkDown(msgspec.Struct, frozen=True):
 
 
 class LinkFull(msgspec.Struct, frozen=True):
-    """`peer` does not read what it is sent; what was queued for it has been dropped."""
+    """Backpressure: `peer` is not reading, and its send queue has been dropped."""
 
     peer: str
 
 
 class RangeCut(msgspec.Struct, frozen=True):
-    """The range for the follower `peer` ended at version `upto`: the rest was above the driver's byte limit."""
+    """The range for the follower `peer` was truncated at version `upto` by the driver's byte limit."""
 
     peer: str
     upto: int
 
 
 class SnapshotLeft(msgspec.Struct, frozen=True):
-    """The link to `peer` has taken the snapshot of versions up to `trusted`, or the stream broke off (not `whole`)."""
+    """The snapshot up to version `trusted` has been written to the link to `peer`, or aborted (not `whole`)."""
 
     peer: str
     trusted: int
@@ -208,13 +207,13 @@ class SnapshotLeft(msgspec.Struct, frozen=True):
 
 
 class SnapshotArriving(msgspec.Struct, frozen=True):
-    """Another part of a snapshot has come from `peer`; the whole of it will be one message."""
+    """Another snapshot chunk has arrived from `peer`. The complete snapshot follows as one message."""
 
     peer: str
 
 
 class Tick(msgspec.Struct, frozen=True):
-    """Time has passed; deadlines and timers are due."""
+    """Time has passed: check deadlines and timers."""
 
 
 class StrongRead(msgspec.Struct, frozen=True):
@@ -226,7 +225,7 @@ class StrongRead(msgspec.Struct, frozen=True):
 
 
 class SessionRead(msgspec.Struct, frozen=True):
-    """Read `key` once this node has all that a client with the token `epoch.version` can have seen.
+    """Read `key` once this node has everything that a client with the session token `epoch.version` can have seen.
 
     Epoch 0 means that the epoch is not known.
     """
@@ -239,14 +238,14 @@ class SessionRead(msgspec.Struct, frozen=True):
 
 
 class PromoteRequested(msgspec.Struct, frozen=True):
-    """Make this node the leader by the take-over procedure.
-
-    With `accept_loss`, a person says that the nodes which do not answer by the deadline are gone for good. This node
-    then leads with fewer promises than safe, and new disks get a vote without the consent of the old ones.
-    """
+    """Make this node the leader by the take-over procedure."""
 
     call_id: int
     accept_loss: bool
+    """The operator declares that nodes which do not respond by the deadline are permanently lost.
+
+    This node then leads with fewer promises than is safe, and new disks get a vote without the old ones' consent.
+    """
     deadline: float
 
 
@@ -270,19 +269,19 @@ class Injected(msgspec.Struct, frozen=True):
 
 
 class DiskLow(msgspec.Struct, frozen=True):
-    """The disk is nearly full, or no longer."""
+    """The disk has become nearly full, or no longer is."""
 
     low: bool
 
 
 class ForeignMembers(msgspec.Struct, frozen=True):
-    """The members that have no link to this node at present because they belong to another cluster."""
+    """The members that currently have no link to this node because they belong to another cluster."""
 
     names: tuple[str, ...]
 
 
 class Paced(msgspec.Struct, frozen=True):
-    """How long to wait for an acknowledgement before sending again; it depends on the simulated delays."""
+    """A new retransmission timeout. It depends on the simulated delays."""
 
     retransmit_ms: float
 
@@ -315,7 +314,7 @@ Event = (
 
 
 class SaveEntries(msgspec.Struct, frozen=True):
-    """Write these entries (each replaces what its version had) and remove those versions."""
+    """Write these entries, each replacing any entry of its version, and remove the versions in `removed`."""
 
     entries: list[Entry]
     removed: list[int] = []
@@ -337,7 +336,7 @@ class SaveState(msgspec.Struct, frozen=True):
 class SaveSlice(msgspec.Struct, frozen=True):
     """Write the next slice of the state at `version`.
 
-    With the last one the checkpoint is complete, and all slices before it may go.
+    The last slice completes the checkpoint; the slices of earlier checkpoints may then be deleted.
     """
 
     version: int
@@ -346,13 +345,13 @@ class SaveSlice(msgspec.Struct, frozen=True):
 
 
 class DropLog(msgspec.Struct, frozen=True):
-    """Delete the log up to version `floor`: a complete checkpoint has what it did."""
+    """Delete the log up to version `floor`, which a complete checkpoint covers."""
 
     floor: int
 
 
 class Install(msgspec.Struct, frozen=True):
-    """Replace the log up to version `trusted`, and all slices, by these."""
+    """Install a snapshot: replace the log up to version `trusted`, and all slices, by these slices."""
 
     trusted: int
     slices: list[Slice]
@@ -379,7 +378,7 @@ class SendRange(msgspec.Struct, frozen=True):
     """Read versions `after + 1` to `upto` from the store and send them to `to`; a simulated delay still applies.
 
     They go to a follower as an `Append`, to a candidate (`fetched`) as a `Fetched`. The driver may stop early at its
-    byte limit. A candidate sees that from the answer; for a follower the driver reports it with a `RangeCut`.
+    byte limit. A candidate detects that from the response; for a follower the driver reports it with a `RangeCut`.
     """
 
     to: str
@@ -392,7 +391,7 @@ class SendRange(msgspec.Struct, frozen=True):
 
 
 class SendSnapshot(msgspec.Struct, frozen=True):
-    """Send `head` with the whole `state`, in slices. The driver says with one `SnapshotLeft` when it is done."""
+    """Send `head` and the whole `state`, in chunks. The driver reports the end with exactly one `SnapshotLeft`."""
 
     to: str
     head: Snapshot
@@ -400,7 +399,7 @@ class SendSnapshot(msgspec.Struct, frozen=True):
 
 
 class Reply(msgspec.Struct, frozen=True):
-    """Answer the request that waits under `call_id`."""
+    """Deliver the result of the request `call_id`."""
 
     call_id: int
     result: Result | ReadResult

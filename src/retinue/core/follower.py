@@ -1,17 +1,17 @@
-"""Following: how a node answers a leader or a candidate.
+"""Follower role: handling the requests of a leader or candidate.
 
 Every request carries an epoch, and three rules apply before anything else (`request`):
 
-* a request of a lower epoch than this node has promised is rejected;
-* a request of a higher one is promised first, durably;
-* only the owner of an epoch may speak in it.
+* a request from an epoch below the promised one is rejected;
+* a higher epoch is promised first, durably;
+* only the owner of an epoch may send requests in it.
 
-The way of an entry: `_on_append` accepts it and asks for it to be saved, then `_acknowledge` tells the leader. Both are
-effects of the same step, and the driver makes saves durable before it sends anything. So what a follower acknowledges
-is on its disk.
+The path of an entry: `_on_append` accepts it and emits a save, then `_acknowledge` sends the acknowledgement. Both are
+effects of the same step, and the driver makes saves durable before it sends anything. So whatever a follower
+acknowledges is on its disk.
 
-Acknowledging is not trusting. `_advance` extends the trusted prefix up to the leader's commit point, over entries that
-were accepted in the current epoch only. What an earlier leader left behind is never taken for committed.
+Acknowledging is not trusting. `_advance` extends the trusted prefix up to the leader's commit point, but only over
+entries accepted in the current epoch. An entry left by an earlier leader is never assumed to be committed.
 
 The simulator's mutants override methods of `Follower`, to show that the tests notice when a rule is missing.
 """
@@ -45,32 +45,31 @@ if TYPE_CHECKING:
 
 
 class Follower:
-    """One node towards its leader.
-
-    `start`: the first version of the leader's epoch; `None` until a leader, not only a candidate, has been heard in it.
-    `contiguous`: every version up to it is trusted, or accepted in the promised epoch. `commit`: the leader's commit
-    point, as far as it is known in this epoch. `checkpoint`: a version and the leader's checksum chain at it.
-    `heard_ms`: when the leader was last heard.
-    """
+    """A node's state as a follower in the promised epoch."""
 
     def __init__(self, replica: Replica) -> None:
         self.replica = replica
         self.heard_ms = 0.0
+        """Time of the last request from the leader."""
         self.new_epoch()
         if replica.promised:  # A blank node has provisional entries at most.
             self._extend_contiguous()
 
     def new_epoch(self) -> None:
-        """Start afresh under a new promise: only the trusted prefix counts as accepted."""
+        """Reset for a newly promised epoch: only the trusted prefix counts as accepted."""
         self.start: int | None = None
+        """The first version of the epoch; `None` until a leader, not just a candidate, has sent a message in it."""
         self.contiguous = self.replica.log.trusted
+        """Every version up to this one is trusted, or accepted in the promised epoch."""
         self.commit = self.replica.log.trusted
+        """The leader's commit point, as far as it is known in this epoch."""
         self.checkpoint = (0, 0)
+        """A version, and the leader's checksum chain at it."""
 
     # --- the epoch rules ---
 
     def request(self, sender: str, message: Request) -> None:
-        """A message from a leader or candidate."""
+        """Apply the epoch rules to a request from a leader or candidate, then handle it."""
         replica = self.replica
         if type(message) is Seal:
             if replica.cluster_id not in ("", message.cluster_id):
@@ -85,12 +84,12 @@ class Follower:
         if message.epoch > replica.promised:
             replica.step_down(Reason.LEADERSHIP_LOST)
             replica.promise(message.epoch)
-            replica.election.hear()
+            replica.election.reset_timer()
         self.heard_ms = replica.now
-        self._answer(sender, message)
+        self._dispatch(sender, message)
 
     def is_stale(self, epoch: int) -> bool:
-        """Whether this node has promised not to listen to this epoch."""
+        """Whether this node has promised to reject this epoch."""
         return epoch < self.replica.promised
 
     def _join_cluster(self, seal: Seal) -> None:
@@ -103,7 +102,7 @@ class Follower:
             replica.log.configuration = Configuration(seal.write_quorum)
             replica.save_state()
 
-    def _answer(self, sender: str, message: Request) -> None:
+    def _dispatch(self, sender: str, message: Request) -> None:
         match message:
             case Append():
                 self._on_append(sender, message)
@@ -128,9 +127,10 @@ class Follower:
         return not replica.quarantined
 
     def _follow(self, sender: str, start: int) -> None:
-        """The epoch has a leader. Drop what earlier leaders left at or above its start: it was never committed.
+        """Adopt the epoch's leader. Drop what earlier leaders left at or above its start: that was never committed.
 
-        If this node trusts such a version, the leader took over with fewer promises than safe: the histories differ.
+        If this node trusts such a version, the leader took over with fewer promises than is safe: the histories have
+        diverged.
         """
         replica, log = self.replica, self.replica.log
         self.start, replica.leader = start, sender
@@ -167,7 +167,7 @@ class Follower:
         self._acknowledge(sender, accepted)
 
     def as_accepted(self, entry: Entry, epoch: int) -> Entry:
-        """An entry of an earlier epoch as this node keeps it: accepted in the epoch of the leader that sent it."""
+        """Stamp an entry of an earlier epoch with the epoch of the leader that sent it."""
         return msgspec.structs.replace(entry, epoch=epoch)
 
     def _extend_contiguous(self) -> None:
@@ -176,14 +176,14 @@ class Follower:
             self.contiguous += 1
 
     def _acknowledge(self, sender: str, accepted: list[int]) -> None:
-        """Tell the leader what is durable here: everything up to `contiguous`, and the accepted versions above it."""
+        """Acknowledge what is durable here: everything up to `contiguous`, and the accepted versions above it."""
         replica, contiguous = self.replica, self.contiguous
         beyond = [version for version in accepted if version > contiguous]
         if not replica.quarantined:
             replica.out.append(Send(sender, Ack(replica.promised, beyond, contiguous, replica.log.trusted)))
 
     def _advance(self, sender: str, commit: int) -> None:
-        """Extend the trusted prefix towards the commit point, and compare histories on the way."""
+        """Extend the trusted prefix towards the commit point, checking for divergence at each version."""
         replica, log, before = self.replica, self.replica.log, self.replica.log.trusted
         self.commit = max(self.commit, commit)
         while log.trusted < self.commit and not replica.quarantined:
@@ -197,12 +197,12 @@ class Follower:
             replica.update_vote()
 
     def may_trust(self, entry: Entry) -> bool:
-        """Whether this copy of a committed version came from the current leader."""
+        """Whether this entry of a committed version came from the current leader."""
         return entry.epoch == self.replica.promised
 
     def _on_heartbeat(self, sender: str, message: Heartbeat) -> None:
         if message.able:
-            self.replica.election.hear()
+            self.replica.election.reset_timer()
         if not self._follows(sender, message.start):
             return
         self.replica.readiness.heartbeat(message.commit)
@@ -230,7 +230,7 @@ class Follower:
             self.commit = max(self.commit, message.trusted)
         self._acknowledge(sender, [])
 
-    # --- answering a candidate ---
+    # --- requests of a candidate ---
 
     def _on_seal(self, sender: str, message: Seal) -> None:
         replica = self.replica
@@ -240,12 +240,12 @@ class Follower:
         if not message.tail:  # The sender leads already.
             replica.readiness.linked()
         if message.after:
-            replica.election.hear()  # the candidate is getting on
+            replica.election.reset_timer()  # the candidate is making progress
         promise = replica.make_promise(message.epoch, message.tail)
-        replica.out.append(Send(sender, self._part_of(promise, message.after)))
+        replica.out.append(Send(sender, self._chunk_of(promise, message.after)))
 
-    def _part_of(self, promise: Promise, after: int) -> Promise:
-        """The promise with as many of its entries above version `after` as fit a message, at least one."""
+    def _chunk_of(self, promise: Promise, after: int) -> Promise:
+        """The promise with as many of its entries above version `after` as fit in a message, at least one."""
         entries = [entry for entry in promise.entries if entry.version > after]
         size = 0
         for count, entry in enumerate(entries):
@@ -255,19 +255,19 @@ class Follower:
         return msgspec.structs.replace(promise, entries=entries, after=after)
 
     def _on_fetch(self, sender: str, message: Fetch) -> None:
-        """A candidate lacks committed entries that this node trusts."""
+        """Send a candidate the committed entries that it lacks, or a snapshot if they are compacted."""
         replica, log = self.replica, self.replica.log
-        replica.election.hear()
+        replica.election.reset_timer()
         if message.after < log.floor:
             replica.out.append(replica.send_snapshot(sender, message.epoch, 0))
         else:
             upto = min(message.after + replica.limits.catch_up_batch, log.trusted)
             replica.out.append(SendRange(sender, message.epoch, 0, log.trusted, message.after, upto, fetched=True))
 
-    # --- entries that no leader has sent ---
+    # --- injected entries ---
 
     def inject(self, event: Injected) -> None:
-        """Keep a provisional copy of an entry that came from a client, if this node has none of that version.
+        """Store a client's entry provisionally, if this node has no entry of that version.
 
         Its epoch is 0, below that of every leader. So it never counts as accepted, and what a leader sends replaces it.
         """

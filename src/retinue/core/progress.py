@@ -1,25 +1,66 @@
-"""One follower as the leader sees it.
+"""Replication progress: the leader's state for one follower.
 
-A follower is *live* when every new entry goes to it at once. Otherwise it is *catching up*: it gets one range of
-entries after another, each when it has acknowledged the one before, until a range reaches the end of the log. If it
-lacks what the leader has already compacted, it gets a snapshot first. So a slow follower costs the leader a bounded
-window, and the other followers do not notice.
+A follower is *live* when every new entry is sent to it immediately. Otherwise it is *catching up*: it gets one range of
+entries at a time, each after it has acknowledged the previous one, until a range reaches the end of the log. If it
+lacks entries that the leader has compacted, it gets a snapshot first. This flow control limits the cost of a slow
+follower to a bounded window, and leaves the other followers unaffected.
 """
 
 from __future__ import annotations
 
 
 class Progress:
-    """What one follower has acknowledged in the leader's epoch, and what it has been sent.
+    """What one follower has acknowledged in the leader's epoch, and what it has been sent."""
 
-    `linked`: it can be reached. `promised`: it has promised the leader's epoch. `diverged`: its history differs.
-    `contiguous`: every version up to it is durable there. `acked`: versions above that which are durable there as well.
-    `sent`: the highest version sent. `snapshot`: a snapshot is on its way; `streaming`: the link is still taking it.
-    `silent`: it has not answered lately; `heard_ran_ms`: when it last did, on the clock of `Election.ran_ms`.
-    `since_ms`: when `contiguous` last moved, or something was sent again.
-    `ack_ms`: moving average of the time from assignment to acknowledgement.
-    `admit_at`: a learner may vote once it has this version and all below (`None`: it is no learner).
-    """
+    # Identity and status.
+    name: str
+    """The member's name."""
+    node_id: str
+    """The id of its disk, from the last handshake; empty before the first link."""
+    linked: bool
+    """The leader's link to it is up."""
+    promised: bool
+    """It has promised the leader's epoch over the current link. Until then it is sent no entries."""
+    voter: bool
+    """Its acknowledgements count towards the write quorum. False until it has promised."""
+    admit_at: int | None
+    """A learner may be admitted once `contiguous` reaches this version; `None` if it is not a learner."""
+    diverged: bool
+    """Its history differs from the leader's, so it is not counted and gets no entries. Only a new disk clears this."""
+    silent: bool
+    """It has not responded for `failover_ms`, and is not `streaming`. Never set while elections are disabled."""
+
+    # Replication mode. With neither `live` nor `snapshot` set, it catches up in ranges.
+    live: bool
+    """New entries are sent to it immediately."""
+    snapshot: bool
+    """A snapshot at version `sent` is in flight: sent or being sent, and not yet acknowledged."""
+    streaming: bool
+    """The link is still sending the chunks of that snapshot. Implies `snapshot`."""
+
+    # Positions in the log.
+    contiguous: int
+    """Every version up to this one is durable there (in Raft: the match index). Only a new disk lowers it."""
+    acked: set[int]
+    """The versions above `contiguous` that are durable there too."""
+    trusted: int
+    """The highest trusted prefix that it has reported."""
+    sent: int
+    """The highest version sent to it."""
+    commit_sent: int
+    """The last commit point sent to it; -1 on a new link."""
+
+    # Times, in milliseconds.
+    since_ms: float
+    """Start of the retransmission timer: when `contiguous` last advanced, or a send began or was repeated."""
+    heard_ms: float
+    """When its last acknowledgement arrived."""
+    heard_ran_ms: float
+    """When it last responded or its link came up, on the clock of `Election.ran_ms`."""
+    heartbeat_ms: float
+    """When the last heartbeat was sent to it."""
+    ack_ms: float
+    """Moving average of the time from the assignment of a version to its acknowledgement."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -32,21 +73,21 @@ class Progress:
         self.snapshot = False
         self.streaming = False
         self.contiguous = 0
-        self.acked: set[int] = set()
+        self.acked = set()
         self.trusted = 0
         self.sent = 0
         self.since_ms = 0.0
         self.heard_ms = 0.0
         self.heard_ran_ms = 0.0
         self.silent = False
-        self.beat_ms = 0.0
+        self.heartbeat_ms = 0.0
         self.commit_sent = -1
         self.ack_ms = 0.0
-        self.admit_at: int | None = None
+        self.admit_at = None
 
     @property
     def reachable(self) -> bool:
-        """Whether a write may count on this follower: it answers, is not in quarantine, and may vote.
+        """Whether a write may count on this follower: it responds, is not quarantined, and may vote.
 
         A follower that has not promised yet counts too: it will, within a round trip. A write that comes right after a
         take-over must not be refused because of that.
@@ -54,37 +95,37 @@ class Progress:
         return self.linked and not self.silent and not self.diverged and (self.voter or not self.promised)
 
     @property
-    def is_here(self) -> bool:
+    def is_active(self) -> bool:
         """Whether the follower is linked, has promised the epoch, and has the leader's history."""
         return self.linked and self.promised and not self.diverged
 
     @property
     def is_learner(self) -> bool:
-        """Whether the follower copies, but has no vote yet."""
-        return self.is_here and not self.voter
+        """Whether the follower replicates but has no vote yet."""
+        return self.is_active and not self.voter
 
     def holds(self, version: int) -> bool:
         """Whether the follower has acknowledged `version`."""
         return version <= self.contiguous or version in self.acked
 
     def acknowledge(self, versions: list[int], contiguous: int, decided: int) -> list[int]:
-        """Note an acknowledgement; the versions above `decided` that it newly covers, in ascending order."""
+        """Record an acknowledgement. Return the versions above `decided` that it newly covers, in ascending order."""
         before, acked = self.contiguous, self.acked
         self.contiguous = max(before, contiguous)
-        news = list(range(max(before, decided) + 1, contiguous + 1))
+        newly_acked = list(range(max(before, decided) + 1, contiguous + 1))
         if versions or acked:  # Some versions are acknowledged above a hole.
             beyond = sorted({version for version in versions if version > self.contiguous})
-            news = [version for version in news + beyond if version > decided and version not in acked]
+            newly_acked = [version for version in newly_acked + beyond if version > decided and version not in acked]
             acked.difference_update(range(before + 1, contiguous + 1))
             acked.update(beyond)
             while self.contiguous + 1 in acked:
                 self.contiguous += 1
                 acked.remove(self.contiguous)
         self.sent = max(self.sent, self.contiguous)
-        return news
+        return newly_acked
 
     def restart(self, node_id: str) -> None:
-        """A link came up. Another node id means another disk: what the old one had acknowledged is gone."""
+        """Reset for a new link. A new node id means a new disk: what the old one had acknowledged is lost."""
         if node_id != self.node_id:
             self.node_id = node_id
             self.contiguous, self.trusted = 0, 0

@@ -1,7 +1,7 @@
-"""How many copies a write needs, and how many promises a new leader. `Leadership._count` counts the copies.
+"""Quorum sizes: replicas for a write, promises for a new leader. `Leadership._count` counts the replicas.
 
-A write needs `W = k + 1` durable copies, the leader's included. A take-over needs `P` promises, the candidate's
-included, so that every set of promises meets every set of copies: `P + W > N` (flexible quorums, Howard, Malkhi,
+A write needs `W = k + 1` durable replicas, including the leader's. A take-over needs `P` promises, including the
+candidate's, so that every promise quorum intersects every write quorum: `P + W > N` (flexible quorums, Howard, Malkhi,
 Spiegelman 2016).
 """
 
@@ -9,7 +9,7 @@ from __future__ import annotations
 
 
 def replicas_needed(write_quorum: int) -> int:
-    """`W`: durable copies of a committed write, for a write quorum of `write_quorum` followers."""
+    """`W`: durable replicas of a committed write, for a write quorum of `write_quorum` followers."""
     return write_quorum + 1
 
 
@@ -27,6 +27,6 @@ def next_epoch(seen: int, index: int, nodes: int) -> int:
     """The lowest epoch of node `index` in the first round of epochs after the one that `seen` belongs to.
 
     A round has one epoch for each node. The first member usually leads. If it misses the promotion of another node, it
-    asks for the first epoch of the same round when it restarts. That is lower than the promoted node's, and rejected.
+    requests the first epoch of the same round when it restarts. That is lower than the promoted node's, and rejected.
     """
     return 1 + index if seen == 0 else ((seen - 1) // nodes + 1) * nodes + index + 1

@@ -1,8 +1,8 @@
-"""Whether a node has caught up far enough to be offered for reads.
+"""Readiness: whether a node has caught up enough to be offered for reads.
 
-A follower answers local reads from whatever it has. While it replicates its first copy, that would say that keys which
-were committed long ago do not exist. So load balancers and Sentinel clients are kept away until it has everything that
-was committed when its leader reached it. The lag of a live follower does not matter here.
+A follower serves local reads from whatever it has. During its initial sync, it would report long-committed keys as
+absent. So load balancers and Sentinel clients are kept away until it has everything that was committed when its leader
+connected. The replication lag of a live follower does not matter here.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 class Readiness:
     """The version that a node must trust to be ready.
 
-    A voter that restarts with data is ready until a leader reaches it, so that reads go on without a leader.
+    A voter that restarts with data is ready until a leader connects, so that reads continue without a leader.
     """
 
     def __init__(self, replica: Replica) -> None:
@@ -36,7 +36,7 @@ class Readiness:
         self._target, self._has_target = 0, True
 
     def linked(self) -> None:
-        """A leader has reached this node. Its next heartbeat says how much is missing here."""
+        """A leader has connected. Its next heartbeat shows how far behind this node is."""
         self._awaits_heartbeat = True
         if not self._has_target:
             self._target = math.inf
@@ -46,7 +46,7 @@ class Readiness:
         self._target, self._awaits_heartbeat = math.inf, True
 
     def heartbeat(self, commit: int) -> None:
-        """The leader's commit point. A ready node stays ready if one range brings what it missed without a link."""
+        """Handle the leader's commit point. A ready node stays ready if one range covers what it missed."""
         if self._awaits_heartbeat:
             missing = commit - self.replica.log.trusted
             if not self.ready or missing > self.replica.limits.catch_up_batch:

@@ -1,29 +1,30 @@
-"""Changing the configuration: the write quorum, and which disk votes for a member.
+"""Reconfiguration: changing the write quorum, and which disk votes for a member (membership change).
 
-A configuration is an entry of the log. So a take-over finds a pending one as it finds any write, and asks for the
-largest `P` that may be in force. The leader demands the largest `W`, until the entry is trusted:
+A configuration is a log entry. So a take-over recovers a pending one like any write, and requires the largest `P` that
+may be in force. The leader enforces the largest `W` until the entry is trusted:
 
-* raising the quorum: first demand the larger `W`, also for everything assigned before, then publish the smaller `P`;
-* lowering it: first publish the larger `P`, then demand the smaller `W`.
+* raising the quorum: first enforce the larger `W`, also for earlier versions, then publish the smaller `P`;
+* lowering it: first publish the larger `P`, then enforce the smaller `W`.
 
-One change is on its way at a time. A new write quorum of the settings is such a change too (`apply_setting`). Until the
-leader demands it, writes are refused, so that none is acknowledged with fewer copies than the operator has asked for.
+One change is in flight at a time. A new write quorum in the settings is such a change too (`apply_setting`). Until the
+leader enforces it, writes are refused, so that none is acknowledged with fewer replicas than the operator configured.
 
 A replaced disk
 ---------------
-A follower on a new disk is a *learner*: it copies and has no vote. Once it holds everything that was in the log when it
-promised, the leader admits it by an entry that names its node id. Until that entry is trusted, neither the old disk
-nor the new one counts.
+A follower on a new disk is a *learner*: it replicates but has no vote. Once it holds everything that was in the log
+when it promised, the leader admits it by an entry that names its node id. Until that entry is trusted, neither the old
+disk nor the new one counts.
 
 Too many replaced disks
 -----------------------
-Such an entry needs `k` voters itself. If fewer are left, no learner could ever be admitted, so a person has to say that
-the old disks are gone (`accept_loss`). The leader then writes one entry that names the node ids of all followers that
-are here. They count as soon as the remaining voters, the *witnesses*, hold everything up to that entry: from then on,
-every take-over in which a witness takes part knows that the old disks do not count. Old disks could still elect a
-leader among themselves, if enough of them came back where no witness is.
+Such an entry needs `k` voters itself. If fewer are left, no learner could ever be admitted, so an operator must declare
+the old disks lost (`accept_loss`). The leader then writes one entry that names the node ids of all connected followers.
+They count as soon as the *surviving voters* hold everything up to that entry: from then on, every take-over that
+includes a surviving voter knows that the old disks do not count. Old disks could still elect a leader among themselves,
+if enough of them came back in a partition without a surviving voter.
 
-The simulator's mutants override `vouch` and `survivors_hold_log`, to show that the tests notice when a rule is missing.
+The simulator's mutants override `force_admit` and `survivors_hold_log`, to show that the tests notice when a rule is
+missing.
 """
 
 from __future__ import annotations
@@ -41,37 +42,35 @@ if TYPE_CHECKING:
     from retinue.core.leader import Leadership
 
 
-# How long a person who has accepted a loss waits for the answer, in retransmit intervals.
-VOUCHING_ROUNDS = 3
+# Timeout of the configuration change after an accepted loss, in retransmit intervals.
+FORCE_ADMIT_ROUNDS = 3
 
 
 class Transition(msgspec.Struct):
-    """A change of the configuration on its way. `version` is 0 until its entry has one.
-
-    `cover`: the version up to which enough followers must hold everything, before a smaller `P` may be published.
-    `from_settings`: it brings the write quorum of the settings into force.
-    """
+    """A configuration change in flight."""
 
     configuration: Configuration
     call_id: int | None
     deadline: float
     cover: int = 0
+    """Enough followers must hold everything up to this version before a smaller `P` may be published."""
     version: int = 0
+    """The version of its entry; 0 until one is assigned."""
     from_settings: bool = False
+    """It applies the write quorum of the settings."""
 
 
 class Reconfiguration:
-    """The configuration as one leadership changes it.
-
-    `quorum`: the write quorum that the leader demands now. `pending`: the configurations above the trusted prefix, by
-    version. `change`: the change on its way.
-    """
+    """The configuration changes of one leadership."""
 
     def __init__(self, leadership: Leadership, merged: list[Entry]) -> None:
         self.leadership = leadership
         self.change: Transition | None = None
+        """The change in flight."""
         self.pending = {entry.version: decode_configuration(entry) for entry in merged if entry.kind == Kind.CONFIG}
+        """The configurations above the trusted prefix, by version."""
         self.quorum = 0
+        """The write quorum that the leader currently enforces."""
         self._reconsider()
 
     @property
@@ -82,9 +81,9 @@ class Reconfiguration:
         return configuration
 
     def _reconsider(self) -> None:
-        """Demand the largest write quorum of the trusted configuration, the pending ones, and the one on its way."""
-        on_its_way = [] if self.change is None else [self.change.configuration]
-        self.quorum = max(each.write_quorum for each in (self.trusted, *self.pending.values(), *on_its_way))
+        """Enforce the largest write quorum of the trusted configuration, the pending ones, and the one in flight."""
+        in_flight = [] if self.change is None else [self.change.configuration]
+        self.quorum = max(each.write_quorum for each in (self.trusted, *self.pending.values(), *in_flight))
 
     # --- the write quorum ---
 
@@ -152,7 +151,7 @@ class Reconfiguration:
     def advance(self) -> None:
         """Assign the configuration entry when that is safe; admit learners that have caught up."""
         leadership = self.leadership
-        # Learners first, because the change on its way may need the acknowledgement of one.
+        # Learners first, because the change in flight may need the acknowledgement of one.
         for progress in self.admitted():
             leadership.admit(progress)
         change = self.change
@@ -172,7 +171,7 @@ class Reconfiguration:
         return change.cover == 0 or holders >= change.configuration.write_quorum
 
     def in_force(self, entry: Entry) -> None:
-        """A configuration entry is trusted."""
+        """Apply a configuration entry that has become trusted."""
         del self.pending[entry.version]
         done = None
         if self.change is not None and self.change.version == entry.version:
@@ -182,18 +181,18 @@ class Reconfiguration:
             self._done(done.call_id, entry.version)
 
     def give_up(self) -> bool:
-        """Answer at the deadline of a change. Whether the change is given up, because it has no version yet."""
+        """Time out a change at its deadline. Return whether it is abandoned, which it is if it has no version yet."""
         change = self.change
         if change is None or change.call_id is None or change.deadline > self.leadership.replica.now:
             return False
-        self._answer_waiter(change, Reason.TIMEOUT)
+        self._release_waiter(change, Reason.TIMEOUT)
         if change.version:
             return False
         self.change = None
         self._reconsider()
         return True
 
-    def _answer_waiter(self, change: Transition, reason: Reason) -> None:
+    def _release_waiter(self, change: Transition, reason: Reason) -> None:
         if change.call_id is not None:
             leadership = self.leadership
             outcome = Outcome.UNKNOWN if change.version else Outcome.NOT_WRITTEN
@@ -201,7 +200,7 @@ class Reconfiguration:
             change.call_id = None
 
     def end(self, reason: Reason) -> None:
-        """The leadership is over: another leader finds the change, or not."""
+        """End of the leadership: the next leader may or may not recover the change."""
         if self.change is not None and self.change.call_id is not None:
             leadership = self.leadership
             leadership.reply(self.change.call_id, Result(Outcome.UNKNOWN, reason, epoch=leadership.epoch))
@@ -218,7 +217,7 @@ class Reconfiguration:
         return known in (None, node_id) and all(each.members.get(name, node_id) == node_id for each in later)
 
     def _configurations(self) -> list[Configuration]:
-        """The configuration in force and all that may follow it. A witnessed one makes all before it void."""
+        """The configuration in force and all that may follow. One that its surviving voters hold voids earlier ones."""
         found = [self.trusted]
         for version, configuration in self.pending.items():
             if configuration.surviving_voters and self.survivors_hold_log(version, configuration):
@@ -227,7 +226,7 @@ class Reconfiguration:
         return found
 
     def survivors_hold_log(self, version: int, configuration: Configuration) -> bool:
-        """Whether every witness holds everything up to this configuration, so that none helps an old disk to lead."""
+        """Whether all surviving voters hold the log up to this configuration, so that none helps an old disk lead."""
         leadership = self.leadership
         followers = [
             leadership.progress[name] for name in configuration.surviving_voters if name != leadership.replica.name
@@ -253,7 +252,7 @@ class Reconfiguration:
         return [
             progress
             for progress in self.leadership.progress.values()
-            if progress.is_here and progress.admit_at is not None and progress.contiguous >= progress.admit_at
+            if progress.is_active and progress.admit_at is not None and progress.contiguous >= progress.admit_at
         ]
 
     def _admit_first(self) -> None:
@@ -263,20 +262,20 @@ class Reconfiguration:
             members = self.trusted.members | {learners[0].name: learners[0].node_id}
             self._begin(Transition(Configuration(self.trusted.write_quorum, members), None, float("inf")))
 
-    def vouch(self, call_id: int) -> None:
-        """A person has said that the disks which are not here are gone: let the disks that are here vote.
+    def force_admit(self, call_id: int) -> None:
+        """Let the connected disks vote, after an operator has declared the others lost.
 
-        This replaces any other change on its way, which may be waiting for the vote of a lost disk.
+        This replaces any other change in flight, which may be waiting for the vote of a lost disk.
         """
         replica, followers = self.leadership.replica, self.leadership.progress.values()
         if self.change is not None:
-            self._answer_waiter(self.change, Reason.BUSY)
+            self._release_waiter(self.change, Reason.BUSY)
         latest = [self.trusted, *self.pending.values()][-1]
-        here = {progress.name: progress.node_id for progress in followers if progress.is_here}
+        connected = {progress.name: progress.node_id for progress in followers if progress.is_active}
         surviving_voters = (
             replica.name,
-            *(progress.name for progress in followers if progress.is_here and progress.voter),
+            *(progress.name for progress in followers if progress.is_active and progress.voter),
         )
-        members = latest.members | here | {replica.name: replica.node_id}
-        deadline = replica.now + VOUCHING_ROUNDS * replica.retransmit_ms
+        members = latest.members | connected | {replica.name: replica.node_id}
+        deadline = replica.now + FORCE_ADMIT_ROUNDS * replica.retransmit_ms
         self._begin(Transition(Configuration(latest.write_quorum, members, surviving_voters), call_id, deadline))

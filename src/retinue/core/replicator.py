@@ -18,10 +18,10 @@ if TYPE_CHECKING:
 
 
 class Replicator:
-    """What the leader sends to each follower, and when it sends it again.
+    """Sends entries, snapshots and heartbeats to the followers of one leadership.
 
-    New entries go to all live followers at once (`live_for`). A follower that is behind gets ranges of missing entries,
-    or a snapshot where the leader has compacted them (`feed`). `tick` repeats what was lost, and sends heartbeats.
+    New entries go to all live followers in parallel (`live_for`). A lagging follower gets ranges of missing entries, or
+    a snapshot if the leader has compacted them (`feed`). `tick` retransmits what was lost, and sends heartbeats.
     """
 
     def __init__(self, replica: Replica, epoch: int, start: int, progress: dict[str, Progress]) -> None:
@@ -32,13 +32,13 @@ class Replicator:
         self.progress = progress
 
     def live_for(self, last: int) -> list[str]:
-        """Followers that get new entries up to `last` at once. A follower that is too far behind leaves live mode."""
+        """Return the followers that get new entries up to `last` now. One that lags too far leaves live mode."""
         names = []
         for progress in self.progress.values():
             if progress.live and last - progress.contiguous > self.replica.limits.window:
                 progress.live = False
             if progress.live:
-                if progress.contiguous >= progress.sent:  # nothing was under way: the retransmit timer starts now
+                if progress.contiguous >= progress.sent:  # nothing was in flight: the retransmit timer starts now
                     progress.since_ms = self.replica.now
                 progress.sent = last
                 progress.commit_sent = self.log.trusted
@@ -46,7 +46,7 @@ class Replicator:
         return names
 
     def seal(self, progress: Progress) -> None:
-        """Ask for the promise that everything else depends on."""
+        """Request the follower's promise, which must precede everything else."""
         replica, configuration = self.replica, self.log.configuration
         assert configuration is not None
         progress.since_ms = replica.now
@@ -56,11 +56,11 @@ class Replicator:
         )
         replica.out.append(Send(progress.name, message))
 
-    # --- followers that are behind ---
+    # --- catch-up ---
 
     @property
-    def copied(self) -> int | None:
-        """The lowest version of a snapshot that is on its way; `None` if there is none."""
+    def snapshot_version(self) -> int | None:
+        """The lowest version of any snapshot in flight; `None` if there is none."""
         return min((each.sent for each in self.progress.values() if each.snapshot), default=None)
 
     def feed(self, progress: Progress) -> None:
@@ -71,11 +71,11 @@ class Replicator:
             self._send_more(progress)
 
     def _send_more(self, progress: Progress) -> None:
-        """The next range; a snapshot if the log no longer reaches so far down.
+        """Send the next range, or a snapshot if those versions are compacted.
 
-        A range that ends the log makes the follower live.
+        A range that reaches the end of the log makes the follower live.
         """
-        if not progress.is_here:
+        if not progress.is_active:
             return
         log = self.log
         progress.since_ms = self.replica.now
@@ -94,14 +94,14 @@ class Replicator:
             self.replica.out.append(SendRange(progress.name, self.epoch, self.start, self.log.trusted, after, upto))
 
     def range_cut(self, cut: RangeCut) -> None:
-        """Less was sent than was asked for: the follower is not live yet, and the next range begins there."""
+        """Handle a truncated range: the follower is not live yet, and the next range starts at the cut."""
         progress = self.progress[cut.peer]
         if not progress.snapshot:
             progress.live = False
             progress.sent = max(progress.contiguous, cut.upto)
 
     def snapshot_left(self, left: SnapshotLeft) -> None:
-        """From now on the follower may acknowledge the snapshot. If the stream broke off, it begins again later."""
+        """Handle the end of a snapshot stream: wait for the acknowledgement, or retry later if it was aborted."""
         progress = self.progress[left.peer]
         if progress.snapshot and progress.sent == left.trusted:
             progress.streaming = False
@@ -113,7 +113,7 @@ class Replicator:
     # --- time ---
 
     def tick(self, able: bool) -> None:
-        """Send again what has not been acknowledged for too long, and heartbeats, which say if the leader is `able`."""
+        """Retransmit what is overdue, and send heartbeats, which carry the flag `able`."""
         now, limits = self.replica.now, self.replica.limits
         for progress in self.progress.values():
             if not progress.linked:
@@ -123,27 +123,26 @@ class Replicator:
                     self.seal(progress)
                 continue
             if progress.streaming:
-                # Its answers to heartbeats between the parts of a snapshot could come when the last part has left, and
-                # would look as if the follower had lost the snapshot.
+                # Its responses to heartbeats sent between snapshot chunks could arrive after the last chunk is sent,
+                # and would be mistaken for a sign that the follower had lost the snapshot.
                 continue
             if self._is_overdue(progress):
-                self._send_again(progress)
-            if progress.commit_sent < self.log.trusted or now >= progress.beat_ms + limits.heartbeat_ms:
-                self._beat(progress, able)
+                self._retransmit(progress)
+            if progress.commit_sent < self.log.trusted or now >= progress.heartbeat_ms + limits.heartbeat_ms:
+                self._send_heartbeat(progress, able)
 
     def _is_overdue(self, progress: Progress) -> bool:
-        """Whether what was sent last must be lost.
+        """Whether the last transmission is presumed lost.
 
-        A snapshot has no time limit. While the link is taking it, the link itself fails if it makes no progress. After
-        that the follower is silent until it has stored the snapshot, so a follower that is heard without it has lost
-        it.
+        A snapshot has no timeout. While it is streaming, the link itself fails if it makes no progress. After that the
+        follower is silent until it has stored the snapshot, so a follower that responds without it has lost it.
         """
         if progress.contiguous >= progress.sent:
             return False
         known_ms = progress.heard_ms if progress.snapshot else self.replica.now
         return known_ms >= progress.since_ms + self.replica.retransmit_ms
 
-    def _send_again(self, progress: Progress) -> None:
+    def _retransmit(self, progress: Progress) -> None:
         if progress.live and progress.contiguous >= self.log.floor:
             progress.since_ms = self.replica.now
             self._send_range(progress, min(progress.contiguous + self.replica.limits.catch_up_batch, progress.sent))
@@ -151,8 +150,8 @@ class Replicator:
             progress.live = progress.snapshot = False
             self._send_more(progress)
 
-    def _beat(self, progress: Progress, able: bool) -> None:
-        progress.beat_ms = self.replica.now
+    def _send_heartbeat(self, progress: Progress, able: bool) -> None:
+        progress.heartbeat_ms = self.replica.now
         progress.commit_sent = self.log.trusted
         message = Heartbeat(self.epoch, self.start, self.log.trusted, self.log.chain, able)
         self.replica.out.append(Send(progress.name, message))

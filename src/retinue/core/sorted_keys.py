@@ -1,11 +1,11 @@
-"""The keys of a table in order, for lists and scans.
+"""Key indexes of a table, for listing and for cursor-based scans.
 
 There are two orders. Lists go by name (`SortedKeys`). Scans that pause between pages go by a hash of the key, its
-*place* (`ScatteredKeys`): the place of a key never changes, so a page can go on where the last one ended.
+*place* (`ScatteredKeys`): a key's place never changes, so it can serve as the cursor for the next page.
 
-Nothing is sorted before the first list or scan. From then on writing a new key notes it, and the next list or scan
-sorts in the keys noted. They are kept in chunks, so that inserting one key among a million is cheap. Deleted keys are
-skipped, and removed when most keys are deleted.
+Nothing is sorted before the first list or scan. From then on each new key is recorded, and the next list or scan merges
+the recorded keys in. Keys are kept in chunks, so that inserting one among a million is cheap. Deleted keys are skipped,
+and purged when most keys are deleted.
 """
 
 from __future__ import annotations
@@ -28,27 +28,26 @@ class Keys(Container[str], Sized, Iterable[str], Protocol):
 
 
 class SortedKeys:
-    """The keys of a table, in order of their code points. `keys` is the table itself, which its owner changes.
-
-    `_chunks` hold the keys in order, and none is empty; `_lasts` has the last key of each. `_new`: the keys to sort
-    in; `None` before the first list or scan.
-    """
+    """The keys of a table, in order of their code points. `keys` is the table itself, which its owner changes."""
 
     def __init__(self, keys: Keys) -> None:
         self._keys = keys
         self._new: set[str] | None = None
+        """Keys to merge in; `None` before the first list or scan."""
         self._chunks: list[list[str]] = []
+        """The keys in order. No chunk is empty."""
         self._lasts: list[str] = []
+        """The last key of each chunk."""
         self._count = 0
         self._scattered: ScatteredKeys | None = None
 
     def add(self, keys: Iterable[str]) -> None:
-        """The table is about to get these keys; it may have some of them already."""
+        """Record keys that the table is about to get; it may have some of them already."""
         if self._new is not None:
             self._new.update(filterfalse(self._keys.__contains__, keys))
 
     def discard(self, key: str) -> None:
-        """The table has lost a key."""
+        """Record that a key was deleted from the table."""
         if self._new is not None:
             self._new.discard(key)
 
@@ -78,7 +77,7 @@ class SortedKeys:
         return list(chain.from_iterable(self._chunks))
 
     def _settle(self) -> None:
-        """Sort in the new keys; build everything anew if that is cheaper, or if most keys are deleted."""
+        """Merge in the new keys; rebuild the index if that is cheaper, or if most keys are deleted."""
         new, self._new = self._new, set()
         if new and self._scattered is not None:
             self._scattered.add(new)
@@ -107,15 +106,12 @@ class SortedKeys:
 
 
 def place_of(key: str) -> int:
-    """The number by which scans order this key. It is the same on every node and never changes."""
+    """The hash by which scans order this key. It is the same on every node and never changes."""
     return crc32(key.encode())
 
 
 class ScatteredKeys:
-    """The keys of a table by their places, so that a number says how far a scan has come.
-
-    Each of the `_buckets` covers an equal range of places, and has its keys in any order.
-    """
+    """The keys of a table in hash order, so that one number can be the cursor of a scan."""
 
     def __init__(self, keys: Keys) -> None:
         self._keys = keys
@@ -124,13 +120,13 @@ class ScatteredKeys:
     def _build(self) -> None:
         bits = (len(self._keys) // KEYS_PER_BUCKET).bit_length()
         self._shift = PLACE_BITS - bits
-        self._buckets: list[list[str]] = [[] for _ in range(1 << bits)]
+        self._buckets: list[list[str]] = [[] for _ in range(1 << bits)]  # each covers an equal range of places
         self._count = len(self._keys)
         for key in self._keys:
             self._buckets[place_of(key) >> self._shift].append(key)
 
     def add(self, keys: Iterable[str]) -> None:
-        """The table has these keys, which it did not have."""
+        """Index keys that are new in the table."""
         for key in keys:
             bucket = self._buckets[place_of(key) >> self._shift]
             if key not in bucket:
@@ -138,7 +134,7 @@ class ScatteredKeys:
                 self._count += 1
 
     def page(self, place: int, count: int) -> tuple[int, list[str]]:
-        """The place to go on at (0 after the last key), and about `count` keys from `place` on."""
+        """Return the next cursor (0 after the last key), and about `count` keys from `place` on."""
         live = len(self._keys)
         if self._count > 2 * live + CHUNK or live > 4 * KEYS_PER_BUCKET * len(self._buckets):
             self._build()

@@ -1,4 +1,4 @@
-"""The table: the row of each key, as the trusted entries have left it.
+"""The key-value table: the row of each key after the trusted entries are applied.
 
 Under load a follower spends about a third of its time replacing rows, mostly waiting for memory. So a short text
 from a batch is kept as one object instead of two: version, epoch and value in one `bytes`. A read makes a `Row` of it.
@@ -13,7 +13,7 @@ from retinue.core.entries import Entry, Row, make_row
 from retinue.core.sorted_keys import SortedKeys
 
 _HEAD = struct.Struct("<qq")
-_SHORT_CHARACTERS = 256  # Each read copies such a text, even to ask whether it exists.
+_SHORT_CHARACTERS = 256  # Each read copies such a text, even to check that it exists.
 
 
 class Table(Mapping[str, Row]):
@@ -48,11 +48,11 @@ class Table(Mapping[str, Row]):
         return len(self._rows)
 
     def copy(self) -> Table:
-        """The table now; what is written later does not change it."""
+        """A point-in-time copy of the table."""
         return Table(self._rows.copy(), self.may_expire)
 
     def size_bytes(self) -> int:
-        """The size of all keys and values. It takes a pass over them."""
+        """The total size of all keys and values. This takes a full pass."""
         values = [len(row) - _HEAD.size if isinstance(row, bytes) else len(row.value) for row in self._rows.values()]
         return sum(map(len, self._rows)) + sum(values)
 

@@ -1,21 +1,21 @@
-"""Taking over: how a node becomes the leader without losing a committed write.
+"""Take-over: how a node becomes the leader without losing a committed write (phase 1 of Paxos).
 
-The same procedure serves an elected node, a restarted leader, a promotion by hand and the founding of a cluster:
+The same procedure serves an elected node, a restarted leader, a manual promotion and the bootstrap of a cluster:
 
-1. *linking*: open links until enough nodes can be asked, and let the present leader finish, if there is one
-   (`handover`). Nothing has changed yet, so giving up is free.
-2. *sealing*: promise a new epoch, ask the others to promise it too, and collect what they hold until `P` voters have
-   answered.
-3. *fetching*: get what is missing here up to `base`, the highest trusted prefix among the answers.
-4. *merging*: settle each version above `base`. The new leader proposes all of them again in its own epoch.
+1. *linking*: open links until enough nodes are reachable, and let the current leader finish, if there is one
+   (`transfer`). Nothing has changed yet, so aborting is free.
+2. *sealing*: promise a new epoch, request the same promise from the others, and collect what they hold until `P` voters
+   have promised.
+3. *fetching*: get what is missing here up to `base`, the highest trusted prefix among the promises.
+4. *merging*: choose an entry for each version above `base`. The new leader re-proposes all of them in its own epoch.
 
-Why nothing is lost: a committed version is on `W` nodes and `P + W > N`, so one of the answers has it. No later epoch
+Why nothing is lost: a committed version is on `W` nodes and `P + W > N`, so one of the promises has it. No later epoch
 began at or below it, so it is no ghost (`Merge.is_ghost`), and no other entry of its version has a higher accept epoch.
 
-Founding a cluster needs more: `k + 1` blank nodes, and at least `P`, the founder included. `P` alone would be too few.
-With `k = n` it is 1, and a leader with a new disk would found a second cluster while the nodes with all the data are
-still starting. Of any `k + 1` nodes one has each committed write, unless more than `k` disks were lost. A single node
-that already belongs to a cluster prevents the founding.
+Bootstrap needs more: `k + 1` blank nodes, and at least `P`, including the bootstrap node. `P` alone would be too few.
+With `k = n` it is 1, and a leader with a new disk would bootstrap a second cluster while the nodes with all the data
+are still starting. Of any `k + 1` nodes one has each committed write, unless more than `k` disks were lost. A single
+node that already belongs to a cluster prevents the bootstrap.
 
 The simulator's mutants override methods of both classes, to show that the tests notice when a rule is missing.
 """
@@ -48,18 +48,13 @@ LINK_GRACE_MS = 200.0
 def began_below(epochs: Mapping[int, int], entry: Entry) -> bool:
     """Whether an epoch later than the entry's began at or below its version.
 
-    The leader of that epoch asked `P` nodes and did not find the entry, so the entry was never committed.
+    The leader of that epoch had `P` promises and did not find the entry, so the entry was never committed.
     """
     return any(epoch > entry.epoch and start <= entry.version for epoch, start in epochs.items())
 
 
 class Merge:
-    """What `P` nodes hold above `base`, settled: one entry for each version up to the highest one found.
-
-    `epochs`: the first version of each epoch, as far as any of these nodes knows. `requests`: the request
-    ids that the candidate trusts, with their versions, once it trusts everything up to `base`. A leader forgets an id
-    after `retention` versions.
-    """
+    """Merges what `P` nodes hold above `base` into one entry for each version, up to the highest one found."""
 
     def __init__(
         self, epoch: int, base: int, answers: list[Promise], requests: Mapping[str, tuple[int, int]], retention: int
@@ -68,19 +63,22 @@ class Merge:
         self.base = base
         self.answers = answers
         self.requests = requests
+        """The request ids that the candidate trusts, with their versions, once it trusts everything up to `base`."""
         self.retention = retention
+        """A leader forgets a request id after this many versions."""
         self.epochs: dict[int, int] = {}
-        for answer in answers:
-            self.epochs.update(answer.epochs)
+        """The first version of each epoch, as far as any of these nodes knows."""
+        for promise in answers:
+            self.epochs.update(promise.epochs)
 
     def entries(self) -> list[Entry]:
-        """The entries to propose again, from `base + 1` on without a hole, each with the new accept epoch.
+        """The entries to re-propose, from `base + 1` on without a hole, each with the new accept epoch.
 
-        Entries of epoch 0 came from no leader and are passed over.
+        Entries of epoch 0 came from no leader and are skipped.
         """
         found: dict[int, list[Entry]] = {}
-        for answer in self.answers:
-            for entry in answer.entries:
+        for promise in self.answers:
+            for entry in promise.entries:
                 if entry.version > self.base and entry.epoch > 0:
                     found.setdefault(entry.version, []).append(entry)
         chosen = []
@@ -94,7 +92,7 @@ class Merge:
         return began_below(self.epochs, entry)
 
     def choose(self, candidates: list[Entry]) -> Entry:
-        """The copy with the highest accept epoch: the only one that may have been committed."""
+        """The entry with the highest accept epoch: the only one that may have been committed."""
         return max(candidates, key=lambda entry: entry.epoch)
 
     def fill(self, version: int) -> Entry:
@@ -131,20 +129,22 @@ class Merge:
 
 
 class Mode(enum.Enum):
-    """Why a node takes over: it led last, it founds a cluster, or a person promotes it.
-
-    Or the members have elected it, or it is the configured leader and takes the leadership back after a start.
-    """
+    """The reason for a take-over."""
 
     RESUME = "resume"
+    """The node led last, and has restarted."""
     BOOTSTRAP = "found"
+    """It bootstraps a new cluster."""
     PROMOTE = "promote"
+    """An operator promotes it."""
     ELECTION = "election"
+    """It has won a pre-vote."""
     RETURN = "return"
+    """It is the configured leader, and takes the leadership back after a start."""
 
 
 class Stage(enum.Enum):
-    """How far a take-over is. Merging takes no time: the node leads in the same step."""
+    """The stage of a take-over. Merging takes no time: the node leads in the same step."""
 
     LINKING = "linking"
     SEALING = "sealing"
@@ -152,13 +152,7 @@ class Stage(enum.Enum):
 
 
 class Takeover:
-    """A candidate on its way to leadership.
-
-    `links`: members that can be asked now. `answers`: complete promises, by member; `parts`: promises of which more
-    will come. `donor`: the member that is asked for missing entries. `forced`: a person has accepted that what the
-    silent members hold is lost. `asked_leader_ms`: when the present leader was last asked to hand over, if it was.
-    `moved_ms`: when the take-over last came a step further.
-    """
+    """The candidate role: one attempt to become the leader."""
 
     merge_class = Merge
 
@@ -167,23 +161,30 @@ class Takeover:
         self.mode = mode
         self.cluster_id = cluster_id
         self.stage = Stage.LINKING
-        self.begun_ms = self.moved_ms = replica.now
+        self.begun_ms = self.moved_ms = replica.now  # `moved_ms`: when the take-over last made progress
         self.call_id: int | None = None
         self.deadline = float("inf")
         self.accept_loss = False
         self.forced = False
+        """An operator has accepted the loss of whatever the silent members hold."""
         self.links: dict[str, LinkUp] = {}
+        """The members that are reachable now."""
         self.answers: dict[str, Promise] = {}
+        """Complete promises, by member."""
         self.parts: dict[str, Promise] = {}
+        """Promises of which more chunks will follow."""
         self.epoch = 0
         self.base = 0
         self.donor = ""
-        self.asked_ms = replica.now
-        self.asked_leader_ms: float | None = None
+        """The member from which missing entries are fetched."""
+        self.requested_ms = replica.now
+        """When the last seal or fetch was sent, or the last snapshot chunk arrived."""
+        self.transfer_requested_ms: float | None = None
+        """When a leadership transfer was last requested; `None` if never."""
         replica.out.append(OpenLinks())
 
     def request(self, request: PromoteRequested) -> None:
-        """A person waits for the outcome. A node that had begun by itself is now told to lead."""
+        """Attach an operator's promotion request. An automatic take-over becomes a promotion."""
         if self.mode is not Mode.BOOTSTRAP:
             self.mode = Mode.PROMOTE
         self.call_id, self.deadline, self.accept_loss = request.call_id, request.deadline, request.accept_loss
@@ -200,12 +201,12 @@ class Takeover:
 
     @property
     def is_bootstrapping(self) -> bool:
-        """Whether this node is still blank and would found a cluster."""
+        """Whether this node is still blank and would bootstrap a cluster."""
         return self.mode is Mode.BOOTSTRAP and not self.replica.cluster_id
 
     @property
     def blank_needed(self) -> int:
-        """Nodes that must say that they are blank before this node founds a cluster, itself included."""
+        """Nodes that must report being blank before this node bootstraps a cluster, itself included."""
         return replicas_needed(self._bootstrap_quorum())
 
     @property
@@ -214,19 +215,19 @@ class Takeover:
         return [name for name in self.replica.members if name != self.replica.name and name not in self.links]
 
     def link_up(self, link: LinkUp) -> None:
-        """Another member can be asked."""
+        """Handle a new link to a member."""
         self.links[link.peer] = link
         if self.stage is not Stage.LINKING:
             self._seal(link.peer)
-            if self.stage is Stage.FETCHING and link.peer == self.donor and self._is_here(link.peer):
-                self._ask_donor()  # what it was sending ended with the old link
+            if self.stage is Stage.FETCHING and link.peer == self.donor and self._is_linked(link.peer):
+                self._send_fetch()  # the previous transfer ended with the old link
         elif self._superseded(link):
             self.replica.step_down(Reason.NOT_LEADER)
         else:
             self._seal_if_enough()
 
     def link_down(self, peer: str) -> None:
-        """A member is out of reach; what it has answered stays valid."""
+        """Forget the link to a member. Its promise stays valid."""
         self.links.pop(peer, None)
 
     def _superseded(self, link: LinkUp) -> bool:
@@ -238,7 +239,7 @@ class Takeover:
         return self.mode is Mode.RESUME and later
 
     def _seal_if_enough(self) -> None:
-        """Go on when enough nodes can be asked."""
+        """Start sealing once enough nodes are reachable."""
         enough = not self.absent or (len(self.links) + 1 >= self.needed and not self._waits_for_links())
         if enough and not self.leader_is_finishing():
             self._begin_sealing()
@@ -246,37 +247,38 @@ class Takeover:
     def _waits_for_links(self) -> bool:
         """Whether to give absent members more time, although enough are linked.
 
-        A founder does, unless an operator told it to lead. So does a promoted node that needs no promise but its own:
-        the links tell it the latest epoch, and in a lower one it would be deposed at once.
+        A bootstrap node waits, unless an operator promoted it. So does a promoted node that needs no promise but its
+        own: it learns the latest epoch from the links, and in a lower one it would be deposed immediately.
         """
         if self.is_bootstrapping:
             return self.call_id is None and self._is_within(self.replica.limits.bootstrap_wait_ms)
         return self.mode is Mode.PROMOTE and self.needed == 1 and self._is_within(LINK_GRACE_MS)
 
     def _is_within(self, timeout_ms: float) -> bool:
-        """Whether an optional wait goes on. It takes at most half of the time that a promotion has."""
+        """Whether an optional wait continues. It takes at most half of a promotion's timeout."""
         limit_ms = timeout_ms if self.call_id is None else min(timeout_ms, (self.deadline - self.begun_ms) / 2)
         return self.replica.now < self.begun_ms + limit_ms
 
     def leader_is_finishing(self) -> bool:
-        """Whether to wait until the present leader hands over: at most as long as an acknowledgement may take.
+        """Whether to wait for a leadership transfer, which may take up to the retransmission timeout.
 
-        The configured leader never goes on without that. It has no reason to depose a leader that cannot finish.
+        A returning configured leader never proceeds without one. It has no reason to depose a leader that cannot
+        finish.
         """
         replica, leader = self.replica, self.replica.leader
         if self.mode not in (Mode.PROMOTE, Mode.RETURN) or leader is None:
             return False
-        in_time, asked_ms = self._is_within(replica.retransmit_ms), self.asked_leader_ms
-        is_due = asked_ms is None or (in_time and replica.now >= asked_ms + replica.limits.heartbeat_ms)
+        in_time, requested_ms = self._is_within(replica.retransmit_ms), self.transfer_requested_ms
+        is_due = requested_ms is None or (in_time and replica.now >= requested_ms + replica.limits.heartbeat_ms)
         if is_due and leader in self.links:
-            self.asked_leader_ms = replica.now
+            self.transfer_requested_ms = replica.now
             replica.out.append(Send(leader, TransferRequest(replica.promised)))
         is_gone = replica.election.link_lost or replica.election.doubts_leader
         return self.mode is Mode.RETURN or (in_time and not is_gone)
 
     def transfer_ready(self) -> None:
-        """The leader has finished, and begins nothing new for a while. It may mean an earlier attempt: ignore that."""
-        if self.asked_leader_ms is not None:
+        """Start sealing, as the leader has drained its writes. Ignore a response that is for an earlier attempt."""
+        if self.transfer_requested_ms is not None:
             self.moved_ms = self.replica.now
             self._begin_sealing()
 
@@ -285,9 +287,9 @@ class Takeover:
     def _begin_sealing(self) -> None:
         replica = self.replica
         if self.mode is Mode.BOOTSTRAP:
-            replica.found(self.cluster_id)
+            replica.bootstrap(self.cluster_id)
         if not replica.may_vote and not self.accept_loss:
-            replica.step_down(Reason.NOT_VOTER)  # while it waited, it heard that another disk votes under its name
+            replica.step_down(Reason.NOT_VOTER)  # while it waited, it learned that another disk votes under its name
             return
         seen = max([replica.promised, replica.rejected_for, *(link.promised for link in self.links.values())])
         if not replica.may_vote:
@@ -302,16 +304,16 @@ class Takeover:
 
     def _seal(self, peer: str) -> None:
         replica = self.replica
-        self.asked_ms = replica.now
+        self.requested_ms = replica.now
         node_id = self.links[peer].node_id
         first_node_id = replica.first_node_id_of(peer, node_id)
         if peer in self.parts and self.parts[peer].node_id != node_id:
             del self.parts[peer]
-        after, mode = self._heard_upto(peer), self.mode.value
+        after, mode = self._received_upto(peer), self.mode.value
         message = Seal(self.epoch, replica.cluster_id, first_node_id, True, self._bootstrap_quorum(), after, mode)
         replica.out.append(Send(peer, message))
 
-    def _seal_the_silent(self) -> None:
+    def _resend_seals(self) -> None:
         for peer in sorted(self.links):
             if peer not in self.answers:
                 self._seal(peer)
@@ -321,8 +323,8 @@ class Takeover:
         return self.replica.bootstrap_quorum if configuration is None else configuration.write_quorum
 
     def promised(self, peer: str, message: Promise) -> None:
-        """A member has promised the epoch and says what it holds, in parts if that is much."""
-        if self.stage is not Stage.SEALING or message.epoch != self.epoch or message.after != self._heard_upto(peer):
+        """Handle a member's promise of the epoch, which arrives in chunks if it is large."""
+        if self.stage is not Stage.SEALING or message.epoch != self.epoch or message.after != self._received_upto(peer):
             return
         first = self.parts.get(peer, message)
         if first.node_id != message.node_id:
@@ -339,52 +341,52 @@ class Takeover:
             self.answers[peer] = message
             self._fetch_if_enough()
 
-    def _heard_upto(self, peer: str) -> int:
-        """The last version in the parts of a member's promise that are here."""
+    def _received_upto(self, peer: str) -> int:
+        """The last version in the chunks received so far of a member's promise."""
         part = self.parts.get(peer)
         return part.entries[-1].version if part is not None and part.entries else 0
 
-    # --- whose answers count ---
+    # --- which promises count ---
 
     def votes(self) -> list[Promise]:
-        """The answers that count: of voters, and only from the disk that the configuration names for the member.
+        """The promises that count: of voters, and only from the disk that the configuration names for the member.
 
-        If a person has accepted a loss, learners are heard too: they may have the only copy that is left.
+        If an operator has accepted a loss, learners count too: they may hold the last replica of an entry.
         """
         voters, configurations = self._voters(), self._configurations()
         return [
-            answer
-            for name, answer in sorted(self.answers.items())
-            if (name in voters and all(c.members.get(name, answer.node_id) == answer.node_id for c in configurations))
-            or (self.forced and answer.is_learner)
+            promise
+            for name, promise in sorted(self.answers.items())
+            if (name in voters and all(c.members.get(name, promise.node_id) == promise.node_id for c in configurations))
+            or (self.forced and promise.is_learner)
         ]
 
     def _voters(self) -> dict[str, Promise]:
-        """The answers of voters, and of learners that were admitted and have not heard of it yet."""
-        voters = [answer for answer in self.answers.values() if answer.voter]
-        best = max(voters, key=lambda answer: answer.trusted, default=None)
+        """The promises of voters, and of learners that were admitted and do not know it yet."""
+        voters = [promise for promise in self.answers.values() if promise.voter]
+        best = max(voters, key=lambda promise: promise.trusted, default=None)
         return {
-            name: answer
-            for name, answer in self.answers.items()
-            if answer.voter or (best is not None and self.is_admitted(name, answer, best))
+            name: promise
+            for name, promise in self.answers.items()
+            if promise.voter or (best is not None and self.is_admitted(name, promise, best))
         }
 
-    def is_admitted(self, name: str, answer: Promise, voter: Promise) -> bool:
+    def is_admitted(self, name: str, promise: Promise, voter: Promise) -> bool:
         """Whether a voter trusts a configuration that names this learner's disk, and the learner knows no later one."""
         members = {} if voter.configuration is None else voter.configuration.members
-        return answer.is_learner and answer.trusted < voter.trusted and members.get(name) == answer.node_id
+        return promise.is_learner and promise.trusted < voter.trusted and members.get(name) == promise.node_id
 
     def _configurations(self) -> list[Configuration]:
         """The configuration in force at the highest trusted prefix, and all that may have followed it.
 
-        Only voters are believed: a node in quarantine may have another history.
+        Only voters are considered: a quarantined node may have a different history.
         """
         voters = self._voters() or self.answers
-        best = max(voters.values(), key=lambda answer: answer.trusted)
+        best = max(voters.values(), key=lambda promise: promise.trusted)
         later = [
             decode_configuration(entry)
-            for answer in voters.values()
-            for entry in answer.entries
+            for promise in voters.values()
+            for entry in promise.entries
             if entry.kind == Kind.CONFIG and entry.version > best.trusted and entry.epoch > 0
             if not self._is_dead(entry, voters)
         ]
@@ -394,14 +396,16 @@ class Takeover:
         """Whether a later leader did not find this configuration entry: then it was never committed.
 
         Without this rule, an old entry on one node that no leader has reached since would block every take-over. The
-        disks that the entry replaces are not asked: they would vote themselves back in.
+        disks that the entry replaces are not consulted: they would vote themselves back in.
         """
         members = decode_configuration(entry).members
-        asked = [answer for name, answer in voters.items() if members.get(name, answer.node_id) == answer.node_id]
+        consulted = [
+            promise for name, promise in voters.items() if members.get(name, promise.node_id) == promise.node_id
+        ]
         return any(
-            began_below(answer.epochs, entry)
-            or any(other.version == entry.version and other.epoch > entry.epoch for other in answer.entries)
-            for answer in asked
+            began_below(promise.epochs, entry)
+            or any(other.version == entry.version and other.epoch > entry.epoch for other in promise.entries)
+            for promise in consulted
         )
 
     def _promises_needed(self) -> int:
@@ -409,45 +413,45 @@ class Takeover:
         return max(self.replica.promises_needed(c.write_quorum) for c in self._configurations())
 
     def _fetch_if_enough(self) -> None:
-        """Go on once `P` votes are here."""
+        """Start fetching once `P` votes have arrived."""
         votes = self.votes()
         if not self.forced and len(votes) < self._promises_needed():
             return
         own = self.answers[self.replica.name]
         if own not in votes or (not own.voter and any(vote.voter for vote in votes)):
-            self.replica.step_down(Reason.NOT_VOTER)  # its copy would not count in a later take-over
+            self.replica.step_down(Reason.NOT_VOTER)  # its replica would not count in a later take-over
             return
         self.base = max(vote.trusted for vote in votes)
         self.stage = Stage.FETCHING
         self._fetch_or_lead()
 
     def _bypass_lowered_quorum(self) -> None:
-        """Go on without the members that hold an undecided, lower write quorum, if the other answers are enough.
+        """Proceed without the members that hold an undecided, lower write quorum, if the other promises suffice.
 
-        Such an entry asks for a larger `P`, which may be more nodes than are left. Any `P` answers will do, so this is
+        Such an entry requires a larger `P`, which may be more nodes than are left. Any `P` promises will do, so this is
         as safe as if those members had been slow. If the entry was committed, too few nodes lack it.
         """
         replica, answers = self.replica, self.answers
-        available, base = len(self.votes()), max(answer.trusted for answer in answers.values())
+        available, base = len(self.votes()), max(promise.trusted for promise in answers.values())
         self.answers = {
-            name: answer
-            for name, answer in answers.items()
-            if name == replica.name or not self._demands_more(answer, base, available)
+            name: promise
+            for name, promise in answers.items()
+            if name == replica.name or not self._demands_more(promise, base, available)
         }
         if len(self.votes()) >= self._promises_needed():
             self._fetch_if_enough()
         else:
             self.answers = answers
 
-    def _demands_more(self, answer: Promise, base: int, available: int) -> bool:
+    def _demands_more(self, promise: Promise, base: int, available: int) -> bool:
         """Whether a member holds a configuration above `base` whose `P` is larger than `available`."""
-        undecided = [entry for entry in answer.entries if entry.kind == Kind.CONFIG and entry.version > base]
+        undecided = [entry for entry in promise.entries if entry.kind == Kind.CONFIG and entry.version > base]
         return any(self.replica.promises_needed(decode_configuration(e).write_quorum) > available for e in undecided)
 
     # --- fetching, merging ---
 
     def _fetch_or_lead(self) -> None:
-        """Merge and lead if nothing is missing here; else ask a member that has it, another one each time."""
+        """Merge and lead if nothing is missing here; otherwise fetch it, from a different member each time."""
         replica = self.replica
         if replica.log.trusted == self.base:
             merge = self.merge_class(
@@ -459,13 +463,13 @@ class Takeover:
             replica.lead(self, entries)
             return
         holders = self._holders()
-        able = sorted(name for name in holders if self._is_here(name))
+        able = sorted(name for name in holders if self._is_linked(name))
         if able:
             later = [name for name in able if name > self.donor]
             self.donor = (later or able)[0]
-            self._ask_donor()
+            self._send_fetch()
         else:
-            self._do_without(holders)
+            self._resume_sealing(holders)
 
     def needs_opening_entry(self, merged: list[Entry]) -> bool:
         """Whether the recovery barrier must include a noop of the new epoch, as a term begins in Raft.
@@ -478,39 +482,39 @@ class Takeover:
         return self.replica.log.rows.may_expire or any(row.expires_ms for row in rows)
 
     def _holders(self) -> list[str]:
-        """Members whose answers count and that trust everything up to the base.
+        """Members whose promises count and that trust everything up to the base.
 
         Any other member, such as a new disk under an old name, may have another history.
         """
         votes = self.votes()
-        return [name for name, answer in self.answers.items() if answer.trusted == self.base and answer in votes]
+        return [name for name, promise in self.answers.items() if promise.trusted == self.base and promise in votes]
 
-    def _is_here(self, name: str) -> bool:
-        """Whether the node that has answered under this name can be asked, and not a node that has replaced it."""
+    def _is_linked(self, name: str) -> bool:
+        """Whether this node has a link to the disk that promised under this name, and not to a replacement."""
         link = self.links.get(name)
         return link is not None and link.node_id == self.answers[name].node_id
 
-    def _do_without(self, holders: list[str]) -> None:
-        """No node that has what is missing can be reached: go back and wait for other answers. Any `P` will do."""
+    def _resume_sealing(self, holders: list[str]) -> None:
+        """No holder of the missing entries is reachable: go back and wait for other promises. Any `P` will do."""
         replica = self.replica
         if not replica.may_vote:
-            replica.step_down(Reason.NOT_VOTER)  # what it has fetched says that another disk votes under its name
+            replica.step_down(Reason.NOT_VOTER)  # the fetched entries name another disk as the voter
             return
         self.forced = False
         for name in holders:
             del self.answers[name]
         self.answers[replica.name] = replica.make_promise(self.epoch, tail=True)
         self.stage = Stage.SEALING
-        self._seal_the_silent()
+        self._resend_seals()
         self._fetch_if_enough()
 
-    def _ask_donor(self) -> None:
+    def _send_fetch(self) -> None:
         replica = self.replica
-        self.asked_ms = replica.now
+        self.requested_ms = replica.now
         replica.out.append(Send(self.donor, Fetch(self.epoch, replica.log.trusted)))
 
     def fetched(self, sender: str, message: Fetched) -> None:
-        """Committed entries from the donor."""
+        """Adopt committed entries from the donor."""
         replica = self.replica
         if not self._is_fetching_from(sender) or message.epoch != self.epoch or message.after > replica.log.trusted:
             return
@@ -520,54 +524,54 @@ class Takeover:
             self._continue()
 
     def received_snapshot(self, sender: str, message: Snapshot) -> None:
-        """The donor has compacted what was asked for and sends all its rows instead."""
+        """Install the snapshot that the donor sends when it has compacted the requested entries."""
         if self._is_fetching_from(sender) and message.trusted > self.replica.log.trusted:
             self.replica.install(message)
             self._continue()
 
     def snapshot_arriving(self, sender: str) -> None:
-        """The donor is sending: give it time."""
+        """Restart the fetch timeout when a snapshot chunk arrives from the donor."""
         if sender == self.donor:
-            self.asked_ms = self.replica.now
+            self.requested_ms = self.replica.now
 
     def _is_fetching_from(self, sender: str) -> bool:
-        """Whether the sender has what is missing. It need not be the donor: an earlier one may answer late."""
-        return self.stage is Stage.FETCHING and sender in self._holders() and self._is_here(sender)
+        """Whether the sender has what is missing. It need not be the donor: an earlier one may respond late."""
+        return self.stage is Stage.FETCHING and sender in self._holders() and self._is_linked(sender)
 
     def _continue(self) -> None:
         if self.replica.log.trusted == self.base:
             self._fetch_or_lead()
         else:
-            self._ask_donor()
+            self._send_fetch()
 
     # --- time ---
 
     def tick(self) -> None:
-        """Ask again where an answer is overdue; see to the deadline."""
+        """Check the deadline, and repeat requests whose response is overdue."""
         replica = self.replica
-        overdue = replica.now >= self.asked_ms + replica.limits.seal_retry_ms
+        overdue = replica.now >= self.requested_ms + replica.limits.seal_retry_ms
         if replica.now >= self.deadline:
-            self._give_up_waiting()
+            self._on_deadline()
         elif self.stage is Stage.LINKING:
             self._seal_if_enough()
         elif self.stage is Stage.FETCHING:
-            if self._has_waited_enough():
+            if self._donor_timed_out():
                 self._fetch_or_lead()
         elif overdue:
-            self._seal_the_silent()
+            self._resend_seals()
             self._bypass_lowered_quorum()
 
-    def _has_waited_enough(self) -> bool:
-        """Whether the donor is gone, or silent for too long. A snapshot gets longer: asking again would restart it."""
+    def _donor_timed_out(self) -> bool:
+        """Whether the donor is unreachable or has timed out. A snapshot gets longer: a new fetch would restart it."""
         replica, limits = self.replica, self.replica.limits
         is_snapshot = replica.log.trusted < self.answers[self.donor].floor
-        patience_ms = limits.snapshot_retry_ms if is_snapshot else limits.seal_retry_ms
-        return not self._is_here(self.donor) or replica.now >= self.asked_ms + patience_ms
+        timeout_ms = limits.snapshot_retry_ms if is_snapshot else limits.seal_retry_ms
+        return not self._is_linked(self.donor) or replica.now >= self.requested_ms + timeout_ms
 
-    def _give_up_waiting(self) -> None:
-        """At the deadline of a promotion: go on with too few nodes if that was asked for, else say how many answered.
+    def _on_deadline(self) -> None:
+        """At a promotion's deadline, proceed with too few nodes if `accept_loss`, else report how many responded.
 
-        A promotion that has already sealed nodes goes on trying: they would refuse their old leader anyway.
+        A promotion that has already sealed nodes keeps trying: they would reject their old leader anyway.
         """
         self.deadline = self.replica.now + self.replica.limits.seal_retry_ms if self.accept_loss else float("inf")
         if self.accept_loss and self.stage is Stage.LINKING:
@@ -582,13 +586,13 @@ class Takeover:
         else:
             self._refuse(Reason.TIMEOUT, len(self.votes()))
 
-    def _refuse(self, reason: Reason, answered: int) -> None:
+    def _refuse(self, reason: Reason, responded: int) -> None:
         if self.call_id is not None:
             outcome = Outcome.UNKNOWN if reason is Reason.TIMEOUT else Outcome.NOT_WRITTEN
-            result = Result(outcome, reason, epoch=self.epoch, acks=answered, required=self.needed)
+            result = Result(outcome, reason, epoch=self.epoch, acks=responded, required=self.needed)
             self.replica.out.append(Reply(self.call_id, result))
             self.call_id = None
 
     def end(self, reason: Reason) -> None:
-        """The take-over is over without leadership."""
+        """End a take-over that has failed."""
         self._refuse(reason, len(self.answers) or len(self.links) + 1)

@@ -1,8 +1,8 @@
-"""Handing over: how a leader makes room for another node without leaving a client in doubt.
+"""Leadership transfer: a planned change of leader that leaves no write with an unknown outcome.
 
-The node that is to lead asks for the leadership. The leader begins nothing new, finishes the writes that are pending,
-and says when its successor has all of them. Only then does the successor take over. If the leader does not finish in
-time, a promotion deposes it, and the outcome of its pending writes is unknown.
+The transferee requests the leadership. The leader holds back new writes, finishes the pending ones, and responds when
+the transferee has all of them. Only then does the transferee take over. If the leader does not finish in time, a
+promotion deposes it, and the outcome of its pending writes is unknown.
 """
 
 from __future__ import annotations
@@ -17,21 +17,20 @@ if TYPE_CHECKING:
 
 
 class LeadershipTransfer:
-    """What a leader does while it hands over to the member `transferee`; nothing while `transferee` is empty.
-
-    `held`: writes that have come since, and have no version. `until_ms`: when the leader goes on, if nobody has deposed
-    it by then.
-    """
+    """The leader's side of a leadership transfer."""
 
     def __init__(self, leadership: Leadership) -> None:
         self.leadership = leadership
         self.transferee = ""
+        """The member that is to lead; empty if no transfer is in progress."""
         self.held: list[Write] = []
+        """Writes that arrived during the transfer. They have no version."""
         self.until_ms = 0.0
-        self._told = False
+        """When the leader aborts the transfer, unless it has been deposed by then."""
+        self._ready_sent = False
 
     def begin(self, transferee: str) -> None:
-        """A follower wants to lead. It gets no answer if it could not take over at once.
+        """Handle a follower's transfer request. It is ignored if the follower could not take over immediately.
 
         A repeated request gets the response again, which may have been lost. It does not extend the time limit.
         """
@@ -40,52 +39,52 @@ class LeadershipTransfer:
             self.transferee = transferee
             self.until_ms = leadership.replica.now + 2 * leadership.replica.retransmit_ms
         if transferee == self.transferee:
-            self._told = False
+            self._ready_sent = False
             self.advance()
 
     def advance(self) -> None:
-        """Tell the heir once it has everything that this leader has begun."""
+        """Send `TransferReady` once the transferee has every entry of this leader."""
         leadership, log = self.leadership, self.leadership.log
         if (
             self.transferee
-            and not self._told
+            and not self._ready_sent
             and log.trusted == log.last <= leadership.progress[self.transferee].contiguous
         ):
-            self._told = True
+            self._ready_sent = True
             leadership.replica.out.append(Send(self.transferee, TransferReady(leadership.epoch)))
 
     def hold(self, writes: list[Write]) -> bool:
-        """Keep new writes back, as many as may be pending. False if there is no hand-over: then they are proposed."""
+        """Hold back new writes, up to `max_pending_writes`. False if no transfer is in progress: propose them."""
         if not self.transferee:
             return False
-        room = self.leadership.replica.limits.max_pending_writes - len(self.held)
-        self.held += writes[:room]
-        for write in writes[room:]:
+        capacity = self.leadership.replica.limits.max_pending_writes - len(self.held)
+        self.held += writes[:capacity]
+        for write in writes[capacity:]:
             self.leadership.refuse(write, Reason.OVERLOADED)
         return True
 
     def tick(self) -> None:
-        """Refuse writes whose deadline has passed. Go on leading if the heir has not taken over in time."""
+        """Refuse writes whose deadline has passed. Abort the transfer if it has timed out."""
         now, held = self.leadership.replica.now, self.held
         self.held = [write for write in held if write.deadline > now]
         for write in held:
             if write.deadline <= now:
                 self.leadership.refuse(write, Reason.RECOVERING)
         if self.transferee and now >= self.until_ms:
-            self._go_on()
+            self._abort()
 
     def inbound_link_down(self, name: str) -> None:
-        """The heir has closed its link: it has given up, or died."""
+        """Abort if the transferee has closed its link: it has given up or crashed."""
         if name == self.transferee:
-            self._go_on()
+            self._abort()
 
-    def _go_on(self) -> None:
-        """Lead as before, and begin with the writes that were kept back."""
+    def _abort(self) -> None:
+        """Abort the transfer, and propose the writes that were held back."""
         self.transferee = ""
         held, self.held = self.held, []
         self.leadership.propose(held)
 
     def end(self) -> None:
-        """Another node leads: the writes that were kept back can be sent to it."""
+        """Refuse the held writes, which clients can now send to the new leader."""
         for write in self.held:
             self.leadership.refuse(write, Reason.NOT_LEADER)

@@ -1,19 +1,19 @@
-"""Who waits on a leader, and for what.
+"""Requests in flight on a leader: pending writes and linearizable reads (read index), with their timeouts.
 
-A request that a leader cannot answer at once waits in one of two places:
+A request that a leader cannot complete immediately waits in one of two places:
 
-| class | who waits there | for what |
+| class | requests | waiting for |
 |---|---|---|
-| `PendingVersions` | writes that have a version | for the acknowledgements of followers |
-| `StrongReads` | reads that have their value | for followers to confirm that this node still leads |
+| `PendingVersions` | writes that have a version | the acknowledgements of followers |
+| `StrongReads` | reads that have their value | followers to confirm that this node still leads |
 
-A deadline ends the waiting of a client, never a write that has a version: that write may still commit.
+A request timeout ends the client's wait, but never cancels a write that has a version: that write may still commit.
 
 Why a strong read needs a round
 -------------------------------
-A leader that is cut off does not notice that another node has taken over. It would go on showing old values while the
-new leader commits newer ones. So a strong read takes the committed value when it arrives, and then asks the followers:
-`k` of them must say that they have promised no higher epoch. A newer leader needs `P` promises, and any `P` nodes
+A partitioned leader does not notice that another node has taken over. It would keep returning stale values while the
+new leader commits newer ones. So a strong read takes the committed value when it arrives, and then polls the followers:
+`k` of them must confirm that they have promised no higher epoch. A newer leader needs `P` promises, and any `P` nodes
 include one of these `k` or this leader. So at the time of the round there was no newer leader, and the value was the
 latest. The round must begin after the read has arrived. One round serves all reads that wait when it begins, and no
 clock is involved.
@@ -48,33 +48,30 @@ class Waiter(msgspec.Struct, gc=False):
 
 
 class Pending(msgspec.Struct):
-    """A version that is not committed yet, or for which a client still waits.
-
-    `acked`: the followers that have acknowledged it, each with the milliseconds since `assigned_ms`.
-    """
+    """A version that is not committed yet, or for which a client still waits."""
 
     version: int
     assigned_ms: float
     waiters: list[Waiter]
     acked: list[tuple[str, float]]
+    """The followers that have acknowledged it, each with the milliseconds since `assigned_ms`."""
     committed: bool = False
 
 
 class PendingVersions:
-    """The versions that one leadership still has to do with, and the clients that wait for them.
-
-    `versions`: all of them, in the order of assignment. `awaited`: those among them that are committed, and kept
-    because a client waits for more acknowledgements than a commit needs. `tail_bytes`: the size of all entries above
-    the trusted prefix, which a take-over would have to collect. `_deadlines`: a heap, each with its version.
-    """
+    """The versions in flight in one leadership, and the clients that wait for them."""
 
     def __init__(self, leadership: Leadership) -> None:
         self.leadership = leadership
         self.versions: dict[int, Pending] = {}
+        """All of them, in order of assignment."""
         self.awaited: set[int] = set()
+        """Those that are committed, but kept because a client waits for more acknowledgements than a commit needs."""
         self.tail_bytes = 0
+        """The size of all entries above the trusted prefix, which a take-over would have to collect."""
         self._awaited_order: list[int] = []
         self._deadlines: list[tuple[float, int]] = []
+        """A heap of (deadline, version)."""
 
     @property
     def undecided(self) -> int:
@@ -88,7 +85,7 @@ class PendingVersions:
         self.versions[entry.version] = Pending(entry.version, self.leadership.replica.now, [], [])
 
     def join(self, version: int, write: Write, *, replayed: bool = False) -> Pending:
-        """Let a write wait for a version. That of a `replayed` write may be committed and forgotten already."""
+        """Register a write as a waiter of a version. That of a `replayed` write may be committed and gone already."""
         if version not in self.versions:
             holders = self.leadership.holders(version)
             self.versions[version] = Pending(version, self.leadership.replica.now, [], holders, committed=True)
@@ -98,19 +95,19 @@ class PendingVersions:
         return self.versions[version]
 
     def decided(self) -> int:
-        """Up to this version it does not matter any more who acknowledges."""
+        """The version up to which further acknowledgements no longer matter."""
         order, trusted = self._awaited_order, self.leadership.log.trusted
         while order and order[0] not in self.awaited:
             heapq.heappop(order)
         return min(order[0] - 1, trusted) if order else trusted
 
     def serve(self, pending: Pending) -> None:
-        """Answer the clients that have what they wait for, and forget a committed version for which none waits."""
+        """Reply to the waiters that are satisfied, and drop a committed version that has none left."""
         waiting, pending.waiters = pending.waiters, []
         for waiter in waiting:
             has_enough = pending.committed if waiter.acks is None else self._has_acks(pending, waiter.acks)
             if has_enough and self.leadership.recovered:
-                self._answer(pending, waiter, Outcome.COMMITTED if pending.committed else Outcome.ACCEPTED, Reason.OK)
+                self._reply(pending, waiter, Outcome.COMMITTED if pending.committed else Outcome.ACCEPTED, Reason.OK)
             else:
                 pending.waiters.append(waiter)
         if pending.committed and self.versions.get(pending.version) is pending:
@@ -122,10 +119,10 @@ class PendingVersions:
                 heapq.heappush(self._awaited_order, pending.version)
 
     def _has_acks(self, pending: Pending, acks: int) -> bool:
-        """A client that asks for the write quorum or more also waits for the commit, which may be deferred."""
+        """A client that requests the write quorum or more also waits for the commit, which may be deferred."""
         return len(pending.acked) >= acks and (pending.committed or acks < self.leadership.quorum)
 
-    def _answer(self, pending: Pending, waiter: Waiter, outcome: Outcome, reason: Reason) -> None:
+    def _reply(self, pending: Pending, waiter: Waiter, outcome: Outcome, reason: Reason) -> None:
         leadership, acked = self.leadership, tuple(pending.acked)
         required = leadership.quorum if waiter.acks is None else waiter.acks
         result = Result(
@@ -133,47 +130,45 @@ class PendingVersions:
         )
         leadership.reply(waiter.call_id, result)
 
-    def _answer_early(self, pending: Pending, until: float, reason: Reason) -> None:
-        """Answer the clients with a deadline up to `until`: as committed if that is certain, else as unknown."""
+    def _reply_early(self, pending: Pending, until: float, reason: Reason) -> None:
+        """Reply to the waiters with a deadline up to `until`: as committed if that is certain, else as unknown."""
         certain = pending.committed and self.leadership.recovered
         for waiter in [waiter for waiter in pending.waiters if waiter.deadline <= until]:
             pending.waiters.remove(waiter)
-            self._answer(pending, waiter, Outcome.COMMITTED if certain else Outcome.UNKNOWN, reason)
+            self._reply(pending, waiter, Outcome.COMMITTED if certain else Outcome.UNKNOWN, reason)
         self.serve(pending)
 
     def tick(self) -> None:
-        """Answer the clients whose deadline has passed, and forget the deadlines of versions that are gone."""
+        """Time out the waiters whose deadline has passed, and drop the deadlines of completed versions."""
         now, deadlines = self.leadership.replica.now, self._deadlines
         while deadlines and (deadlines[0][0] <= now or deadlines[0][1] not in self.versions):
             if (pending := self.versions.get(heapq.heappop(deadlines)[1])) is not None:
-                self._answer_early(pending, now, Reason.TIMEOUT)
+                self._reply_early(pending, now, Reason.TIMEOUT)
 
-    def answer_all(self, reason: Reason) -> None:
-        """Let no client wait any longer. What was assigned may still commit, perhaps under another leader."""
+    def release_all(self, reason: Reason) -> None:
+        """Reply to all waiters now. Their versions may still commit, perhaps under another leader."""
         for pending in list(self.versions.values()):
-            self._answer_early(pending, math.inf, reason)
+            self._reply_early(pending, math.inf, reason)
 
 
 # --- reads that wait for a round ---
 
 
 class StrongReads:
-    """The strong reads of one leadership, each with the value that it will show.
-
-    `confirming`: the reads that the round under way will answer. `waiting`: those that came after it began, and wait
-    for the next one.
-    """
+    """The strong reads of one leadership, each with the value that it will return."""
 
     def __init__(self, leadership: Leadership) -> None:
         self.leadership = leadership
         self.round = 0
         self.waiting: list[tuple[StrongRead, ReadResult]] = []
+        """Reads that arrived after the current round began, and wait for the next."""
         self.confirming: list[tuple[StrongRead, ReadResult]] = []
+        """Reads that the current round will complete."""
         self.confirmed_by: set[str] = set()
         self.sent_ms = 0.0
 
     def add(self, read: StrongRead) -> None:
-        """Take the value now; answer after a round that begins now or later."""
+        """Take the value now; return it after a round that begins now or later."""
         leadership = self.leadership
         if not leadership.recovered:
             leadership.reply(read.call_id, ReadResult(Reason.RECOVERING))
@@ -189,10 +184,10 @@ class StrongReads:
         self.round += 1
         self.confirming, self.waiting = self.waiting, []
         self.confirmed_by = set()
-        self._ask()
+        self._send_confirms()
         self._finish_if_confirmed()
 
-    def _ask(self) -> None:
+    def _send_confirms(self) -> None:
         leadership = self.leadership
         self.sent_ms = leadership.replica.now
         for progress in leadership.progress.values():
@@ -200,7 +195,7 @@ class StrongReads:
                 leadership.replica.out.append(Send(progress.name, Confirm(leadership.epoch, self.round)))
 
     def confirmed(self, sender: str, message: Confirmed) -> None:
-        """A follower has promised no higher epoch. It counts if it may vote."""
+        """Count a follower's confirmation that it has promised no higher epoch, if it is a voter."""
         leadership = self.leadership
         if leadership.progress[sender].voter and (message.epoch, message.round) == (leadership.epoch, self.round):
             self.confirmed_by.add(sender)
@@ -215,7 +210,7 @@ class StrongReads:
                 self._begin_round()
 
     def tick(self) -> None:
-        """Answer the reads whose deadline has passed; ask again where a confirmation is overdue."""
+        """Time out the reads whose deadline has passed, and repeat overdue confirmation requests."""
         now = self.leadership.replica.now
         for read, _ in [*self.confirming, *self.waiting]:
             if read.deadline <= now:
@@ -225,9 +220,9 @@ class StrongReads:
         if not self.confirming and self.waiting:
             self._begin_round()
         elif self.confirming and now >= self.sent_ms + self.leadership.replica.limits.seal_retry_ms:
-            self._ask()
+            self._send_confirms()
 
     def end(self, reason: Reason) -> None:
-        """The leadership is over, so no read can be confirmed."""
+        """Fail all reads at the end of the leadership: none can be confirmed."""
         for read, _ in [*self.confirming, *self.waiting]:
             self.leadership.reply(read.call_id, ReadResult(reason))
