@@ -1,4 +1,4 @@
-"""Whole clusters on virtual time: many seeds without a violation, and every mutant of the protocol caught."""
+"""Deterministic simulation: many seeds without a violation, and every mutant of the protocol caught."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ KILLED_BY = {
     "watched-keys-forgotten": 10,
     "wiped-nodes-vote": 9,
 }
-"""A quick seed that shows each mutant. It is tried first; a change of the protocol may need another."""
+"""A quick seed that exposes each mutant. It is tried first; a change of the protocol may need another."""
 
 ONLY_SCENARIOS = frozenset(
     {
@@ -84,12 +84,12 @@ ONLY_SCENARIOS = frozenset(
         "two-copies-of-one-request",
     }
 )
-"""Mutants that seeds meet too rarely to ask for; `tests/scenarios` has a script for each."""
+"""Mutants that seeds expose too rarely to require it; `tests/scenarios` has a script for each."""
 
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
-def test_no_seed_breaks_a_promise(first: int) -> None:
+def test_no_seed_violates_an_invariant(first: int) -> None:
     undecided = 0
     for seed in range(first, first + CHUNK):
         report = Simulation(seed).run()
@@ -113,25 +113,25 @@ def test_seeds_catch_the_mutant(mutant: str) -> None:
 
 
 def test_the_same_seed_gives_the_same_run_with_a_trace_or_without() -> None:
-    plain, one, other = (Simulation(7, tracing=tracing).run() for tracing in (False, True, True))
+    untraced, one, other = (Simulation(7, tracing=tracing).run() for tracing in (False, True, True))
     assert one == other
-    assert msgspec.structs.replace(one, trace=()) == plain
+    assert msgspec.structs.replace(one, trace=()) == untraced
 
 
-def command(*words: str) -> int:
-    """`retinue simulate` with these words."""
+def command(*args: str) -> int:
+    """Run `retinue simulate` with these arguments."""
     parser = argparse.ArgumentParser()
     simulate_command.add_arguments(parser)
-    return simulate_command.run(parser.parse_args(words))
+    return simulate_command.run(parser.parse_args(args))
 
 
-def test_the_command_says_how_to_replay_what_fails(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_command_prints_how_to_replay_a_failure(capsys: pytest.CaptureFixture[str]) -> None:
     assert command("--seeds", "2", "--seed", "1", "--jobs", "1", "--mutant", "timeout-is-failure") == 7
     assert "./run.sh retinue simulate --seed 1 --mutant timeout-is-failure --trace\n" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(
-    ("words", "seeds"),
+    ("args", "seeds"),
     [
         (["--seed", "3"], 1),
         (["--seed", "3", "--seeds", "2"], 2),
@@ -139,10 +139,10 @@ def test_the_command_says_how_to_replay_what_fails(capsys: pytest.CaptureFixture
         (["--seeds", "16", "--seed", str(SEEDS), "--jobs", "2"], 16),
     ],
 )
-def test_the_command_runs_as_many_seeds_as_it_is_told(
-    words: list[str], seeds: int, capsys: pytest.CaptureFixture[str]
+def test_the_command_runs_the_requested_number_of_seeds(
+    args: list[str], seeds: int, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert command(*words, "--json") == 0
+    assert command(*args, "--json") == 0
     totals = json.loads(capsys.readouterr().out)
     assert (totals["seeds"], totals["violations"]) == (seeds, [])
 

@@ -12,7 +12,7 @@ from retinue.simulator.virtual_time import VirtualLoop, VirtualTime, run_virtual
 
 
 def enter_world() -> VirtualTime:
-    """A new world, in which the running loop lives from now on."""
+    """Create a world, and attach the running loop to it."""
     world = VirtualTime(1)
     loop = asyncio.get_running_loop()
     assert isinstance(loop, VirtualLoop)
@@ -29,7 +29,7 @@ def test_a_hundred_days_take_no_time() -> None:
 
 
 def test_a_sleep_without_end_is_an_error() -> None:
-    with pytest.raises(RuntimeError, match="sleeps for ever"):
+    with pytest.raises(RuntimeError, match="sleeps forever"):
         run_virtually(asyncio.sleep(1e9))
 
 
@@ -64,7 +64,7 @@ def test_tasks_and_the_world_take_turns_in_order_of_time() -> None:
     ]
 
 
-def test_the_clock_goes_on_where_a_world_was_left() -> None:
+def test_the_clock_continues_after_a_world_is_left() -> None:
     async def main() -> float:
         loop = asyncio.get_running_loop()
         assert isinstance(loop, VirtualLoop)
@@ -105,7 +105,9 @@ async def wait_in_a_ticking_world() -> None:
         (wait_in_a_ticking_world, "woken none of them"),
     ],
 )
-def test_what_cannot_go_on_is_an_error(main: Callable[[], Coroutine[None, None, None]], error: str) -> None:
+def test_a_loop_that_cannot_make_progress_is_an_error(
+    main: Callable[[], Coroutine[None, None, None]], error: str
+) -> None:
     with pytest.raises(RuntimeError, match=error):
         run_virtually(main())
 

@@ -1,27 +1,27 @@
-"""Whole clusters on virtual time: the real core, with simulated clocks, disks and links, and faults drawn from a seed.
+"""Deterministic simulation: whole clusters on virtual time, with the real core and faults drawn from a seed.
 
 How a run works (`simulation`):
 
-1. The seed draws a plan (`faults`): the write quorum, how bad the network is, and how often each fault happens.
+1. The seed draws a plan (`faults`): the write quorum, the network conditions, and how often each fault is injected.
 2. A cluster of six nodes starts (`cluster`). Each node steps the core and the executor (`node`), commits to a disk in
    memory (`disk`) and sends messages (`network`). Everything happens in the order of one heap of actions
-   (`virtual_time`). So a run takes no longer than its computing, and a seed always gives the same run.
-3. Clients read and write (`clients`, `pipelines`) while the faults happen. An oracle sees all disks at once and notes
-   every broken promise the moment it happens (`oracle`).
-4. All faults end. Six seconds of virtual time later, and more where delays are long, all nodes must hold the same.
-   Then the checks of `retinue.checking` judge what the clients saw.
+   (`virtual_time`). So a run takes only its CPU time, and a seed always gives the same run.
+3. Clients read and write (`clients`, `pipelines`) while faults are injected. An oracle sees all disks at once and
+   records each violation of an invariant when it happens (`oracle`).
+4. All faults end. Within six seconds of virtual time, or more if delays are long, all nodes must converge.
+   Then `retinue.checking` checks the clients' history.
 
-To repeat a failing seed, event by event:
+To replay a failing seed, event by event:
 
     ./run.sh retinue simulate --seed 1234 --trace
 
 To extend it:
 
-* A fault is a method of `faults.Faults`, with its number in a plan.
-* What clients do is a generator in `clients.SimulatedClient`, with a weight in `Habits.mix`.
-* A new event or effect of the core goes through `SimulatedNode`, what it saves through `SimulatedDisk.commit`.
-* A promise that must hold at every moment is a method of `oracle.Oracle`.
-* A mutant takes one rule of the protocol away, to show that the checks would notice. It is a subclass of the part that
+* A fault is a method of `faults.Faults`, with its count in a plan.
+* A client operation is a generator in `clients.SimulatedClient`, with a weight in `Workload.mix`.
+* A new event or effect of the core goes through `SimulatedNode`, its saves through `SimulatedDisk.commit`.
+* An invariant that must hold at all times is a method of `oracle.Oracle`.
+* A mutant removes one rule of the protocol, to show that the checks would notice. It is a subclass of the part that
   has the rule, with that rule overridden:
 
       @mutant("a write is committed on W nodes")

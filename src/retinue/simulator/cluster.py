@@ -1,7 +1,6 @@
-"""A simulated cluster: its nodes, their network, the calls of clients, and the oracle that watches all of them.
+"""A simulated cluster: its nodes, their network, client calls, and the oracle that observes them.
 
-`simulation` breaks it by the plan of a seed. The laboratory uses it as it is, and breaks it only when an experiment
-says so.
+`simulation` injects faults by the plan of a seed. The laboratory injects only the faults that an experiment specifies.
 """
 
 from __future__ import annotations
@@ -27,26 +26,25 @@ from retinue.simulator.oracle import Oracle
 from retinue.simulator.virtual_time import VirtualTime
 
 LOCAL_MS = (0.1, 0.3)
-"""Bounds of the time of a message, and of a commit, about as in a small cluster on one machine."""
+"""Bounds of message and commit latency, roughly those of a small cluster on one machine."""
 
 _Part = TypeVar("_Part")
 
 
 class Setup(msgspec.Struct, frozen=True, kw_only=True):
-    """What all nodes have in common.
-
-    `range_bytes`: limit of one catch-up range. `commit_ms`: bounds of the time that a commit takes.
-    `has_ttls`: clients write values that the leader must delete when they expire.
-    """
+    """The configuration that all nodes share."""
 
     members: tuple[str, ...]
     write_quorum: int
     limits: Limits
     tick_ms: float
     range_bytes: int
+    """The size limit of one catch-up range."""
     commit_ms: tuple[float, float]
+    """Bounds of the commit latency."""
     write_timeout_ms: float = Settings.write_timeout_ms
     has_ttls: bool = False
+    """Clients write values that the leader must delete when they expire."""
 
 
 class SimulatedCluster:
@@ -73,7 +71,7 @@ class SimulatedCluster:
 
     @classmethod
     def healthy(cls, names: tuple[str, ...], seed: int, write_quorum: int, network: NetworkPatch) -> SimulatedCluster:
-        """A cluster in which nothing goes wrong, with the limits and intervals of real nodes."""
+        """A cluster without faults, with the limits and timeouts of real nodes."""
         setup = Setup(
             members=names,
             write_quorum=write_quorum,
@@ -96,7 +94,7 @@ class SimulatedCluster:
         conditions: Sequence[tuple[str, Condition]] = (),
         acks: int | None = None,
     ) -> Callable[[int], Query]:
-        """The request for `Calls.send` that gives a write to the executor of a node, as the HTTP server does."""
+        """Build a request for `Calls.send` that submits a write to a node's executor, as the HTTP server does."""
 
         def submit(call_id: int, replica: Replica) -> None:
             finish, now_ms = partial(self.calls.answer, call_id), self.time.now_ms
@@ -107,7 +105,7 @@ class SimulatedCluster:
 
         return lambda call_id: partial(submit, call_id)
 
-    # --- who leads ---
+    # --- leadership ---
 
     def serving(self) -> list[SimulatedNode]:
         """Nodes that lead, as far as they know."""
@@ -118,12 +116,12 @@ class SimulatedCluster:
         return any(node.has_quorum for node in self.serving())
 
     def leader(self) -> str | None:
-        """The node that leads in the latest epoch, among those that run."""
+        """The node that leads in the latest epoch, among those that are running."""
         leading = [(node.disk.hard.promised, node.name) for node in self.serving() if not node.paused]
         return max(leading)[1] if leading else None
 
     def complete(self) -> bool:
-        """Whether a node leads, and new entries go to all others at once."""
+        """Whether a node leads and all its followers are live."""
         name = self.leader()
         leadership = None if name is None else self.nodes[name].leadership
         return leadership is not None and all(progress.live for progress in leadership.progress.values())
@@ -131,12 +129,12 @@ class SimulatedCluster:
     # --- settings ---
 
     def expect_quorum(self, write_quorum: int) -> None:
-        """The write quorum is about to change: from now on fewer copies may be enough."""
-        self.oracle.copies = min(self.oracle.copies, replicas_needed(write_quorum))
+        """Prepare the oracle for a change of the write quorum: from now on fewer replicas may suffice."""
+        self.oracle.replicas = min(self.oracle.replicas, replicas_needed(write_quorum))
         self.oracle.ambiguous = True
 
     def simulate(self, network: NetworkPatch) -> None:
-        """Change the simulated delays. What is on its way keeps its own."""
+        """Change the simulated delays. Messages in flight keep theirs."""
         delays = self.network.delays
         delays.configure(network, self.names)
         limits = msgspec.structs.replace(self.setup.limits, retransmit_ms=delays.retransmit_ms)
@@ -144,38 +142,38 @@ class SimulatedCluster:
         for node in self.nodes.values():
             node.deliver(Paced(delays.retransmit_ms))
 
-    # --- faults; the words are those of a cluster of real processes ---
+    # --- faults, under the same names as for a cluster of real processes ---
 
     def start(self, name: str) -> None:
-        """Start a node on the data that it has. Nothing happens to a node that runs."""
+        """Start a node on its existing data. Does nothing if it is running."""
         if not self.nodes[name].up:
             self.nodes[name].start()
 
     def kill(self, name: str) -> None:
-        """End a node's process at once. Nothing happens to a node that is down."""
+        """Kill a node's process. Does nothing if it is down."""
         if self.nodes[name].up:
             self.nodes[name].crash()
             self.calls.died(name)
 
     def pause(self, name: str) -> None:
-        """Let a node stand still. Raises `ClusterError` if it does not run."""
+        """Pause a node. Raises `ClusterError` if it is not running."""
         if not self.nodes[name].up:
-            raise ClusterError(f"{name} does not run, so it cannot be paused: start it first.")
+            raise ClusterError(f"{name} is not running, so it cannot be paused: start it first.")
         self.nodes[name].pause()
 
     def resume(self, name: str) -> None:
-        """Let a paused node go on. Nothing happens to any other."""
+        """Resume a node. Does nothing unless it is paused."""
         if self.nodes[name].up and self.nodes[name].paused:
             self.nodes[name].resume()
 
     def cut_off(self, name: str) -> None:
-        """Let nothing pass between this node and all others."""
+        """Partition this node from all others."""
         if name not in self._isolated:
             self._isolated.add(name)
             self.network.cut(self._links(name))
 
     def heal(self, name: str) -> None:
-        """End `cut_off`. Nothing happens to a node that is not cut off."""
+        """Undo `cut_off`. Does nothing unless the node is cut off."""
         if name in self._isolated:
             self._isolated.remove(name)
             self.network.heal(self._links(name))

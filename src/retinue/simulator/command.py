@@ -1,4 +1,4 @@
-"""`retinue simulate`: run seeds, and say how to replay what fails.
+"""`retinue simulate`: run seeds, and print how to replay failures.
 
 Exit code 0: no violation; 2: unknown mutant; 7: a violation was found.
 """
@@ -28,27 +28,27 @@ _SHOWN_VIOLATIONS = 4
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """The options of the command."""
+    """Add the options of the subcommand."""
     seeds = f"how many seeds to run (default {SEEDS}, or 1 with --seed)"
     parser.add_argument("--seeds", type=int, default=None, metavar="N", help=seeds)
     parser.add_argument("--seed", type=int, default=None, metavar="S", help="the first seed")
     parser.add_argument("--trace", action="store_true", help="print every event and effect of one seed, in order")
-    parser.add_argument("--elected", action="store_true", help="only runs in which nobody promotes a node by hand")
-    parser.add_argument("--mutant", metavar="NAME", help="take one safety rule away: the run has to fail")
+    parser.add_argument("--elected", action="store_true", help="only runs in which no operator promotes a node")
+    parser.add_argument("--mutant", metavar="NAME", help="remove one safety rule: the run must fail")
     parser.add_argument("--list-mutants", action="store_true", help="list the mutants and the rules they break")
     parser.add_argument("--jobs", type=int, default=None, metavar="J", help="processes (default: one per core)")
     parser.add_argument("--json", action="store_true", help="print one JSON object instead of a table")
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Run the command; returns the exit code."""
-    console = Console(highlight=False, soft_wrap=True)  # a command that is broken in two cannot be copied
+    """Run the subcommand and return the exit code."""
+    console = Console(highlight=False, soft_wrap=True)  # a wrapped command line cannot be pasted
     mutant = arguments.mutant
     if arguments.list_mutants:
         _list_mutants(console, arguments.json)
         return 0
     if mutant is not None and mutant not in MUTANTS:
-        console.print(f"There is no mutant {mutant!r}. `retinue simulate --list-mutants` lists them.")
+        console.print(f"Unknown mutant {mutant!r}. `retinue simulate --list-mutants` lists them.")
         return EXIT_USAGE
     first = arguments.seed or 0
     count = 1 if arguments.trace else arguments.seeds or (SEEDS if arguments.seed is None else 1)

@@ -1,7 +1,7 @@
-"""A disk in memory: what is durable on one node, in the simulator and in the tests of the core.
+"""An in-memory disk: one node's durable state, for the simulator and the tests of the core.
 
-`commit` is one atomic transaction. The node that uses the disk decides how long a transaction takes, and whether it is
-lost in a crash: it calls `commit` at the moment from which the transaction is durable.
+`commit` is one atomic transaction. The node that uses the disk decides how long a transaction takes, and whether a
+crash loses it: it calls `commit` at the time when the transaction becomes durable.
 """
 
 from __future__ import annotations
@@ -17,17 +17,16 @@ from retinue.storage.memory import MemoryStore
 
 
 class SimulatedDisk(MemoryStore):
-    """The durable state of one node. A wiped disk is a new one, with a new node id.
-
-    `slices`: the last complete checkpoint, which has the state at version `covered`, and all that was saved of later
-    ones. `_unfinished` counts the slices of the checkpoint that is being written.
-    """
+    """The durable state of one node. A wiped disk is a new one, with a new node id."""
 
     def __init__(self, node_id: str) -> None:
         super().__init__(node_id)
         self.slices: list[Slice] = []
+        """The last complete checkpoint, and whatever was saved of later ones."""
         self.covered = 0
+        """The version of the last complete checkpoint."""
         self._unfinished = 0
+        """The number of slices of the checkpoint in progress."""
 
     def load(self) -> Image:
         """The state to start a replica from."""
@@ -35,7 +34,7 @@ class SimulatedDisk(MemoryStore):
         return msgspec.structs.replace(super().load(), slices=[*self.slices], covered=self.covered)
 
     def save_slice(self, save: SaveSlice) -> None:
-        """Keep a slice; the last one of a checkpoint replaces all before the checkpoint."""
+        """Store a slice. The last slice of a checkpoint deletes those of earlier checkpoints."""
         self.slices.append(save.slice)
         self._unfinished += 1
         if save.is_last:
@@ -48,17 +47,17 @@ class SimulatedDisk(MemoryStore):
         self.slices, self.covered, self._unfinished = [*save.slices], save.trusted, 0
 
     def as_of_now(self) -> SimulatedDisk:
-        """A copy, for a disk that will lose what is committed from now on."""
+        """A point-in-time copy, for a disk that will lose everything committed from now on."""
         now = copy.copy(self)
         now.epochs, now.log, now.slices = dict(self.epochs), dict(self.log), [*self.slices]
         return now
 
     def notice_loss(self, node_id: str) -> None:
-        """Durable commits are gone. The node that starts on this disk notices it, and takes a new id."""
+        """Record that durable commits are lost. The node that starts on this disk detects that and takes a new id."""
         self.hard = self.hard.after_lost_commits(node_id)
 
     def range_response(self, effect: SendRange, max_bytes: int) -> Append | Fetched:
-        """The message that `effect` asks for: its versions without a gap, up to `max_bytes` but at least one."""
+        """Build the message for `effect`: consecutive versions, up to `max_bytes` but at least one."""
         found = self.read_range(effect.after, effect.upto, max_bytes)
         if effect.fetched:
             return Fetched(effect.epoch, effect.after, found)

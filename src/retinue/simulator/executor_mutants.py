@@ -50,7 +50,7 @@ class _ReadsPastClosedBatch(Executor):
         return super().must_wait(keys, reads, state, leadership)
 
 
-@mutant("a connection has writes in one unanswered entry at most", draw_pipelined)
+@mutant("a connection has writes in at most one entry in flight", draw_pipelined)
 class _PipelinesOverlap(Executor):
     def _join(self, batch: Batch, state: State, lane: Lane, ran: Sequence[Command | SoloWrite]) -> None:
         super()._join(batch, state, Lane(), ran)
@@ -97,9 +97,9 @@ class _RenewedValuesExpire(CommitOrder):
         return False
 
 
-@mutant("a strong read judges a TTL at its arrival", draw_pipelined)
+@mutant("a strong read checks a TTL at its arrival", draw_pipelined)
 class _StrongReadsJudgeLate(PipelineClient):
-    judges_ttl_on_arrival = False
+    checks_ttl_on_arrival = False
 
 
 @mutant("no version commits before an earlier batch with one of its keys", draw_pipelined)

@@ -1,10 +1,10 @@
-"""What goes wrong in a simulated run: every kind of fault, and the plans that mix them.
+"""Fault injection: every kind of fault, and the plans that mix them.
 
-A fault is a method of `Faults`. A `SeedPlan` names it, and says how often it happens. So a new fault is a method here,
-and a number in `draw_mixed` or in a plan of its own.
+A fault is a method of `Faults`. A `SeedPlan` names it with a count. So a new fault needs a method here, and a count in
+`draw_mixed` or in a plan of its own.
 
-No single mixture finds everything: gentle faults hide what frequent take-overs show, and the other way round. So each
-seed draws its own plan before the run begins.
+No single mix finds everything: mild faults hide what frequent take-overs expose, and vice versa. So each seed draws its
+own plan before the run begins (swarm testing).
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from retinue.core.events import ConfigureRequested, DiskLow, Injected, PromoteRe
 from retinue.core.replica import Limits
 from retinue.core.takeover import Stage
 from retinue.links.network import LinkConditions
-from retinue.simulator.clients import Habits
+from retinue.simulator.clients import Workload
 from retinue.simulator.cluster import SimulatedCluster
 from retinue.simulator.disk import SimulatedDisk
 from retinue.simulator.network import NetworkFaults, Pairs
@@ -30,36 +30,33 @@ PROMOTION_DEADLINE_MS = 1000.0
 
 
 class SeedPlan(msgspec.Struct, frozen=True, kw_only=True):
-    """All that is decided before a run. Times are in virtual milliseconds.
-
-    `faults`: how many times each fault happens, by the name of its method in `Faults`.
-    `fixed_leader`: only the configured leader ever leads, so reads at level `committed` must be linearizable. Otherwise
-    the nodes elect a leader, or a node is promoted whenever none serves, as a coordinator would do.
-    `burst`: how many promotions come at a time, at most `burst_gap_ms` apart, because a take-over can go wrong on what
-    the one before has left half done.
-    `ambush`: how likely a node with another disk starts in a partition without the leader, where another node takes
-    over soon after.
-    `disaster`: before anything else goes wrong, so many disks are lost at once that only one copy of each write is
-    left, and a person has to accept that loss.
-    """
+    """The parameters of one run, drawn before it begins. Times are in virtual milliseconds."""
 
     write_quorum: int
     fixed_leader: bool
+    """Only the configured leader ever leads, so reads at level `committed` must be linearizable.
+
+    Otherwise the nodes elect a leader, or a node is promoted whenever none serves, as a coordinator would do.
+    """
     duration_ms: float
     clients: int
-    habits: Habits
+    workload: Workload
     limits: Limits
     network_faults: NetworkFaults
     commit_ms: tuple[float, float]
     client_loss: float
     client_lateness: float
     faults: Mapping[str, int]
+    """How many times each fault is injected, by the name of its method in `Faults`."""
     burst: int
+    """Promotions per burst, at most `burst_gap_ms` apart: a take-over can fail on what the last left half done."""
     burst_gap_ms: float
     ambush: float = 0.0
+    """Probability that a node with another disk starts partitioned from the leader, just before a take-over there."""
     disaster: bool = False
+    """First, so many disks are lost that one replica of each write is left; an operator must accept the loss."""
     pipelines: int = 0
-    """How many `PipelineClient`s there are beside the `clients`."""
+    """The number of `PipelineClient`s, in addition to `clients`."""
 
     @property
     def elects(self) -> bool:
@@ -72,11 +69,7 @@ class SeedPlan(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Faults:
-    """Draws when and where things go wrong, and does it.
-
-    `disturbances`: how many faults have begun, and how many have ended. `_returned`: by the id of a disk that came
-    back, the highest version that there was at that time.
-    """
+    """Schedules and injects the faults of a plan."""
 
     def __init__(self, plan: SeedPlan, cluster: SimulatedCluster) -> None:
         self.plan = plan
@@ -86,13 +79,15 @@ class Faults:
         self.names = cluster.names
         self.over = False
         self.disturbances = 0
+        """The number of faults that have begun, plus the number that have ended."""
         self._returned: dict[str, int] = {}
+        """For each disk that came back, by node id: the highest version at that time."""
         # While disks are replaced there must be a follower that a write can do without.
         most = len(self.names) - 2 if plan.has("wipe", "damage") else len(self.names) - 1
         self._quorum_max = most if plan.has("reconfigure") else plan.write_quorum
 
     def schedule(self) -> None:
-        """Choose the time of everything that will go wrong."""
+        """Draw the time of every fault."""
         plan = self.plan
         for fault, count in plan.faults.items():
             for _ in range(count):
@@ -102,17 +97,17 @@ class Faults:
             self.time.after(SUPERVISION_MS, self._do, self._supervise)
 
     def _do(self, action: Callable[..., None], *arguments: object) -> None:
-        """Do what was planned, unless all faults are over."""
+        """Run a scheduled action, unless all faults are over."""
         if not self.over:
             self.disturbances += 1
             action(*arguments)
 
     def _later(self, longest_ms: float, repair: Callable[..., None], *arguments: object) -> None:
-        """End a fault after a random time up to `longest_ms`, which is short more often than long."""
+        """End a fault after a random time of up to `longest_ms`, skewed towards short times."""
         self.time.after(longest_ms * self.time.random.random() ** 2, self._do, repair, *arguments)
 
     def _any(self) -> SimulatedNode:
-        """Any node, but often a leader, where faults do the most harm."""
+        """A random node, biased towards leaders, where faults do the most harm."""
         random = self.time.random
         leading = [node for node in self.nodes.values() if node.leadership]
         if leading and random.random() < 0.35:
@@ -122,14 +117,14 @@ class Faults:
     # --- processes ---
 
     def crash(self) -> None:
-        """A node dies, and starts again."""
+        """A node crashes and restarts."""
         node = self._any()
         if node.up:
             node.crash()
             self._later(1200, self.cluster.start, node.name)
 
     def abort_transfer(self) -> None:
-        """A node asks for the leadership, and soon dies: the leader may have begun to hand over, and must go on."""
+        """A node requests a leadership transfer and crashes soon after: the leader must abort it and continue."""
         node = self.nodes[self.time.random.choice(self.names)]
         if node.up and node.leadership is None:
             node.deliver(
@@ -139,27 +134,27 @@ class Faults:
             self.time.after(150, self._do, self.cluster.start, node.name)
 
     def pause(self) -> None:
-        """A node stands still for a while."""
+        """A node is paused for a while."""
         node = self._any()
         if node.up and not node.paused:
             node.pause()
-            self._later(1500, self._resume, node, node.life)
+            self._later(1500, self._resume, node, node.incarnation)
 
-    def _resume(self, node: SimulatedNode, life: int) -> None:
-        if node.life == life and node.paused:
+    def _resume(self, node: SimulatedNode, incarnation: int) -> None:
+        if node.incarnation == incarnation and node.paused:
             node.resume()
 
     # --- disks ---
 
     def slow_disk(self) -> None:
-        """Commits take long for a while."""
+        """Commits are slow for a while."""
         node = self._any()
         node.commit_ms = (5.0, 150.0)
         self.time.note(node.name, "has a slow disk")
         self._later(1500, setattr, node, "commit_ms", self.plan.commit_ms)
 
     def full_disk(self) -> None:
-        """A node has too little space for a while."""
+        """A node is low on disk space for a while."""
         node = self._any()
         node.deliver(DiskLow(True))
         self._later(800, node.deliver, DiskLow(False))
@@ -183,7 +178,7 @@ class Faults:
             self._later(600, self._put_back, node)
 
     def damage(self) -> None:
-        """A disk loses all that is committed from now on until its node crashes, soon."""
+        """A disk loses everything committed from now until its node crashes, shortly afterwards."""
         node = self._any()
         if self._may_lose(node):
             left = node.disk.as_of_now()
@@ -218,7 +213,7 @@ class Faults:
             self._later(600, self.cluster.start, node.name)
 
     def _ambush(self, node: SimulatedNode) -> None:
-        """Start a node out of reach of the leader, just before a node that lacks the last writes takes over there."""
+        """Start a node partitioned from the leader, just before a node that lacks the last writes takes over there."""
         random, others = self.time.random, [name for name in self.names if name != node.name]
         leading = [other.name for other in self.cluster.serving() if other is not node]
         hidden = sorted({random.choice(leading or others), random.choice(others)})
@@ -229,13 +224,13 @@ class Faults:
         self.time.after(random.uniform(5, 60), self._do, self._promote_one_of, left)
 
     def _may_lose(self, node: SimulatedNode) -> bool:
-        """Whether the protocol bears the loss of this disk too: each write keeps a copy, and writes have a quorum."""
+        """Whether losing this disk too is tolerated: each write keeps a replica, and writes have a quorum."""
         useless = sum(not self._has_a_vote(other) for other in self.nodes.values() if other is not node)
-        bearable = min(2, self.plan.write_quorum, len(self.names) - 1 - self._quorum_max)
-        return useless < bearable and self._has_a_vote(node) and node.up
+        tolerated = min(2, self.plan.write_quorum, len(self.names) - 1 - self._quorum_max)
+        return useless < tolerated and self._has_a_vote(node) and node.up
 
     def _has_a_vote(self, node: SimulatedNode) -> bool:
-        """Whether a node says that it may vote. A node on a disk that came back must have been admitted again since."""
+        """Whether a node's hard state gives it a vote. A disk that came back must have been readmitted since."""
         hard = node.disk.hard
         known = {} if hard.configuration is None else hard.configuration.members
         returned = self._returned.get(hard.node_id)
@@ -243,23 +238,23 @@ class Faults:
             returned is None or (hard.configuration_version > returned and known.get(node.name) == hard.node_id)
         )
 
-    # --- more disks lost than the protocol bears ---
+    # --- more disks lost than the protocol tolerates ---
 
     def lose_disks(self) -> None:
-        """Replace so many disks at the same time that one copy of each write is left."""
+        """Replace so many disks at once that one replica of each write is left."""
         for name in self.time.random.sample(self.names, self.plan.write_quorum):
             self.nodes[name].crash()
             self.nodes[name].wipe()
             self.cluster.start(name)
 
     def accept_loss(self) -> None:
-        """What a person does when all nodes run and nothing else has helped."""
+        """Accept a loss, as an operator does when all nodes are running and nothing else has helped."""
         candidates = self.cluster.serving() or self._voters()
         if candidates and not self.cluster.can_write():
             self._promote(self.time.random.choice(candidates), accept_loss=True)
 
     def return_lost_disk(self) -> None:
-        """A disk that was given up for lost comes back, just before a node that leads no more takes over."""
+        """A disk that was declared lost comes back, just before a node that is not the leader takes over."""
         leading = self.cluster.serving()
         node = self.time.random.choice([node for node in self.nodes.values() if node.former and node not in leading])
         node.crash()
@@ -285,20 +280,20 @@ class Faults:
         node.deliver(PromoteRequested(call_id, accept_loss, self.time.now_ms + PROMOTION_DEADLINE_MS))
 
     def _supervise(self) -> None:
-        """Promote a node when none serves, by chance: what a coordinator does."""
+        """Promote a random node when none serves, as a coordinator does."""
         if all(node.paused for node in self.cluster.serving()) and self.time.random.random() < 0.5:
             self._promote_one_of(self.names)
         self.time.after(SUPERVISION_MS, self._do, self._supervise)
 
     def reconfigure(self) -> None:
-        """Change the write quorum, never below that of the plan: the oracle expects this number of copies."""
+        """Change the write quorum, never below that of the plan: the oracle expects that many replicas."""
         call_id = self.cluster.calls.new_call_id()
         wanted = self.time.random.randint(self.plan.write_quorum, self._quorum_max)
         for node in self.cluster.serving():
             node.deliver(ConfigureRequested(call_id, wanted, self.time.now_ms + 500))
 
     def inject(self) -> None:
-        """A client puts an entry into a node under a version that a leader has given out, or soon will."""
+        """A client injects an entry into a node, under a version that a leader has assigned or soon will."""
         node = self.nodes[self.time.random.choice(self.names)]
         if node.replica is not None:
             version = node.replica.log.trusted + self.time.random.randint(1, 4)
@@ -307,17 +302,17 @@ class Faults:
     # --- the network ---
 
     def partition(self) -> None:
-        """Some nodes cannot reach others for a while, or several times for a shorter while."""
+        """Partition some nodes from others, once or in several shorter flaps."""
         pairs = self._draw_cut()
         flaps = self.time.random.choice((1, 1, 1, 4))
         self._cut(pairs, 1500 / flaps, flaps - 1)
 
     def _cut(self, pairs: Pairs, longest_ms: float, flaps: int = 0) -> None:
-        """Let nothing pass in these directions for a while, and then `flaps` more times."""
+        """Block these directions for a while, and then `flaps` more times."""
         self.cluster.network.cut(pairs)
-        self._later(longest_ms, self._mend, pairs, flaps)
+        self._later(longest_ms, self._heal, pairs, flaps)
 
-    def _mend(self, pairs: Pairs, flaps: int) -> None:
+    def _heal(self, pairs: Pairs, flaps: int) -> None:
         self.cluster.network.heal(pairs)
         if flaps:
             self.time.after(100 * self.time.random.random(), self._do, self._cut, pairs, 300.0, flaps - 1)
@@ -325,10 +320,10 @@ class Faults:
     def _draw_cut(self) -> Pairs:
         """Two sides, one node alone, or single pairs; in both directions or in one."""
         random, names = self.time.random, self.names
-        shape = random.random()
-        if shape < 0.4:
+        kind = random.random()
+        if kind < 0.4:
             side = random.sample(names, random.randint(1, len(names) // 2))
-        elif shape < 0.7:
+        elif kind < 0.7:
             side = [self._any().name]
         else:
             one, other = random.sample(names, 2)
@@ -340,7 +335,7 @@ class Faults:
     # --- the end ---
 
     def end(self) -> None:
-        """No more faults. Everything that is broken works again. By chance all nodes restart."""
+        """End all faults and repair everything. With probability 1/2, restart all nodes."""
         self.over = True
         self.time.note("", "all faults are over")
         self.cluster.network.heal_all()
@@ -381,88 +376,88 @@ class Faults:
 # --- plans ---
 
 
-def draw_plan(source: random.Random) -> SeedPlan:
-    """The plan of one seed: mostly a mixture, sometimes one of the extremes below."""
-    profile = source.random()
-    return next(draw for upto, draw in _PROFILES if profile < upto)(source)
+def draw_plan(rng: random.Random) -> SeedPlan:
+    """The plan of one seed, from one of the profiles in `_PROFILES`."""
+    profile = rng.random()
+    return next(draw for upto, draw in _PROFILES if profile < upto)(rng)
 
 
-def draw_mixed(source: random.Random) -> SeedPlan:
-    """The usual faults, each as often as chance has it."""
-    write_quorum = source.choice((3, 3, 3, 3, 2, 4, 1, 5))
-    fixed_leader = source.random() < 0.12
-    stormy = source.random() < 0.5
-    compacting = source.random() < 0.25
-    promotions = 0 if fixed_leader else source.randint(14, 30) if stormy else source.randint(4, 10)
-    reconfigurations = source.choice((0, 0, 0, 0, 2, 4))
+def draw_mixed(rng: random.Random) -> SeedPlan:
+    """The usual faults, each with a random count."""
+    write_quorum = rng.choice((3, 3, 3, 3, 2, 4, 1, 5))
+    fixed_leader = rng.random() < 0.12
+    stormy = rng.random() < 0.5
+    compacting = rng.random() < 0.25
+    promotions = 0 if fixed_leader else rng.randint(14, 30) if stormy else rng.randint(4, 10)
+    reconfigurations = rng.choice((0, 0, 0, 0, 2, 4))
     return SeedPlan(
         write_quorum=write_quorum,
         fixed_leader=fixed_leader,
-        duration_ms=source.uniform(2500, 4500),
-        clients=source.randint(3, 7),
-        habits=_draw_habits(source, compacting),
-        limits=_draw_limits(source, compacting, 0.0 if fixed_leader else source.choice((0.0, 150.0, 500.0))),
-        network_faults=_draw_weather(source),
-        commit_ms=source.choice(((0.05, 0.2), (0.2, 2.0), (1.0, 8.0))),
-        client_loss=source.choice((0.0, 0.0, 0.02)),
-        client_lateness=0.0 if compacting else source.choice((0.0, 0.05, 0.2)),
-        burst=(burst := source.choice((1, 2, 4))),
-        burst_gap_ms=source.choice((20.0, 60.0)),
+        duration_ms=rng.uniform(2500, 4500),
+        clients=rng.randint(3, 7),
+        workload=_draw_workload(rng, compacting),
+        limits=_draw_limits(rng, compacting, 0.0 if fixed_leader else rng.choice((0.0, 150.0, 500.0))),
+        network_faults=_draw_network_faults(rng),
+        commit_ms=rng.choice(((0.05, 0.2), (0.2, 2.0), (1.0, 8.0))),
+        client_loss=rng.choice((0.0, 0.0, 0.02)),
+        client_lateness=0.0 if compacting else rng.choice((0.0, 0.05, 0.2)),
+        burst=(burst := rng.choice((1, 2, 4))),
+        burst_gap_ms=rng.choice((20.0, 60.0)),
         faults={
             "promote": promotions // burst,
-            "crash": source.choice((0, 2, 5, 10)),
-            "partition": source.choice((0, 2, 5, 9)),
-            "pause": source.choice((0, 0, 2, 5)),
-            "slow_disk": source.choice((0, 0, 1, 3)),
-            "full_disk": source.choice((0, 0, 0, 1)),
-            "wipe": 0 if reconfigurations else source.choice((0, 0, 0, 1, 3)),
+            "crash": rng.choice((0, 2, 5, 10)),
+            "partition": rng.choice((0, 2, 5, 9)),
+            "pause": rng.choice((0, 0, 2, 5)),
+            "slow_disk": rng.choice((0, 0, 1, 3)),
+            "full_disk": rng.choice((0, 0, 0, 1)),
+            "wipe": 0 if reconfigurations else rng.choice((0, 0, 0, 1, 3)),
             "reconfigure": reconfigurations,
         },
     )
 
 
-def _draw_habits(source: random.Random, compacting: bool) -> Habits:
-    """Habits of clients; without retries if request ids are soon forgotten, because a retry could then write again."""
-    return Habits(
-        registers=tuple(f"r{number}" for number in range(source.choice((1, 2, 3)))),
-        mix=source.choice(((30, 30, 8, 5, 5, 4, 6, 6), (45, 20, 5, 4, 4, 2, 4, 3), (15, 40, 12, 8, 8, 4, 6, 8))),
-        think_ms=source.choice((4.0, 15.0, 50.0)),
-        timeout_ms=source.choice((120.0, 300.0, 600.0)),
-        attempts=1 if compacting else source.choice((1, 3, 6)),
+def _draw_workload(rng: random.Random, compacting: bool) -> Workload:
+    """A workload; without retries if request ids are dropped early, because a retry could then write again."""
+    return Workload(
+        registers=tuple(f"r{number}" for number in range(rng.choice((1, 2, 3)))),
+        mix=rng.choice(((30, 30, 8, 5, 5, 4, 6, 6), (45, 20, 5, 4, 4, 2, 4, 3), (15, 40, 12, 8, 8, 4, 6, 8))),
+        think_ms=rng.choice((4.0, 15.0, 50.0)),
+        timeout_ms=rng.choice((120.0, 300.0, 600.0)),
+        attempts=1 if compacting else rng.choice((1, 3, 6)),
     )
 
 
-def _draw_limits(source: random.Random, compacting: bool, failover_ms: float) -> Limits:
+def _draw_limits(rng: random.Random, compacting: bool, failover_ms: float) -> Limits:
     return Limits(
-        window=source.choice((65_536, 65_536, 64, 12)),
-        retention=source.choice((8, 40)) if compacting else 100_000,
-        log_bytes=source.choice((0, 2000, 20_000)),
-        slice_bytes=source.choice((100, 2000)),
-        catch_up_batch=source.choice((3, 20, 512)),
+        window=rng.choice((65_536, 65_536, 64, 12)),
+        retention=rng.choice((8, 40)) if compacting else 100_000,
+        log_bytes=rng.choice((0, 2000, 20_000)),
+        slice_bytes=rng.choice((100, 2000)),
+        catch_up_batch=rng.choice((3, 20, 512)),
         heartbeat_ms=40.0,
         promise_bytes=30,
-        retransmit_ms=source.choice((40.0, 150.0)),
+        retransmit_ms=rng.choice((40.0, 150.0)),
         seal_retry_ms=40.0,
         snapshot_retry_ms=200.0,
         bootstrap_wait_ms=200.0,
         failover_ms=failover_ms,
-        state_save_ms=source.choice((20.0, 200.0, 5000.0)),
+        state_save_ms=rng.choice((20.0, 200.0, 5000.0)),
     )
 
 
-def _draw_weather(source: random.Random) -> NetworkFaults:
-    longest_ms = source.choice((0.0, 10.0, 40.0, 200.0))
+def _draw_network_faults(rng: random.Random) -> NetworkFaults:
+    longest_ms = rng.choice((0.0, 10.0, 40.0, 200.0))
     return NetworkFaults(
-        latency_ms=source.choice(((0.1, 0.5), (0.2, 3.0), (1.0, 15.0))),
-        straggler=source.choice((0.0, 0.02, 0.1)),
+        latency_ms=rng.choice(((0.1, 0.5), (0.2, 3.0), (1.0, 15.0))),
+        straggler=rng.choice((0.0, 0.02, 0.1)),
         delays=LinkConditions(
-            min_delay_ms=longest_ms * source.choice((0.0, 0.5)),
+            min_delay_ms=longest_ms * rng.choice((0.0, 0.5)),
             max_delay_ms=longest_ms,
-            in_order_delivery=source.random() < 0.2,
+            in_order_delivery=rng.random() < 0.2,
         ),
-        loss=source.choice((0.0, 0.0, 0.01, 0.08)),
-        duplication=source.choice((0.0, 0.02, 0.1)),
-        silence_ms=source.choice((60.0, 400.0)),
+        loss=rng.choice((0.0, 0.0, 0.01, 0.08)),
+        duplication=rng.choice((0.0, 0.02, 0.1)),
+        silence_ms=rng.choice((60.0, 400.0)),
     )
 
 
@@ -470,16 +465,16 @@ def _changed(plan: SeedPlan, faults: Mapping[str, int], **changes: object) -> Se
     return msgspec.structs.replace(plan, faults={**plan.faults, **faults}, **changes)
 
 
-def draw_scattered(source: random.Random) -> SeedPlan:
-    """Entries that arrive in any order, or not at all, under one take-over after another: holes and rival copies."""
-    plan = draw_mixed(source)
+def draw_scattered(rng: random.Random) -> SeedPlan:
+    """Reordered and lost entries under frequent take-overs: holes and conflicting entries."""
+    plan = draw_mixed(rng)
     return _changed(
         plan,
         {"promote": 20, "crash": 8, "partition": 14, "pause": 0, "wipe": 0, "reconfigure": 0},
-        write_quorum=source.choice((2, 3)),
+        write_quorum=rng.choice((2, 3)),
         fixed_leader=False,
         clients=7,
-        habits=Habits(("r0", "r1"), mix=(10, 60, 10, 4, 4, 0, 0, 0), think_ms=4.0, timeout_ms=120.0, attempts=6),
+        workload=Workload(("r0", "r1"), mix=(10, 60, 10, 4, 4, 0, 0, 0), think_ms=4.0, timeout_ms=120.0, attempts=6),
         limits=msgspec.structs.replace(plan.limits, retention=100_000, window=65_536, catch_up_batch=3),
         network_faults=NetworkFaults(
             straggler=0.1, delays=LinkConditions(max_delay_ms=300.0), loss=0.1, duplication=0.02, silence_ms=60.0
@@ -491,22 +486,22 @@ def draw_scattered(source: random.Random) -> SeedPlan:
     )
 
 
-def draw_injected(source: random.Random) -> SeedPlan:
-    """Scattered entries, and others that callers put in their places."""
-    return _changed(draw_scattered(source), {"inject": 200})
+def draw_injected(rng: random.Random) -> SeedPlan:
+    """Like `draw_scattered`, with entries that clients inject under the same versions."""
+    return _changed(draw_scattered(rng), {"inject": 200})
 
 
-def draw_deserted(source: random.Random) -> SeedPlan:
-    """Leaders that are cut off and deposed without noticing, and clients that keep reading from them."""
-    plan = draw_mixed(source)
-    attempts = min(2, plan.habits.attempts)
+def draw_deserted(rng: random.Random) -> SeedPlan:
+    """Leaders that are partitioned and deposed without noticing, and clients that keep reading from them."""
+    plan = draw_mixed(rng)
+    attempts = min(2, plan.workload.attempts)
     return _changed(
         plan,
         {"promote": 24, "crash": 4, "partition": 20, "wipe": 0, "reconfigure": 0},
-        write_quorum=source.choice((2, 3)),
+        write_quorum=rng.choice((2, 3)),
         fixed_leader=False,
         clients=7,
-        habits=Habits(
+        workload=Workload(
             ("r0",), (60, 40, 0, 0, 0, 0, 0, 0), think_ms=4.0, timeout_ms=60.0, attempts=attempts, local_share=0.0
         ),
         network_faults=NetworkFaults(latency_ms=(0.2, 3.0), silence_ms=400.0),
@@ -515,107 +510,111 @@ def draw_deserted(source: random.Random) -> SeedPlan:
     )
 
 
-def draw_impatient(source: random.Random) -> SeedPlan:
-    """Clients that soon ask again, while what they asked for first is still on its way."""
-    plan = draw_mixed(source)
+def draw_impatient(rng: random.Random) -> SeedPlan:
+    """Clients that retry early, while their first attempt is still in flight."""
+    plan = draw_mixed(rng)
     return msgspec.structs.replace(
         plan,
-        habits=Habits(("r0", "r1", "r2"), mix=(10, 30, 40, 4, 4, 0, 0, 6), think_ms=4.0, timeout_ms=60.0, attempts=6),
+        workload=Workload(
+            ("r0", "r1", "r2"), mix=(10, 30, 40, 4, 4, 0, 0, 6), think_ms=4.0, timeout_ms=60.0, attempts=6
+        ),
         limits=msgspec.structs.replace(plan.limits, retention=100_000),
         client_lateness=0.3,
     )
 
 
-def draw_replaced(source: random.Random) -> SeedPlan:
-    """Disks that are replaced, and old ones that come back, while entries are on their way and others take over."""
-    plan = draw_mixed(source)
+def draw_replaced(rng: random.Random) -> SeedPlan:
+    """Disks that are replaced, and old ones that come back, during replication and take-overs."""
+    plan = draw_mixed(rng)
     return _changed(
         msgspec.structs.replace(
             plan,
-            write_quorum=source.choice((1, 2, 2, 3)),
+            write_quorum=rng.choice((1, 2, 2, 3)),
             fixed_leader=False,
             clients=7,
-            habits=Habits(("r0", "r1"), mix=(10, 60, 10, 4, 4, 0, 0, 0), think_ms=4.0, timeout_ms=300.0, attempts=1),
+            workload=Workload(
+                ("r0", "r1"), mix=(10, 60, 10, 4, 4, 0, 0, 0), think_ms=4.0, timeout_ms=300.0, attempts=1
+            ),
             network_faults=NetworkFaults(
                 straggler=0.1,
-                delays=LinkConditions(max_delay_ms=source.choice((40.0, 200.0))),
-                loss=source.choice((0.0, 0.0, 0.02)),
+                delays=LinkConditions(max_delay_ms=rng.choice((40.0, 200.0))),
+                loss=rng.choice((0.0, 0.0, 0.02)),
                 silence_ms=60.0,
             ),
             client_lateness=0.0,
             ambush=0.7,
         ),
         {
-            "promote": source.choice((4, 16)) // plan.burst,
-            "crash": source.choice((0, 4)),
-            "partition": source.choice((0, 4)),
+            "promote": rng.choice((4, 16)) // plan.burst,
+            "crash": rng.choice((0, 4)),
+            "partition": rng.choice((0, 4)),
             "pause": 0,
-            "wipe": source.choice((4, 8, 12)),
-            "reconfigure": source.choice((0, 0, 4)),
+            "wipe": rng.choice((4, 8, 12)),
+            "reconfigure": rng.choice((0, 0, 4)),
         },
     )
 
 
-def draw_damaged(source: random.Random) -> SeedPlan:
-    """Disks that lose their newest commits, where others soon need what was on them."""
-    plan = draw_replaced(source)
-    return _changed(plan, {"wipe": source.choice((0, 0, 4)), "damage": source.choice((4, 8, 12))})
+def draw_damaged(rng: random.Random) -> SeedPlan:
+    """Disks that lose their newest commits, shortly before other nodes need them."""
+    plan = draw_replaced(rng)
+    return _changed(plan, {"wipe": rng.choice((0, 0, 4)), "damage": rng.choice((4, 8, 12))})
 
 
-def draw_disaster(source: random.Random) -> SeedPlan:
+def draw_disaster(rng: random.Random) -> SeedPlan:
     """More disks are lost at once than the others can replace; later old ones come back, one by one."""
-    plan = draw_replaced(source)
-    return _changed(plan, {"reconfigure": 0}, write_quorum=source.choice((3, 3, 4)), disaster=True)
+    plan = draw_replaced(rng)
+    return _changed(plan, {"reconfigure": 0}, write_quorum=rng.choice((3, 3, 4)), disaster=True)
 
 
-def draw_refounded(source: random.Random) -> SeedPlan:
-    """A leader on an empty disk that could found a cluster while the nodes with all the data are away.
+def draw_rebootstrapped(rng: random.Random) -> SeedPlan:
+    """A leader on an empty disk that could bootstrap a cluster while the nodes with all the data are down.
 
-    A person promotes another node then: where a write needs every node, the others cannot elect one.
+    An operator then promotes another node: if a write needs every node, the others cannot elect one.
     """
-    plan = draw_mixed(source)
+    plan = draw_mixed(rng)
     return _changed(
         plan,
         limits=msgspec.structs.replace(plan.limits, failover_ms=0.0),
-        write_quorum=source.choice((4, 5)),
+        write_quorum=rng.choice((4, 5)),
         fixed_leader=False,
         burst=1,
-        faults={"promote": source.choice((0, 4)), "wipe": 0, "reconfigure": 0, "new_leader_disk": 1},
+        faults={"promote": rng.choice((0, 4)), "wipe": 0, "reconfigure": 0, "new_leader_disk": 1},
     )
 
 
-def draw_elected(source: random.Random) -> SeedPlan:
-    """Leaders that die, stand still and are cut off, and nobody who promotes another by hand."""
-    plan = draw_mixed(source)
+def draw_elected(rng: random.Random) -> SeedPlan:
+    """Leaders that crash, pause and are partitioned, with automatic failover and no manual promotion."""
+    plan = draw_mixed(rng)
     return _changed(
         plan,
         {
             "promote": 0,
-            "crash": source.choice((0, 2, 10)),
-            "partition": source.choice((0, 5, 9)),
-            "pause": source.choice((0, 2, 5)),
+            "crash": rng.choice((0, 2, 10)),
+            "partition": rng.choice((0, 5, 9)),
+            "pause": rng.choice((0, 2, 5)),
         },
         fixed_leader=False,
-        limits=msgspec.structs.replace(plan.limits, failover_ms=source.choice((150.0, 300.0, 500.0))),
+        limits=msgspec.structs.replace(plan.limits, failover_ms=rng.choice((150.0, 300.0, 500.0))),
     )
 
 
-def draw_pipelined(source: random.Random) -> SeedPlan:
+def draw_pipelined(rng: random.Random) -> SeedPlan:
     """Pipelines, transactions and TTLs on a few keys; in half of the runs with few faults, so that much commits."""
-    plan = draw_mixed(source)
-    is_calm = source.random() < 0.5
+    plan = draw_mixed(rng)
+    is_calm = rng.random() < 0.5
     return _changed(
         plan,
         {fault: min(count, 1) for fault, count in plan.faults.items() if is_calm},
         clients=2,
-        pipelines=source.randint(3, 5),
+        pipelines=rng.randint(3, 5),
         limits=msgspec.structs.replace(plan.limits, retention=100_000, log_bytes=Limits().log_bytes),
     )
 
 
-def draw_transferring(source: random.Random) -> SeedPlan:
-    """Pipelines, while nodes ask for the leadership and many of them die before they get it."""
-    return _changed(draw_pipelined(source), {"promote": 0, "wipe": 0, "abort_transfer": 12}, fixed_leader=False)
+def draw_transferring(rng: random.Random) -> SeedPlan:
+    """Pipelines, while nodes request leadership transfers and many of them crash before completing one."""
+    return _changed(draw_pipelined(rng), {"promote": 0, "wipe": 0, "abort_transfer": 12}, fixed_leader=False)
 
 
 _PROFILES = (
@@ -630,6 +629,6 @@ _PROFILES = (
     (0.88, draw_pipelined),
     (0.90, draw_transferring),
     (0.95, draw_injected),
-    (1.00, draw_refounded),
+    (1.00, draw_rebootstrapped),
 )
-"""Which plan a number from 0 to 1 stands for: the first whose limit is above it."""
+"""Cumulative probabilities: a number from 0 to 1 selects the first profile whose limit is above it."""

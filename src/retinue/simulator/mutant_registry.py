@@ -1,4 +1,4 @@
-"""The table of mutants, and how a class becomes one. `mutants.py` fills it: import `MUTANTS` from there."""
+"""The mutant registry and its decorator. `mutants.py` fills it: import `MUTANTS` from there."""
 
 from __future__ import annotations
 
@@ -23,11 +23,14 @@ from retinue.simulator.simulation import Simulation
 
 
 class Mutant(msgspec.Struct, frozen=True):
-    """The rule that is broken, the part that breaks it, and the kind of plan under which that shows best."""
+    """A part of the simulation with one rule removed."""
 
     breaks: str
+    """The rule."""
     part: type
+    """The class that breaks it."""
     draw: Callable[[random.Random], SeedPlan]
+    """Draws the kind of plan that exposes it best."""
 
     def simulation(self, seed: int, tracing: bool = False) -> Simulation:
         """The simulation of one seed with this mutant."""
@@ -53,7 +56,7 @@ _Part = TypeVar("_Part", bound=type)
 
 
 def mutant(breaks: str, draw: Callable[[random.Random], SeedPlan] = draw_plan) -> Callable[[_Part], _Part]:
-    """Let a class be a mutant."""
+    """Register a class as a mutant."""
 
     def register(part: _Part) -> _Part:
         name = re.sub(r"(?<=[a-z])(?=[A-Z])", "-", part.__name__.lstrip("_")).lower()

@@ -1,9 +1,9 @@
-"""Tests of the tests: the protocol with one safety rule taken away.
+"""Mutation testing: the protocol with one safety rule removed.
 
-Each mutant is a subclass of the part that has the rule: of the core, of the disk, of the node that drives the core, or
-of the client. The text beside it is the rule that it breaks. Its name on the command line is that of the class:
-`_OnePromiseTooFew` is `one-promise-too-few`. A simulation with a mutant must end with a violation for some seed (or
-some scenario), otherwise the checks are worth nothing.
+Each mutant is a subclass of the part that has the rule: of the core, the disk, the node that drives the core, or the
+client. The decorator's text is the rule that it breaks. Its name on the command line comes from the class:
+`_OnePromiseTooFew` is `one-promise-too-few`. Some seed or scenario must find a violation for each mutant; otherwise the
+checks do not test that rule.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from retinue.simulator.faults import (
     draw_elected,
     draw_impatient,
     draw_injected,
-    draw_refounded,
+    draw_rebootstrapped,
     draw_replaced,
     draw_scattered,
 )
@@ -72,14 +72,17 @@ class _LearnersCount(Leadership):
         return True
 
 
-@mutant("a cluster is founded by as many blank nodes as a write needs", draw_refounded)
+@mutant("a cluster is bootstrapped by as many blank nodes as a write needs", draw_rebootstrapped)
 class _FoundsWithTheFewest(Takeover):
     @property
     def blank_needed(self) -> int:
         return 1
 
 
-@mutant("a founder stops serving when a member that it has never seen belongs to another cluster", draw_refounded)
+@mutant(
+    "a bootstrap node stops serving when a member that it has never seen belongs to another cluster",
+    draw_rebootstrapped,
+)
 class _SecondClusterServes(Replica):
     def note_foreign(self, names: tuple[str, ...]) -> None:
         pass
@@ -101,18 +104,18 @@ class _WipedNodesVote(Replica):
 @mutant("of the disks of a member, only the disk that the configuration names votes", draw_replaced)
 class _AnyDiskVotes(Takeover):
     def votes(self) -> list[Promise]:
-        return [answer for _, answer in sorted(self.answers.items()) if answer.voter]
+        return [promise for _, promise in sorted(self.answers.items()) if promise.voter]
 
 
 @mutant("a learner's promise counts only if a trusted configuration names its disk", draw_replaced)
 class _AnyLearnerIsAdmitted(Takeover):
-    def is_admitted(self, name: str, answer: Promise, voter: Promise) -> bool:
-        return answer.is_learner
+    def is_admitted(self, name: str, promise: Promise, voter: Promise) -> bool:
+        return promise.is_learner
 
 
 @mutant("the promise of an admitted disk counts before that disk knows of its admission", draw_replaced)
 class _AdmittedDisksMustKnow(Takeover):
-    def is_admitted(self, name: str, answer: Promise, voter: Promise) -> bool:
+    def is_admitted(self, name: str, promise: Promise, voter: Promise) -> bool:
         return False
 
 
@@ -122,19 +125,19 @@ class _ReproposalsCountInAnyOrder(Leadership):
         return versions
 
 
-@mutant("a person can give new disks a vote when too few old ones are left", draw_disaster)
+@mutant("an operator can give new disks a vote when too few old ones are left", draw_disaster)
 class _NoLossAccepted(Reconfiguration):
-    def vouch(self, call_id: int) -> None:
+    def force_admit(self, call_id: int) -> None:
         pass
 
 
-@mutant("after an accepted loss new disks count once all other voters know of it", draw_disaster)
+@mutant("after an accepted loss new disks count once all surviving voters know of it", draw_disaster)
 class _NoWitnesses(Reconfiguration):
     def survivors_hold_log(self, version: int, configuration: Configuration) -> bool:
         return True
 
 
-@mutant("a promise counts once all its parts are here", draw_scattered)
+@mutant("a promise counts once all its chunks have arrived", draw_scattered)
 class _FirstPartIsAll(Takeover):
     def promised(self, peer: str, message: Promise) -> None:
         super().promised(peer, msgspec.structs.replace(message, more=False))
@@ -148,11 +151,11 @@ class _NoEpochCheck(Follower):
     def is_stale(self, epoch: int) -> bool:
         return False
 
-    def _answer(self, sender: str, message: Request) -> None:
-        # The answer is in the epoch of the message, so that the old leader believes it.
+    def _dispatch(self, sender: str, message: Request) -> None:
+        # Respond in the epoch of the message, so that the old leader accepts the response.
         replica = self.replica
         promised, replica.promised = replica.promised, message.epoch
-        super()._answer(sender, message)
+        super()._dispatch(sender, message)
         replica.promised = promised
 
 
@@ -177,7 +180,7 @@ class _InjectedEntriesCount(Follower):
 # --- merging ---
 
 
-@mutant("of the copies the highest accept epoch wins", draw_scattered)
+@mutant("of the entries of a version the highest accept epoch wins", draw_scattered)
 class _MergeTakesLowestEpoch(Merge):
     def choose(self, candidates: list[Entry]) -> Entry:
         return min(candidates, key=lambda entry: entry.epoch)
@@ -197,7 +200,7 @@ class _KeepsOldEpochs(Follower):
         return entry
 
 
-@mutant("what is proposed again is accepted in the new epoch")
+@mutant("re-proposed entries are accepted in the new epoch")
 class _ReproposalsKeepOldEpoch(Replica):
     takeover_class = _MergesAsFound
     follower_class = _KeepsOldEpochs
@@ -227,7 +230,7 @@ class _TwoCopiesOfOneRequest(Merge):
         return entries
 
 
-# --- what a leader shows and believes ---
+# --- what a leader exposes ---
 
 
 @mutant("a strong read confirms the leadership", draw_deserted)
@@ -238,7 +241,7 @@ class _UnconfirmedReads(Leadership):
         self.replica.out.append(Reply(read.call_id, ReadResult(reason, row)))
 
 
-@mutant("nothing is shown before the recovery barrier", draw_deserted)
+@mutant("nothing is visible before the recovery barrier", draw_deserted)
 class _ReadsBeforeRecovery(Leadership):
     def strong_read(self, read: StrongRead) -> None:
         recovered, self.recovered = self.recovered, True
@@ -246,7 +249,7 @@ class _ReadsBeforeRecovery(Leadership):
         self.recovered = recovered
 
 
-@mutant("nothing commits before what the take-over found")
+@mutant("nothing commits before what the take-over recovered")
 class _NoRecoveryBarrier(Leadership):
     def _pass_barrier(self) -> None:
         if not self.recovered:
@@ -267,7 +270,7 @@ class _DirtyReads(Replica):
         return self.read_local(key)
 
 
-@mutant("of the versions above its token a session read shows committed ones only")
+@mutant("of the versions above its token a session read returns only committed ones")
 class _SessionsSeePending(Replica):
     def session_result(self, read: SessionRead) -> ReadResult | None:
         row = self.log.newest(read.key)
@@ -275,7 +278,7 @@ class _SessionsSeePending(Replica):
         return ReadResult(Reason.OK, row, self.session(read.key)) if is_newer else super().session_result(read)
 
 
-@mutant("a retry gets the first answer")
+@mutant("a retry gets the first result")
 class _NoRequestIdCheck(Leadership):
     def _replayed(self, write: Write) -> bool:
         return False
@@ -291,10 +294,10 @@ class _NoQuestion(Election):
         return 1
 
 
-@mutant("an answer counts only in the round in which it was asked for")
+@mutant("a pre-vote response counts only in its own round")
 class _OldAnswersCount(Election):
-    def answered(self, sender: str, answer: PreVoteResponse) -> None:
-        super().answered(sender, msgspec.structs.replace(answer, round=self.round))
+    def on_pre_vote_response(self, sender: str, response: PreVoteResponse) -> None:
+        super().on_pre_vote_response(sender, msgspec.structs.replace(response, round=self.round))
 
 
 @mutant("a leader that cannot write supports its successor")
@@ -310,7 +313,7 @@ class _ReplacedDisksCampaign(Election):
         return False
 
 
-@mutant("a promoted node lets the leader finish what it has begun")
+@mutant("a promoted node lets the leader finish its pending writes")
 class _NoHandOver(Takeover):
     def leader_is_finishing(self) -> bool:
         return False
@@ -347,13 +350,13 @@ def _with_one_key(entry: Entry) -> Entry:
     return msgspec.structs.replace(entry, value=encode_batch(dict([first])).value)
 
 
-@mutant("a checkpoint counts once all its slices are there")
+@mutant("a checkpoint counts once all its slices are saved")
 class _FirstSliceIsAll(SimulatedDisk):
     def save_slice(self, save: SaveSlice) -> None:
         super().save_slice(msgspec.structs.replace(save, is_last=True))
 
 
-@mutant("nothing is said before it is durable")
+@mutant("nothing is sent before it is durable")
 class _AcknowledgesBeforeDurable(SimulatedNode):
     def _commit(self, saves: list[Save], others: list[Effect]) -> None:
         self._perform(others)
@@ -363,16 +366,16 @@ class _AcknowledgesBeforeDurable(SimulatedNode):
 # --- clients ---
 
 
-@mutant("a session goes on with the token of what it has read")
+@mutant("a session continues with the token of what it has read")
 class _ReadsGiveNoToken(SimulatedClient):
     learns_from_reads = False
 
 
-@mutant("an unanswered write may take effect")
+@mutant("a write without a response may take effect")
 class _TimeoutIsFailure(SimulatedClient):
-    unanswered_is_unknown = False
+    no_response_is_unknown = False
 
 
-@mutant("a refused retry says nothing of the first attempt", draw_impatient)
+@mutant("a refused retry implies nothing about the first attempt", draw_impatient)
 class _RefusedRetryIsDefinite(SimulatedClient):
     doubt_remains = False

@@ -1,9 +1,9 @@
-"""Everything that travels in a simulated cluster: messages between nodes, and the calls of clients.
+"""The simulated network: messages between nodes, and client calls.
 
-A message needs a link: requests go over the link that the sender dialed, responses over the link that the receiver
-dialed. A message reaches only the process that it was sent to, never a later life of it. A response is lost when its
-link goes down, because the node that closed the link would have read it. A request may still be read by the other side
-after a new link is up. In a partition a message is lost, or waits until it can get through, which may take long.
+A message needs a link: requests use the link that the sender dialed, responses the link that the receiver dialed. A
+message reaches only the process that it was sent to, never a later incarnation. A response is lost when its link goes
+down, because the node that closed the link is the one that would have read it. A request may still be read by the other
+side after a new link is up. In a partition a message is lost, or delayed until it can get through, which may take long.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ SWEEP_MS = 25.0
 """How often each node checks its links."""
 
 INBOX_LIMIT = 400
-"""Messages that may wait at a paused node. Further ones are dropped, and the sender is told."""
+"""Messages that may queue at a paused node. Further ones are dropped, and the sender gets `LinkFull`."""
 
 _REQUESTS = frozenset((Seal, Append, Heartbeat, Confirm, Fetch, PreVote, TransferRequest))
 
@@ -35,32 +35,31 @@ Pairs = list[tuple[str, str]]
 
 
 class NetworkFaults(msgspec.Struct):
-    """What the network does to messages. Mutable, because all faults end before a run does.
-
-    `latency_ms` bounds the time of each message; a share of `straggler` takes up to 30 times as long. `delays`: the
-    simulated network of a real node, which delays each replicated entry by itself. A link that cannot talk for
-    `silence_ms` goes down.
-    """
+    """The faults that the network applies to messages. Mutable, because all faults end before a run does."""
 
     latency_ms: tuple[float, float] = (0.2, 2.0)
+    """Bounds of the latency of a message."""
     straggler: float = 0.0
+    """The share of messages that take up to 30 times as long."""
     delays: LinkConditions = LinkConditions()
+    """The simulated network of a real node, which delays each replicated entry independently."""
     loss: float = 0.0
     duplication: float = 0.0
     silence_ms: float = 400.0
+    """A link that is blocked for this long goes down."""
 
 
 class _Link(msgspec.Struct, eq=False):
-    """An open link. `life`: that of the peer which accepted it. `silent_since`: when the peer stopped to answer.
+    """An open link."""
 
-    `full`: the sender was told that the peer does not read. `latest_ms`: when the last entry arrives that later entries
-    must not overtake.
-    """
-
-    life: int
+    incarnation: int
+    """The incarnation of the peer that accepted it."""
     silent_since: float | None = None
+    """When the peer stopped responding."""
     full: bool = False
+    """The sender has got `LinkFull`, because the peer is not reading."""
     latest_ms: float = 0.0
+    """Arrival time of the last entry that later entries must not overtake."""
 
 
 class _Assigned(NamedTuple):
@@ -87,7 +86,7 @@ class SimulatedNetwork:
     # --- partitions ---
 
     def cut(self, pairs: Pairs) -> None:
-        """Let nothing pass in these directions. Cuts add up."""
+        """Block these directions. Cuts are cumulative."""
         self.time.note("network", f"cut {pairs}")
         self.cuts.update(pairs)
 
@@ -97,7 +96,7 @@ class SimulatedNetwork:
         self.cuts -= Counter(pairs)
 
     def heal_all(self) -> None:
-        """Undo all cuts, and lose, duplicate and hold up no more messages. Simulated delays stay."""
+        """Undo all cuts, and stop loss, duplication and stragglers. Simulated delays stay."""
         self.cuts.clear()
         self.network_faults.loss = self.network_faults.duplication = self.network_faults.straggler = 0.0
 
@@ -115,7 +114,7 @@ class SimulatedNetwork:
             self.send_range(sender, receiver, message)
 
     def drawn_ms(self, epoch: int, version: int) -> Mapping[str, float] | None:
-        """The simulated delays that were lately drawn for an entry, by receiver; `None` if there were none."""
+        """The simulated delays recently drawn for an entry, by receiver; `None` if there were none."""
         assigned = self._assigned.get((epoch, version))
         return None if assigned is None else assigned.delays_ms
 
@@ -147,7 +146,7 @@ class SimulatedNetwork:
         return assigned.at_ms + assigned.delays_ms[to] - self.time.now_ms
 
     def send(self, sender: str, to: str, message: Message, delay_ms: float = 0.0, in_order: bool = False) -> None:
-        """Send over a link, or lose the message where there is none."""
+        """Send over a link, or drop the message if there is none."""
         is_request = type(message) in _REQUESTS or (type(message) is Snapshot and message.start > 0)
         link = self.links.get((sender, to) if is_request else (to, sender))
         if link is None:
@@ -155,7 +154,7 @@ class SimulatedNetwork:
         network_faults, random = self.network_faults, self.time.random.random
         if network_faults.loss and random() < network_faults.loss:
             return
-        way = (sender, to, self.nodes[to].life, None if is_request else link, message)
+        route = (sender, to, self.nodes[to].incarnation, None if is_request else link, message)
         low, high = network_faults.latency_ms
         latency = low + (high - low) * random()
         if network_faults.straggler and random() < network_faults.straggler:
@@ -163,22 +162,22 @@ class SimulatedNetwork:
         due_ms = self.time.now_ms + (delay_ms + latency)
         if in_order:
             due_ms = link.latest_ms = max(due_ms, link.latest_ms)
-        self.time.at(due_ms, self._arrive, *way)
+        self.time.at(due_ms, self._arrive, *route)
         if network_faults.duplication and random() < network_faults.duplication:
-            self.time.after(delay_ms + latency * (1 + 20 * random()), self._arrive, *way)
+            self.time.after(delay_ms + latency * (1 + 20 * random()), self._arrive, *route)
 
-    def _arrive(self, sender: str, to: str, life: int, dialed: _Link | None, message: Message) -> None:
-        """Hand a message to the `life` of the node that it was sent to.
+    def _arrive(self, sender: str, to: str, incarnation: int, dialed: _Link | None, message: Message) -> None:
+        """Deliver a message to the incarnation of the node that it was sent to.
 
-        `dialed`: for a response, the link that the receiver had dialed. It must still be there.
+        `dialed`: for a response, the link that the receiver had dialed. It must still be open.
         """
         node = self.nodes[to]
-        if node.life != life or (dialed is not None and self.links.get((to, sender)) is not dialed):
+        if node.incarnation != incarnation or (dialed is not None and self.links.get((to, sender)) is not dialed):
             return
         if self.cuts and (sender, to) in self.cuts:
             if self.time.random.random() < 0.5:
                 later_ms = 50 + 800 * self.time.random.random()
-                self.time.after(later_ms, self._arrive, sender, to, life, dialed, message)
+                self.time.after(later_ms, self._arrive, sender, to, incarnation, dialed, message)
         elif not node.paused or len(node.inbox) <= INBOX_LIMIT:
             node.deliver(Received(sender, message))
         else:
@@ -191,23 +190,23 @@ class SimulatedNetwork:
 
     def open_links(self, dialer: str) -> None:
         """Dial every other member, and again whenever a link is lost."""
-        self._dialers[dialer] = self.nodes[dialer].life
+        self._dialers[dialer] = self.nodes[dialer].incarnation
         self.time.after(0.5 + self.time.random.random() * 5, self._check_links, dialer)
 
     def close_links(self, dialer: str) -> None:
-        """Close what `dialer` opened. Messages on the way still arrive."""
+        """Close the links that `dialer` opened. Messages in flight still arrive."""
         self._dialers.pop(dialer, None)
         for _, peer in [pair for pair in self.links if pair[0] == dialer]:
             self._close(dialer, peer)
 
     def _close(self, dialer: str, peer: str) -> None:
-        """Close a link. The other side notices after the time that a message takes, if one could reach it."""
+        """Close a link. The peer notices after one message latency, unless it is partitioned."""
         link = self.links.pop((dialer, peer))
-        self.time.after(self.network_faults.latency_ms[1], self._tell_closed, dialer, peer, link.life)
+        self.time.after(self.network_faults.latency_ms[1], self._notify_closed, dialer, peer, link.incarnation)
 
-    def _tell_closed(self, dialer: str, peer: str, life: int) -> None:
+    def _notify_closed(self, dialer: str, peer: str, incarnation: int) -> None:
         node = self.nodes[peer]
-        if node.life == life and (dialer, peer) not in self.links and (dialer, peer) not in self.cuts:
+        if node.incarnation == incarnation and (dialer, peer) not in self.links and (dialer, peer) not in self.cuts:
             node.deliver(InboundLinkDown(dialer))
 
     def _sweep(self) -> None:
@@ -217,7 +216,7 @@ class SimulatedNetwork:
 
     def _check_links(self, dialer: str) -> None:
         node = self.nodes[dialer]
-        if self._dialers.get(dialer) != node.life:
+        if self._dialers.get(dialer) != node.incarnation:
             self.close_links(dialer)
         elif not node.paused:
             for peer in self.nodes:
@@ -231,16 +230,19 @@ class SimulatedNetwork:
         talking = node.up and not node.paused and not cut
         if link is None:
             if talking and self.time.random.random() < 0.7:
-                self.links[dialer, peer] = _Link(node.life)
+                self.links[dialer, peer] = _Link(node.incarnation)
                 hard = node.disk.hard
                 self.nodes[dialer].deliver(LinkUp(peer, hard.node_id, hard.cluster_id, hard.promised))
             return
-        if talking and node.life == link.life:
+        if talking and node.incarnation == link.incarnation:
             link.silent_since, link.full = None, False
             return
         if link.silent_since is None:
             link.silent_since = self.time.now_ms
-        if node.life != link.life or self.time.now_ms - link.silent_since > self.network_faults.silence_ms:
+        if (
+            node.incarnation != link.incarnation
+            or self.time.now_ms - link.silent_since > self.network_faults.silence_ms
+        ):
             self._close(dialer, peer)
             self.nodes[dialer].deliver(LinkDown(peer))
 
@@ -248,13 +250,14 @@ class SimulatedNetwork:
 # --- clients ---
 
 Query = Callable[[Replica], None]
-"""A request that is no event of the core: a read that is answered at once, or a write for the executor."""
+"""A request that is not an event of the core: a read that never waits, or a write for the executor."""
 
 
 class NoResponse(msgspec.Struct, frozen=True):
-    """What a client sees of a node that does not answer. `refused`: the node never got the request."""
+    """The outcome of a call that got no response."""
 
     refused: bool
+    """The node never received the request."""
     detail: str
 
 
@@ -262,72 +265,72 @@ Answer = Result | ReadResult | NoResponse
 
 
 class Call(msgspec.Struct, eq=False):
-    """A request of a client to a node. `answered` is called once. `request_id` is empty for all but writes.
-
-    `arrived`: the node got the request. `replied`: it sent its answer.
-    """
+    """A client's request to a node."""
 
     node: str
-    answered: Callable[[Answer], None]
+    on_response: Callable[[Answer], None]
+    """Called exactly once."""
     request_id: str = ""
+    """Empty except for writes."""
     arrived: bool = False
+    """The node has received the request."""
     replied: bool = False
+    """The node has sent its response."""
 
 
 class Calls:
-    """All calls under way, by token.
-
-    Each way takes a time within `latency_ms`. `loss`: the share of requests and answers that are lost. `lateness`: the
-    share of requests that are so late that the client may have given up when they arrive.
-    """
+    """All client calls in flight, by call id."""
 
     def __init__(self, cluster: SimulatedCluster) -> None:
         self.time = cluster.time
         self.nodes = cluster.nodes
         self.oracle = cluster.oracle
         self.latency_ms = (0.1, 1.1)
+        """Bounds of the latency in each direction."""
         self.loss = 0.0
+        """The share of requests and responses that are lost."""
         self.lateness = 0.0
+        """The share of requests that are so late that the client may have timed out when they arrive."""
         self._call_id = 0
         self._open: dict[int, Call] = {}
 
     def new_call_id(self) -> int:
-        """A token for a request whose answer does not matter."""
+        """A new call id; also for a request whose response does not matter."""
         self._call_id += 1
         return self._call_id
 
-    def send(self, call: Call, request: Callable[[int], Event | Query], patience_ms: float) -> None:
-        """Send the request that `request` makes for a token, and wait for the answer at most this long."""
+    def send(self, call: Call, request: Callable[[int], Event | Query], timeout_ms: float) -> None:
+        """Send the request that `request` builds for a call id, and wait at most `timeout_ms` for the response."""
         call_id = self.new_call_id()
         self._open[call_id] = call
         time = self.time
-        time.after(patience_ms, self._end, call_id, NoResponse(False, f"{call.node} did not answer in time."))
+        time.after(timeout_ms, self._end, call_id, NoResponse(False, f"{call.node} did not respond in time."))
         if not time.chance(self.loss):
             delay_ms = 1500 * time.random.random() if time.chance(self.lateness) else self._latency_ms()
             time.after(delay_ms, self._arrive, call_id, call.node, request(call_id))
 
     def answer(self, call_id: int, result: Result | ReadResult) -> None:
-        """A node answers."""
+        """Send a node's response to the client."""
         call = self._open.get(call_id)
         if call is None:
             return
         call.replied = True
         if call.request_id and isinstance(result, Result):
-            self.oracle.answered(call.node, call.request_id, result)
+            self.oracle.on_result(call.node, call.request_id, result)
         if not self.time.chance(self.loss):
             self.time.after(self._latency_ms(), self._end, call_id, result)
 
     def died(self, node: str) -> None:
-        """A node was killed: clients that wait for its answer see the connection break."""
-        lost = NoResponse(False, f"{node} died before it answered.")
+        """Break the connections of the clients that wait for a response from a killed node."""
+        lost = NoResponse(False, f"{node} died before it responded.")
         for call_id, call in self._open.items():
             if call.node == node and call.arrived and not call.replied:
                 self.time.after(self._latency_ms(), self._end, call_id, lost)
 
     def close(self) -> None:
-        """No call gets an answer any more."""
+        """End all open calls without a response."""
         for call_id in list(self._open):
-            self._end(call_id, NoResponse(False, "The simulated cluster was closed before it answered."))
+            self._end(call_id, NoResponse(False, "The simulated cluster was closed before it responded."))
 
     def _latency_ms(self) -> float:
         return self.time.random.uniform(*self.latency_ms)
@@ -339,10 +342,10 @@ class Calls:
                 call.arrived = True
             node.deliver(request)
         elif call is not None:
-            refused = NoResponse(True, f"{name} does not run, so nothing was done: start it.")
+            refused = NoResponse(True, f"{name} is not running, so nothing was done: start it.")
             self.time.after(self._latency_ms(), self._end, call_id, refused)
 
-    def _end(self, call_id: int, answer: Answer) -> None:
+    def _end(self, call_id: int, response: Answer) -> None:
         call = self._open.pop(call_id, None)
         if call is not None:
-            call.answered(answer)
+            call.on_response(response)

@@ -1,9 +1,9 @@
-"""A driver of the core on virtual time: one node with its inbox, its disk, and the ways in which it fails.
+"""A simulated node: a driver of the core on virtual time, with its inbox, disk and failure modes.
 
-What waits in the inbox is stepped together and committed as one transaction (group commit). While a commit is under way
-the core is not stepped. Its other effects happen when the transaction is durable; only new entries leave for the
-followers at once. A crash loses the replica and the inbox, and by chance the transaction under way. A paused node does
-nothing, but its disk ends the transaction under way.
+All events in the inbox are stepped together and committed as one transaction (group commit). The core is not stepped
+while a commit is in flight. The other effects are performed once the transaction is durable; only new entries are sent
+to the followers immediately. A crash loses the replica, the inbox, and at random the transaction in flight. A paused
+node does nothing, but its disk completes the transaction in flight.
 """
 
 from __future__ import annotations
@@ -48,31 +48,30 @@ if TYPE_CHECKING:
     from retinue.simulator.cluster import SimulatedCluster
 
 SNAPSHOT_MS = 100.0
-"""A snapshot takes up to this long to leave a node."""
+"""Sending a snapshot takes up to this long."""
 
 BROKEN_STREAMS = 0.1
-"""The share of snapshots that break off."""
+"""The share of snapshot streams that are aborted."""
 
 _SAVES = frozenset(get_args(Save))
 _TICK = Tick()
 
 
 class SimulatedNode:
-    """One member of a simulated cluster.
-
-    `former` has the disks that were replaced, and `disks` counts all disks. `life` counts starts and crashes: what was
-    scheduled in an earlier life does not happen.
-    """
+    """One member of a simulated cluster."""
 
     def __init__(self, name: str, cluster: SimulatedCluster) -> None:
         self.name = name
         self.cluster = cluster
         self.time = cluster.time
         self.disks = 1
+        """The number of disks that it has had."""
         self.disk = cluster.part(SimulatedDisk)(f"{name}.1")
         self.former: list[SimulatedDisk] = []
+        """The disks that were replaced."""
         self.replica: Replica | None = None
-        self.life = 0
+        self.incarnation = 0
+        """Incremented by every start and crash. Actions scheduled in an earlier incarnation are dropped."""
         self.paused = False
         self.commit_ms = cluster.setup.commit_ms
         self.inbox: list[Event | Query] = []
@@ -81,11 +80,11 @@ class SimulatedNode:
         self._committing: tuple[list[Save], list[Effect]] | None = None
         self._held: list[Effect] | None = None
 
-    # --- what it is doing ---
+    # --- state ---
 
     @property
     def up(self) -> bool:
-        """Whether the process runs (it may be paused)."""
+        """Whether the process is running (it may be paused)."""
         return self.replica is not None
 
     @property
@@ -95,7 +94,7 @@ class SimulatedNode:
 
     @property
     def leadership(self) -> Leadership | None:
-        """What it knows as the leader, if it leads as far as it knows. It may not serve yet."""
+        """Its leader state, if it believes that it leads. It may not be serving yet."""
         return None if self.replica is None else self.replica.leadership
 
     @property
@@ -108,40 +107,40 @@ class SimulatedNode:
         """Whether everything that the replica knows is durable."""
         return self._committing is None
 
-    # --- lives ---
+    # --- lifecycle ---
 
     def start(self) -> None:
         """Start the process on what its disk holds. The first member is the configured leader."""
         assert self.replica is None
         cluster, setup = self.cluster, self.cluster.setup
         lead = self.name == setup.members[0]
-        self.life += 1
+        self.incarnation += 1
         self.paused = False
         cluster.oracle.holds(self.name, self.disk.hard)
         self.time.note(self.name, "starts" + (" to lead" if lead else ""))
         self.replica = cluster.part(Replica)(
             self.name, setup.members, self.disk.load(), write_quorum=setup.write_quorum, limits=setup.limits
         )
-        # The tokens of the executor are negative, to be told from those of calls.
+        # The executor's call ids are negative, to distinguish them from those of client calls.
         self._requests = Requests(call_id_step=-1)
         self.executor = cluster.part(Executor)(_Host(self), self.replica, self._requests, setup.write_timeout_ms)
         if setup.has_ttls:
             Expiry(self.executor).start()
-        self.deliver(Started(lead, cluster_id=f"{self.name}.{self.life}"))
-        self.time.after(self.time.random.random() * setup.tick_ms, self._tick, self.life)
+        self.deliver(Started(lead, cluster_id=f"{self.name}.{self.incarnation}"))
+        self.time.after(self.time.random.random() * setup.tick_ms, self._tick, self.incarnation)
 
     def crash(self) -> None:
-        """Stop at once. A transaction under way is durable or not, by chance."""
+        """Stop immediately. A transaction in flight is kept or lost at random."""
         assert self.replica is not None
-        under_way = ""
+        detail = ""
         if self._committing is not None:
             kept = self.time.random.random() < 0.5
             if kept:
                 self._make_durable(self._committing[0])
-            under_way = f", transaction {'kept' if kept else 'lost'}"
-        self.time.note(self.name, f"crashes{under_way}")
+            detail = f", transaction {'kept' if kept else 'lost'}"
+        self.time.note(self.name, f"crashes{detail}")
         self.replica = None
-        self.life += 1
+        self.incarnation += 1
         self.inbox = []
         self._scheduled = False
         self._committing = self._held = None
@@ -156,7 +155,7 @@ class SimulatedNode:
         self.time.note(self.name, "gets an empty disk")
 
     def lose_commits(self, left: SimulatedDisk) -> None:
-        """The newest commits of the stopped node are gone; `left` is what its disk still has."""
+        """Drop the newest commits of the stopped node; `left` is what its disk still has."""
         assert self.replica is None
         self.disks += 1
         self.disk = left
@@ -177,7 +176,7 @@ class SimulatedNode:
         self.time.note(self.name, "pauses")
 
     def resume(self) -> None:
-        """Go on where it stopped."""
+        """Continue after a pause."""
         self.paused = False
         self.time.note(self.name, "resumes")
         held, self._held = self._held, None
@@ -194,31 +193,31 @@ class SimulatedNode:
             self._wake()
 
     def schedule(self) -> None:
-        """The executor has work for the next step."""
+        """Schedule a step, because the executor has work."""
         self._is_due = True
         self._wake()
 
     def _wake(self) -> None:
         if (self.inbox or self._is_due) and not self._scheduled and self._idle:
             self._scheduled = True
-            self.time.after(0.05, self._run, self.life)
+            self.time.after(0.05, self._run, self.incarnation)
 
     @property
     def _idle(self) -> bool:
-        """Whether the core may be stepped: no commit is under way, and no effects wait for the end of a pause."""
+        """Whether the core may be stepped: no commit is in flight, and no effects wait for the end of a pause."""
         return not self.paused and self._committing is None and self._held is None
 
-    def _tick(self, life: int) -> None:
-        if life == self.life:
-            self.time.after(self.cluster.setup.tick_ms, self._tick, life)
+    def _tick(self, incarnation: int) -> None:
+        if incarnation == self.incarnation:
+            self.time.after(self.cluster.setup.tick_ms, self._tick, incarnation)
             if self._idle:
                 self.executor.tick()
                 self.inbox.append(_TICK)
-                self._run(life)
+                self._run(incarnation)
 
-    def _run(self, life: int) -> None:
-        """Step everything that waits, then commit."""
-        if life != self.life:
+    def _run(self, incarnation: int) -> None:
+        """Step all queued events, then commit."""
+        if incarnation != self.incarnation:
             return
         self._scheduled = False
         if not self._idle:
@@ -274,10 +273,10 @@ class SimulatedNode:
     def _commit(self, saves: list[Save], others: list[Effect]) -> None:
         """Begin a transaction. The other effects wait until it is durable."""
         self._committing = (saves, others)
-        self.time.after(self.time.random.uniform(*self.commit_ms), self._committed, self.life)
+        self.time.after(self.time.random.uniform(*self.commit_ms), self._committed, self.incarnation)
 
-    def _committed(self, life: int) -> None:
-        if life != self.life or self._committing is None:
+    def _committed(self, incarnation: int) -> None:
+        if incarnation != self.incarnation or self._committing is None:
             return
         saves, others = self._committing
         self._make_durable(saves)
@@ -306,7 +305,7 @@ class SimulatedNode:
             elif isinstance(effect, SendSnapshot):
                 snapshot = msgspec.structs.replace(effect.head, slices=[effect.state])
                 left_ms = SNAPSHOT_MS * self.time.random.random()
-                self.time.after(left_ms, self._end_snapshot, self.life, effect.to, snapshot)
+                self.time.after(left_ms, self._end_snapshot, self.incarnation, effect.to, snapshot)
             elif isinstance(effect, OpenLinks):
                 network.open_links(self.name)
             elif isinstance(effect, CloseLinks):
@@ -322,9 +321,9 @@ class SimulatedNode:
         if reached < effect.upto:
             self.deliver(RangeCut(effect.to, reached))
 
-    def _end_snapshot(self, life: int, to: str, snapshot: Snapshot) -> None:
-        """The last part of a snapshot leaves now, unless the stream breaks off."""
-        if life == self.life:
+    def _end_snapshot(self, incarnation: int, to: str, snapshot: Snapshot) -> None:
+        """Send the last chunk of a snapshot, unless the stream is aborted."""
+        if incarnation == self.incarnation:
             whole = self.time.random.random() > BROKEN_STREAMS
             if whole:
                 self.cluster.network.send(self.name, to, snapshot)
@@ -332,22 +331,22 @@ class SimulatedNode:
 
 
 class _Timer:
-    """A callback on virtual time that ends with the life of its node."""
+    """A timer on virtual time that is cancelled when its node crashes."""
 
     def __init__(self, node: SimulatedNode, delay_ms: float, callback: Callable[[], None]) -> None:
-        self._node, self._life, self._callback = node, node.life, callback
+        self._node, self._life, self._callback = node, node.incarnation, callback
         node.time.after(delay_ms, self._fire)
 
     def cancel(self) -> None:
         self._life = 0
 
     def _fire(self) -> None:
-        if self._life == self._node.life:
+        if self._life == self._node.incarnation:
             self._callback()
 
 
 class _Host:
-    """What the executor needs of a simulated node. The wall clock is the virtual one."""
+    """The executor's host on a simulated node. The wall clock is the virtual one."""
 
     commits_are_slow = False
 
@@ -372,10 +371,10 @@ class _Host:
         return _Timer(self._node, delay_s * 1000, callback)
 
     def on_write(self, write: Write, since_ms: float, traced: bool) -> None:
-        """Only the live page asks for this."""
+        """Do nothing: only the live page uses this hook."""
 
     def on_refused(self, commands: int) -> None:
-        """Only the live page asks for this."""
+        """Do nothing: only the live page uses this hook."""
 
 
 # --- the trace ---

@@ -1,13 +1,13 @@
-"""What must hold at every moment of a simulated run, checked by an observer that sees all disks at once.
+"""The oracle: invariants of a simulated run, checked continuously by an observer that sees all disks.
 
-* A node never takes back a promise or its trusted prefix, as long as it keeps its disk.
-* What is trusted, acknowledged or read as committed has been durable on `W` nodes in one epoch.
+* A node never retracts a promise or its trusted prefix, as long as it keeps its disk.
+* Whatever is trusted, acknowledged or read as committed has been durable on `W` nodes in one epoch.
 * No version has two different committed entries.
 * A version is acknowledged for one request only, and a request for one version only.
 * Every conditional write that was committed met its condition.
 
-Violations are collected, not raised, so that a run goes on and the history is checked too. Only a broken assertion of
-the core ends a run.
+Violations are collected, not raised, so that the run continues and the history is checked too. Only a failed assertion
+in the core ends a run.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _MOST_VIOLATIONS = 20
 
 
 class BrokenPromise(Exception):
-    """A run that cannot go on: an assertion of the core failed."""
+    """An assertion in the core failed, so the run cannot continue."""
 
     def __init__(self, check: str, detail: str) -> None:
         super().__init__(f"{check}: {detail}")
@@ -35,21 +35,24 @@ class BrokenPromise(Exception):
 
 
 class Oracle:
-    """The observer of one run.
-
-    `copies`: how many nodes must have an entry, by the smallest write quorum of the run. `ambiguous`: the write quorum
-    changes, or disks are replaced. Then copies count here that did not count for the nodes, and more than one entry of
-    a version may seem to have enough.
-    `conditions`: by request id, the keys on which a write depends, and the versions that they must have. Clients fill
-    it. `PRESENT` and `ABSENT` mean the same as in `Operation.expected`.
-    """
+    """The invariant checker of one run."""
 
     def __init__(self, members: Sequence[str], write_quorum: int) -> None:
         self.ambiguous = False
+        """The write quorum changes, or disks are replaced.
+
+        The oracle then counts replicas that the nodes did not, and several entries of a version may seem to have
+        enough.
+        """
         self.bits = {name: 1 << index for index, name in enumerate(members)}
-        self.copies = replicas_needed(write_quorum)
+        self.replicas = replicas_needed(write_quorum)
+        """How many nodes must hold an entry, by the smallest write quorum of the run."""
         self.violations: list[Violation] = []
         self.conditions: dict[str, tuple[tuple[str, int], ...]] = {}
+        """By request id, the keys on which a write depends and their required versions. Clients fill this in.
+
+        `PRESENT` and `ABSENT` mean the same as in `Operation.expected`.
+        """
         self.decided: dict[int, Entry] = {}
         self.acknowledged: dict[int, str] = {}
         self.version_of: dict[str, int] = {}
@@ -58,14 +61,14 @@ class Oracle:
         self._leaders: dict[int, str] = {}
 
     def report(self, check: str, detail: str) -> None:
-        """Note a violation."""
+        """Record a violation."""
         if len(self.violations) < _MOST_VIOLATIONS:
             self.violations.append(Violation(check, detail))
 
-    # --- what nodes do ---
+    # --- node events ---
 
     def leads(self, name: str, epoch: int) -> None:
-        """A node leads."""
+        """Record that a node leads in an epoch, and check that no other does."""
         leader = self._leaders.get(epoch)
         if leader is None:
             self._leaders[epoch] = name
@@ -74,22 +77,22 @@ class Oracle:
 
     @property
     def last_epoch(self) -> int:
-        """The highest epoch in which a node came to lead."""
+        """The highest epoch that has had a leader."""
         return max(self._leaders, default=0)
 
     @property
     def take_overs(self) -> int:
-        """How many nodes came to lead, one after another."""
+        """The number of completed take-overs."""
         return len(self._leaders)
 
     def committed(self, name: str, saves: Sequence[Save], disk: SimulatedDisk) -> None:
-        """A transaction of a node has become durable."""
+        """Check a transaction that has become durable on a node."""
         bit = self.bits[name]
         for save in saves:
             if isinstance(save, SaveEntries):
                 for entry in save.entries:
                     if not entry.epoch:
-                        continue  # a provisional copy
+                        continue  # a provisional entry
                     accepts = self._accepts[entry.version]
                     held, _ = accepts.get(entry.epoch, (0, entry))
                     accepts[entry.epoch] = (held | bit, entry)
@@ -107,7 +110,7 @@ class Oracle:
                     self._compare(row, f"{name} trusts")
 
     def holds(self, name: str, hard: HardState) -> None:
-        """A node has this hard state on its disk, at its start or after a transaction."""
+        """Check a node's hard state, at its start or after a transaction."""
         before = self._hard.get(name)
         if before is not None and before.node_id == hard.node_id:
             if hard.promised < before.promised:
@@ -116,22 +119,22 @@ class Oracle:
                 self.report("trust is final", f"{name} went from version {before.trusted} to {hard.trusted}")
         self._hard[name] = hard
 
-    # --- what is decided ---
+    # --- decided entries ---
 
     def _decide(self, version: int, who: str, fits: Callable[[Entry], bool]) -> Entry | None:
-        """The committed entry of a version, from the first time that a node takes the version for committed.
+        """The committed entry of a version, fixed when a node first treats the version as committed.
 
-        The entry must have been on enough nodes in one epoch. If that seems true of several, the first that `fits`
-        what this node says is taken.
+        The entry must have been on enough nodes in one epoch. If that seems true of several, the first one that `fits`
+        this node's claim is chosen.
         """
         decided = self.decided.get(version)
         if decided is not None:
             return decided
-        enough = [entry for held, entry in self._accepts[version].values() if held.bit_count() >= self.copies]
+        enough = [entry for held, entry in self._accepts[version].values() if held.bit_count() >= self.replicas]
         if self.ambiguous and len(enough) > 1:
             enough = [entry for entry in enough if fits(entry)] or enough
         if not enough:
-            self.report("enough copies", f"{who} version {version}, never on {self.copies} nodes in one epoch")
+            self.report("enough copies", f"{who} version {version}, never on {self.replicas} nodes in one epoch")
             return None
         self.decided[version] = enough[0]
         for other in enough[1:]:
@@ -144,10 +147,10 @@ class Oracle:
             return
         self.report("one entry per version", f"{who} {entry}, decided was {decided}")
 
-    # --- what clients are told ---
+    # --- results returned to clients ---
 
-    def answered(self, name: str, request_id: str, result: Result) -> None:
-        """A node answered a write."""
+    def on_result(self, name: str, request_id: str, result: Result) -> None:
+        """Check the result that a node returned for a write."""
         if len(dict(result.acked_by)) < len(result.acked_by):
             self.report("each follower counts once", f"{name}: {request_id} by {result.acked_by}")
         if result.outcome is not Outcome.COMMITTED:
@@ -164,7 +167,7 @@ class Oracle:
             self.report("one version per request", f"{request_id}: {self.version_of[request_id]} and {version}")
 
     def shown(self, name: str, key: str, row: Row | None, level: str) -> None:
-        """A node showed a row as committed."""
+        """Check a row that a node returned as committed."""
         if row is None:
             return
         decided = self._decide(row.version, f"{name} shows by a {level} read", lambda entry: _shows(entry, key, row))
@@ -174,9 +177,9 @@ class Oracle:
             )
 
     def replay(self) -> None:
-        """At the end: every conditional write that is decided met its conditions in the state before it.
+        """At the end, check that every decided conditional write met its conditions in the state before it.
 
-        Nothing is said about versions above one whose entry is unknown.
+        The check stops at the first version whose entry is unknown.
         """
         state: dict[str, int] = {}
         for version in range(1, max(self.decided, default=0) + 1):

@@ -1,7 +1,7 @@
 """Clients that use the executor as Redis connections do: pipelines, transactions, `WATCH` and TTLs on a few keys.
 
-An operation is timed at the node, from its arrival to its result, which is stricter than at the client. A leader that
-was replaced may return old state, as the guarantees say; what it finds without writing is left out of the history.
+An operation is timed at the node, from its arrival to its result, which is stricter than at the client. A deposed
+leader may return stale state, as the guarantees allow; what it reads without writing is left out of the history.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ def _text(row: Row | None) -> str | None:
 
 
 class _Operation:
-    """A command that reads the keys `read`, and makes `wanted` true if `allows` what it has found."""
+    """A command that reads the keys `read`, and writes `wanted` if `allows` accepts the values found."""
 
     def __init__(
         self, client: PipelineClient, read: Sequence[str], wanted: Values, allows: Callable[[Values], bool]
@@ -83,7 +83,7 @@ class _Operation:
 
 
 class _ConditionalPut(SoloWrite):
-    """A put with `If-Match: *`, which notes what it has found in its operation."""
+    """A put with `If-Match: *`, which records what it read in its operation."""
 
     __slots__ = ("operation",)
     operation: _Operation
@@ -110,7 +110,7 @@ class Ledger:
         return replica.serving and replica.epoch == self.cluster.oracle.last_epoch
 
     def committed(self, operation: _Operation, result: Result) -> None:
-        """The entry of an operation has committed."""
+        """Check an operation whose entry has committed."""
         name, oracle = operation.client.name, self.cluster.oracle
         sharing = self._clients_of.setdefault((result.epoch, result.version), set())
         if sharing and name not in sharing and not operation.reads and not self.cluster.network.delays.quiet:
@@ -124,7 +124,7 @@ class Ledger:
                     oracle.report("no command starves", f"{other.client.name} is passed again by {operation.wanted}")
 
     def check(self, log: Mapping[int, Entry]) -> Judgement:
-        """Judge all operations against the final log of the leader."""
+        """Check all operations against the final log of the leader."""
         entries = {**self.cluster.oracle.decided, **log}  # The leader may have compacted its log.
         events = [
             KeyEvent(version, key, _text(row))
@@ -155,7 +155,7 @@ class Ledger:
 class PipelineClient:
     """One connection. It sends a few commands at once, and waits for all their results."""
 
-    judges_ttl_on_arrival = True
+    checks_ttl_on_arrival = True
     """A rule that a mutant breaks: see `ttl.read_time`."""
 
     def __init__(self, name: str, cluster: SimulatedCluster, ledger: Ledger, think_ms: float) -> None:
@@ -163,7 +163,7 @@ class PipelineClient:
         self.time, self.random = cluster.time, cluster.time.random
         self.stopped = self.busy = False
         self.connections = 0
-        """A client that has timed out connects anew: what it sent before may still take effect."""
+        """A client that has timed out reconnects: what it sent before may still take effect."""
         self._round = self._values = 0
         self._unfinished: set[_Operation] = set()
 
@@ -288,7 +288,7 @@ class PipelineClient:
         self.time.after(100 * self.random.random(), node.deliver, partial(self._arrive, self._round, execute, executor))
 
     def finished(self, operation: _Operation) -> None:
-        """An operation has its result."""
+        """Record an operation's result."""
         result, replica = operation.result, operation.replica
         assert result is not None
         assert replica is not None
@@ -318,14 +318,14 @@ class PipelineClient:
         replica, key, number, began_ms = executor.replica, self.random.choice(KEYS), self._round, self.time.now_ms
         at_ms = read_time(replica, key, executor.host.wall_ms())
 
-        def answered(answer: Answer) -> None:
-            if number == self._round and isinstance(answer, ReadResult) and answer.reason is Reason.OK:
-                judged_ms = at_ms if self.judges_ttl_on_arrival else executor.host.wall_ms()
-                self._note({key: alive(replica, key, answer.row, judged_ms)}, began_ms)
+        def on_response(response: Answer) -> None:
+            if number == self._round and isinstance(response, ReadResult) and response.reason is Reason.OK:
+                checked_ms = at_ms if self.checks_ttl_on_arrival else executor.host.wall_ms()
+                self._note({key: alive(replica, key, response.row, checked_ms)}, began_ms)
             self._end(number)
 
         request = partial(StrongRead, key=key, deadline=began_ms + TIMEOUT_MS)
-        self.cluster.calls.send(Call(replica.name, answered), request, TIMEOUT_MS)
+        self.cluster.calls.send(Call(replica.name, on_response), request, TIMEOUT_MS)
 
     def _note(self, rows: Mapping[str, Row | None], began_ms: float) -> None:
         operation = _Operation(self, list(rows), {}, lambda _: True)

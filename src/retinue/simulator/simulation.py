@@ -1,4 +1,4 @@
-"""One run from one seed: clients and faults, then healing, then every check.
+"""One simulated run from one seed: clients and faults, then healing, then every check.
 
 report = Simulation(seed=17).run()
 assert not report.violations
@@ -38,7 +38,7 @@ FOLLOWERS = 5
 TICK_MS = 20.0
 
 CONVERGENCE_MS = 6000.0
-"""Within this time after all faults, and three times the largest simulated delay, all nodes must be equal."""
+"""All nodes must converge within this time after the last fault, plus three times the largest simulated delay."""
 
 RANGE_BYTES = 2_000
 """The limit of one catch-up range. It is small, so that catching up takes several ranges."""
@@ -76,7 +76,7 @@ class Simulation:
             tick_ms=TICK_MS,
             range_bytes=RANGE_BYTES,
             commit_ms=plan.commit_ms,
-            write_timeout_ms=plan.habits.timeout_ms,
+            write_timeout_ms=plan.workload.timeout_ms,
             has_ttls=plan.pipelines > 0,
         )
         network_faults = msgspec.structs.replace(plan.network_faults)
@@ -86,11 +86,14 @@ class Simulation:
         self.faults = Faults(plan, self.cluster)
         self.history: list[Operation] = []
         client = self.cluster.part(SimulatedClient)
-        self.clients = [client(f"c{number}", self.cluster, self.history, plan.habits) for number in range(plan.clients)]
+        self.clients = [
+            client(f"c{number}", self.cluster, self.history, plan.workload) for number in range(plan.clients)
+        ]
         self.ledger = Ledger(self.cluster)
         pipeline = self.cluster.part(PipelineClient)
         self.pipelines = [
-            pipeline(f"p{number}", self.cluster, self.ledger, plan.habits.think_ms) for number in range(plan.pipelines)
+            pipeline(f"p{number}", self.cluster, self.ledger, plan.workload.think_ms)
+            for number in range(plan.pipelines)
         ]
         self._all_clients: list[SimulatedClient | PipelineClient] = [*self.clients, *self.pipelines]
 
@@ -147,7 +150,7 @@ class Simulation:
         self.faults.return_lost_disk()
 
     def _converge(self) -> bool:
-        """End all faults, let the clients finish, and wait until all nodes are equal; false if that takes too long."""
+        """End all faults, let the clients finish, and wait until all nodes converge; false on timeout."""
         self.faults.end()
         for client in self._all_clients:
             client.stopped = True
@@ -186,7 +189,7 @@ class Simulation:
         )
 
     def _read_back(self) -> bool:
-        """Read every written key strongly, so that the history has its final value. Whether all reads were answered."""
+        """Read every written key strongly, so that the history has its final value. True if all reads succeeded."""
         reader, before = self.clients[0], len(self.history)
         reader.leader = self.cluster.serving()[0].name
         written = self._written()
@@ -196,7 +199,7 @@ class Simulation:
         return len(self.history) - before >= len(written)
 
     def _check_elections(self) -> list[Violation]:
-        """Where the nodes elect, each change of leader needs a cause: the start, a disturbance, or the last restart."""
+        """With elections, each change of leader needs a cause: the start, a disturbance, or the last restart."""
         take_overs, causes = self.oracle.take_overs, self.faults.disturbances + 2
         if not self.plan.elects or self.plan.disaster or take_overs <= causes:
             return []
@@ -232,7 +235,7 @@ class Simulation:
 
 
 def _undecided(replica: Replica) -> int:
-    """Versions that a leader has assigned and that this node does not trust. A provisional copy may stay for good."""
+    """The number of assigned versions that this node does not trust. A provisional entry may stay forever."""
     return sum(entry.epoch > 0 for entry in replica.log.above.values())
 
 

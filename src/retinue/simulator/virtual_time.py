@@ -1,12 +1,12 @@
-"""Virtual time: the clock of a simulated world, and an asyncio event loop that lives by it.
+"""Virtual time: the clock of a discrete-event simulation, and an asyncio event loop that runs on it.
 
-`VirtualTime` is a heap of actions with one source of randomness. Everything in a simulated world happens in the order
-of this heap, and everything that is drawn comes from its generator: the same seed gives the same run, to the last line
+`VirtualTime` is a heap of actions with one random number generator. Everything in a simulated world happens in the
+order of this heap, and every random draw comes from that generator: the same seed gives the same run, to the last line
 of the trace.
 
-`run_virtually(main())` runs coroutines in such a world. While a callback is ready the clock stands still; then the
-world goes on, one action after another, until an action wakes a task or an asyncio timer is due. So a program that uses
-`asyncio.sleep` and `loop.time` runs beside simulated nodes as beside real ones, but it never waits.
+`run_virtually(main())` runs coroutines in such a world. The clock stops while a callback is ready; then the world
+advances, one action at a time, until an action wakes a task or an asyncio timer is due. So a program that uses
+`asyncio.sleep` and `loop.time` runs beside simulated nodes as it would beside real ones, but never waits.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from collections.abc import Callable, Coroutine
 from contextvars import Context
 from typing import Any, TypeVar, TypeVarTuple, Unpack
 
-PATIENCE_MS = 3_600_000.0
+IDLE_TIMEOUT_MS = 3_600_000.0
 """If no asyncio timer is set and a world wakes no task in this time, it never will: its nodes only tick."""
 
 LIMIT_S = 1e7
-"""A run ends with an error after this time: asyncio adds a nanosecond to its clock, which is lost in larger numbers."""
+"""A run fails after this much virtual time: asyncio adds a nanosecond to its clock, which larger floats lose."""
 
 _T = TypeVar("_T")
 _Ts = TypeVarTuple("_Ts")
@@ -46,7 +46,7 @@ class VirtualTime:
         self.at(self.now_ms + delay_ms, action, *arguments)
 
     def at(self, due_ms: float, action: Callable[..., None], *arguments: Any) -> None:
-        """Call `action(*arguments)` at this time, which must not be over. Actions of equal times keep their order."""
+        """Call `action(*arguments)` at this time, which must not be past. Actions of equal times keep their order."""
         self._order += 1
         heapq.heappush(self._heap, (due_ms, self._order, action, arguments))
 
@@ -56,11 +56,11 @@ class VirtualTime:
         return not self._heap
 
     def interrupt(self) -> None:
-        """End the present `run_until` after the present action."""
+        """End the current `run_until` after the current action."""
         self._interrupted = True
 
     def run_until(self, end_ms: float) -> bool:
-        """Do all that is due up to `end_ms`, and move the clock there. Returns false if `interrupt` ended it sooner."""
+        """Run all actions due up to `end_ms`, and move the clock there. False if `interrupt` ended it sooner."""
         self._interrupted = False
         heap, pop = self._heap, heapq.heappop
         while heap and heap[0][0] <= end_ms:
@@ -98,9 +98,9 @@ class _JumpingSelector(selectors.DefaultSelector):
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
-    """An event loop with the clock of a simulated world. It begins in an empty world.
+    """An event loop on the clock of a simulated world. It starts in an empty world.
 
-    What runs in other threads takes no virtual time, and the loop does not wait for it.
+    Work in other threads takes no virtual time, and the loop does not wait for it.
     """
 
     def __init__(self) -> None:
@@ -110,18 +110,18 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         super().__init__(_JumpingSelector(self._jump))
 
     def time(self) -> float:
-        """Virtual seconds since the loop was made."""
+        """Virtual seconds since the loop was created."""
         return (self._passed_ms + self._world.now_ms) / 1000
 
     def enter(self, world: VirtualTime) -> None:
-        """Move into this world, which goes on from its own time. Raises `RuntimeError` if the loop is in one."""
+        """Attach to this world, which continues from its own time. Raises `RuntimeError` if already attached."""
         if self._hosted:
-            raise RuntimeError("The loop lives in a simulated world already: leave that one first.")
+            raise RuntimeError("The loop is already in a simulated world: leave that one first.")
         self._move(world)
         self._hosted = True
 
     def leave(self) -> None:
-        """Move into an empty world. Time stands still in the world that was left."""
+        """Move to an empty world. Time stops in the world that was left."""
         self._move(VirtualTime(0))
         self._hosted = False
 
@@ -132,28 +132,28 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     def call_soon(
         self, callback: Callable[[Unpack[_Ts]], object], *args: *_Ts, context: Context | None = None
     ) -> asyncio.Handle:
-        """Call back as any loop does. The world stops after the present action, so that the callback runs first."""
+        """Schedule a callback as any loop does. The world stops after the current action, so that it runs first."""
         self._world.interrupt()
         return super().call_soon(callback, *args, context=context)
 
     def _jump(self, timeout_s: float | None) -> None:
-        """Let the world go on until it wakes a task, at most for `timeout_s`.
+        """Advance the world until it wakes a task, at most for `timeout_s`.
 
         Raises `RuntimeError` if all tasks wait for something that cannot happen.
         """
         world = self._world
         if self.time() > LIMIT_S:
-            raise RuntimeError("The run has taken more than a hundred days of virtual time: some task sleeps for ever.")
+            raise RuntimeError("The run exceeded 100 days of virtual time: some task sleeps forever.")
         if timeout_s is not None:
             world.run_until(world.now_ms + timeout_s * 1000)
         elif world.idle:
             raise RuntimeError("Every task waits and nothing is scheduled: this is a deadlock.")
-        elif world.run_until(world.now_ms + PATIENCE_MS):
+        elif world.run_until(world.now_ms + IDLE_TIMEOUT_MS):
             raise RuntimeError("Every task waits, and the world has woken none of them for an hour of virtual time.")
 
 
 def run_virtually(main: Coroutine[Any, Any, _T]) -> _T:
-    """Run a coroutine on a new `VirtualLoop`, as `asyncio.run` does on a usual one.
+    """Run a coroutine on a new `VirtualLoop`, as `asyncio.run` does on a normal loop.
 
     Ctrl-C cancels `main` and raises `KeyboardInterrupt`. Tasks that are left at the end are cancelled.
     """
