@@ -1,4 +1,4 @@
-"""An argument of a near type does what was meant, or is refused before anything is sent."""
+"""Client arguments of a similar type are converted, or refused before anything is sent."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def test_prefixes(client: Client, prefix: object) -> None:
 
 
 @pytest.mark.parametrize("prefix", [2024, uuid.UUID(int=7), PurePosixPath("near/path"), date(2024, 1, 2)])
-def test_what_an_earlier_release_took_as_text_or_as_true_still_works(client, prefix):
+def test_types_accepted_by_older_releases_still_work(client, prefix):
     client.put(f"{prefix}/a", 1, if_absent="yes")
     assert [item.key for item in client.scan(prefix, after=prefix, limit=math.inf)] == [f"{prefix}/a"]
 
@@ -76,7 +76,7 @@ def test_versions_ids_and_buffers(client: Client) -> None:
         lambda client: next(client.watch(since="now")),
     ],
 )
-def test_what_is_unclear_is_refused(client: Client, alone: Served, call: Callable[[Client], object]) -> None:
+def test_ambiguous_arguments_are_refused(client: Client, alone: Served, call: Callable[[Client], object]) -> None:
     before = alone.last_version
     with pytest.raises(BadRequest, match="must"):
         call(client)

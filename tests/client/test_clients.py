@@ -31,7 +31,7 @@ def nodes_of(cluster: Cluster, first: str = "leader") -> str:
 
 
 @pytest.mark.parametrize("value", ["blue", "", None, 12345678901234567890, 1.5, {"a": ["\u00e9", True]}, b"\x00\xff"])
-def test_values_come_back_as_they_were(cluster: Cluster, value: object) -> None:
+def test_values_round_trip(cluster: Cluster, value: object) -> None:
     with Client(nodes_of(cluster, "follower1")) as client:
         receipt = client.put("a/b c", value)
         found = client.get("a/b c")
@@ -56,7 +56,7 @@ def test_conditions_batches_and_lists(cluster: Cluster) -> None:
         assert client.status()["role"] == "leader"
 
 
-def test_a_follower_shows_a_client_its_own_writes(cluster: Cluster) -> None:
+def test_read_your_writes_on_a_follower(cluster: Cluster) -> None:
     delays = {"min_delay_ms": 30, "max_delay_ms": 60}
     cluster.request("leader", "PATCH", "/config", delays).checked()
 
@@ -87,37 +87,37 @@ def test_clients_follow_a_promotion(cluster: Cluster) -> None:
         assert (found.value, found.answer["node"]) == ("green", "follower1")
 
 
-def test_servers_with_a_certificate(certificate: tuple[Path, ssl.SSLContext], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tls_servers_are_verified(certificate: tuple[Path, ssl.SSLContext], monkeypatch: pytest.MonkeyPatch) -> None:
     file, server_side = certificate
 
-    async def ask(count: int) -> list[dict[str, object]]:
-        server = await asyncio.start_server(answer, "127.0.0.1", 0, ssl=server_side)
+    async def get_statuses(count: int) -> list[dict[str, object]]:
+        server = await asyncio.start_server(respond, "127.0.0.1", 0, ssl=server_side)
         async with server:
             url = f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}"
             async with AsyncClient(url, retry=False) as client:
-                answers = await asyncio.gather(*(client.status() for _ in range(count)))
+                statuses = await asyncio.gather(*(client.status() for _ in range(count)))
             with Client(url, retry=False) as blocking:
-                return [*answers, await asyncio.to_thread(blocking.status)]
+                return [*statuses, await asyncio.to_thread(blocking.status)]
 
-    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
         writer.write(b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\n{}")
         writer.close()
 
     tls_context.cache_clear()
     with pytest.raises(Unreachable, match="certificate verify failed"):
-        asyncio.run(ask(1))
+        asyncio.run(get_statuses(1))
     monkeypatch.setenv("SSL_CERT_FILE", str(file))
     tls_context.cache_clear()
-    assert asyncio.run(ask(50)) == [{}] * 51
+    assert asyncio.run(get_statuses(50)) == [{}] * 51
     tls_context.cache_clear()
 
 
-def test_importing_the_client_brings_in_neither_a_store_nor_a_server() -> None:
+def test_importing_the_client_imports_no_store_or_server() -> None:
     program = (
         "import sys; from retinue import Client, AsyncClient; "
-        "rooms = {name.split('.')[1] for name in sys.modules if name.startswith('retinue.')}; "
-        "print(*sorted(rooms), 'sqlite3' in sys.modules, 'uvicorn' in sys.modules, 'starlette' in sys.modules)"
+        "packages = {name.split('.')[1] for name in sys.modules if name.startswith('retinue.')}; "
+        "print(*sorted(packages), 'sqlite3' in sys.modules, 'uvicorn' in sys.modules, 'starlette' in sys.modules)"
     )
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True, cwd=Path("/"))
     assert done.stdout.split() == ["client", "errors", "parsing", "redaction", "tokens", "False", "False", "False"]

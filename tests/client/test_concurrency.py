@@ -17,7 +17,7 @@ from tests.lab.serving import rude_server
 from tests.serving import Served, StartLeader
 from tests.waiting import in_loop, until, wait_until
 
-# The test process has threads, so a program of its own forks.
+# The test process has threads, so the forking happens in a separate program.
 FORKING = """
 import asyncio, multiprocessing, sys
 from retinue import AsyncClient, Client
@@ -66,7 +66,7 @@ def test_threads_share_a_client_and_leave_no_idle_connections(start_leader: Star
         wait_until(lambda: client.status() and len(leader.http.connections) == 1)
 
 
-def test_close_ends_a_watch_that_another_thread_waits_in(
+def test_close_ends_a_watch_blocked_in_another_thread(
     start_leader: StartLeader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("retinue.node.watches.BOOKMARK_S", 3600)
@@ -121,7 +121,7 @@ async def test_a_queue_fails_as_a_whole_when_the_cluster_does_not_respond() -> N
 
 
 @in_loop
-async def test_cancelled_operations_free_their_places(alone: Served) -> None:
+async def test_cancelled_operations_release_their_slots(alone: Served) -> None:
     async with AsyncClient(alone.http.url, max_in_flight=2) as client:
         await client.batch({f"cancel/{number}": number for number in range(6)})
         for turns in range(12):
@@ -135,7 +135,7 @@ async def test_cancelled_operations_free_their_places(alone: Served) -> None:
 
 
 @in_loop
-async def test_reads_go_on_while_writes_wait() -> None:
+async def test_reads_proceed_while_writes_wait() -> None:
     found = b'HTTP/1.1 200 OK\r\nContent-Length: 11\r\n\r\n{"value":1}'
     async with rude_server(b"", found) as server, AsyncClient(server.url, timeout_s=600, max_in_flight=1) as client:
         write = asyncio.create_task(client.put("k", 1))
@@ -155,5 +155,5 @@ async def test_close_ends_an_asynchronous_watch(start_leader: StartLeader, monke
         changes = client.watch(since=receipt.version - 1)
         assert (await anext(changes)).key == "k"
         change = asyncio.ensure_future(anext(changes, None))
-        await client.status()  # Meanwhile the watch begins to wait.
+        await client.status()  # Meanwhile the watch starts waiting.
     assert await asyncio.wait_for(change, 20) is None

@@ -76,7 +76,7 @@ def test_a_write_that_outlasts_the_proxy_is_written_once(host: Host, nginx: Star
         cluster.stop()
 
 
-def test_a_502_is_no_definite_failure_of_a_write(nginx: StartProxy) -> None:
+def test_a_502_is_not_a_definite_write_failure(nginx: StartProxy) -> None:
     with Client(nginx(f"proxy_pass http://127.0.0.1:{free_ports(1)[0]};"), retry=False) as client:
         with pytest.raises(QuorumTimeout, match="502"):
             client.put("k", 1)

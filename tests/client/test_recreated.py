@@ -1,4 +1,4 @@
-"""A client that outlives its cluster: the same address, other data, and version numbers that start again."""
+"""A client that outlives its cluster: same address, new data, and versions that start over."""
 
 from __future__ import annotations
 
@@ -68,8 +68,8 @@ def test_a_watch_lists_the_new_cluster(node: Recreatable, further_writes: int) -
             client.put("a/z", 1)
             with pytest.raises(Conflict, match="recreated"):
                 next(only_changes)
-        shown = [next(changes) for _ in range(3)]
-        assert [(change.key, change.value) for change in shown] == [
+        received = [next(changes) for _ in range(3)]
+        assert [(change.key, change.value) for change in received] == [
             ("a/gone", None),
             ("a/same-version", "new"),
             ("a/z", 1),
@@ -78,12 +78,12 @@ def test_a_watch_lists_the_new_cluster(node: Recreatable, further_writes: int) -
         assert next(changes).value == 2
 
 
-def test_a_leftover_node_of_the_old_cluster_is_passed_over(node: Recreatable, start_leader: StartLeader) -> None:
+def test_a_leftover_node_of_the_old_cluster_is_skipped(node: Recreatable, start_leader: StartLeader) -> None:
     leftover = start_leader()
     leftover("PUT", "/kv/k", {"value": "old"})
     with Client(f"{leftover.http.url},{node.url}") as client:
         assert client.get("k").value == "old"
-        # Only a leader takes writes; here both nodes lead, so the test chooses.
-        client._rules._leader = client._rules.named[1]
+        # Both nodes are leaders here, so the test chooses which one gets the write.
+        client._router._leader = client._router.named[1]
         client.put("k", "new")
         assert client.get("k").value == "new"

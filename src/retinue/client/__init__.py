@@ -1,9 +1,8 @@
-"""Talking to nodes from outside, over HTTP: one client for applications, the command line, the laboratory and tests.
+"""HTTP client, used by applications, the command line, the laboratory and the tests.
 
-`blocking.py` has `Client`, `asynchronous.py` has `AsyncClient`; `from retinue import Client, AsyncClient` gives both.
-Read `router.py` first: it decides for both which node is asked next, and what may be asked again.
-`session.py` has what a client has seen, `arguments.py` checks what it is given, `results.py` has what it returns.
+`blocking.py` has `Client` and `asynchronous.py` has `AsyncClient`; `retinue` exports both. Read `router.py` first: it
+has their leader discovery, retries and failover. `session.py` has the session token, `arguments.py` validates
+arguments, and `results.py` has the result types.
 
-Two parts are for programs that want one request and its raw outcome: `blocking.call`, and `asynchronous.Pools`, which
-the laboratory measures with.
+For a single request without retries there are `blocking.call` and `pool.Pools`, which the laboratory measures with.
 """

@@ -1,4 +1,4 @@
-"""A bound on the operations that an `AsyncClient` has in flight, and so on its connections."""
+"""Backpressure for `AsyncClient`: a limit on the operations in flight, and so on its connections."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from retinue.errors import RetinueError, Unreachable
 
 
 class Admission:
-    """Lets `limit` operations run at a time; the others wait in order.
+    """Lets `limit` operations run at a time, and queues the others in order.
 
-    Waiting does not count against an operation's timeout, so any number of them succeed on a cluster that works. When
-    it does not, a long queue would take one timeout for every `limit` operations to fail. So an operation is refused if
-    only failures of the cluster have happened in its last `timeout_s` of waiting.
+    Time in the queue does not count against an operation's timeout, so on a healthy cluster any number of them succeed.
+    On a failed cluster, a long queue would need one timeout for every `limit` operations to drain. So an operation is
+    refused if its last `timeout_s` in the queue saw nothing but cluster failures.
     """
 
     def __init__(self, limit: int, timeout_s: float) -> None:
@@ -32,7 +32,7 @@ class Admission:
         if self._failure and time.monotonic() - max(queued_s, self._progress_s) > self._timeout_s:
             self._slots.release()
             raise Unreachable(
-                f"The request was not sent, because those before it have failed for {self._timeout_s:g} s. The last "
+                f"The request was not sent, because earlier requests have failed for {self._timeout_s:g} s. The last "
                 f"error was: {self._failure}"
             )
 

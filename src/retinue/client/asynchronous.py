@@ -29,10 +29,10 @@ T = TypeVar("T")
 
 
 class AsyncClient:
-    """A client of a retinue cluster for asyncio. It takes the arguments of `Client`, and does the same.
+    """An asyncio client of a retinue cluster, with the arguments, methods and guarantees of `Client`.
 
-    At most `max_in_flight` writes and as many reads run at a time, each on a connection; the others wait their turn.
-    Several event loops may use one client, at once or one after another. Each has its own connections and limit.
+    At most `max_in_flight` writes and as many reads are in flight at a time, each on its own connection; the others are
+    queued. Several event loops may share a client, concurrently or in sequence. Each has its own connections and limit.
     """
 
     def __init__(
@@ -47,8 +47,8 @@ class AsyncClient:
         token, limit = checked(access_token(token)), whole_number(max_in_flight, "max_in_flight")
         if limit < 1:
             raise SettingsError(f"max_in_flight must be 1 or more, not {limit}.")
-        self._rules = Router(nodes, shows_token=bool(token), timeout_s=timeout_s, retry=retry)
-        self._loops = PerLoop(partial(_LoopState, token, limit, self._rules.timeout_s))
+        self._router = Router(nodes, has_token=bool(token), timeout_s=timeout_s, retry=retry)
+        self._loops = PerLoop(partial(_LoopState, token, limit, self._router.timeout_s))
 
     async def put(
         self,
@@ -59,45 +59,45 @@ class AsyncClient:
         if_absent: bool = False,
         **options: Unpack[WriteOptions],
     ) -> WriteReceipt:
-        """As `Client.put`."""
-        return await self._write(self._rules.put(key, value, if_version=if_version, if_absent=if_absent, **options))
+        """Store a value. See `Client.put` for the conditions and options."""
+        return await self._write(self._router.put(key, value, if_version=if_version, if_absent=if_absent, **options))
 
     async def get(self, key: str, *, read: str = "", min_version: str | int = "") -> KeyValue | None:
-        """As `Client.get`."""
-        return await self._read(self._rules.get(key, read=read, min_version=min_version))
+        """Return the value and version of a key, or `None` if it does not exist. See `Client.get`."""
+        return await self._read(self._router.get(key, read=read, min_version=min_version))
 
     async def delete(
         self, key: str, *, if_version: int | str | None = None, **options: Unpack[WriteOptions]
     ) -> WriteReceipt:
-        """As `Client.delete`."""
-        return await self._write(self._rules.delete(key, if_version=if_version, **options))
+        """Delete a key. Raises `KeyNotFound` if it does not exist. See `Client.delete`."""
+        return await self._write(self._router.delete(key, if_version=if_version, **options))
 
     async def scan(self, prefix: str = "", *, after: str = "", limit: int | None = None) -> Listing:
-        """As `Client.scan`."""
-        return await self._read(self._rules.scan(prefix, after=after, limit=limit))
+        """List the keys that start with `prefix`, in order. See `Client.scan`."""
+        return await self._read(self._router.scan(prefix, after=after, limit=limit))
 
     async def batch(
         self, puts: Mapping[str, object], deletes: Iterable[str] = (), **options: Unpack[WriteOptions]
     ) -> WriteReceipt:
-        """As `Client.batch`."""
-        return await self._write(self._rules.batch(puts, deletes, **options))
+        """Store `puts` and delete `deletes` atomically, under one version. See `Client.batch`."""
+        return await self._write(self._router.batch(puts, deletes, **options))
 
     async def watch(self, prefix: str = "", *, since: int | None = None) -> AsyncGenerator[KeyChange, None]:
-        """As `Client.watch`."""
-        servers = (await self._loops.get()).servers
-        watching, stream = Watching(self._rules, prefix, since), AsyncEventStream(servers)
+        """Yield the current keys that start with `prefix`, then each change. See `Client.watch`."""
+        pools = (await self._loops.get()).pools
+        watching, stream = Watching(self._router, prefix, since), AsyncEventStream(pools)
 
         async def send(request: Request) -> Response:
-            if servers.closed:
+            if pools.closed:
                 raise ClientClosed
             return await stream.send(request)
 
         try:
-            while not servers.closed:
-                for change in await _perform(watching.connect(), send):
+            while not pools.closed:
+                for change in await _run(watching.connect(), send):
                     yield change
-                while piece := await stream.read():
-                    for change in watching.feed(piece):
+                while chunk := await stream.read():
+                    for change in watching.feed(chunk):
                         yield change
         except ClientClosed:
             return
@@ -105,18 +105,18 @@ class AsyncClient:
             stream.close()
 
     async def status(self) -> dict[str, Any]:
-        """As `Client.status`."""
+        """Return `GET /status` of the first node that responds."""
         return await self.request("GET", "/status")
 
     async def request(
         self, method: str, path: str, body: object = None, *, timeout_s: float | None = None
     ) -> dict[str, Any]:
-        """As `Client.request`."""
-        perform = self._read if method.upper() == "GET" else self._write
-        return await perform(self._rules.request(method, path, body, timeout_s))
+        """Send any other request of the HTTP API, and return its JSON object. See `Client.request`."""
+        run = self._read if method.upper() == "GET" else self._write
+        return await run(self._router.request(method, path, body, timeout_s))
 
     async def close(self) -> None:
-        """Close the connections, and end the watches."""
+        """Close the connections and end the watches."""
         self._loops.close()
 
     async def __aenter__(self) -> Self:
@@ -130,27 +130,27 @@ class AsyncClient:
     async def _read(self, steps: Steps[T]) -> T:
         state = await self._loops.get()
         async with state.reads:
-            return await _perform(steps, state.servers.send)
+            return await _run(steps, state.pools.send)
 
     async def _write(self, steps: Steps[T]) -> T:
         state = await self._loops.get()
         async with state.writes:
-            return await _perform(steps, state.servers.send)
+            return await _run(steps, state.pools.send)
 
 
 class _LoopState:
-    """What a client has in one event loop. Reads have their own limit, so they go on while writes wait for a leader."""
+    """The client's state in one event loop. Reads have their own limit, so they run while writes wait for a leader."""
 
     def __init__(self, token: str, max_in_flight: int, timeout_s: float) -> None:
-        self.servers = Pools(token)
+        self.pools = Pools(token)
         self.reads, self.writes = Admission(max_in_flight, timeout_s), Admission(max_in_flight, timeout_s)
 
     def close(self) -> None:
-        self.servers.close()
+        self.pools.close()
 
 
-async def _perform(steps: Steps[T], send: Callable[[Request], Awaitable[Response]]) -> T:
-    """Carry the requests of an operation to their nodes."""
+async def _run(steps: Steps[T], send: Callable[[Request], Awaitable[Response]]) -> T:
+    """Run an operation of the router: send each request that it yields, and pass the outcome back."""
     try:
         request = next(steps)
         while True:

@@ -1,4 +1,4 @@
-"""`Client`, which waits for its answers, and `call`, one request to one node for programs that look after nodes."""
+"""`Client`: the blocking client. `call`: a single request to one node, for tools that manage nodes."""
 
 from __future__ import annotations
 
@@ -36,29 +36,34 @@ from retinue.client.watching import SILENCE_S, ClientClosed, KeyChange, Watching
 from retinue.tokens import checked
 
 DEFAULT_TIMEOUT_S = 10.0
-PIECE_BYTES = 65_536
+CHUNK_BYTES = 65_536
 
 T = TypeVar("T")
 
 
 class Client:
-    """A client of a retinue cluster. Threads may share it, and a forked process may go on using it.
+    """A blocking client of a retinue cluster. It is thread-safe, and still works after a fork.
 
-    `nodes` are the addresses of the nodes, as a list or separated by commas. Name all of them: the client finds the
-    leader among them, also after another node was promoted. Reads go to the first node that answers, and show at least
-    what this client has written and read before, whichever node that is. `token` is sent only to the nodes named here.
+    `nodes`: the node addresses, as a list or a comma-separated string. List all of them: the client finds the leader
+    among them, also after a failover. Reads go to the first node that responds, and are never older than what this
+    client has written or read (read-your-writes and monotonic reads).
 
-    An operation that a node refused for the moment, or whose outcome is unknown, is tried again for up to `timeout_s`
-    seconds, under one request id, so that nothing is written twice. With `retry=False` the client still looks for the
-    leader, but asks no node again. Errors are those of `retinue.errors`: after `QuorumTimeout` the write may have
-    happened, after every other error it has not.
+    `token`: the access token. It is sent only to the addresses in `nodes`.
+
+    `timeout_s`: how long an operation is retried after a temporary error or an unknown outcome. All attempts share one
+    request id, so a write is applied at most once.
+
+    `retry`: if false, the client still searches for the leader, but tries each node only once.
+
+    Errors are those of `retinue.errors`. After `QuorumTimeout` the write may have been applied; after any other error
+    it has not.
     """
 
     def __init__(
         self, nodes: str | Iterable[str], *, token: str = "", timeout_s: float = DEFAULT_TIMEOUT_S, retry: bool = True
     ) -> None:
         token = access_token(token)
-        self._rules = Router(nodes, shows_token=bool(token), timeout_s=timeout_s, retry=retry)
+        self._router = Router(nodes, has_token=bool(token), timeout_s=timeout_s, retry=retry)
         self._connections = Connections(token)
 
     def put(
@@ -70,72 +75,75 @@ class Client:
         if_absent: bool = False,
         **options: Unpack[WriteOptions],
     ) -> WriteReceipt:
-        """Store a value: anything that JSON can express, or bytes. Bytes that are UTF-8 text are read back as text.
+        """Store a value: anything that JSON can encode, or bytes. Bytes that are valid UTF-8 are read back as text.
 
-        `if_version`, `if_absent`: write only if the key has this version, or none; else `ConditionFailed`.
-        `w`: how many followers must acknowledge, in place of the write quorum: a number, "majority" or "all".
-        `timeout_ms`: when the node stops waiting for them.
-        `request_id`: for a write that another program may repeat; two writes with one id are written once.
+        `if_version`: write only if the key has this version (compare-and-set), else raise `ConditionFailed`.
+        `if_absent`: write only if the key does not exist, else raise `ConditionFailed`.
+        `w`: followers that must acknowledge, instead of the write quorum: a number, "majority" or "all".
+        `timeout_ms`: how long the node waits for these acknowledgements.
+        `request_id`: an idempotency key. Writes with the same id are applied once, even from different programs.
         """
-        return self._perform(self._rules.put(key, value, if_version=if_version, if_absent=if_absent, **options))
+        return self._run(self._router.put(key, value, if_version=if_version, if_absent=if_absent, **options))
 
     def get(self, key: str, *, read: str = "", min_version: str | int = "") -> KeyValue | None:
-        """The value of a key with its version; `None` for a key without a value.
+        """Return the value and version of a key, or `None` if it does not exist.
 
-        `read`: "committed" or "strong" ask the leader, "local" any node for whatever it has. `min_version`: the session
-        token of another client, or a version, to see what that client has seen.
+        `read`: "committed" and "strong" read from the leader; "local" returns whatever any node has.
+        `min_version`: a version, or another client's session token. The result is at least that recent.
         """
-        return self._perform(self._rules.get(key, read=read, min_version=min_version))
+        return self._run(self._router.get(key, read=read, min_version=min_version))
 
     def delete(self, key: str, *, if_version: int | str | None = None, **options: Unpack[WriteOptions]) -> WriteReceipt:
-        """Remove a key. Raises `KeyNotFound` when it has no value. The options are those of `put`."""
-        return self._perform(self._rules.delete(key, if_version=if_version, **options))
+        """Delete a key. Raises `KeyNotFound` if it does not exist. Takes the options of `put`."""
+        return self._run(self._router.delete(key, if_version=if_version, **options))
 
     def scan(self, prefix: str = "", *, after: str = "", limit: int | None = None) -> Listing:
-        """Keys that begin with `prefix`, in order, behind the key `after`: all of them, or the first `limit`."""
-        return self._perform(self._rules.scan(prefix, after=after, limit=limit))
+        """List the keys that start with `prefix` and sort after `after`, in order: all, or the first `limit`."""
+        return self._run(self._router.scan(prefix, after=after, limit=limit))
 
     def batch(
         self, puts: Mapping[str, object], deletes: Iterable[str] = (), **options: Unpack[WriteOptions]
     ) -> WriteReceipt:
-        """Store these values and remove these keys: all or nothing, under one version.
+        """Store `puts` and delete `deletes` atomically, under one version.
 
-        It takes `w`, `timeout_ms` and `request_id` as `put` does.
+        Takes `w`, `timeout_ms` and `request_id`, as `put` does.
         """
-        return self._perform(self._rules.batch(puts, deletes, **options))
+        return self._run(self._router.batch(puts, deletes, **options))
 
     def watch(self, prefix: str = "", *, since: int | None = None) -> Iterator[KeyChange]:
-        """Every key that begins with `prefix` as it is, and then each change, once and in order, until `close`.
+        """Yield the current keys that start with `prefix`, then each change, once and in order, until `close`.
 
-        It goes on at another node when the watched node is gone, and raises an error when no node has answered
-        for `timeout_s`. `since`: only the changes after this version; raises `Compacted` where some of them are no
-        longer known, and `Conflict` when the cluster was recreated.
+        If the watched node fails, the watch resumes on another one. It raises an error if no node responds for
+        `timeout_s`.
+
+        `since`: yield only the changes after this version. Raises `Compacted` if some of them are no longer in the log,
+        and `Conflict` if the cluster was recreated.
         """
-        watching, stream = Watching(self._rules, prefix, since), EventStream(self._connections)
+        watching, stream = Watching(self._router, prefix, since), EventStream(self._connections)
         try:
             while not self._connections.closed:
-                yield from self._perform(watching.connect(), stream.send)
-                while piece := stream.read():
-                    yield from watching.feed(piece)
+                yield from self._run(watching.connect(), stream.send)
+                while chunk := stream.read():
+                    yield from watching.feed(chunk)
         except ClientClosed:
             return
         finally:
             stream.close()
 
     def status(self) -> dict[str, Any]:
-        """The cluster as the node sees it that answers first: `GET /status` of docs/http.md."""
+        """Return `GET /status` of the first node that responds. docs/http.md describes the fields."""
         return self.request("GET", "/status")
 
     def request(self, method: str, path: str, body: object = None, *, timeout_s: float | None = None) -> dict[str, Any]:
-        """Any other request of docs/http.md, and the JSON object of its answer.
+        """Send any other request of docs/http.md, and return the JSON object of the response.
 
-        A GET goes to the first node that answers. Everything else is about one node, so it goes only to the first one
-        that is named, once.
+        A GET goes to the first node that responds. Other methods concern one node, so they go only to the first of
+        `nodes`, without a retry.
         """
-        return self._perform(self._rules.request(method, path, body, timeout_s))
+        return self._run(self._router.request(method, path, body, timeout_s))
 
     def close(self) -> None:
-        """Close the connections, and end the watches."""
+        """Close the connections and end the watches."""
         self._connections.close()
 
     def __enter__(self) -> Self:
@@ -146,8 +154,8 @@ class Client:
     ) -> None:
         self.close()
 
-    def _perform(self, steps: Steps[T], send: Callable[[Request], Response] | None = None) -> T:
-        """Carry the requests of an operation to their nodes."""
+    def _run(self, steps: Steps[T], send: Callable[[Request], Response] | None = None) -> T:
+        """Run an operation of the router: send each request that it yields, and pass the outcome back."""
         send = send or self._connections.send
         try:
             request = next(steps)
@@ -175,18 +183,18 @@ def call(
     token: str = "",
     timeout_s: float = DEFAULT_TIMEOUT_S,
 ) -> Response:
-    """Send one request to one server and return its answer, whatever its status: nothing is tried again.
+    """Send one request to one server, without retries, and return the response, whatever its status.
 
-    A `body` of bytes is sent as it is, any other as JSON. Raises `Unreachable` when nothing was sent or the answer of a
-    read was lost, and `QuorumTimeout` (outcome unknown) when the answer of a write was lost.
+    A `body` of bytes is sent unchanged, any other as JSON. Raises `Unreachable` if nothing was sent or the response to
+    a read was lost, and `QuorumTimeout` (outcome unknown) if the response to a write was lost.
     """
-    content, declared = encoded(body)
+    content, content_type = encoded(body)
     request = Request(
         address=parse_address(url),
         method=method,
         path=path,
         body=content,
-        headers={**declared, **(headers or {})},
+        headers={**content_type, **(headers or {})},
         timeout_s=timeout_s,
     )
     connections = Connections(token)
@@ -199,10 +207,10 @@ def call(
 
 
 class Connections:
-    """Connections that are used again, each for one request at a time: threads may share this object.
+    """A thread-safe pool of keep-alive connections, each used for one request at a time.
 
-    A forked process opens connections of its own: on a shared one, it would read the responses of other processes.
-    `token` goes with every request. Raises `SettingsError` for a token that no header can carry.
+    A forked process opens its own connections: on a shared one it would read the responses of other processes. `token`
+    is sent with every request. Raises `SettingsError` if it is not a valid header value.
     """
 
     def __init__(self, token: str = "") -> None:
@@ -212,41 +220,41 @@ class Connections:
         self.streams: set[EventStream] = set()
 
     def send(self, request: Request) -> Response:
-        """Send one request and read the whole answer. Raises `NotSent` and `ResponseLost`."""
-        connection = self._take(request.address, request.timeout_s)
-        with _closed_if_it_fails(connection):
+        """Send one request and read the whole response. Raises `NotSent` or `ResponseLost`."""
+        connection = self._acquire(request.address, request.timeout_s)
+        with _close_on_error(connection):
             response = self.begin(connection, request)
             content = response.read()
         ended_s = time.perf_counter()
-        if connection.sock is not None:  # None: the server closes the connection after this answer
+        if connection.sock is not None:  # None: the server closes the connection after this response
             self._idle.setdefault((os.getpid(), request.address), deque()).append((ended_s, connection))
         if self.closed:
             self._close_idle(math.inf)
-        return Response(response.status, _named(response), content, ended_s)
+        return Response(response.status, _header_dict(response), content, ended_s)
 
     def begin(self, connection: http.client.HTTPConnection, request: Request) -> http.client.HTTPResponse:
-        """Send a request; the answer as far as its headers."""
+        """Send a request, and read the response up to the end of its headers."""
         headers = {**self._headers, **request.headers}
         connection.request(request.method, request.address.prefix + request.path, request.body, headers)
         return connection.getresponse()
 
     def close(self) -> None:
-        """Close all connections; those in use as soon as they have their answer."""
+        """Close all connections; one that is in use is closed after its response."""
         self.closed = True
         self._close_idle(math.inf)
         for stream in self.streams.copy():
             stream.interrupt()
 
     def _close_idle(self, used_before_s: float) -> None:
-        """Close the connections that were last used before this time, and this process's copies of inherited ones."""
+        """Close the connections last used before `used_before_s`, and those inherited from a parent process."""
         own_pid = os.getpid()
         for (pid, _), idle in self._idle.copy().items():
-            with suppress(IndexError):  # There is none left, which another thread may cause at any time.
+            with suppress(IndexError):  # Empty; another thread may take the last one at any time.
                 while idle[0][0] < used_before_s or pid != own_pid:
                     idle.popleft()[1].close()
 
-    def _take(self, address: Address, timeout_s: float) -> http.client.HTTPConnection:
-        """A connection that is open: one used a moment ago, else a new one."""
+    def _acquire(self, address: Address, timeout_s: float) -> http.client.HTTPConnection:
+        """Return a recently used idle connection, or a new one."""
         self._close_idle(time.perf_counter() - IDLE_LIMIT_S)
         with suppress(KeyError, IndexError):
             while True:
@@ -255,11 +263,11 @@ class Connections:
                     connection.sock.settimeout(timeout_s)
                     return connection
                 connection.close()
-        return _dialled(address, timeout_s)
+        return _connect(address, timeout_s)
 
 
 class EventStream:
-    """The answer to a watch, which has no end, on a connection of its own. Other requests go by `connections`."""
+    """The event stream of a watch, on a dedicated connection. Other requests go through `connections`."""
 
     def __init__(self, connections: Connections) -> None:
         self._connections = connections
@@ -269,47 +277,47 @@ class EventStream:
         self._pid = 0
 
     def send(self, request: Request) -> Response:
-        """As `Connections.send`; where the answer is a stream, `read` goes on. Raises `ClientClosed`."""
+        """Like `Connections.send`; if the response is a stream, continue with `read`. Raises `ClientClosed`."""
         if self._connections.closed:
             raise ClientClosed
         if request.headers.get("Accept") != EVENTS:
             return self._connections.send(request)
         self.close()
-        connection = self._connection = _dialled(request.address, request.timeout_s)
-        with _closed_if_it_fails(connection):
-            sock = self._socket = connection.sock  # The connection forgets it where the server will close it.
+        connection = self._connection = _connect(request.address, request.timeout_s)
+        with _close_on_error(connection):
+            sock = self._socket = connection.sock  # The connection drops it on `Connection: close`.
             self._pid = os.getpid()
             self._connections.streams.add(self)
             response = self._response = self._connections.begin(connection, request)
-            begun = Response(response.status, _named(response), b"", time.perf_counter())
-            if begun.is_stream:
+            head = Response(response.status, _header_dict(response), b"", time.perf_counter())
+            if head.is_stream:
                 sock.settimeout(SILENCE_S)
-                return begun
-            return structs.replace(begun, body=response.read())
+                return head
+            return structs.replace(head, body=response.read())
 
     def read(self) -> bytes:
-        """What comes next; nothing once the stream has ended or is silent, the client is closed, or after a fork."""
+        """Return the next chunk; empty once the stream ends or times out, after `close`, and after a fork."""
         assert self._response is not None, "a stream has begun"
         if self._is_over():
             return b""
         try:
-            piece = self._response.read1(PIECE_BYTES)
+            chunk = self._response.read1(CHUNK_BYTES)
         except (OSError, http.client.HTTPException):
             return b""
-        return b"" if self._is_over() else piece
+        return b"" if self._is_over() else chunk
 
     def _is_over(self) -> bool:
         return self._connections.closed or self._pid != os.getpid()
 
     def interrupt(self) -> None:
-        """Wake a thread that waits in `read`. A shutdown affects all copies of a socket, so a child leaves it alone."""
+        """Wake a thread blocked in `read`. A forked child must not: a shutdown affects the parent's socket too."""
         if self._socket is not None and self._pid == os.getpid():
             with suppress(OSError):
-                # The method of a TLS socket would take its TLS layer away from the thread that reads.
+                # `SSLSocket.shutdown` would remove the TLS layer under the reading thread.
                 socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the connection."""
         self._connections.streams.discard(self)
         if self._response is not None:
             self._response.close()
@@ -317,8 +325,8 @@ class EventStream:
             self._connection.close()
 
 
-def _dialled(address: Address, timeout_s: float) -> http.client.HTTPConnection:
-    """A new connection. Raises `NotSent`."""
+def _connect(address: Address, timeout_s: float) -> http.client.HTTPConnection:
+    """Open a connection. Raises `NotSent`."""
     host, port = address.host, address.port
     connection = (
         http.client.HTTPSConnection(host, port, timeout=timeout_s, context=tls_context())
@@ -333,7 +341,7 @@ def _dialled(address: Address, timeout_s: float) -> http.client.HTTPConnection:
 
 
 def _is_dropped(sock: socket.socket) -> bool:
-    """Whether the server has closed an idle connection. A write that is sent on it would have an unknown outcome."""
+    """Whether the server has closed an idle connection. A write sent on it would have an unknown outcome."""
     if not hasattr(select, "poll"):
         return bool(select.select([sock], [], [], 0)[0])
     poller = select.poll()
@@ -342,8 +350,8 @@ def _is_dropped(sock: socket.socket) -> bool:
 
 
 @contextmanager
-def _closed_if_it_fails(connection: http.client.HTTPConnection) -> Iterator[None]:
-    """Close the connection if the request fails. Raises `ResponseLost` where the other end is the reason."""
+def _close_on_error(connection: http.client.HTTPConnection) -> Iterator[None]:
+    """Close the connection if the request fails. Network and protocol errors become `ResponseLost`."""
     try:
         yield
     except BaseException as error:
@@ -353,5 +361,5 @@ def _closed_if_it_fails(connection: http.client.HTTPConnection) -> Iterator[None
         raise
 
 
-def _named(response: http.client.HTTPResponse) -> dict[str, str]:
+def _header_dict(response: http.client.HTTPResponse) -> dict[str, str]:
     return {name.lower(): text for name, text in response.getheaders()}

@@ -1,4 +1,4 @@
-"""One HTTP request and what became of it: what the blocking and the asynchronous transport have in common."""
+"""Request, response, address and failure types, shared by the blocking and the asyncio transport."""
 
 from __future__ import annotations
 
@@ -15,19 +15,21 @@ from retinue.errors import BadRequest, QuorumTimeout, RetinueError, SettingsErro
 from retinue.redaction import redact_url
 
 IDLE_LIMIT_S = 1.0
-"""A connection that was idle for longer is not used again. Servers close theirs after two seconds or more, and a
-request that crosses with the closing is lost."""
+"""A connection idle for longer is not reused.
+
+Servers close theirs after two seconds or more, and a request that races with the close is lost.
+"""
 
 JSON = "application/json"
 EVENTS = "text/event-stream"
 
 
 class NotSent(Exception):
-    """The server could not be reached: the request never left, so it has changed nothing."""
+    """The server could not be reached. The request was never sent, so it had no effect."""
 
 
 class ResponseLost(Exception):
-    """The request left, and no complete answer came. `begun`: a part of it did."""
+    """The request was sent, but no complete response arrived. `begun` is true if a part of it did."""
 
     def __init__(self, reason: str, *, begun: bool = False) -> None:
         super().__init__(reason)
@@ -35,26 +37,27 @@ class ResponseLost(Exception):
 
 
 class Address(NamedTuple):
-    """Where a server listens. `prefix` comes before every path; it has no slash at its end."""
+    """The address of an HTTP server."""
 
     host: str
     port: int
     prefix: str
+    """Prepended to every path. It has no trailing slash."""
     tls: bool
 
     @property
     def authority(self) -> str:
-        """Host and port as the `Host` header has them."""
+        """Host and port, as in the `Host` header."""
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
     @property
     def url(self) -> str:
-        """The address as people write it."""
+        """The address as a URL."""
         return f"http{'s' if self.tls else ''}://{self.authority}{self.prefix}"
 
 
 def parse_address(url: str) -> Address:
-    """The address that a URL means; `http://` may be left out. Raises `SettingsError` for text that is no address."""
+    """Parse a URL; `http://` is optional. Raises `SettingsError` if it is invalid."""
     text = url.strip()
     try:
         parts = urlsplit(text if "://" in text else f"http://{text}")
@@ -64,19 +67,19 @@ def parse_address(url: str) -> Address:
     host, well_formed = parts.hostname or "", is_visible(text) and port != 0
     if parts.scheme not in ("http", "https") or not host or not well_formed or parts.query or parts.fragment:
         shown = redact_url(url)
-        raise SettingsError(f"{shown!r} is not the address of a server: give one such as http://127.0.0.1:8000.")
+        raise SettingsError(f"{shown!r} is not a valid server address: use one such as http://127.0.0.1:8000.")
     tls = parts.scheme == "https"
     return Address(host, port or (443 if tls else 80), parts.path.rstrip("/"), tls)
 
 
 @cache
 def tls_context() -> ssl.SSLContext:
-    """What servers are checked against. It is made once, because it takes long to read all certificates."""
+    """The TLS context that verifies servers. Cached, because loading the certificates is slow."""
     return ssl.create_default_context()
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):
-    """What a client sends next, after `pause_s` seconds. `timeout_s` is how long it waits for the answer."""
+    """An HTTP request for a transport to send."""
 
     address: Address
     method: str
@@ -84,91 +87,92 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     body: bytes | None
     headers: Mapping[str, str]
     timeout_s: float
+    """How long to wait for the response."""
     pause_s: float = 0.0
+    """How long to wait before sending (backoff)."""
 
 
 class Response(msgspec.Struct, frozen=True):
-    """What a server answered.
-
-    `headers` have names in lower case. `ended_s` is when the answer was complete, by `time.perf_counter`.
-    """
+    """An HTTP response."""
 
     status: int
     headers: Mapping[str, str]
+    """Names are in lower case."""
     body: bytes
     ended_s: float
+    """When the response was complete, by `time.perf_counter`."""
 
     def json(self) -> Any:
-        """The body as JSON. Raises `ValueError` for another body."""
+        """Decode the body as JSON. Raises `ValueError` if it is not JSON."""
         return msgspec.json.decode(self.body)
 
     @property
     def is_stream(self) -> bool:
-        """Whether the answer is a stream of events. It has no end, so `body` is empty."""
+        """Whether this is an event stream. If so, `body` is empty."""
         return self.headers.get("content-type", "").startswith(EVENTS)
 
     @property
     def cluster(self) -> str:
-        """The id of the node's cluster; empty if the node has not joined one, or is of an earlier release."""
+        """The node's cluster id; empty if it has not joined a cluster, or runs an older release."""
         return self.headers.get("retinue-cluster", "")
 
     @property
     def is_gateway_error(self) -> bool:
-        """Whether this is a 5xx that no node wrote. A proxy sends those also after the node has handled the request."""
+        """Whether this is a 5xx from a proxy. The node may have handled the request nevertheless."""
         return self.status >= 500 and not str(self.json_object.get("type")).startswith("urn:retinue:")
 
     @property
     def json_object(self) -> dict[str, Any]:
-        """The JSON object in the body; empty for another body."""
+        """The body as a JSON object; empty if it is anything else."""
         try:
-            told = self.json()
+            decoded = self.json()
         except ValueError:
             return {}
-        return told if isinstance(told, dict) else {}
+        return decoded if isinstance(decoded, dict) else {}
 
     told = json_object
     """Deprecated alias."""
 
     def checked(self) -> Response:
-        """This response. Raises the error that a retinue node tells with it, and `RetinueError` for another server."""
+        """Return this response, or raise the error that it reports. Raises `RetinueError` for a foreign server."""
         if self.status >= 400:
             raise from_problem(self.status, self.json_object)
         if not (self.body.lstrip().startswith(b"{") or self.is_stream):
-            raise RetinueError(f"This is not a retinue node: it answered {self.status} without a JSON object.")
+            raise RetinueError(f"This is not a retinue node: it returned status {self.status} without a JSON object.")
         return self
 
 
 def is_visible(text: str) -> bool:
-    """Whether text has only visible ASCII characters: what the lines of a request can carry."""
+    """Whether the text has only visible ASCII characters, so that it is safe in a request line or header."""
     return text.isascii() and text.isprintable() and " " not in text
 
 
 def quoted(key: str) -> str:
-    """A key as one segment of a path. Raises `BadRequest` for text that is not UTF-8."""
+    """Percent-encode a key as one path segment. Raises `BadRequest` if it is not UTF-8."""
     try:
         return quote(key, safe="")
     except UnicodeEncodeError:
-        raise BadRequest("A key must be UTF-8 text: write other bytes into the value.") from None
+        raise BadRequest("A key must be UTF-8 text: store binary data in the value.") from None
 
 
 def encoded(body: object) -> tuple[bytes | None, Mapping[str, str]]:
-    """A body as it is sent, with the header that declares it: bytes as they are, everything else as JSON."""
+    """Encode a body, and return it with its `Content-Type` header: bytes unchanged, anything else as JSON."""
     if body is None or isinstance(body, bytes):
         return body, {}
     return msgspec.json.encode(body), {"Content-Type": JSON}
 
 
 def explained(failure: NotSent | ResponseLost, url: str, method: str) -> RetinueError:
-    """What a failed exchange means to a caller: only a write whose answer was lost may have changed anything."""
+    """Convert a transport failure to a public error. Only a write whose response was lost has an unknown outcome."""
     if isinstance(failure, NotSent):
-        return Unreachable(f"No node answers at {url} ({failure}): start it, or give another address.")
+        return Unreachable(f"Cannot connect to {url} ({failure}): start it, or use another address.")
     if method in ("GET", "HEAD"):
-        return Unreachable(f"The node at {url} did not finish its answer ({failure}): try again.")
-    return QuorumTimeout(f"The answer of {url} was lost ({failure}): look what happened before you try again.")
+        return Unreachable(f"No complete response from {url} ({failure}): retry.")
+    return QuorumTimeout(f"The response from {url} was lost ({failure}): check the outcome before you retry.")
 
 
 def reason_of(error: BaseException | None) -> str:
-    """Why a connection failed, in the words of the operating system where it has any."""
+    """Describe why a connection failed, with the operating system's message if there is one."""
     if isinstance(error, OSError) and not isinstance(error, ssl.SSLError) and error.errno and error.errno > 0:
         return os.strerror(error.errno)
     return str(error) or type(error).__name__

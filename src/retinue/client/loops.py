@@ -1,4 +1,4 @@
-"""One resource for each event loop: a connection works only in the loop, and the process, that opened it."""
+"""Per-event-loop resources: a connection works only in the loop and the process that opened it."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ Resource = TypeVar("Resource", bound=_Closable)
 
 
 class PerLoop(Generic[Resource]):
-    """Creates a resource in each loop that asks for one, and closes it when that loop shuts down.
+    """Creates a resource for each event loop on first use, and closes it when that loop shuts down.
 
-    What a forked child inherits is never closed there: the loop's epoll instance is shared with the parent, so closing
-    a transport would unregister the parent's socket.
+    A forked child never closes what it inherits: it shares the loop's epoll instance with the parent, so closing a
+    transport would unregister the parent's socket.
     """
 
     def __init__(self, create: Callable[[], Resource]) -> None:
@@ -45,7 +45,7 @@ class PerLoop(Generic[Resource]):
         return resource
 
     def close(self) -> None:
-        """Close all resources, each in its own loop, and those that are created later at once."""
+        """Close all resources, each in its own loop. Those created later are closed immediately."""
         self._closed = True
         running = asyncio.get_running_loop()
         for (pid, loop), (resource, _) in self._entries.copy().items():

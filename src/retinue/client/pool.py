@@ -1,12 +1,12 @@
-"""The asyncio transport: HTTP/1.1 on asyncio protocols, light enough to measure with.
+"""The asyncio transport: HTTP/1.1 connection pools on asyncio protocols, with little enough overhead for benchmarks.
 
-The laboratory measures with `Servers(token).at(url).ask("PUT", "/kv/color", {"value": "blue"})`: one request, one raw
-outcome, and no write is tried again. `Response.ended_s` is taken when the last byte is parsed; the client adds a
-fraction of a millisecond to the server's own time. `NotSent` says that the server has never seen the request,
-`ResponseLost` that a write may have happened.
+The laboratory measures with `Pools(token).at(url).request("PUT", "/kv/color", {"value": "blue"})`, which returns the
+raw response and never retries a write. `Response.ended_s` is taken when the last byte is parsed; the client adds a
+fraction of a millisecond to the server's time. After `NotSent` the server has not received the request; after
+`ResponseLost` a write may have been applied.
 
-A `ServerConnection` has one request under way at a time; a `Pool` keeps those to one server and opens as many as are
-needed; `Pools` has a pool for each address.
+A `ServerConnection` has one request in flight at a time. A `Pool` has the connections to one server, and opens more as
+needed. `Pools` has a pool for each address.
 """
 
 from __future__ import annotations
@@ -39,13 +39,13 @@ from retinue.tokens import checked
 
 CONNECT_TIMEOUT_S = 5.0
 DEFAULT_TIMEOUT_S = 30.0
-ANSWER_LIMIT_BYTES = 256 << 20
+RESPONSE_LIMIT_BYTES = 256 << 20
 UNREAD_BYTES = 1 << 20
-"""How much of a stream waits for its reader, about, before the server has to wait."""
+"""Backpressure: reading from the socket pauses while more than this much of a stream is buffered."""
 
 
 class ServerConnection(asyncio.Protocol):
-    """One connection to a server, dialled whenever there is none. `headers` go with every request."""
+    """One connection to a server, opened on demand. `headers` are sent with every request."""
 
     def __init__(self, address: Address, headers: Mapping[str, str] | None = None) -> None:
         self.address = address
@@ -53,36 +53,36 @@ class ServerConnection(asyncio.Protocol):
         fixed = {"Host": address.authority, **(headers or {})}
         self._head = "".join(f"\r\n{name}: {text}" for name, text in fixed.items())
         self._transport: asyncio.Transport | None = None
-        self._answer: asyncio.Future[Response] | None = None
+        self._response: asyncio.Future[Response] | None = None
         self._parser: httptools.HttpResponseParser | None = None
         self._keeps_alive = False
         self._begin_message()
 
     @property
     def connected(self) -> bool:
-        """Whether a request can be sent without dialling."""
+        """Whether a request can be sent without connecting first."""
         return self._transport is not None and not self._transport.is_closing()
 
     async def send(self, request: Request) -> Response:
-        """Send one request and wait for the answer. Raises `NotSent` and `ResponseLost`.
+        """Send one request and wait for the response. Raises `NotSent` or `ResponseLost`.
 
-        When this call is cancelled, the connection is closed.
+        Cancelling this call closes the connection.
         """
-        assert self._answer is None, "one request at a time"
+        assert self._response is None, "one request at a time"
         keep = False
         try:
             data = self._encode(request)
-            transport = await self._dial(request.timeout_s)
-            reply = await self._exchange(transport, data, request.timeout_s)
+            transport = await self._connect(request.timeout_s)
+            response = await self._exchange(transport, data, request.timeout_s)
             keep = self._keeps_alive
         finally:
             if not keep:
                 self.close()
-        self.used_s = reply.ended_s
-        return reply
+        self.used_s = response.ended_s
+        return response
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the connection."""
         if self._transport is not None:
             self._transport.abort()
             self._transport = None
@@ -98,16 +98,16 @@ class ServerConnection(asyncio.Protocol):
 
     async def _exchange(self, transport: asyncio.Transport, data: bytes, timeout_s: float) -> Response:
         loop = asyncio.get_running_loop()
-        self._answer = loop.create_future()
-        timer = loop.call_later(timeout_s, self._fail, f"no answer came within {timeout_s:g} s")
+        self._response = loop.create_future()
+        timer = loop.call_later(timeout_s, self._fail, f"no response within {timeout_s:g} s")
         transport.write(data)
         try:
-            return await self._answer
+            return await self._response
         finally:
             timer.cancel()
-            self._answer = None
+            self._response = None
 
-    async def _dial(self, timeout_s: float) -> asyncio.Transport:
+    async def _connect(self, timeout_s: float) -> asyncio.Transport:
         if not self.connected:
             host, port, _, tls = self.address
             context = tls_context() if tls else None
@@ -115,55 +115,55 @@ class ServerConnection(asyncio.Protocol):
                 async with asyncio.timeout(min(CONNECT_TIMEOUT_S, timeout_s)):
                     await asyncio.get_running_loop().create_connection(lambda: self, host, port, ssl=context)
             except TimeoutError:
-                raise NotSent("it did not accept the connection in time") from None
+                raise NotSent("connection timed out") from None
             except (OSError, UnicodeError) as error:
                 raise NotSent(reason_of(error)) from None
         if self._transport is None:
-            raise NotSent("it hung up at once")
+            raise NotSent("connection closed immediately")
         return self._transport
 
-    def _fail(self, why: str) -> None:
-        if self._answer is not None and not self._answer.done():
-            self._answer.set_exception(ResponseLost(why, begun=self._begun))
+    def _fail(self, reason: str) -> None:
+        if self._response is not None and not self._response.done():
+            self._response.set_exception(ResponseLost(reason, begun=self._begun))
         self.close()
 
-    # --- what asyncio and the parser call ---
+    # --- callbacks of asyncio and httptools ---
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """The server has accepted the connection."""
+        """Start a new parser for the new connection."""
         self._transport = cast(asyncio.Transport, transport)
         self._parser = httptools.HttpResponseParser(self)
         self._begin_message()
 
     def data_received(self, data: bytes) -> None:
-        """Part of an answer."""
+        """Parse a chunk of the response."""
         assert self._parser is not None
-        if self._answer is None:
-            self.close()  # an answer without a request
+        if self._response is None:
+            self.close()  # a response without a request
             return
         self._begun = True
         try:
             self._parser.feed_data(data)
         except (httptools.HttpParserError, httptools.HttpParserUpgrade):
-            self._fail("what it answered is not HTTP")
+            self._fail("the response is not HTTP")
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        """One header of an answer."""
+        """Collect a response header."""
         self._headers[name.decode("latin-1").lower()] = value.decode("latin-1")
 
     def on_headers_complete(self) -> None:
-        """All headers of an answer."""
+        """Record that the headers are complete."""
         self._headers_complete = True
 
     def on_body(self, body: bytes) -> None:
-        """Part of the body of an answer."""
+        """Collect a chunk of the body, up to the size limit."""
         self._body.append(body)
         self._body_bytes += len(body)
-        if self._body_bytes > ANSWER_LIMIT_BYTES:
-            self._fail(f"its answer is longer than {ANSWER_LIMIT_BYTES >> 20} MiB")
+        if self._body_bytes > RESPONSE_LIMIT_BYTES:
+            self._fail(f"the response is larger than {RESPONSE_LIMIT_BYTES >> 20} MiB")
 
     def on_message_complete(self) -> None:
-        """One answer is complete; those below 200 only announce one."""
+        """Complete the request, unless this is an interim (1xx) response."""
         assert self._parser is not None
         status = self._parser.get_status_code()
         if status >= 200:
@@ -172,22 +172,20 @@ class ServerConnection(asyncio.Protocol):
         self._begin_message()
 
     def connection_lost(self, error: Exception | None) -> None:
-        """The server, or `close`, ended the connection."""
+        """Complete a response that is delimited by the close; fail any other request in flight."""
         self._transport = None
         self._keeps_alive = False
-        if self._headers_complete and self._ends_with_the_connection() and self._parser is not None:
+        if self._headers_complete and self._is_close_delimited() and self._parser is not None:
             self._complete(self._parser.get_status_code())
-        self._fail(
-            f"the connection broke ({reason_of(error)})" if error else "it closed the connection without an answer"
-        )
+        self._fail(f"connection lost ({reason_of(error)})" if error else "connection closed without a response")
 
-    def _ends_with_the_connection(self) -> bool:
+    def _is_close_delimited(self) -> bool:
         return not self._headers.keys() & {"content-length", "transfer-encoding"}
 
     def _complete(self, status: int) -> None:
-        if self._answer is not None and not self._answer.done():
+        if self._response is not None and not self._response.done():
             body = self._body[0] if len(self._body) == 1 else b"".join(self._body)
-            self._answer.set_result(Response(status, self._headers, body, time.perf_counter()))
+            self._response.set_result(Response(status, self._headers, body, time.perf_counter()))
 
     def _begin_message(self) -> None:
         self._headers: dict[str, str] = {}
@@ -198,30 +196,30 @@ class ServerConnection(asyncio.Protocol):
 
 
 class _EventConnection(ServerConnection):
-    """A connection for one answer that may have no end: then `ask` returns when it begins, and `read` goes on."""
+    """A connection for one response. For an event stream, `send` returns after the headers and `read` continues."""
 
     def __init__(self, address: Address, headers: Mapping[str, str]) -> None:
         super().__init__(address, headers)
         self._is_stream = False
         self._unread = bytearray()
-        self._news = asyncio.Event()
+        self._readable = asyncio.Event()
 
     async def read(self) -> bytes:
-        """What has come since; nothing once the node has ended the answer or is silent."""
+        """Return the bytes received since the last call; empty once the stream ends or times out."""
         if not self._unread and self.connected:
-            self._news.clear()
+            self._readable.clear()
             with suppress(TimeoutError):
                 async with asyncio.timeout(SILENCE_S):
-                    await self._news.wait()
-        piece = bytes(self._unread)
+                    await self._readable.wait()
+        chunk = bytes(self._unread)
         self._unread.clear()
         if self._transport is not None:
             self._transport.resume_reading()
-        return piece
+        return chunk
 
     def close(self) -> None:
         super().close()
-        self._news.set()
+        self._readable.set()
 
     def data_received(self, data: bytes) -> None:
         if not self._is_stream:
@@ -246,7 +244,7 @@ class _EventConnection(ServerConnection):
             super().on_body(body)
             return
         self._unread += body
-        self._news.set()
+        self._readable.set()
         if len(self._unread) > UNREAD_BYTES and self._transport is not None:
             self._transport.pause_reading()
 
@@ -257,41 +255,41 @@ class _EventConnection(ServerConnection):
 
     def connection_lost(self, error: Exception | None) -> None:
         super().connection_lost(error)
-        self._news.set()
+        self._readable.set()
 
 
 class AsyncEventStream:
-    """The answer to a watch, which has no end, on a connection of its own. Other requests go by `servers`."""
+    """The event stream of a watch, on a dedicated connection. Other requests go through `pools`."""
 
-    def __init__(self, servers: Pools) -> None:
-        self._servers = servers
+    def __init__(self, pools: Pools) -> None:
+        self._pools = pools
         self._connection: _EventConnection | None = None
 
     async def send(self, request: Request) -> Response:
-        """As `Pools.send`; where the answer is a stream, `read` goes on."""
+        """Like `Pools.send`; if the response is a stream, continue with `read`."""
         if request.headers.get("Accept") != EVENTS:
-            return await self._servers.send(request)
+            return await self._pools.send(request)
         self.close()
-        connection = self._connection = self._servers.at(request.address).stream()
+        connection = self._connection = self._pools.at(request.address).stream()
         response = await connection.send(request)
-        if self._servers.closed:  # It happened while the connection was being opened.
+        if self._pools.closed:  # The client was closed while connecting.
             connection.close()
         return response
 
     async def read(self) -> bytes:
-        """What comes next; nothing once the node has ended the answer or is silent, or the client is closed."""
+        """Return the next chunk; empty once the stream ends or times out, or the client is closed."""
         assert self._connection is not None, "a stream has begun"
-        piece = await self._connection.read()
-        return b"" if self._servers.closed else piece
+        chunk = await self._connection.read()
+        return b"" if self._pools.closed else chunk
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the connection."""
         if self._connection is not None:
             self._connection.close()
 
 
 class Pool:
-    """The connections to one server: as many as there are requests under way, the ones used last used first."""
+    """The connections to one server: one for each request in flight. The most recently used is reused first."""
 
     def __init__(self, address: Address, headers: Mapping[str, str] | None = None) -> None:
         self.address = address
@@ -313,14 +311,14 @@ class Pool:
         headers: Mapping[str, str] | None = None,
         timeout_s: float = DEFAULT_TIMEOUT_S,
     ) -> Response:
-        """Send a request, whose `body` is bytes or becomes JSON. Returns and raises what `send` does."""
-        content, declared = encoded(body)
+        """Build a request and `send` it. A `body` of bytes is sent unchanged, any other as JSON."""
+        content, content_type = encoded(body)
         request = Request(
             address=self.address,
             method=method,
             path=path,
             body=content,
-            headers={**(headers or {}), **declared},
+            headers={**(headers or {}), **content_type},
             timeout_s=timeout_s,
         )
         return await self.send(request)
@@ -329,37 +327,37 @@ class Pool:
     """Deprecated alias."""
 
     async def send(self, request: Request) -> Response:
-        """As `ServerConnection.send`; a GET is sent again where the server closed an idle connection meanwhile."""
-        connection = self._take()
+        """Like `ServerConnection.send`, but retry a GET once if the server had closed the idle connection."""
+        connection = self._acquire()
         reused = connection.connected
         try:
-            reply = await connection.send(request)
+            response = await connection.send(request)
         except ResponseLost as lost:
             if not reused or lost.begun or request.method != "GET":
                 raise
             connection = ServerConnection(self.address, self._headers)
-            reply = await connection.send(request)
+            response = await connection.send(request)
         if self._closed:
             connection.close()
         elif connection.connected:
             self._idle.append(connection)
-        return reply
+        return response
 
     def stream(self) -> _EventConnection:
-        """A connection of its own, for an answer without an end."""
+        """Create a dedicated connection for an event stream."""
         connection = _EventConnection(self.address, self._headers)
         self._streams.add(connection)
         return connection
 
     def close(self) -> None:
-        """Hang up on all connections; those in use as soon as they have their answer."""
+        """Close all connections; one that is in use is closed after its response."""
         self._closed = True
         while self._idle:
             self._idle.pop().close()
         for connection in list(self._streams):
             connection.close()
 
-    def _take(self) -> ServerConnection:
+    def _acquire(self) -> ServerConnection:
         oldest_s = time.perf_counter() - IDLE_LIMIT_S
         while self._idle and self._idle[0].used_s < oldest_s:
             self._idle.popleft().close()
@@ -372,9 +370,9 @@ class Pool:
 
 
 class Pools:
-    """The servers that one client talks to, each with its pool. `token` is presented to all of them.
+    """A connection pool for each server. `token` is sent to all of them.
 
-    `named`: the addresses that the user gave. Raises `SettingsError` for a token that no header can carry.
+    `named`: the addresses that the user gave. Raises `SettingsError` if the token is not a valid header value.
     """
 
     def __init__(self, token: str = "", named: Sequence[str] = ()) -> None:
@@ -384,7 +382,7 @@ class Pools:
         self._pools: dict[Address, Pool] = {}
 
     def at(self, url: str | Address) -> Pool:
-        """The connections to the server at an address. Raises `SettingsError` for text that is no address."""
+        """The pool for this address. Raises `SettingsError` if the address is invalid."""
         address = parse_address(url) if isinstance(url, str) else url
         if address not in self._pools:
             self._pools[address] = Pool(address, self._headers)
@@ -393,15 +391,15 @@ class Pools:
         return self._pools[address]
 
     async def send(self, request: Request) -> Response:
-        """Send a request to its server, and wait for the answer. Raises `NotSent` and `ResponseLost`."""
+        """Send a request to its server and wait for the response. Raises `NotSent` or `ResponseLost`."""
         return await self.at(request.address).send(request)
 
     def may_learn_token(self, url: str) -> bool:
-        """Whether there is no token, or the user has named this address: a node could name any other."""
+        """Whether requests may go to `url`. With a token, only if the user gave it: a node could name any address."""
         return not self._headers or parse_address(url) in self._named
 
     def close(self) -> None:
-        """Hang up on all of them."""
+        """Close all pools."""
         self.closed = True
         for pool in self._pools.values():
             pool.close()

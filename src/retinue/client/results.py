@@ -1,4 +1,4 @@
-"""What the clients return."""
+"""Result types of the clients."""
 
 from __future__ import annotations
 
@@ -13,29 +13,27 @@ MAX_PROVISIONAL_TAGS = 10_000
 
 @dataclass(frozen=True, kw_only=True)
 class KeyValue:
-    """A key with its value (JSON, or bytes) and its version.
-
-    `answer` has all that the node told, named as in docs/http.md.
-    """
+    """A key with its value and version."""
 
     key: str
     value: Any
+    """The decoded JSON value, or bytes."""
     version: int
     answer: Mapping[str, Any] = field(repr=False)
+    """All fields of the node's response, as in docs/http.md."""
     etag: str = field(default="", repr=False, compare=False)
-    """From `get` only. As `if_version` it names this very value, also if that is not committed."""
+    """Set by `get` only. As `if_version` it identifies exactly this value, even if it is not committed."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Listing:
-    """Keys in order, to iterate over. `next` continues the list as `after`; it is `None` at the end of all keys.
-
-    `version` is that of the state which the last keys were read from.
-    """
+    """The result of `scan`. Iterate over it for the keys, in order."""
 
     items: list[KeyValue]
     next: str | None
+    """Pass it as `after` to continue; `None` after the last key."""
     version: int
+    """The version at which the last page was read."""
 
     def __iter__(self) -> Iterator[KeyValue]:
         return iter(self.items)
@@ -46,45 +44,47 @@ class Listing:
 
 @dataclass(frozen=True, kw_only=True)
 class WriteReceipt:
-    """A write that was acknowledged: its version, and how many followers had it. `answer` has all that the node told.
-
-    `committed` is false only for a write that asked for fewer acknowledgements than the write quorum.
-    """
+    """The result of an acknowledged write."""
 
     version: int
     committed: bool
+    """False only if the write required fewer acknowledgements than the write quorum."""
     acks: int
+    """The number of followers that had acknowledged it."""
     required_quorum: int
+    """The number of acknowledgements that it required."""
     session: str
+    """A session token. Pass it as `min_version` to read this write from another client."""
     answer: Mapping[str, Any] = field(repr=False)
+    """All fields of the node's response, as in docs/http.md."""
     etag: str = field(default="", repr=False, compare=False)
-    """As `if_version` it names this very write, also if that is not committed."""
+    """As `if_version` it identifies exactly this write, even if it is not committed."""
 
 
 class ProvisionalTags:
-    """The ETags of the newest uncommitted values that a client has returned, by key and version.
+    """The ETags of the most recent uncommitted values that a client has returned, by key and version.
 
-    If such a write is lost, another one gets its version. So as `if_version`, that version stands for the ETag.
+    If such a write is lost, its version is reused. So when that version is passed as `if_version`, the ETag is sent.
 
-    When the client has returned two writes under one version, a number cannot say which is meant. So the older tag
-    stays until it has been used once: that write fails its condition, and its caller reads again.
+    If the client has returned two writes with one version, the number is ambiguous. The older tag is then kept until it
+    has been used once: that write fails its condition, and its caller reads again.
     """
 
     def __init__(self) -> None:
         # The tags of each version, oldest first, each with whether it has been used. "" is a committed value.
         self._tags: OrderedDict[tuple[str, int], dict[str, bool]] = OrderedDict()
 
-    def note(self, key: str, fields: Mapping[str, Any], etag: str) -> None:
-        """A response has shown a version of `key`, with this `ETag`."""
-        place, tag = (key, fields.get("version", 0)), "" if fields.get("committed", True) else etag
-        if tag or place in self._tags:
-            unused = {older: False for older, is_used in self._tags.get(place, {}).items() if not is_used}
-            self._tags[place] = unused | {tag: False}
+    def record(self, key: str, fields: Mapping[str, Any], etag: str) -> None:
+        """Record the version and `ETag` that a response returned for `key`."""
+        entry, tag = (key, fields.get("version", 0)), "" if fields.get("committed", True) else etag
+        if tag or entry in self._tags:
+            unused = {older: False for older, is_used in self._tags.get(entry, {}).items() if not is_used}
+            self._tags[entry] = unused | {tag: False}
             if len(self._tags) > MAX_PROVISIONAL_TAGS:
                 self._tags.popitem(last=False)
 
     def resolve(self, key: str, version: object) -> object:
-        """The ETag for a version that was provisional; any other `if_version` as it is."""
+        """Return the ETag if `version` was provisional, else `version` unchanged."""
         tags = self._tags.get((key, version)) if type(version) is int else None
         if not tags:
             return version
@@ -94,9 +94,9 @@ class ProvisionalTags:
         return tag or version
 
 
-def key_value(told: Mapping[str, Any], etag: str = "") -> KeyValue:
-    """A key as a node told it."""
-    value = told.get("value")
-    if told.get("encoding") == "base64" and isinstance(value, str):
+def key_value(fields: Mapping[str, Any], etag: str = "") -> KeyValue:
+    """Build a `KeyValue` from the fields of a response."""
+    value = fields.get("value")
+    if fields.get("encoding") == "base64" and isinstance(value, str):
         value = base64.b64decode(value)
-    return KeyValue(key=told.get("key", ""), value=value, version=told.get("version", 0), answer=told, etag=etag)
+    return KeyValue(key=fields.get("key", ""), value=value, version=fields.get("version", 0), answer=fields, etag=etag)

@@ -1,4 +1,4 @@
-"""What a client has seen: the cluster that it uses, and the newest session token of that cluster."""
+"""Client session (read-your-writes, monotonic reads): the cluster id and the newest session token."""
 
 from __future__ import annotations
 
@@ -25,18 +25,20 @@ if hasattr(os, "register_at_fork"):
 
 
 class SessionState(NamedTuple):
-    """A session at one time. `cluster` is empty until a node has named it. `generation` counts the restarts."""
+    """An immutable snapshot of a session."""
 
     cluster: str = ""
+    """The cluster id; empty until a node has sent it."""
     token: str = ""
     generation: int = 0
+    """The number of session restarts."""
 
 
 class Session:
-    """The session of one client. Threads may share it.
+    """The session of one client. Thread-safe.
 
-    A request passes the `state` that it was sent with as `sent`. So a response that arrives after a restart cannot
-    bring back the cluster or the token from before it.
+    Callers pass the `state` that a request was sent with as `sent`, so that a response which arrives after a restart
+    cannot restore the old cluster id or token.
     """
 
     def __init__(self) -> None:
@@ -69,7 +71,7 @@ def cluster_header(cluster: str) -> dict[str, str]:
 
 
 def version_of(token: str) -> int:
-    """The number after the dot of a session token, by which tokens are ordered; 0 for no token."""
+    """The version in a session token (after the dot), which orders tokens; 0 for an empty token."""
     version = token.rpartition(".")[2]
     return int(version) if version.isdecimal() else 0
 
