@@ -1,15 +1,15 @@
 #!/usr/bin/env bash
-# One command for everything: ./run.sh help
+# Entry point for setup, the local cluster, tests and measurements: ./run.sh help
 set -euo pipefail
 
 checkout=$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")
-# An environment that another program has made here under this name is left alone.
+# A .venv that another program created is left alone.
 venv=$checkout/.venv
 if [[ (-e $venv || -L $venv) && ! -f $venv/place ]]; then
     venv=$checkout/.venv-retinue
 fi
 
-# Settings of the caller's own Python and pip must not change ours; how to reach the packages is the caller's to say.
+# Ignore the caller's Python and pip settings, except those that configure access to the package index.
 for name in "${!PYTHON@}" "${!PIP_@}"; do
     case $name in
     PYTHON | PIP_INDEX_URL | PIP_EXTRA_INDEX_URL | PIP_FIND_LINKS | PIP_NO_INDEX | PIP_TRUSTED_HOST) ;;
@@ -22,21 +22,21 @@ export PIP_USER=0 PIP_DISABLE_PIP_VERSION_CHECK=1
 
 usage() {
     cat <<'TEXT'
-./run.sh VERB, on a machine with Python 3.11 or newer and nothing else. The first call sets up .venv.
+./run.sh SUBCOMMAND. Needs only Python 3.11 or newer. The first call sets up .venv.
 
-  start [NODE]              start the local cluster and its dashboard in the background, or what is missing of them
+  start [NODE]              start the local cluster and its dashboard in the background, or their stopped processes
   stop [NODE]               stop them
-  restart [NODE]            stop and start with the same data and the settings it was started with
-  status [--json]           show the processes and the address of the dashboard; how far each follower is:
+  restart [NODE]            stop and start with the same data and settings
+  status [--json]           show the processes and the dashboard's address; for replication lag:
                             ./run.sh retinue status
-  logs [NODE] [--follow]    print what the nodes wrote
+  logs [NODE] [--follow]    print the nodes' logs
   test [--long] [--containers]
-                            linters, types, tests; with longer campaigns; with the compose file
+                            linters, type check and tests; --long adds the slow tests, --containers the Compose tests
   test PATH...              only the tests in these files; options of pytest work too: test tests/core -k quorum
   perf (or analyze) [OPTION...]
                             measure write latency at write quorum 1 to 5 and write a report (a minute or two)
   retinue ARGUMENT...       the retinue command itself, such as: ./run.sh retinue get color
-                            more to measure: ./run.sh retinue lab --help, ./run.sh retinue lab throughput --quick
+                            more experiments: ./run.sh retinue lab --help, ./run.sh retinue lab throughput --quick
   help                      this text
 
 start and restart read WRITE_QUORUM, MIN_DELAY, MAX_DELAY (milliseconds), DISTANCES (such as 1,2,20,40,90: near and far
@@ -67,7 +67,7 @@ find_python() {
     fail 'Python 3.11 or newer is needed: install it, or set PYTHON to its path.' 2
 }
 
-# What an installation depends on: the list, where the checkout is, and which Python the environment belongs to.
+# The stamp of an installation: the requirements file, the checkout's path and the environment's Python.
 wanted_stamp() { # FILE
     printf '%s %s %s' "$(cksum <"$1")" "$checkout" "$(readlink -f "$venv/bin/python")"
 }
@@ -82,7 +82,7 @@ ensure_installed() { # REQUIREMENTS
         return
     fi
     python=$(find_python)
-    # The lock ends with the process that holds it, so a call that was killed leaves nothing behind.
+    # The lock is released when its process exits, so a killed call leaves no stale lock.
     exec 9>>"$checkout/.venv.lock"
     "$python" -Pc 'import fcntl; fcntl.flock(9, fcntl.LOCK_EX)' || fail 'The file .venv.lock cannot be locked.'
     if ! is_installed "$1"; then
@@ -95,19 +95,19 @@ ensure_installed() { # REQUIREMENTS
 install() { # REQUIREMENTS PYTHON
     local site problems
     printf 'Setting up %s from %s ...\n' "${venv##*/}" "$1" >&2
-    # An environment belongs to its place and its Python: after a move of either it is made anew.
+    # An environment is tied to its path and its Python: recreate it if either has moved.
     if [[ ! -f $venv/place || $(<"$venv/place") != "$(wanted_stamp /dev/null)" ]]; then
-        # With the file `place` in it from the first moment, it is known as ours, also if this call is killed.
+        # Create it atomically with the marker file `place`, so that it is recognised as ours even after a kill.
         rm -rf "$venv" "$venv.new"
         mkdir "$venv.new"
         : >"$venv.new/place"
         mv "$venv.new" "$venv"
         "$2" -Pm venv "$venv" >&2 || {
             rm -rf "$venv"
-            fail "$2 cannot make a virtual environment in $checkout: see above." 2
+            fail "$2 cannot create a virtual environment in $checkout: see above." 2
         }
     fi
-    # The lists are complete. Resolving them again fails as soon as a new release somewhere asks for more.
+    # The lock files are complete. Resolving again would fail once a new release adds a dependency.
     "$venv/bin/python" -Pm pip install --quiet --no-deps --require-hashes -r "$checkout/$1" >&2 ||
         fail 'The packages could not be installed: see above. If it was the network, try again.'
     problems=$("$venv/bin/python" -Pm pip check) || fail "$1 is not complete for this Python: $problems"
@@ -133,12 +133,12 @@ run_for_cluster() {
 }
 
 run_tests() {
-    local option chosen=()
+    local option selected=()
     for option in "$@"; do
         case $option in
         --long) export RETINUE_LONG=1 ;;
         --containers) export RETINUE_CONTAINERS=1 ;;
-        *) chosen+=("$option") ;;
+        *) selected+=("$option") ;;
         esac
     done
     ensure_installed requirements.txt
@@ -146,24 +146,24 @@ run_tests() {
     ensure_installed requirements-dev.txt
     export PATH=$venv/bin:$PATH
     cd "$checkout"
-    if ((${#chosen[@]})); then
-        exec pytest "${chosen[@]}"
+    if ((${#selected[@]})); then
+        exec pytest "${selected[@]}"
     fi
     echo '1 of 3: style, types and import rules'
     ruff check .
     ruff format --check .
     mypy
     lint-imports
-    echo '2 of 3: the rules of replication, every branch of them'
+    echo '2 of 3: the replication protocol, with full branch coverage'
     pytest -q -n 2 --cov --cov-report=term tests/core tests/scenarios
-    echo '3 of 3: everything else, on real nodes too; some minutes'
+    echo '3 of 3: all other tests, including real clusters (several minutes)'
     exec pytest -n 2 --durations=15 --ignore=tests/core --ignore=tests/scenarios
 }
 
-verb=${1:-help}
+subcommand=${1:-help}
 shift || true
-case $verb in
-start | stop | restart | logs) run_for_cluster "$verb" "$@" ;;
+case $subcommand in
+start | stop | restart | logs) run_for_cluster "$subcommand" "$@" ;;
 status) run_for_cluster nodes "$@" ;;
 perf | analyze) run_retinue lab quorum --preset classic "$@" ;;
 retinue) run_retinue "$@" ;;
@@ -171,6 +171,6 @@ test) run_tests "$@" ;;
 help | -h | --help) usage ;;
 *)
     usage >&2
-    fail "There is no verb $verb." 2
+    fail "Unknown subcommand: $subcommand." 2
     ;;
 esac

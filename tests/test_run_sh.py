@@ -1,4 +1,4 @@
-"""run.sh as a user calls it: from anywhere, with nothing but the environment."""
+"""run.sh as a user calls it: from any directory, configured only by the environment."""
 
 from __future__ import annotations
 
@@ -49,21 +49,21 @@ class Shell:
         return {node["name"]: node for node in self.status()["nodes"]}
 
 
-def lay_trap(directory: Path) -> None:
-    """A module that Python would prefer to its own, if it looked for modules in the current directory."""
+def plant_module(directory: Path) -> None:
+    """Plant a module that would shadow the standard library if the current directory were on `sys.path`."""
     (directory / "logging.py").write_text("raise SystemExit('imported from the current directory')")
 
 
 @pytest.fixture
 def shell(tmp_path: Path) -> Iterator[Shell]:
-    lay_trap(tmp_path)
+    plant_module(tmp_path)
     made = Shell(ROOT / "run.sh", tmp_path, PORT=ports_in_a_row(6), DATA_DIR=tmp_path / "data")
     yield made
     assert made("stop").returncode == 0
 
 
 def alive(pid: object) -> bool:
-    """Whether a process runs; its parent may not have noticed its end yet."""
+    """Whether a process is running; a zombie is not."""
     try:
         return psutil.Process(int(str(pid))).status() != psutil.STATUS_ZOMBIE
     except psutil.NoSuchProcess:
@@ -89,7 +89,7 @@ def test_the_local_cluster_from_start_to_stop(shell: Shell) -> None:
     client = Client(str(url))
     client.put("color", "blue")
 
-    # What is missing stays down until it is started.
+    # A stopped node stays down until it is started.
     os.kill(int(str(nodes["follower1"]["pid"])), signal.SIGKILL)
     assert "Stopped follower2." in shell("stop", "follower2").stdout
     down = shell.nodes()
@@ -97,7 +97,7 @@ def test_the_local_cluster_from_start_to_stop(shell: Shell) -> None:
     assert "Started follower1, follower2." in shell("start").stdout
     assert shell.status()["dashboard"] == dashboard
 
-    # A restart keeps the data, and the settings that it is not told to change.
+    # A restart keeps the data, and the settings that are not overridden.
     refused = shell("start", WRITE_QUORUM=3)
     assert (refused.returncode, refused.stderr.count("\n")) == (2, 1)
     assert shell("restart", MAX_DELAY=1.5).returncode == 0
@@ -108,14 +108,14 @@ def test_the_local_cluster_from_start_to_stop(shell: Shell) -> None:
     assert "follower3: " in shell("logs").stdout
 
     status = shell.status()
-    assert status["dashboard"]["address"] == dashboard["address"], "pages that are open go on"
+    assert status["dashboard"]["address"] == dashboard["address"], "open pages keep working"
     assert status["dashboard"]["pid"] != dashboard["pid"]
     assert "Stopped leader" in shell("stop").stdout
     assert not any(alive(process["pid"]) for process in (status["dashboard"], *status["nodes"]))
     assert "Nothing was running." in shell("stop").stdout
 
 
-def test_the_other_verbs(shell: Shell, tmp_path: Path) -> None:
+def test_the_other_subcommands(shell: Shell, tmp_path: Path) -> None:
     usage = shell("help").stdout
     assert "restart [NODE]" in usage
     assert shell().stdout == usage
@@ -138,14 +138,14 @@ def tools_without_python(directory: Path) -> Path:
     return directory
 
 
-def test_a_missing_or_old_python_is_told_plainly(tmp_path: Path) -> None:
-    copy = tmp_path / "copy"
-    copy.mkdir()
+def test_a_missing_or_old_python_is_reported_clearly(tmp_path: Path) -> None:
+    checkout = tmp_path / "copy"
+    checkout.mkdir()
     for name in ("run.sh", "requirements.txt"):
-        shutil.copy(ROOT / name, copy)
+        shutil.copy(ROOT / name, checkout)
     (tmp_path / "bin").mkdir()
     tools = tools_without_python(tmp_path / "bin")
-    shell = Shell(copy / "run.sh", tmp_path)
+    shell = Shell(checkout / "run.sh", tmp_path)
     refused = shell("status", PATH=tools)
     assert (refused.returncode, refused.stdout) == (2, "")
     assert refused.stderr == "run.sh: Python 3.11 or newer is needed: install it, or set PYTHON to its path.\n"
@@ -155,11 +155,11 @@ def test_a_missing_or_old_python_is_told_plainly(tmp_path: Path) -> None:
     refused = shell("status", PATH=tools)
     assert refused.returncode == 2
     assert refused.stderr == "run.sh: python3 has no venv module: install it (on Debian: apt install python3-venv).\n"
-    assert not (copy / ".venv").exists()
+    assert not (checkout / ".venv").exists()
 
 
 def small_checkout(place: Path) -> Path:
-    """A checkout that is set up in seconds: run.sh, one small package of the list, and a program that says hello."""
+    """A checkout that is set up in seconds: run.sh, one small locked package, and a program that prints hello."""
     (place / "src" / "retinue").mkdir(parents=True)
     (place / "src" / "retinue" / "__main__.py").write_text("import shtab\nprint('hello')\n")
     shutil.copy(ROOT / "run.sh", place)
@@ -168,13 +168,13 @@ def small_checkout(place: Path) -> Path:
     return place
 
 
-def test_what_others_left_or_set_neither_breaks_the_set_up_nor_is_touched(tmp_path: Path) -> None:
-    copy = small_checkout(tmp_path / "copy")
+def test_foreign_environments_and_variables_neither_break_setup_nor_are_modified(tmp_path: Path) -> None:
+    checkout = small_checkout(tmp_path / "copy")
     another = tmp_path / "another project"
-    for project in (copy, another):
+    for project in (checkout, another):
         (project / ".venv").mkdir(parents=True)
         (project / ".venv" / "mine").write_text("precious")
-    (another / "retinue").symlink_to(copy / "run.sh")
+    (another / "retinue").symlink_to(checkout / "run.sh")
     (tmp_path / "elsewhere" / another.name).mkdir(parents=True)
     # What pip.conf, a shell profile, a container image or a linter may have set.
     hostile = {
@@ -188,12 +188,12 @@ def test_what_others_left_or_set_neither_breaks_the_set_up_nor_is_touched(tmp_pa
         "PYTHONWARNINGS": "error",
         "VIRTUAL_ENV": str(another / ".venv"),
     }
-    lay_trap(tmp_path)
+    plant_module(tmp_path)
     shell = Shell(Path(another.name) / "retinue", tmp_path, **hostile)
     done = shell("retinue")
     assert (done.returncode, done.stdout) == (0, "hello\n"), done.stderr
     assert shell("retinue").stderr == ""
-    for project in (copy, another):
+    for project in (checkout, another):
         assert [file.name for file in (project / ".venv").iterdir()] == ["mine"]
     assert not (tmp_path / "target").exists()
 
@@ -210,20 +210,20 @@ def write_wheel(directory: Path, name: str, *metadata: str) -> str:
     return f"{name}==1 --hash=sha256:{hashlib.sha256(file.read_bytes()).hexdigest()}\n"
 
 
-def test_a_locked_list_installs_whatever_its_packages_ask_for_since(tmp_path: Path) -> None:
-    """An extra of a locked package needs something new. Resolving the list again would fail for the lack of it."""
-    copy = small_checkout(tmp_path / "copy")
-    (copy / "src" / "retinue" / "__main__.py").write_text("print('hello')\n")
-    plain = write_wheel(tmp_path, "plain", "Provides-Extra: more", "Requires-Dist: novelty; extra == 'more'")
-    asking = write_wheel(tmp_path, "asking", "Requires-Dist: plain[more]")
+def test_a_lock_file_installs_even_if_its_packages_gained_dependencies(tmp_path: Path) -> None:
+    """An extra of a locked package needs an unlisted one, so resolving the lock file again would fail."""
+    checkout = small_checkout(tmp_path / "copy")
+    (checkout / "src" / "retinue" / "__main__.py").write_text("print('hello')\n")
+    library = write_wheel(tmp_path, "library", "Provides-Extra: more", "Requires-Dist: novelty; extra == 'more'")
+    dependent = write_wheel(tmp_path, "dependent", "Requires-Dist: library[more]")
     packages = {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": str(tmp_path)}
-    (copy / "requirements.txt").write_text(asking + plain)
-    done = Shell(copy / "run.sh", tmp_path, **packages)("retinue")
+    (checkout / "requirements.txt").write_text(dependent + library)
+    done = Shell(checkout / "run.sh", tmp_path, **packages)("retinue")
     assert (done.returncode, done.stdout) == (0, "hello\n"), done.stderr
 
     hungry = write_wheel(tmp_path, "hungry", "Requires-Dist: forgotten")
-    (copy / "requirements.txt").write_text(asking + plain + hungry)
-    refused = Shell(copy / "run.sh", tmp_path, **packages)("retinue")
+    (checkout / "requirements.txt").write_text(dependent + library + hungry)
+    refused = Shell(checkout / "run.sh", tmp_path, **packages)("retinue")
     assert refused.returncode == 1
     assert "requirements.txt is not complete for this Python: hungry 1 requires forgotten" in refused.stderr
 
@@ -251,18 +251,18 @@ def test_the_oldest_pip_of_python_3_11_installs_the_locks(tmp_path: Path, name: 
 
 @pytest.mark.long
 def test_a_fresh_copy_sets_itself_up_once_and_again_after_a_move(tmp_path: Path) -> None:
-    copy = small_checkout(tmp_path / "a copy")
+    checkout = small_checkout(tmp_path / "a copy")
     environment = {"HOME": os.environ["HOME"], "PATH": os.environ["PATH"]}
-    command = [str(copy / "run.sh"), "retinue"]
+    command = [str(checkout / "run.sh"), "retinue"]
     calls = [
         subprocess.Popen(command, env=environment, cwd="/", text=True, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
         for _ in range(2)
     ]
     outputs = [call.communicate(timeout=110) for call in calls]
-    assert [(call.returncode, said) for call, (said, _) in zip(calls, outputs, strict=True)] == [(0, "hello\n")] * 2
-    assert sum("Setting up" in said for _, said in outputs) == 1
+    assert [(call.returncode, stdout) for call, (stdout, _) in zip(calls, outputs, strict=True)] == [(0, "hello\n")] * 2
+    assert sum("Setting up" in stderr for _, stderr in outputs) == 1
     moved = tmp_path / "moved"
-    copy.rename(moved)
+    checkout.rename(moved)
     again = Shell(moved / "run.sh", tmp_path)("retinue")
     assert again.stdout == "hello\n"
     assert "Setting up" in again.stderr

@@ -1,4 +1,4 @@
-"""`retinue bench`, on a cluster of its own and on one that runs."""
+"""`retinue bench`, on its own cluster and on a running one."""
 
 from __future__ import annotations
 
@@ -47,9 +47,9 @@ def test_failures_are_counted_by_status_and_error_code(capsys, start_leader, tmp
         ("--pipeline 4", "add --door resp"),
         ("--clients 0", "--clients=0 is not allowed"),
         ("--door ftp", "--door=ftp is not allowed"),
-        ("--memory --storage disk", "contradict each other"),
-        ("--url http://127.0.0.1:1 --quorum 1", "leave it out, or leave out --url"),
-        ("--quick --door resp", "leave out --door"),
+        ("--memory --storage disk", "conflict"),
+        ("--url http://127.0.0.1:1 --quorum 1", "omit it, or omit --url"),
+        ("--quick --door resp", "omit --door"),
         ("--quick --quorum 1,2", "takes one value"),
     ],
 )

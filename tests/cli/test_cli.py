@@ -1,4 +1,4 @@
-"""The command against a scripted node: what it sends, what it prints, and how it ends."""
+"""The command against a scripted node: its requests, its output and its exit codes."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ Scripted = tuple[int, object] | RetinueError | None
 
 @dataclass
 class Node:
-    """A node that gives prepared answers and keeps what it was asked. An answer of `None` cuts the connection."""
+    """A node that returns scripted responses and records its requests. `None` closes the connection."""
 
     url: str
-    answers: list[Scripted] = field(default_factory=list)
-    asked: list[tuple[str, str, bytes]] = field(default_factory=list)
+    responses: list[Scripted] = field(default_factory=list)
+    requests: list[tuple[str, str, bytes]] = field(default_factory=list)
     headers: list[dict[str, str]] = field(default_factory=list)
 
 
@@ -43,26 +43,28 @@ MakeNode = Callable[..., Node]
 def make_node() -> Iterator[MakeNode]:
     with ExitStack() as servers:
 
-        def make(*answers: Scripted) -> Node:
-            node = Node("", list(answers))
+        def make(*responses: Scripted) -> Node:
+            node = Node("", list(responses))
 
-            def answer(request: BaseHTTPRequestHandler, body: bytes) -> Reply | None:
-                node.asked.append((request.command, request.path, body))
+            def respond(request: BaseHTTPRequestHandler, body: bytes) -> Reply | None:
+                node.requests.append((request.command, request.path, body))
                 node.headers.append({name.lower(): value for name, value in request.headers.items()})
-                said = node.answers.pop(0)
-                if said is None:
+                scripted = node.responses.pop(0)
+                if scripted is None:
                     return None
-                status, told = (said.status, said.problem()) if isinstance(said, RetinueError) else said
-                return status, {}, told if isinstance(told, bytes) else json.dumps(told).encode()
+                status, payload = (
+                    (scripted.status, scripted.problem()) if isinstance(scripted, RetinueError) else scripted
+                )
+                return status, {}, payload if isinstance(payload, bytes) else json.dumps(payload).encode()
 
-            node.url = servers.enter_context(answering(answer))
+            node.url = servers.enter_context(answering(respond))
             return node
 
         yield make
 
 
 @pytest.mark.parametrize(
-    ("words", "asked", "headers"),
+    ("argv", "expected", "headers"),
     [
         (
             ["put", "a/b c", "42", "--w", "all", "--id", "x1", "--if-version", "3"],
@@ -93,12 +95,12 @@ def make_node() -> Iterator[MakeNode]:
         (["promote", "--accept-loss"], ("POST", "/promote", b'{"accept_loss":true}'), {}),
     ],
 )
-def test_what_is_sent(
+def test_requests(
     make_node: MakeNode,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
-    words: list[str],
-    asked: tuple[str, str, bytes],
+    argv: list[str],
+    expected: tuple[str, str, bytes],
     headers: dict[str, str],
 ) -> None:
     (tmp_path / "FILE").write_bytes(b"[1]\n\xff")
@@ -107,13 +109,13 @@ def test_what_is_sent(
     node = make_node((200, RECEIPT))
     monkeypatch.setenv("RETINUE_TOKEN", "secret")
     monkeypatch.setenv("RETINUE_URL", node.url)
-    assert cli.main(words) == 0
-    assert node.asked == [asked]
+    assert cli.main(argv) == 0
+    assert node.requests == [expected]
     assert node.headers[0].items() >= {**headers, "authorization": "Bearer secret"}.items()
 
 
 @pytest.mark.parametrize(
-    "words",
+    "argv",
     [
         ["put", "k"],
         ["put", "k", "v", "--file", "f"],
@@ -131,25 +133,25 @@ def test_what_is_sent(
         ["config", "write_quorum"],
     ],
 )
-def test_bad_usage_ends_with_2_and_a_sentence(words: list[str], capfd: pytest.CaptureFixture[str]) -> None:
-    assert cli.main(words) == 2
-    said = capfd.readouterr()
-    assert said.out == ""
-    assert re.fullmatch(r"retinue: .*\.\n", said.err)
+def test_bad_usage_exits_with_2_and_one_line(argv: list[str], capfd: pytest.CaptureFixture[str]) -> None:
+    assert cli.main(argv) == 2
+    output = capfd.readouterr()
+    assert output.out == ""
+    assert re.fullmatch(r"retinue: .*\.\n", output.err)
 
 
-def test_a_token_that_cannot_be_sent_is_not_told(
+def test_an_invalid_token_is_not_printed(
     make_node: MakeNode, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = make_node()
     monkeypatch.setenv("RETINUE_TOKEN", "secret\u20ac")
     assert cli.main(["get", "k", "--url", node.url]) == 2
     assert "secret" not in capsys.readouterr().err
-    assert node.asked == []
+    assert node.requests == []
 
 
 @pytest.mark.parametrize(
-    ("said", "code"),
+    ("scripted", "code"),
     [
         (errors.BadRequest("No."), 2),
         (errors.KeyNotFound("No."), 3),
@@ -164,17 +166,17 @@ def test_a_token_that_cannot_be_sent_is_not_told(
         ((502, b"<html>"), 6),
     ],
 )
-def test_exit_codes(make_node: MakeNode, capsys: pytest.CaptureFixture[str], said: Scripted, code: int) -> None:
-    node = make_node(said)
+def test_exit_codes(make_node: MakeNode, capsys: pytest.CaptureFixture[str], scripted: Scripted, code: int) -> None:
+    node = make_node(scripted)
     assert cli.main(["delete", "k", "--json", "--url", node.url]) == code
     printed = capsys.readouterr()
     assert printed.err.startswith("retinue: ")
     assert json.loads(printed.out)["detail"] == printed.err.removeprefix("retinue: ").strip()
-    if isinstance(said, RetinueError):
-        assert json.loads(printed.out) == said.problem()
+    if isinstance(scripted, RetinueError):
+        assert json.loads(printed.out) == scripted.problem()
 
 
-def test_other_nodes_are_asked_and_the_leader_is_followed(
+def test_other_nodes_are_tried_and_the_leader_is_followed(
     make_node: MakeNode, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     leader = make_node((200, RECEIPT), (200, RECEIPT))
@@ -184,14 +186,14 @@ def test_other_nodes_are_asked_and_the_leader_is_followed(
         taken.bind(("127.0.0.1", 0))  # bound but not listening: connections are refused
         down = f"127.0.0.1:{taken.getsockname()[1]}"
         assert cli.main(["put", "k", "v", "--url", f"{down}, {follower.url}"]) == 0
-        # These change the very node that they are sent to.
+        # These change the node that they are sent to, so they do not fail over.
         assert cli.main(["config", "loss=0", "--url", f"{down},{follower.url}"]) == 4
         assert cli.main(["promote", "--url", f"{down},{follower.url}"]) == 4
     assert "start it" in capsys.readouterr().err
     monkeypatch.setenv("RETINUE_TOKEN", "secret")
     assert cli.main(["put", "k", "v", "--url", follower.url]) == 4
     assert leader.url in capsys.readouterr().err
-    assert len(leader.asked) == 1
+    assert len(leader.requests) == 1
     assert cli.main(["put", "k", "v", "--url", f"{follower.url},{leader.url}"]) == 0
 
 
@@ -228,21 +230,21 @@ def test_scan_reads_all_pages(make_node: MakeNode, capsys: pytest.CaptureFixture
     ("status", "first"),
     [
         ({"role": "leader", "serving": True}, "a leads in epoch 7"),
-        ({"role": "leader", "lag": {"ms": 0}}, "a leads in epoch 7, and does not serve yet"),
+        ({"role": "leader", "lag": {"ms": 0}}, "a leads in epoch 7, and is not serving yet"),
         ({"role": "follower", "leader": "b", "leader_url": "http://b:1"}, "a follows b at http://b:1 in epoch 7"),
-        ({"role": "follower", "leader": None}, "a hears no leader in epoch 7"),
+        ({"role": "follower", "leader": None}, "a has no leader in epoch 7"),
     ],
 )
-def test_status_says_first_who_leads(
+def test_status_starts_with_the_leader(
     make_node: MakeNode, capsys: pytest.CaptureFixture[str], status: dict[str, object], first: str
 ) -> None:
     followers = [{"name": "f\x1b", "lag_versions": 3, "link": {}}]
     node = make_node((200, {"node": "a", "epoch": 7, "followers": followers, **status}))
     assert cli.main(["status", "--url", node.url]) == 0
-    said = capsys.readouterr().out
-    assert said.splitlines()[0] == first
-    assert "f\\x1b" in said
-    assert "\x1b" not in said
+    output = capsys.readouterr().out
+    assert output.splitlines()[0] == first
+    assert "f\\x1b" in output
+    assert "\x1b" not in output
 
 
 # --- as a process ---
@@ -259,7 +261,7 @@ def test_get_on_a_terminal_shows_no_control_characters(make_node: MakeNode) -> N
 
 
 @pytest.mark.parametrize(
-    ("redirection", "code", "said"),
+    ("redirection", "code", "output"),
     [
         ("<&- >&- 2>&-", 0, ""),
         ("2>/dev/full", 0, "committed as version 7"),
@@ -267,25 +269,27 @@ def test_get_on_a_terminal_shows_no_control_characters(make_node: MakeNode) -> N
         ("| true; exit ${PIPESTATUS[0]}", 1, ""),
     ],
 )
-def test_a_write_is_done_whatever_takes_its_output(make_node: MakeNode, redirection: str, code: int, said: str) -> None:
-    # More than a pipe holds, so that a reader that has gone is noticed.
+def test_a_write_is_applied_even_if_its_output_fails(
+    make_node: MakeNode, redirection: str, code: int, output: str
+) -> None:
+    # More than a pipe buffers, so that a closed reader is noticed.
     node = make_node((200, RECEIPT | {"value": "x" * 100_000}))
-    words = [sys.executable, "-m", "retinue", "put", "k", "v", "--url", node.url]
+    argv = [sys.executable, "-m", "retinue", "put", "k", "v", "--url", node.url]
     if "true" in redirection:
-        words.append("--json")
-    done = subprocess.run(["bash", "-c", f'"$@" {redirection}', "bash", *words], capture_output=True, text=True)
-    assert (done.returncode, len(node.asked)) == (code, 1), done.stderr
-    assert (done.stdout + done.stderr).startswith(said)
+        argv.append("--json")
+    done = subprocess.run(["bash", "-c", f'"$@" {redirection}', "bash", *argv], capture_output=True, text=True)
+    assert (done.returncode, len(node.requests)) == (code, 1), done.stderr
+    assert (done.stdout + done.stderr).startswith(output)
     assert "Traceback" not in done.stderr
     assert "Exception" not in done.stderr
 
 
 @pytest.mark.parametrize(
-    ("number", "code", "told"),
+    ("number", "code", "message"),
     [(signal.SIGINT, 130, b"retinue: Interrupted.\n"), (signal.SIGTERM, -signal.SIGTERM, b"")],
 )
-def test_signals_end_a_command_that_waits_whatever_its_parent_ignores(
-    number: signal.Signals, code: int, told: bytes
+def test_signals_stop_a_waiting_command_even_if_its_parent_ignores_them(
+    number: signal.Signals, code: int, message: bytes
 ) -> None:
     ignoring = ["bash", "-c", "trap '' INT TERM; exec \"$@\"", "bash"]
     with closing(socket.create_server(("127.0.0.1", 0))) as silent:
@@ -296,7 +300,7 @@ def test_signals_end_a_command_that_waits_whatever_its_parent_ignores(
                 connection.recv(1000)
                 process.send_signal(number)
                 try:
-                    _, said = process.communicate(timeout=20)
+                    _, output = process.communicate(timeout=20)
                 finally:
                     process.kill()
-    assert (process.returncode, said) == (code, told)
+    assert (process.returncode, output) == (code, message)

@@ -1,4 +1,4 @@
-"""The command where no node is needed: tokens, wrong settings, completion, what a terminal is shown."""
+"""Subcommands that need no node: tokens, invalid settings, completion, terminal output."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ def test_tokens_are_shown_once_and_stored_as_hashes(tmp_path: Path, capsys: pyte
     for role in ("read", "admin"):
         assert cli.main(["token", "create", "--role", role, "--file", str(file), "--json"]) == 0
     out = capsys.readouterr().out
-    made = [json.loads(part + "}") for part in out.split("}") if part.strip()]
+    created = [json.loads(part + "}") for part in out.split("}") if part.strip()]
     assert file.stat().st_mode & 0o777 == 0o600
-    assert all(len(entry["token"]) >= 43 and entry["token"] not in file.read_text() for entry in made)
+    assert all(len(entry["token"]) >= 43 and entry["token"] not in file.read_text() for entry in created)
     known = tokens.load(file)
-    assert [tokens.role_of(known, entry["token"]) for entry in made] == [tokens.Role.READ, tokens.Role.ADMIN]
+    assert [tokens.role_of(known, entry["token"]) for entry in created] == [tokens.Role.READ, tokens.Role.ADMIN]
     assert tokens.role_of(known, "guess") is None
     file.chmod(0o644)
     assert cli.main(["token", "create", "--role", "read", "--file", str(file)]) == 2
@@ -82,7 +82,7 @@ def test_wrong_settings_stop_the_start(
         ({"RETINUE_HOST": "192.0.2.1", "RETINUE_INSECURE": "1"}, ("RETINUE_HOST=192.0.2.1", "this machine")),
     ],
 )
-def test_wrong_variables_are_one_sentence_and_exit_code_2(
+def test_wrong_variables_give_one_line_and_exit_code_2(
     variables: dict[str, str],
     parts: tuple[str, ...],
     tmp_path: Path,
@@ -94,10 +94,10 @@ def test_wrong_variables_are_one_sentence_and_exit_code_2(
         for name, text in ({"DATA_DIR": str(tmp_path / "d")} | variables).items():
             monkeypatch.setenv(name, text.replace("TAKEN", taken))
         assert cli.main(["start"]) == 2
-    said = capsys.readouterr()
-    assert (said.out, said.err.count("\n")) == ("", 1)
+    captured = capsys.readouterr()
+    assert (captured.out, captured.err.count("\n")) == ("", 1)
     for part in parts:
-        assert part.replace("TAKEN", taken) in said.err
+        assert part.replace("TAKEN", taken) in captured.err
 
 
 def test_distances_and_random_delays_replace_each_other(tmp_path: Path) -> None:
@@ -111,16 +111,16 @@ def test_distances_and_random_delays_replace_each_other(tmp_path: Path) -> None:
     assert next_settings(far, {"loss": "0.1"}) == far | {"loss": "0.1"}
 
 
-def test_where_there_is_no_cluster(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    place = ["--data-dir", str(tmp_path / "none")]
-    assert cli.main(["nodes", "--json", *place]) == 0
+def test_subcommands_without_a_cluster(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    data_dir = ["--data-dir", str(tmp_path / "none")]
+    assert cli.main(["nodes", "--json", *data_dir]) == 0
     assert json.loads(capsys.readouterr().out) == {"nodes": [], "dashboard": None}
-    assert cli.main(["stop", *place]) == 0
-    assert cli.main(["logs", *place]) == 1
+    assert cli.main(["stop", *data_dir]) == 0
+    assert cli.main(["logs", *data_dir]) == 1
     assert not (tmp_path / "none").exists()
 
 
-def test_of_a_long_log_only_the_end_is_read(tmp_path: Path) -> None:
+def test_only_the_tail_of_a_long_log_is_read(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, (20_000, 20_001))
     with cluster.log_file("leader").open("wb") as log:
         log.truncate(100 << 20)
@@ -144,14 +144,14 @@ def test_settings_and_version(capsys: pytest.CaptureFixture[str]) -> None:
     assert "Exit codes" in capsys.readouterr().out
 
 
-def test_the_list_of_settings_tells_which_variable_is_none(
+def test_settings_warns_about_an_unknown_variable(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("RETINUE_WRITE_QUORM", "2")
     assert cli.main(["settings", "--json"]) == 0
-    said = capsys.readouterr()
-    assert "RETINUE_WRITE_QUORM" in said.err
-    assert json.loads(said.out)["settings"]
+    captured = capsys.readouterr()
+    assert "RETINUE_WRITE_QUORM" in captured.err
+    assert json.loads(captured.out)["settings"]
 
 
 @pytest.mark.parametrize(
@@ -164,7 +164,7 @@ def test_argparse_refuses_with_2(arguments: list[str]) -> None:
 
 
 @pytest.mark.parametrize("shell", cli.SHELLS)
-def test_completion_knows_every_verb_and_option(shell: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_completion_has_every_subcommand_and_option(shell: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert cli.main(["--completion", shell]) == 0
     script = capsys.readouterr().out
     for word in ("serve", "up", "put", "promote", "token", "simulate", "if-absent", "write-quorum", "quorum"):
@@ -178,10 +178,10 @@ def test_output_escapes() -> None:
     assert output.safe_json({"k": "\x9b\u202e\u00e9"}, indent=None) == '{"k": "\\u009b\\u202e\u00e9"}'
     family = "\U0001f468\u200d\U0001f469"
     assert output.safe(family) == family
-    assert [output.plain(value) for value in (None, True, "x", 1.5, [1])] == ["-", "yes", "x", "1.5", "[1]"]
+    assert [output.format_value(value) for value in (None, True, "x", 1.5, [1])] == ["-", "yes", "x", "1.5", "[1]"]
 
 
-def test_every_verb_has_help() -> None:
+def test_every_subcommand_has_help() -> None:
     parser = cli.build_parser()
-    verbs = next(a for a in parser._actions if isinstance(a, argparse._SubParsersAction)).choices
-    assert all(verb.description for verb in verbs.values())
+    subcommands = next(a for a in parser._actions if isinstance(a, argparse._SubParsersAction)).choices
+    assert all(subcommand.description for subcommand in subcommands.values())

@@ -1,4 +1,4 @@
-"""Real clusters of real processes: on free ports, in a directory of their own, stopped at the end whatever happened."""
+"""Fixtures for clusters of real processes: free ports, a temporary directory, and always stopped at the end."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ StartCluster = Callable[..., Cluster]
 
 @pytest.fixture
 def start_cluster(tmp_path: Path) -> Iterator[StartCluster]:
-    """A function that starts a cluster: `start_cluster(followers=5, write_quorum=3, ...)`, settings by their names."""
+    """A function that starts a cluster with these settings: `start_cluster(followers=5, write_quorum=3, ...)`."""
     made: list[Cluster] = []
 
     def start(followers: int = 5, **settings: object) -> Cluster:
@@ -34,9 +34,9 @@ def start_cluster(tmp_path: Path) -> Iterator[StartCluster]:
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Six nodes that the tests of a module share; a test leaves all of them running and healthy.
+    """Six nodes shared by a module's tests; each test must leave them running and healthy.
 
-    There are no elections: a test decides itself who leads.
+    Elections are off, so the test chooses the leader.
     """
     settings = {"write_quorum": "3", "peer_timeout_ms": "2000", "failover_ms": "0"}
     with Cluster(tmp_path_factory.mktemp("cluster"), free_ports(6), settings) as started:
@@ -53,6 +53,6 @@ def _shared(cluster: Cluster) -> Iterator[SharedCluster]:
 
 @pytest.fixture
 def shared(_shared: SharedCluster) -> Iterator[SharedCluster]:
-    """Six nodes that the tests of a module break: each test finds all of them well, and led by the first leader."""
+    """Six nodes to inject faults into. Each test starts with all of them healthy and the original leader leading."""
     yield _shared
     _shared.restore()

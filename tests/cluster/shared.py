@@ -1,4 +1,4 @@
-"""A cluster that many tests break and mend in turn: each process that need not start saves most of a second."""
+"""A cluster that tests break and heal in turn, because starting a process takes most of a second."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ SETTINGS = {"write_quorum": 3, "min_delay_ms": 0, "max_delay_ms": 0}
 
 
 class SharedCluster:
-    """Six nodes, and all that clients have seen of them: the history is checked once, after the last test.
+    """Six nodes and the history of their clients, which is checked once, after the last test.
 
-    So every write to a key that a recording client uses must be recorded; names of clients and keys never come twice.
-    `settings`: the usual ones, which `heal` puts back.
+    So every write to a key that a recording client uses must be recorded, and client and key names are never reused.
+    `settings`: the baseline that `heal` restores.
     """
 
     def __init__(self, cluster: Cluster, **settings: object) -> None:
@@ -29,7 +29,7 @@ class SharedCluster:
         self._numbers = itertools.count(1)
 
     def client(self, node: str = "leader") -> NodesClient:
-        """A new client, which knows this node and repeats nothing by itself."""
+        """A new client of this node, without retries."""
         return NodesClient(f"c{next(self._numbers)}", self.cluster, self.history, [node])
 
     def load(self, clients: int = 8) -> Load:
@@ -38,42 +38,42 @@ class SharedCluster:
 
     def promote(self, name: str, **body: object) -> dict[str, Any]:
         """Make a node the leader."""
-        return self.cluster.request(name, "POST", "/promote", body, timeout_s=15).checked().told
+        return self.cluster.request(name, "POST", "/promote", body, timeout_s=15).checked().json_object
 
     def configure(self, **settings: object) -> None:
         """Change settings on the leader."""
         self.cluster.request("leader", "PATCH", "/config", settings, timeout_s=15).checked()
 
     def restore(self) -> None:
-        """Undo what was done to the cluster, and wait until all nodes hold the same. No client may write meanwhile."""
+        """Heal the cluster and wait until all nodes have converged. No client may write meanwhile."""
         self.heal()
         wait_for_agreement(self.cluster, 60)
 
     def heal(self) -> None:
-        """Let all nodes run, see each other and follow `leader`, with the usual settings."""
+        """Get all nodes running, connected and following `leader`, with the baseline settings."""
         cluster = self.cluster
         for name in cluster.names:
             if cluster.running(name):
                 cluster.resume(name)
         cluster.launch()
-        wait_until(lambda: all(self._answers(name) for name in cluster.names), "all nodes answer", 60)
+        wait_until(lambda: all(self._responds(name) for name in cluster.names), "all nodes respond", 60)
         for name in cluster.names:
             cluster.heal(name)
-        wait_until(self._led, "all nodes follow the first leader", 60, 0.3)
-        config = cluster.request("leader", "GET", "/config").checked().told
+        wait_until(self._follows_first_leader, "all nodes follow the first leader", 60, 0.3)
+        config = cluster.request("leader", "GET", "/config").checked().json_object
         if any(config[name] != value for name, value in self._settings.items()):
             self.configure(**self._settings)
 
-    def _answers(self, name: str) -> bool:
+    def _responds(self, name: str) -> bool:
         try:
             return self.cluster.request(name, "GET", "/livez").status == 200
         except RetinueError:
             return False
 
-    def _led(self) -> bool:
+    def _follows_first_leader(self) -> bool:
         """Whether all nodes follow the first leader; if not, it is promoted again."""
-        told = [status(self.cluster, name) for name in self.cluster.names]
-        if told[0]["role"] == "leader" and {each["leader"] for each in told} == {"leader"}:
+        statuses = [status(self.cluster, name) for name in self.cluster.names]
+        if statuses[0]["role"] == "leader" and {each["leader"] for each in statuses} == {"leader"}:
             return True
         self.cluster.request("leader", "POST", "/promote?timeout_ms=5000", {}, timeout_s=15)
         return False

@@ -1,4 +1,4 @@
-"""Everything at once: nodes die, sleep, are cut off and promoted at random while clients read and write."""
+"""Random fault schedules: nodes are killed, paused, partitioned and promoted while clients read and write."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ SCHEDULE_MS = 4000
 
 
 async def play(schedule: Schedule, shared: SharedCluster) -> None:
-    """Do what the schedule says."""
+    """Run the schedule's actions."""
     with ThreadPoolExecutor(1) as worker:
         async with opened(shared.cluster, worker) as target:
             player = SchedulePlayer(target, schedule)
-            async for deed in player.play():
-                print(f"{schedule.name}, {deed.at_ms:.0f} ms: {deed} {deed.detail}")
-    assert any(deed.action in REPAIRS and not deed.detail for deed in player.deeds)
+            async for record in player.play():
+                print(f"{schedule.name}, {record.at_ms:.0f} ms: {record} {record.detail}")
+    assert any(record.action in REPAIRS and not record.detail for record in player.deeds)
 
 
 def campaign(shared: SharedCluster, seed: int, schedules: int, write_quorum: int = 3) -> None:

@@ -1,4 +1,4 @@
-"""Followers that were away catch up, by ranges or by a snapshot, and what waits for them is bounded meanwhile."""
+"""Catch-up of absent followers, by log ranges or a snapshot, with bounded memory on the leader."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ def resident_mib(cluster: Cluster, name: str) -> float:
     return psutil.Process(cluster.pid(name)).memory_info().rss / MIB
 
 
-def write_at_once(cluster: Cluster, clients: int, write: Callable[[AsyncClient, int], Awaitable[None]]) -> None:
-    """Let this many callers write through one client, each as `write` says."""
+def write_concurrently(cluster: Cluster, clients: int, write: Callable[[AsyncClient, int], Awaitable[None]]) -> None:
+    """Run `write` concurrently in `clients` tasks that share one client."""
 
     async def run() -> None:
         async with AsyncClient(cluster.url("leader"), retry=False) as client:
@@ -41,19 +41,19 @@ def write_many(cluster: Cluster, count: int, value_bytes: int = 100) -> None:
         for number in numbers:
             await client.put(f"key{number % 1000}", "x" * value_bytes)
 
-    write_at_once(cluster, 32, write)
+    write_concurrently(cluster, 32, write)
 
 
-@pytest.mark.parametrize("way", ["killed", "cut off"])
-def test_a_follower_catches_up_what_it_missed_by_ranges(shared: SharedCluster, way: str) -> None:
+@pytest.mark.parametrize("fault", ["killed", "cut off"])
+def test_a_follower_catches_up_by_ranges(shared: SharedCluster, fault: str) -> None:
     cluster = shared.cluster
-    if way == "killed":
+    if fault == "killed":
         cluster.kill("follower5")
     else:
         cluster.cut_off("leader", ["follower5"])
     write_many(cluster, 3000)
     assert status(cluster, "leader")["floor"] == 0
-    if way == "killed":
+    if fault == "killed":
         cluster.launch(["follower5"])
     else:
         cluster.heal("leader")
@@ -61,7 +61,7 @@ def test_a_follower_catches_up_what_it_missed_by_ranges(shared: SharedCluster, w
 
 
 def write_large(cluster: Cluster, clients: int, until: Callable[[int], bool]) -> None:
-    """Write values of 900 kB, until the number of writes so far, or something else, is enough."""
+    """Write values of 900 kB until `until`, given the number of writes so far, returns true."""
     written = 0
 
     async def write(client: AsyncClient, number: int) -> None:
@@ -70,11 +70,11 @@ def write_large(cluster: Cluster, clients: int, until: Callable[[int], bool]) ->
             await client.put(f"large{number}", "x" * 900_000, timeout_ms=20_000)
             written += 1
 
-    write_at_once(cluster, clients, write)
+    write_concurrently(cluster, clients, write)
 
 
 def test_a_follower_catches_up_on_large_values_while_more_are_written(shared: SharedCluster) -> None:
-    """A range has a limit in bytes: the next one must not wait for a timer, or the writers are always faster."""
+    """Ranges are limited in bytes: the next must not wait for a timer, or the writers outrun the follower."""
     cluster = shared.cluster
     cluster.kill("follower5")
     write_large(cluster, 4, lambda written: written >= 60)
@@ -83,8 +83,8 @@ def test_a_follower_catches_up_on_large_values_while_more_are_written(shared: Sh
     assert follower(cluster, "follower5")["lag_versions"] < 20
 
 
-def check_absent_follower(cluster: Cluster, writes: int, value_bytes: int, most_mib: float) -> None:
-    """Cut a follower off, write a lot, and let it back: the leader's memory is bounded, the follower catches up."""
+def check_absent_follower(cluster: Cluster, writes: int, value_bytes: int, max_mib: float) -> None:
+    """Partition a follower, write a lot, and heal: the leader's memory stays bounded, and the follower catches up."""
     write_many(cluster, 2000, value_bytes)
     before_mib = resident_mib(cluster, "leader")
     cluster.cut_off("leader", ["follower5"])
@@ -92,7 +92,7 @@ def check_absent_follower(cluster: Cluster, writes: int, value_bytes: int, most_
     write_many(cluster, writes, value_bytes)
     grown_mib = resident_mib(cluster, "leader") - before_mib
     print(f"{writes} writes without follower5: the leader grew by {grown_mib:.1f} MiB from {before_mib:.0f} MiB")
-    assert grown_mib <= most_mib
+    assert grown_mib <= max_mib
     wait_until(lambda: status(cluster, "leader")["floor"] > missing, "a snapshot is needed")
     cluster.heal("leader")
     wait_for_agreement(cluster, 60)
@@ -111,7 +111,7 @@ def test_memory_is_bounded_over_a_million_writes(start_cluster: StartCluster) ->
 @pytest.mark.long
 @pytest.mark.timeout(900)
 def test_a_snapshot_that_takes_minutes_is_sent_once(start_cluster: StartCluster) -> None:
-    """The follower runs for a moment now and then, so it reads as from a link of 1 MB/s, and stores slowly too."""
+    """The follower runs only in short bursts, so it reads at about 1 MB/s and stores slowly too."""
     cluster = start_cluster(followers=2, write_quorum=1, log_retention=1, peer_timeout_ms=60_000)
     size = 90_000_000
     cluster.kill("follower2")
@@ -122,14 +122,14 @@ def test_a_snapshot_that_takes_minutes_is_sent_once(start_cluster: StartCluster)
 
     cluster.launch(["follower2"])
     wait_until(lambda: follower(cluster, "follower2")["state"] == "snapshot", "the snapshot has begun")
-    begun_s = time.monotonic()
-    while (seen := follower(cluster, "follower2"))["state"] == "snapshot":
-        ahead_s = seen["link"]["sent_bytes"] / 1e6 - (time.monotonic() - begun_s)
+    started_s = time.monotonic()
+    while (progress := follower(cluster, "follower2"))["state"] == "snapshot":
+        ahead_s = progress["link"]["sent_bytes"] / 1e6 - (time.monotonic() - started_s)
         cluster.pause("follower2")
         time.sleep(max(ahead_s, 0.5))
         cluster.resume("follower2")
         time.sleep(0.03)
-    took_s, sent = time.monotonic() - begun_s, follower(cluster, "follower2")["link"]["sent_bytes"]
+    took_s, sent = time.monotonic() - started_s, follower(cluster, "follower2")["link"]["sent_bytes"]
     print(f"{sent / 1e6:.0f} MB in {took_s:.0f} s")
     assert took_s > 60
     assert size <= sent < 1.5 * size

@@ -1,4 +1,4 @@
-"""The local cluster: its processes come, go, pause and come back, and nothing of them stays."""
+"""The local cluster: starting, stopping, killing and pausing processes, without leaving any behind."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def test_kill_pause_restart_and_take_over_by_another_program(tmp_path: Path) -> 
         cluster.kill("follower1")
         assert not same.running("follower1")
         assert [node.healthy for node in same.status()] == [True, False, True]
-        with pytest.raises(ClusterError, match="does not run"):
+        with pytest.raises(ClusterError, match="is not running"):
             same.pause("follower1")
         cluster.cut_off("follower2")
         assert cluster.request("leader", "PUT", "/kv/k?timeout_ms=200", {"value": 2}, timeout_s=10).status in (503, 504)
@@ -77,23 +77,23 @@ def test_kill_pause_restart_and_take_over_by_another_program(tmp_path: Path) -> 
         assert not process.is_running()
 
 
-def test_the_number_of_nodes_stays_with_the_data(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_the_number_of_nodes_is_fixed_by_the_data(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     port = free_ports(1)[0]
-    place = ["--data-dir", str(tmp_path)]
-    assert main(["start", *place, "--port", str(port), "--follower-count", "0"]) == EXIT_DONE
-    assert main(["stop", *place]) == EXIT_DONE
+    data_dir = ["--data-dir", str(tmp_path)]
+    assert main(["start", *data_dir, "--port", str(port), "--follower-count", "0"]) == EXIT_DONE
+    assert main(["stop", *data_dir]) == EXIT_DONE
     for command in ("up", "start"):
-        assert main([command, *place, "--port", str(port), "--follower-count", "1"]) == EXIT_USAGE
+        assert main([command, *data_dir, "--port", str(port), "--follower-count", "1"]) == EXIT_USAGE
         assert "FOLLOWER_COUNT=0" in capfd.readouterr().err
-    assert main(["start", *place, "--port", str(port)]) == EXIT_DONE
+    assert main(["start", *data_dir, "--port", str(port)]) == EXIT_DONE
     Cluster(tmp_path, [port]).kill("leader")
-    # A stop where nothing runs any more is a stop too: the next start may change the settings.
-    assert main(["stop", *place]) == EXIT_DONE
-    assert main(["start", *place, "--port", str(port), "--max-delay-ms", "1"]) == EXIT_DONE
-    assert main(["stop", *place]) == EXIT_DONE
+    # Stopping a dead cluster counts as a stop too: the next start may change the settings.
+    assert main(["stop", *data_dir]) == EXIT_DONE
+    assert main(["start", *data_dir, "--port", str(port), "--max-delay-ms", "1"]) == EXIT_DONE
+    assert main(["stop", *data_dir]) == EXIT_DONE
 
 
-def test_a_state_file_from_elsewhere_names_no_node(tmp_path: Path) -> None:
+def test_a_foreign_state_file_supplies_no_address(tmp_path: Path) -> None:
     own = psutil.Process()
     settings = {"host": "192.0.2.1", "insecure": "true"}
     node = {"name": "leader", "port": 8000, "pid": own.pid, "started_s": started_s(own)}
@@ -101,13 +101,13 @@ def test_a_state_file_from_elsewhere_names_no_node(tmp_path: Path) -> None:
     assert not any("192.0.2.1" in url for url in addresses(None, {"DATA_DIR": str(tmp_path)}))
 
 
-def test_what_is_in_the_way_of_a_node_is_named(tmp_path: Path) -> None:
+def test_a_file_that_blocks_a_node_directory_is_reported(tmp_path: Path) -> None:
     (tmp_path / "leader").touch()
     with pytest.raises(ClusterError, match=rf"File exists.*{tmp_path}/leader"):
         Cluster(tmp_path, free_ports(1)).start()
 
 
-def test_the_write_quorum_of_the_settings_counts_only_when_it_is_a_new_one(tmp_path: Path) -> None:
+def test_the_write_quorum_setting_applies_only_when_it_has_changed(tmp_path: Path) -> None:
     ports = free_ports(4)
 
     def quorum(cluster: Cluster, node: str = "leader") -> object:
@@ -121,13 +121,13 @@ def test_the_write_quorum_of_the_settings_counts_only_when_it_is_a_new_one(tmp_p
         cluster.stop()
         cluster.start(timeout_s=15)
         assert quorum(cluster) == 1
-    # After a start without the setting, the same number is a new one.
+    # After a start without the setting, the same number counts as changed.
     with Cluster(tmp_path, ports) as cluster:
         assert quorum(cluster) == 1
     with Cluster(tmp_path, ports, {"write_quorum": "2"}) as cluster:
         assert quorum(cluster) == 2
         change(cluster)
-        # So is one that the user of the command names.
+        # So does one given on the command line.
         assert main(["restart", "--data-dir", str(tmp_path), "--write-quorum", "2"]) == EXIT_DONE
         assert quorum(cluster) == 2
         change(cluster)
@@ -135,14 +135,14 @@ def test_the_write_quorum_of_the_settings_counts_only_when_it_is_a_new_one(tmp_p
         cluster.request("follower1", "POST", "/promote", {}, timeout_s=15).checked()
         cluster.start(["leader"])
         wait_until(lambda: status(cluster, "leader")["leader"] == "follower1", "the old leader follows")
-        # Longer than the interval at which a node looks at its settings: follower1 could have changed the quorum.
+        # Longer than the interval at which a node polls its settings: follower1 could have changed the quorum.
         time.sleep(1.5)
         assert quorum(cluster, "follower1") == 1
     with Cluster(tmp_path, ports, {"write_quorum": "3"}) as cluster:
-        assert quorum(cluster, cluster.leader() or "") == 3, "it is in force when the start is done"
+        assert quorum(cluster, cluster.leader() or "") == 3, "it is in effect when start returns"
 
 
-def test_a_taken_port_is_told_before_anything_starts(tmp_path: Path) -> None:
+def test_a_port_in_use_is_reported_before_anything_starts(tmp_path: Path) -> None:
     ports = free_ports(2)
     with closing(socket.create_server(("127.0.0.1", ports[1] + 1000))):
         with pytest.raises(SettingsError, match=rf"PORT={ports[0]}.*{ports[1] + 1000}.*follower1"):
@@ -150,29 +150,31 @@ def test_a_taken_port_is_told_before_anything_starts(tmp_path: Path) -> None:
         assert not (tmp_path / STATE_FILE).exists()
 
 
-def test_a_node_that_ends_takes_its_start_back(tmp_path: Path) -> None:
+def test_a_node_that_exits_rolls_back_the_start(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, free_ports(2))
     cluster.node_dir("follower1").mkdir(parents=True)
     (cluster.node_dir("follower1") / "retinue.db").write_text("This is no database. " * 1000)
-    with pytest.raises(ClusterError, match="follower1 has ended"):
+    with pytest.raises(ClusterError, match="follower1 has exited"):
         cluster.start()
     assert not cluster.running("leader")
 
 
-def test_nodes_that_cannot_be_written_down_do_not_stay(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_nodes_are_stopped_if_the_state_file_cannot_be_written(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
     port = free_ports(1)[0]
-    in_the_way = tmp_path / f"{STATE_FILE}.new"
-    in_the_way.mkdir()
+    obstacle = tmp_path / f"{STATE_FILE}.new"
+    obstacle.mkdir()
     command = ["start", "--data-dir", str(tmp_path), "--port", str(port), "--follower-count", "0"]
     assert main(command) == EXIT_FAILED
     assert f"{STATE_FILE} cannot be written" in capfd.readouterr().err
-    in_the_way.rmdir()
-    # This fails if a node that no command finds still has the port.
+    obstacle.rmdir()
+    # This fails if an orphaned node still holds the port.
     assert main(command) == EXIT_DONE
     assert main(["stop", "--data-dir", str(tmp_path)]) == EXIT_DONE
 
 
-def test_what_cannot_be_a_cluster_is_refused(tmp_path: Path) -> None:
+def test_invalid_clusters_are_refused(tmp_path: Path) -> None:
     with pytest.raises(SettingsError, match="write_quorum=3"):
         Cluster(tmp_path, free_ports(2), {"write_quorum": "3"})
     with pytest.raises(ClusterError, match="leader, follower1"):

@@ -1,4 +1,4 @@
-"""The verbs of the command against a real cluster."""
+"""The subcommands against a real cluster."""
 
 from __future__ import annotations
 
@@ -25,9 +25,9 @@ def run(cluster: Cluster, capfd: Capture, *arguments: str, node: str = "leader")
 
 def test_put_get_delete_through_any_node(cluster: Cluster, capfd: Capture, tmp_path: Path) -> None:
     key = "a/b c \u00e9 ..\U0001f600"
-    code, said = run(cluster, capfd, "put", key, "blue", "--json", node="follower2")
+    code, output = run(cluster, capfd, "put", key, "blue", "--json", node="follower2")
     assert code == 0
-    receipt = json.loads(said)
+    receipt = json.loads(output)
     assert (receipt["outcome"], receipt["key"], receipt["acks"] >= 3) == ("committed", key, True)
     newer = ("--min-version", receipt["session"])
     assert run(cluster, capfd, "get", key, *newer, node="follower4") == (0, "blue")
@@ -44,7 +44,7 @@ def test_put_get_delete_through_any_node(cluster: Cluster, capfd: Capture, tmp_p
     assert found["encoding"] == "base64"
 
 
-def test_without_an_address_the_running_local_cluster_is_meant(
+def test_the_running_local_cluster_is_the_default_address(
     cluster: Cluster, capfd: Capture, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setenv("DATA_DIR", str(cluster.data_dir))
@@ -58,14 +58,14 @@ def test_without_an_address_the_running_local_cluster_is_meant(
     cluster.start()
 
 
-def test_what_a_node_writes_is_for_its_own_user(cluster: Cluster) -> None:
+def test_node_files_are_private_to_their_user(cluster: Cluster) -> None:
     files = [cluster.data_dir, *cluster.data_dir.rglob("*")]
     assert len([file for file in files if file.name == "retinue.db"]) == 6
     assert [file for file in files if file.stat().st_mode & 0o077] == []
 
 
-def test_a_leader_whose_port_is_taken_says_so_and_ends(cluster: Cluster) -> None:
-    """The followers run, so that the leader is busy linking to them when it finds out."""
+def test_a_leader_whose_port_is_in_use_reports_it_and_exits(cluster: Cluster) -> None:
+    """The followers are running, so the leader is connecting to them when it fails."""
     cluster.kill("leader")
     port = cluster.ports[0]
     environment = os.environ | {
@@ -88,16 +88,16 @@ def test_scan_finds_every_key_in_order(cluster: Cluster, capfd: Capture) -> None
     for _ in range(2):
         cluster.request("leader", "POST", "/batch", {"writes": writes}, timeout_s=10).checked()
         writes = [{"key": f"scan/{number:04}", "value": number} for number in range(900, 1500)]
-    code, said = run(cluster, capfd, "scan", "scan/")
+    code, output = run(cluster, capfd, "scan", "scan/")
     assert code == 0
-    assert said.splitlines() == [f"scan/{number:04}\t{number}" for number in range(1500)]
+    assert output.splitlines() == [f"scan/{number:04}\t{number}" for number in range(1500)]
     page = json.loads(run(cluster, capfd, "scan", "scan/", "--after", "scan/0100", "--limit", "2", "--json")[1])
     assert [item["key"] for item in page["items"]] == ["scan/0101", "scan/0102"]
 
 
 def test_status_config_and_promotion(cluster: Cluster, capfd: Capture) -> None:
-    code, said = run(cluster, capfd, "status")
-    assert (code, "follower5" in said) == (0, True)
+    code, output = run(cluster, capfd, "status")
+    assert (code, "follower5" in output) == (0, True)
     for setting, code in (("write_quorum=2", 0), ("write_quorum=9", 2), ("colour=red", 2)):
         assert run(cluster, capfd, "config", setting)[0] == code
     assert json.loads(run(cluster, capfd, "config", "--json")[1])["write_quorum"] == 2

@@ -1,4 +1,4 @@
-"""Simulated delays between real nodes: how long a write takes, who gets it, and that all nodes become the same."""
+"""Simulated delays between real nodes: write latency, delivery to all followers, and convergence."""
 
 from __future__ import annotations
 
@@ -18,38 +18,38 @@ from tests.waiting import in_loop, until, wait_until
 FOLLOWERS = 5
 
 NEVER_EARLY_MS = -0.5
-"""A node measures its delays and its times at slightly different places."""
+"""A node measures delays and latencies at slightly different points."""
 
 
 @in_loop
 async def test_a_write_takes_the_kth_smallest_delay(shared: SharedCluster) -> None:
-    """How long the real network takes beside that depends on the machine: the laboratory measures it."""
+    """The real network's share depends on the machine; the laboratory measures it."""
     means_ms = []
     client = AsyncClient(shared.cluster.url("leader"), retry=False)
     for quorum in (1, 3, 5):
         shared.configure(write_quorum=quorum, max_delay_ms=1000, seed=7)
-        written = await asyncio.gather(*(client.put(f"law{number % 10}", number) for number in range(30)))
-        found = [receipt.answer for receipt in written]
-        for receipt in found:
+        written = await asyncio.gather(*(client.put(f"key{number % 10}", number) for number in range(30)))
+        receipts = [receipt.answer for receipt in written]
+        for receipt in receipts:
             delays_ms = sorted(receipt["delays_ms"].values())
             assert len(delays_ms) == FOLLOWERS
             assert receipt["required_quorum"] == quorum
             assert receipt["total_time_ms"] - delays_ms[quorum - 1] >= NEVER_EARLY_MS
-        means_ms.append(statistics.fmean(receipt["total_time_ms"] for receipt in found))
-    # The law says 167, 500 and 833 ms.
+        means_ms.append(statistics.fmean(receipt["total_time_ms"] for receipt in receipts))
+    # The expected means are 167, 500 and 833 ms.
     assert means_ms == sorted(means_ms)
     await client.close()
 
-    version = found[0]["version"]
+    version = receipts[0]["version"]
     shared.configure(write_quorum=1)
     await until(
-        lambda: len(shared.cluster.request("leader", "GET", f"/writes/{version}").told["acked_by"]) == FOLLOWERS,
+        lambda: len(shared.cluster.request("leader", "GET", f"/writes/{version}").json_object["acked_by"]) == FOLLOWERS,
         "the slowest followers get a write too",
     )
 
 
 def test_a_follower_that_missed_an_entry_gets_it_no_sooner_than_its_delay(shared: SharedCluster) -> None:
-    """So it is with the first writes after a start, when the links are new."""
+    """This happens with the first writes after a start, when the links are new."""
     cluster, delay_ms = shared.cluster, 4000
     shared.configure(write_quorum=1, min_delay_ms=delay_ms, max_delay_ms=delay_ms)
     cluster.cut_off("leader", ["follower5"])
@@ -59,12 +59,12 @@ def test_a_follower_that_missed_an_entry_gets_it_no_sooner_than_its_delay(shared
         write = pool.submit(cluster.request, "leader", "PUT", "/kv/a?timeout_ms=30000", {"value": 1}, timeout_s=30)
         wait_until(lambda: status(cluster, "leader")["last_version"] == last + 1, "the write has its version")
         cluster.heal("leader")
-        assert write.result().checked().told["replication_time_ms"] >= delay_ms + NEVER_EARLY_MS
+        assert write.result().checked().json_object["replication_time_ms"] >= delay_ms + NEVER_EARLY_MS
 
 
 @in_loop
 async def test_all_nodes_are_equal_after_a_burst_at_every_quorum(shared: SharedCluster) -> None:
-    """Copies overtake each other, and an older write never brings a deleted key back."""
+    """Entries are reordered, and an older write never resurrects a deleted key."""
     cluster = shared.cluster
     clients = [shared.client() for _ in range(24)]
     newest: dict[str, Operation] = {}
@@ -84,7 +84,7 @@ async def test_all_nodes_are_equal_after_a_burst_at_every_quorum(shared: SharedC
         await asyncio.gather(*(change(client, numbers) for client in clients))
         await until(lambda: len({dump(cluster, name) for name in cluster.names}) == 1, f"equal at k={quorum}")
         expected = {key: op.version for key, op in newest.items() if op.kind is OperationKind.PUT}
-        told = json.loads(dump(cluster, "follower5"))
-        assert {key: row["version"] for key, row in told.items() if key.startswith("burst")} == expected
+        rows = json.loads(dump(cluster, "follower5"))
+        assert {key: row["version"] for key, row in rows.items() if key.startswith("burst")} == expected
     for client in clients:
         await client.close()

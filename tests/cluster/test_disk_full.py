@@ -1,4 +1,4 @@
-"""A disk runs full: writes are refused before they have a version, reads go on, and room is all it takes to go on."""
+"""A full disk: writes are refused before they get a version, reads continue, and freeing space is enough to recover."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ VALUE = "x" * 60_000
 
 
 def may_mount() -> bool:
-    """Whether this user may mount a tmpfs here; tried, because root in a container may not."""
+    """Whether this user can mount a tmpfs. It is tried, because root in a container may not be allowed to."""
     if os.geteuid() != 0:
         return False
     command = ["unshare", "--mount", "mount", "-t", "tmpfs", "tmpfs", "/mnt"]
@@ -37,18 +37,18 @@ def cluster_on_small_disk(
     """A cluster in which this node has a file system of its own."""
     settings = {"write_quorum": "2", "min_free_bytes": str(min_free_bytes), "failover_ms": str(failover_ms)}
     cluster = Cluster(directory / "cluster", free_ports(4), settings)
-    place = cluster.node_dir(name)
-    place.mkdir(parents=True)
-    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={mebibytes}m", "tmpfs", str(place)], check=True)
+    node_dir = cluster.node_dir(name)
+    node_dir.mkdir(parents=True)
+    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={mebibytes}m", "tmpfs", str(node_dir)], check=True)
     try:
         with cluster:
             yield cluster
     finally:
-        subprocess.run(["umount", "--lazy", str(place)], check=True)
+        subprocess.run(["umount", "--lazy", str(node_dir)], check=True)
 
 
 def fill(cluster: Cluster, name: str, left_bytes: int) -> Path:
-    """Take the room on the disk of a node; removing the file gives it back."""
+    """Fill a node's disk up to `left_bytes` with a file, and return its path."""
     ballast = cluster.node_dir(name) / "ballast"
     with ballast.open("wb", buffering=0) as file:
         disk = os.statvfs(ballast)
@@ -60,11 +60,11 @@ def fill(cluster: Cluster, name: str, left_bytes: int) -> Path:
 
 
 def put(cluster: Cluster, key: str, value: str = "v") -> tuple[int, object]:
-    answer = cluster.request("leader", "PUT", f"/kv/{key}?timeout_ms=500", {"value": value}, timeout_s=10)
-    return answer.status, answer.told["outcome"]
+    response = cluster.request("leader", "PUT", f"/kv/{key}?timeout_ms=500", {"value": value}, timeout_s=10)
+    return response.status, response.json_object["outcome"]
 
 
-def test_little_space_on_the_leader_stops_writes_and_more_space_lets_them_go_on(tmp_path: Path) -> None:
+def test_low_space_on_the_leader_stops_writes_until_space_is_freed(tmp_path: Path) -> None:
     with cluster_on_small_disk(tmp_path, "leader", 32, min_free_bytes=8 << 20) as cluster:
         assert put(cluster, "color") == (200, "committed")
         ballast = fill(cluster, "leader", 4 << 20)
@@ -75,7 +75,7 @@ def test_little_space_on_the_leader_stops_writes_and_more_space_lets_them_go_on(
         for query in ("", "?read=strong", "?read=local"):
             assert cluster.request("leader", "GET", f"/kv/color{query}").json()["value"] == "v"
         ballast.unlink()
-        wait_until(lambda: put(cluster, "color", "w") == (200, "committed"), "writes go on")
+        wait_until(lambda: put(cluster, "color", "w") == (200, "committed"), "writes resume")
         wait_for_agreement(cluster)
 
 
@@ -83,27 +83,27 @@ def test_a_full_disk_of_the_leader_which_is_stopped_and_comes_back(tmp_path: Pat
     with cluster_on_small_disk(tmp_path, "leader", 16, min_free_bytes=0) as cluster:
         assert put(cluster, "color") == (200, "committed")
         ballast = fill(cluster, "leader", 1 << 20)
-        answers = [put(cluster, f"big{number}", VALUE) for number in range(40)]
-        assert set(answers) <= {(200, "committed"), (504, "unknown"), (503, "not_written")}
+        outcomes = [put(cluster, f"big{number}", VALUE) for number in range(40)]
+        assert set(outcomes) <= {(200, "committed"), (504, "unknown"), (503, "not_written")}
         wait_until(lambda: status(cluster, "leader")["disk_low"], "the leader notices")
-        assert answers.count((504, "unknown")) <= 2
+        assert outcomes.count((504, "unknown")) <= 2
         assert put(cluster, "color", "w") == (503, "not_written")
         for query in ("", "?read=local"):
             assert cluster.request("leader", "GET", f"/kv/color{query}").json()["value"] == "v"
-        # A leader that cannot write cannot run a round either, and says so in time.
+        # A leader that cannot write cannot confirm its leadership either, and reports that in time.
         assert cluster.request("leader", "GET", "/kv/color?read=strong").status == 503
         ballast.unlink()
-        wait_until(lambda: put(cluster, "color", "w") == (200, "committed"), "writes go on")
+        wait_until(lambda: put(cluster, "color", "w") == (200, "committed"), "writes resume")
         ballast = fill(cluster, "leader", 1 << 20)
         wait_until(lambda: put(cluster, "big", VALUE)[0] == 503, "the disk is full again")
         stop_cleanly(cluster)
         ballast.unlink()
         cluster.start()
-        wait_until(lambda: put(cluster, "color", "w") == (200, "committed"), "writes go on")
+        wait_until(lambda: put(cluster, "color", "w") == (200, "committed"), "writes resume")
         wait_for_agreement(cluster)
 
 
-def test_a_full_disk_of_a_follower_leaves_the_others_alone(tmp_path: Path) -> None:
+def test_a_full_disk_of_a_follower_does_not_affect_the_others(tmp_path: Path) -> None:
     with cluster_on_small_disk(tmp_path, "follower1", 16, min_free_bytes=0) as cluster:
         assert put(cluster, "color") == (200, "committed")
         wait_for_agreement(cluster)
@@ -125,7 +125,7 @@ def test_clients_follow_when_the_disk_of_the_leader_is_full(tmp_path: Path) -> N
             ballast = fill(cluster, "leader", 1 << 20)
             for number in range(40):
                 client.put(f"big{number}", VALUE)
-        assert status(cluster, "leader")["role"] == "leader", "it hears of no other one"
+        assert status(cluster, "leader")["role"] == "leader", "it learns of no other leader"
         leads = [cluster.request(name, "GET", "/leader").status == 200 for name in cluster.names]
         assert (leads[0], leads.count(True)) == (False, 1)
         ballast.unlink()

@@ -1,4 +1,4 @@
-"""Data directories are wiped, damaged, swapped or foreign: what is refused, and that nothing is lost."""
+"""Wiped, damaged, swapped and foreign data directories: unsafe starts are refused, and nothing is lost."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ from tests.waiting import wait_until
 
 
 def get(cluster: Cluster, key: str, node: str = "leader") -> object:
-    return cluster.request(node, "GET", f"/kv/{key}").checked().told["value"]
+    return cluster.request(node, "GET", f"/kv/{key}").checked().json_object["value"]
 
 
 def reason_of(cluster: Cluster, name: str) -> str:
-    """Why a node does not serve; empty if it does, or does not answer yet."""
+    """Why a node is not serving; empty if it is, or does not respond yet."""
     try:
-        answer = cluster.request(name, "GET", "/health")
+        response = cluster.request(name, "GET", "/health")
     except Unreachable:
         return ""
-    return str(answer.told["detail"]) if answer.status == 503 else ""
+    return str(response.json_object["detail"]) if response.status == 503 else ""
 
 
 def wipe(cluster: Cluster, name: str) -> None:
@@ -61,16 +61,16 @@ def test_wiped_followers_come_back_as_learners_and_are_admitted(shared: SharedCl
     assert get(cluster, "color", "follower2") == "blue"
 
 
-def test_a_wiped_leader_founds_nothing_over_its_followers_and_says_why(shared: SharedCluster) -> None:
+def test_a_wiped_leader_does_not_bootstrap_over_its_followers_and_reports_why(shared: SharedCluster) -> None:
     cluster, followers = shared.cluster, shared.cluster.names[1:]
     put(cluster, "color", "blue")
     wait_for_agreement(cluster)
     state, epoch = dump(cluster, "follower1"), status(cluster, "follower1")["epoch"]
     wipe(cluster, "leader")
     cluster.launch(["leader"])
-    wait_until(lambda: "belong to a cluster already" in reason_of(cluster, "leader"), "the leader says why")
+    wait_until(lambda: "belong to a cluster already" in reason_of(cluster, "leader"), "the leader reports why")
     refused = cluster.request("leader", "PUT", "/kv/color", {"value": "red"}, timeout_s=10)
-    assert (refused.status, refused.told["outcome"]) == (503, "not_written")
+    assert (refused.status, refused.json_object["outcome"]) == (503, "not_written")
     assert [(dump(cluster, name), status(cluster, name)["epoch"]) for name in followers] == [(state, epoch)] * 5
     shared.promote("follower1")
     wait_until(lambda: agree(cluster), "the wiped node follows and has caught up")
@@ -79,7 +79,7 @@ def test_a_wiped_leader_founds_nothing_over_its_followers_and_says_why(shared: S
     assert reason_of(cluster, "leader") == ""
 
 
-def test_a_wiped_leader_that_starts_first_founds_nothing_while_the_others_are_away(start_cluster: StartCluster) -> None:
+def test_a_wiped_leader_does_not_bootstrap_while_the_others_are_down(start_cluster: StartCluster) -> None:
     """With a write quorum of all followers one promise is enough to lead, so the leader's own proves nothing."""
     cluster = start_cluster(followers=2, write_quorum=2)
     put(cluster, "color", "blue")
@@ -87,14 +87,14 @@ def test_a_wiped_leader_that_starts_first_founds_nothing_while_the_others_are_aw
     wipe(cluster, "leader")
     cluster.launch(["leader"])
     wait_until(lambda: "follower1, follower2" in cluster.last_words("leader"), "the leader logs what it waits for")
-    time.sleep(1)  # until then it would have founded a cluster
+    time.sleep(1)  # until then it would have bootstrapped a cluster
     assert "follower1, follower2" in reason_of(cluster, "leader")
     assert status(cluster, "leader")["why_not_serving"] == reason_of(cluster, "leader")
     assert cluster.request("leader", "GET", "/leader").status == 503
     cluster.start(["follower1", "follower2"])
     wait_until(lambda: "belong to a cluster already" in reason_of(cluster, "leader"), "the leader has met the others")
     cluster.request("follower1", "POST", "/promote", {}, timeout_s=15).checked()
-    wait_until(lambda: b"blue" in dump(cluster, "leader"), "the leader copies everything")
+    wait_until(lambda: b"blue" in dump(cluster, "leader"), "the leader replicates everything")
 
 
 def test_three_nodes_are_lost_right_after_a_write_and_come_back_with_new_disks(shared: SharedCluster) -> None:
@@ -107,17 +107,22 @@ def test_three_nodes_are_lost_right_after_a_write_and_come_back_with_new_disks(s
     assert shared.promote("follower1")["role"] == "leader"
     refused = [cluster.request("follower1", "PUT", "/kv/color", {"value": "blue"})]
     refused += [cluster.request("follower1", "PATCH", "/config", {"write_quorum": quorum}) for quorum in (2, 4)]
-    for answer in refused:
-        assert (answer.status, answer.told["outcome"], answer.told["missing"]) == (503, "not_written", lost)
+    for response in refused:
+        assert (response.status, response.json_object["outcome"], response.json_object["missing"]) == (
+            503,
+            "not_written",
+            lost,
+        )
 
     for name in lost:
         shutil.rmtree(cluster.node_dir(name))
     cluster.launch(lost)
     wait_until(
-        lambda: {follower(cluster, name, "follower1")["state"] for name in lost} == {"live"}, "the new disks are full"
+        lambda: {follower(cluster, name, "follower1")["state"] for name in lost} == {"live"},
+        "the new disks have caught up",
     )
     assert status(cluster, "follower1")["without_vote"] == lost
-    refusal = cluster.request("follower1", "PUT", "/kv/color", {"value": "blue"}).told
+    refusal = cluster.request("follower1", "PUT", "/kv/color", {"value": "blue"}).json_object
     assert refusal["without_vote"] == lost
     assert "retinue promote --accept-loss" in refusal["detail"]
     shared.promote("follower1", accept_loss=True)
@@ -126,7 +131,7 @@ def test_three_nodes_are_lost_right_after_a_write_and_come_back_with_new_disks(s
     wait_until(lambda: all(status(cluster, name)["voter"] for name in cluster.names), "all may vote")
 
 
-def test_nodes_with_damaged_logs_vote_for_nobody_until_they_have_copied(start_cluster: StartCluster) -> None:
+def test_nodes_with_damaged_logs_do_not_vote_until_they_have_caught_up(start_cluster: StartCluster) -> None:
     cluster = start_cluster(write_quorum=3)
     for name in ("follower4", "follower5"):
         cluster.kill(name)
@@ -141,7 +146,7 @@ def test_nodes_with_damaged_logs_vote_for_nobody_until_they_have_copied(start_cl
     cluster.start(["follower1", "follower4", "follower5"])
     assert (status(cluster, "follower1")["voter"], status(cluster, "follower1")["lost_commits"]) == (False, True)
     refused = cluster.request("follower4", "POST", "/promote?timeout_ms=500", {}, timeout_s=10)
-    assert (refused.status, refused.told["acks"], refused.told["required_quorum"]) == (504, 2, 3)
+    assert (refused.status, refused.json_object["acks"], refused.json_object["required_quorum"]) == (504, 2, 3)
     cluster.kill("follower1")
     cluster.start(["follower1"])
     assert not status(cluster, "follower1")["voter"]
@@ -154,7 +159,7 @@ def test_nodes_with_damaged_logs_vote_for_nobody_until_they_have_copied(start_cl
     assert not any(status(cluster, name)["lost_commits"] for name in cluster.names)
 
 
-def test_a_node_without_followers_goes_on_with_what_is_left_when_its_operator_accepts_the_loss(
+def test_a_lone_node_continues_with_its_remaining_data_when_the_operator_accepts_the_loss(
     start_cluster: StartCluster,
 ) -> None:
     cluster = start_cluster(followers=0, write_quorum=0)
@@ -163,7 +168,7 @@ def test_a_node_without_followers_goes_on_with_what_is_left_when_its_operator_ac
     cluster.kill("leader")
     damage(cluster, "leader")
     cluster.launch()
-    wait_until(lambda: "--accept-loss" in reason_of(cluster, "leader"), "the node says why it does not lead")
+    wait_until(lambda: "--accept-loss" in reason_of(cluster, "leader"), "the node reports why it does not lead")
     assert cluster.request("leader", "PUT", "/kv/color", {"value": "blue"}).status == 503
     cluster.request("leader", "POST", "/promote?timeout_ms=500", {"accept_loss": True}, timeout_s=10).checked()
     assert get(cluster, "key0") == 0
@@ -183,7 +188,7 @@ def test_the_directory_of_another_member_or_cluster_is_refused(start_cluster: St
     kept = own.with_name("kept")
     own.rename(kept)
     shutil.copytree(cluster.node_dir("follower2"), own)
-    with pytest.raises(ClusterError, match=r"follower1 has ended: .*belongs to the member follower2"):
+    with pytest.raises(ClusterError, match=r"follower1 has exited: .*belongs to the member follower2"):
         cluster.start()
     shutil.rmtree(own)
     shutil.copytree(other.node_dir("follower1"), own)

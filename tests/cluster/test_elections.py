@@ -1,4 +1,4 @@
-"""The leader dies, stands still, or is cut off: the others go on by themselves, and no acknowledged write is lost."""
+"""Failover: the leader dies, hangs or is partitioned, the others elect a new one, and no acknowledged write is lost."""
 
 from __future__ import annotations
 
@@ -15,20 +15,20 @@ from tests.waiting import wait_until
 
 
 def gaps_ms(
-    shared: SharedCluster, times: int, harm: Callable[[str], object], heal: Callable[[str], object]
+    shared: SharedCluster, times: int, fault: Callable[[str], object], heal: Callable[[str], object]
 ) -> list[float]:
-    """Harm the leader again and again under load; how long each time it took until a new write was acknowledged."""
+    """Fail the leader repeatedly under load, and return the times until the next acknowledged write."""
     gaps = []
     with shared.load(clients=6) as load:
         for _ in range(times):
             leader = led(shared.cluster)
             load.wait_for_writes(30)
-            harmed_ms = time.monotonic() * 1000
-            harm(leader)
-            gone_ms = time.monotonic() * 1000  # The old leader may have answered a write that began before.
+            fault_ms = time.monotonic() * 1000
+            fault(leader)
+            gone_ms = time.monotonic() * 1000  # The old leader may have acknowledged an earlier write.
             load.wait_for_writes(30)
             done = [op.completed_ms for op in load.history if op.is_write and op.ok and op.invoked_ms > gone_ms]
-            gaps.append(min(ms for ms in done if ms is not None) - harmed_ms)
+            gaps.append(min(ms for ms in done if ms is not None) - fault_ms)
             heal(leader)
     gaps.sort()
     print(f"until the next acknowledged write: {[round(gap) for gap in gaps]} ms")
@@ -52,7 +52,7 @@ def test_the_next_leader_simulates_the_same_delays(start_cluster: StartCluster) 
     assert "delays_ms" not in cluster.request("leader", "PUT", "/kv/k", {"value": 2}).checked().json()
 
 
-def test_near_and_far_followers_stay_where_they_are(start_cluster: StartCluster) -> None:
+def test_distances_survive_a_failover(start_cluster: StartCluster) -> None:
     distances_ms = {f"follower{number}": ms for number, ms in enumerate((1, 2, 20, 40, 90), 1)}
     cluster = start_cluster(leader_returns=False, distances_ms="1,2,20,40,90", write_quorum=4)
     receipt = cluster.request("leader", "PUT", "/kv/k", {"value": 1}).checked().json()
@@ -65,14 +65,14 @@ def test_near_and_far_followers_stay_where_they_are(start_cluster: StartCluster)
     assert len(receipt["delays_ms"]) == 4
 
 
-def test_the_others_go_on_when_the_leader_dies(start_cluster: StartCluster) -> None:
+def test_failover_when_the_leader_dies(start_cluster: StartCluster) -> None:
     shared = SharedCluster(start_cluster(leader_returns=False))
     gaps_ms(shared, 3, shared.cluster.kill, lambda name: shared.cluster.start([name]))
-    told = status(shared.cluster, led(shared.cluster))
-    assert "it was elected" in told["leader_reason"]
-    assert told["leader_changes"] > 0
-    metrics = shared.cluster.request(told["leader"], "GET", "/metrics").body.decode()
-    assert f'retinue_leader_age_seconds{{leader="{told["leader"]}",reason="election"}}' in metrics
+    body = status(shared.cluster, led(shared.cluster))
+    assert "it was elected" in body["leader_reason"]
+    assert body["leader_changes"] > 0
+    metrics = shared.cluster.request(body["leader"], "GET", "/metrics").body.decode()
+    assert f'retinue_leader_age_seconds{{leader="{body["leader"]}",reason="election"}}' in metrics
     verify(shared.cluster, shared.history)
 
 
@@ -85,7 +85,7 @@ def test_a_hundred_leaders_die(start_cluster: StartCluster) -> None:
     verify(shared.cluster, shared.history)
 
 
-def test_the_others_go_on_when_the_leader_hangs_or_is_cut_off(start_cluster: StartCluster) -> None:
+def test_failover_when_the_leader_hangs_or_is_partitioned(start_cluster: StartCluster) -> None:
     cluster = start_cluster(leader_returns=False)
     shared = SharedCluster(cluster)
     gaps_ms(shared, 2, cluster.pause, cluster.resume)
@@ -111,18 +111,18 @@ def test_the_configured_leader_leads_again_after_a_start(start_cluster: StartClu
     put(cluster, "color", "green", str(cluster.leader()))
     cluster.start(["leader"])
     wait_until(lambda: cluster.leader() == "leader", "the configured leader leads again", 30)
-    assert cluster.request("leader", "GET", "/kv/color").told["value"] == "green"
+    assert cluster.request("leader", "GET", "/kv/color").json_object["value"] == "green"
     assert "took the leadership back" in status(cluster, "leader")["leader_reason"]
 
 
-def test_a_cluster_without_enough_nodes_says_who_is_missing(start_cluster: StartCluster) -> None:
+def test_a_cluster_without_enough_nodes_reports_the_missing_ones(start_cluster: StartCluster) -> None:
     cluster = start_cluster(followers=2, write_quorum=2)
     cluster.kill("leader")
-    wait_until(lambda: status(cluster, "follower1")["no_leader"], "follower1 says why nobody leads", 30)
-    told = cluster.request("follower1", "GET", "/health").told
-    assert "3 of the 3 nodes must take part in an election, and 2 are here. Start leader." in told["no_leader"]
+    wait_until(lambda: status(cluster, "follower1")["no_leader"], "follower1 reports why there is no leader", 30)
+    body = cluster.request("follower1", "GET", "/health").json_object
+    assert "3 of the 3 nodes must take part in an election, and 2 are here. Start leader." in body["no_leader"]
     assert b'retinue_member_missing{member="leader"} 1' in cluster.request("follower1", "GET", "/metrics").body
-    wait_until(lambda: "Nobody leads" in cluster.log_file("follower1").read_text(), "the log says so too")
+    wait_until(lambda: "Nobody leads" in cluster.log_file("follower1").read_text(), "it is logged too")
     cluster.start(["leader"])
     wait_for_agreement(cluster)
     assert status(cluster, "follower1")["no_leader"] is None

@@ -1,4 +1,4 @@
-"""Nodes die, pause, are cut off, promoted and stopped: what clients are told meanwhile, and that it stays true."""
+"""Nodes are killed, paused, partitioned, promoted and stopped: the outcomes that clients get, and that they hold."""
 
 from __future__ import annotations
 
@@ -37,8 +37,12 @@ async def test_two_followers_may_die_and_the_third_stops_writes(shared: SharedCl
     wait_for_agreement(cluster, names=survivors)
     before = [(position(cluster, name), dump(cluster, name)) for name in survivors]
     assert (await client.put("color")).outcome is Fate.FAILED
-    reply = await client.ask("leader", "PUT", "/kv/color", {"value": "x"})
-    assert (reply.status, reply.told["outcome"], reply.told["required_quorum"]) == (503, "not_written", 3)
+    response = await client.request("leader", "PUT", "/kv/color", {"value": "x"})
+    assert (response.status, response.json_object["outcome"], response.json_object["required_quorum"]) == (
+        503,
+        "not_written",
+        3,
+    )
     assert [(position(cluster, name), dump(cluster, name)) for name in survivors] == before
     assert (await client.read("color")).observed == second.value
     assert (await client.read("color", Level.STRONG)).outcome is Fate.FAILED
@@ -50,19 +54,19 @@ async def test_two_followers_may_die_and_the_third_stops_writes(shared: SharedCl
 
 
 @in_loop
-async def test_three_paused_followers_leave_a_write_unknown_until_they_go_on(shared: SharedCluster) -> None:
+async def test_three_paused_followers_leave_a_write_unknown_until_they_resume(shared: SharedCluster) -> None:
     cluster, client = shared.cluster, shared.client()
     first = await client.put("paused")
     for name in THREE:
         cluster.pause(name)
-    reply = await client.ask("leader", "PUT", "/kv/unseen?timeout_ms=300", {"value": "unseen"})
-    version = reply.told["version"]
-    assert (reply.status, reply.told["outcome"], version) == (504, "unknown", first.version + 1)
-    assert (await client.ask("leader", "GET", "/kv/unseen")).status == 404
-    assert (await client.ask("leader", "GET", "/kv/paused?read=strong&timeout_ms=300")).status == 503
+    response = await client.request("leader", "PUT", "/kv/unseen?timeout_ms=300", {"value": "unseen"})
+    version = response.json_object["version"]
+    assert (response.status, response.json_object["outcome"], version) == (504, "unknown", first.version + 1)
+    assert (await client.request("leader", "GET", "/kv/unseen")).status == 404
+    assert (await client.request("leader", "GET", "/kv/paused?read=strong&timeout_ms=300")).status == 503
     assert (await client.read("paused")).observed == first.value
-    asked = (await client.ask("leader", "GET", f"/writes/{version}")).told
-    assert (asked["state"], asked["acks"]) == ("pending", 2)
+    write = (await client.request("leader", "GET", f"/writes/{version}")).json_object
+    assert (write["state"], write["acks"]) == ("pending", 2)
     client.timeout_ms = 200
     trying = asyncio.create_task(client.put("paused", retry_ms=15_000))
     await asyncio.sleep(0.5)
@@ -70,8 +74,8 @@ async def test_three_paused_followers_leave_a_write_unknown_until_they_go_on(sha
     for name in THREE:
         cluster.resume(name)
     assert (await trying).ok
-    assert (await client.ask("leader", "GET", f"/writes/{version}")).told["state"] == "committed"
-    assert (await client.ask("leader", "GET", "/kv/unseen")).told["value"] == "unseen"
+    assert (await client.request("leader", "GET", f"/writes/{version}")).json_object["state"] == "committed"
+    assert (await client.request("leader", "GET", "/kv/unseen")).json_object["value"] == "unseen"
     await client.close()
 
 
@@ -79,22 +83,22 @@ async def test_three_paused_followers_leave_a_write_unknown_until_they_go_on(sha
 
 
 @in_loop
-async def test_sessions_never_go_back_on_any_node_under_delay(shared: SharedCluster) -> None:
+async def test_session_reads_are_monotonic_on_any_node_under_delay(shared: SharedCluster) -> None:
     shared.configure(write_quorum=2, max_delay_ms=40)
 
-    async def live(number: int) -> None:
-        dice, client = random.Random(number), shared.client()
+    async def run_session(number: int) -> None:
+        rng, client = random.Random(number), shared.client()
         for _ in range(10):
-            key = f"session{dice.randrange(3)}"
+            key = f"session{rng.randrange(3)}"
             written = await client.put(key)
             assert written.ok
             for _ in range(4):
-                seen = await client.read(key, Level.SESSION, dice.choice(shared.cluster.names))
+                seen = await client.read(key, Level.SESSION, rng.choice(shared.cluster.names))
                 assert seen.ok
                 assert seen.version >= written.version
         await client.close()
 
-    await asyncio.gather(*(live(number) for number in range(12)))
+    await asyncio.gather(*(run_session(number) for number in range(12)))
 
 
 @in_loop
@@ -103,11 +107,11 @@ async def test_a_session_read_waits_for_a_follower_that_is_behind(shared: Shared
     cluster.cut_off("leader", ["follower5"])
     written = await client.put("behind")
     reading = asyncio.create_task(client.read("behind", Level.SESSION, "follower5"))
-    late = await other.ask("follower5", "GET", f"/kv/behind?min_version={written.version}&timeout_ms=200")
+    late = await other.request("follower5", "GET", f"/kv/behind?min_version={written.version}&timeout_ms=200")
     assert late.status == 503, late.body
     assert not reading.done()
-    refused = await other.ask("follower1", "GET", "/kv/behind?read=strong")
-    assert (refused.status, refused.told["leader"]) == (403, cluster.url("leader"))
+    refused = await other.request("follower1", "GET", "/kv/behind?read=strong")
+    assert (refused.status, refused.json_object["leader"]) == (403, cluster.url("leader"))
     cluster.heal("leader")
     assert (await reading).observed == written.value
     await client.close()
@@ -133,20 +137,20 @@ def test_nodes_are_killed_and_restarted_under_load(shared: SharedCluster) -> Non
         load.wait_for_writes(40)
 
 
-def test_leadership_goes_round_under_load(shared: SharedCluster) -> None:
+def test_leadership_transfers_under_load(shared: SharedCluster) -> None:
     cluster = shared.cluster
     with shared.load() as load:
         load.wait_for_writes(40)
         cluster.kill("leader")
-        told = shared.promote("follower2")
-        assert (told["node"], told["role"]) == ("follower2", "leader")
+        promoted = shared.promote("follower2")
+        assert (promoted["node"], promoted["role"]) == ("follower2", "leader")
         load.wait_for_writes(40)
         logged_before = len(cluster.log_file("leader").read_bytes())
         cluster.start(["leader"])
         wait_until(lambda: status(cluster, "leader")["leader"] == "follower2", "the old leader follows")
         assert status(cluster, "leader")["role"] == "follower"
         refused = cluster.request("leader", "PUT", "/kv/refused", {"value": 1})
-        assert (refused.status, refused.told["leader"]) == (403, cluster.url("follower2"))
+        assert (refused.status, refused.json_object["leader"]) == (403, cluster.url("follower2"))
         for name in ("follower3", "leader", "follower5"):
             load.wait_for_writes(40)
             shared.promote(name)
@@ -165,7 +169,7 @@ def test_a_promotion_with_too_few_nodes_is_refused_and_changes_nothing(shared: S
         cluster.kill(name)
     before = [(status(cluster, name)["epoch"], dump(cluster, name)) for name in left]
     refused = cluster.request("follower1", "POST", "/promote?timeout_ms=500", {}, timeout_s=10)
-    assert (refused.status, refused.told["acks"], refused.told["required_quorum"]) == (503, 2, 3)
+    assert (refused.status, refused.json_object["acks"], refused.json_object["required_quorum"]) == (503, 2, 3)
     assert [(status(cluster, name)["epoch"], dump(cluster, name)) for name in left] == before
     assert [status(cluster, name)["role"] for name in left] == ["follower"] * 2
     assert shared.promote("follower1", accept_loss=True)["node"] == "follower1"
@@ -173,41 +177,43 @@ def test_a_promotion_with_too_few_nodes_is_refused_and_changes_nothing(shared: S
     cluster.start(["follower3", "follower4"])
     wait_until(
         lambda: cluster.request("follower1", "PUT", "/kv/few", {"value": "red"}, timeout_s=10).status == 200,
-        "writes go on",
+        "writes resume",
     )
 
 
 @in_loop
-async def test_a_leader_that_slept_through_its_deposition_shows_no_old_state(shared: SharedCluster) -> None:
-    async def ask_strongly(client: NodesClient) -> Response | None:
+async def test_a_leader_deposed_while_paused_serves_no_stale_read(shared: SharedCluster) -> None:
+    async def read_strongly(client: NodesClient) -> Response | None:
         try:
-            return await client.ask("leader", "GET", "/kv/slept?read=strong&timeout_ms=3000")
+            return await client.request("leader", "GET", "/kv/slept?read=strong&timeout_ms=3000")
         except ResponseLost:
             return None
 
-    cluster, client, sleeper, heir = shared.cluster, shared.client(), shared.client(), shared.client("follower1")
+    cluster, client, sleeper, successor = shared.cluster, shared.client(), shared.client(), shared.client("follower1")
     old = await client.put("slept")
     assert (await sleeper.read("slept")).observed == old.value
     cluster.pause("leader")
     readers = [shared.client() for _ in range(8)]
-    asked = [asyncio.create_task(ask_strongly(reader)) for reader in readers]
+    reads = [asyncio.create_task(read_strongly(reader)) for reader in readers]
     lost = asyncio.create_task(sleeper.put("slept"))
     await asyncio.sleep(0.1)
     await asyncio.to_thread(shared.promote, "follower1")
-    new = await heir.put("slept")
+    new = await successor.put("slept")
     assert new.ok
     cluster.resume("leader")
-    for task in asked:
-        reply = await task
-        assert reply is None or reply.status in (403, 503) or reply.told["value"] == new.value, reply.body
+    for task in reads:
+        response = await task
+        assert response is None or response.status in (403, 503) or response.json_object["value"] == new.value, (
+            response.body
+        )
     written = await lost
     assert not written.ok or written.version > new.version, "only the new leader may have taken it"
-    for each in (client, sleeper, heir, *readers):
+    for each in (client, sleeper, successor, *readers):
         await each.close()
 
 
 @in_loop
-async def test_what_a_deposed_leader_had_not_acknowledged_is_unknown(shared: SharedCluster) -> None:
+async def test_unacknowledged_writes_of_a_deposed_leader_are_unknown(shared: SharedCluster) -> None:
     cluster = shared.cluster
     cluster.cut_off("leader")
     waiting = [shared.client() for _ in range(4)]
@@ -229,21 +235,21 @@ def test_the_quorum_is_changed_under_load_and_survives_the_leader(shared: Shared
         for quorum in (5, 0, 2):
             load.wait_for_writes(30)
             shared.configure(write_quorum=quorum)
-            receipt = cluster.request("leader", "PUT", "/kv/own", {"value": quorum}).checked().told
+            receipt = cluster.request("leader", "PUT", "/kv/own", {"value": quorum}).checked().json_object
             assert receipt["required_quorum"] == quorum
             assert receipt["acks"] >= quorum
         wait_until(lambda: {status(cluster, name)["write_quorum"] for name in cluster.names} == {2}, "all know it")
         for name in ("leader", "follower4", "follower5"):
             cluster.kill(name)
         refused = cluster.request("follower1", "POST", "/promote?timeout_ms=500", {}, timeout_s=15)
-        assert refused.told["required_quorum"] == 4, "a smaller write quorum needs more nodes for a take-over"
+        assert refused.json_object["required_quorum"] == 4, "a smaller write quorum needs more nodes for a take-over"
         cluster.start(["follower4"])
         shared.promote("follower1")
         load.wait_for_writes(20)
 
 
 def processes_of(cluster: Cluster) -> list[int]:
-    """Every process on this machine that works in the directory of this cluster."""
+    """The pids of all processes whose environment names this cluster's directory."""
     mark = str(cluster.data_dir).encode()
     found = []
     for entry in Path("/proc").iterdir():

@@ -1,4 +1,4 @@
-"""Clients may be many and quiet; the other nodes must still find a file descriptor at the leader."""
+"""Many idle clients must not use up the file descriptors that the leader needs for the other nodes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.serving import ports_in_a_row
 from tests.waiting import wait_until
 
 CLIENTS = 150
-"""At each of two ports: more than a limit of 256 allows."""
+"""On each of two ports; together more than a limit of 256 allows."""
 
 
 def start_with(limit: str, folder: Path) -> Cluster:
@@ -40,7 +40,7 @@ def writes(cluster: Cluster) -> bool:
 
 
 @pytest.mark.parametrize("limit", ["S", "H"])
-def test_a_follower_comes_back_beside_quiet_clients(limit: str, tmp_path: Path) -> None:
+def test_a_follower_reconnects_despite_idle_clients(limit: str, tmp_path: Path) -> None:
     cluster = start_with(limit, tmp_path)
     with ExitStack() as stack:
         stack.callback(cluster.stop)
@@ -58,13 +58,13 @@ def test_a_follower_comes_back_beside_quiet_clients(limit: str, tmp_path: Path) 
                 client.recv(100)
         cluster.restart("follower1")
         if limit == "H":
-            # All places for clients are taken, and one more wants to write.
+            # All client slots are taken, and one more client needs to write.
             clients[0].close()
         wait_until(lambda: writes(cluster), "the leader has its follower again")
         log = cluster.log_file("leader")
-        assert ("the limit is 256: each port takes" in log.read_text()) == (limit == "H")
+        assert ("the limit is 256: each port accepts" in log.read_text()) == (limit == "H")
         leader = cluster.process("leader")
         _, hard = leader.rlimit(psutil.RLIMIT_NOFILE)
         leader.rlimit(psutil.RLIMIT_NOFILE, (10, hard))
-        wait_until(lambda: "No file or connection can be opened" in log.read_text(), "it says so")
+        wait_until(lambda: "Out of file descriptors" in log.read_text(), "the error is logged")
         leader.rlimit(psutil.RLIMIT_NOFILE, (hard, hard))

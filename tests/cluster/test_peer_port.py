@@ -1,4 +1,4 @@
-"""The port between nodes, tried by a program of this machine that is no node."""
+"""The peer port, contacted by a local program that is not a node."""
 
 from __future__ import annotations
 
@@ -30,26 +30,26 @@ from tests.waiting import wait_until
 
 
 class Intruder:
-    """Calls the peer port of a node and says that it is a member."""
+    """Connects to a node's peer port and claims to be a member."""
 
-    def __init__(self, cluster: Cluster, called: str) -> None:
-        port = cluster.ports[cluster.names.index(called)] + PEER_PORT_OFFSET
+    def __init__(self, cluster: Cluster, target: str) -> None:
+        port = cluster.ports[cluster.names.index(target)] + PEER_PORT_OFFSET
         self.socket = socket.create_connection(("127.0.0.1", port), 20)
-        self.called = called
+        self.target = target
         self.reader = FrameReader(HANDSHAKE_LIMIT_BYTES)
 
-    def answer(self) -> HandshakeFrame:
+    def receive(self) -> HandshakeFrame:
         while True:
             for payload in self.reader.feed(self.socket.recv(65536)):
                 return decode_handshake(payload)
 
     def introduce(self, name: str, members: tuple[str, ...], secret: bytes) -> HandshakeFrame:
-        challenge = self.answer()
+        challenge = self.receive()
         assert isinstance(challenge, Challenge)
-        told = tuple(Member(member, "127.0.0.1:1", "http://127.0.0.1:1") for member in members)
+        listed = tuple(Member(member, "127.0.0.1:1", "http://127.0.0.1:1") for member in members)
         identity = Identity(name, "spy", "", 1, "http://x")
-        self.socket.sendall(encode_frame(make_hello(challenge, identity, self.called, told, secret)))
-        return self.answer()
+        self.socket.sendall(encode_frame(make_hello(challenge, identity, self.target, listed, secret)))
+        return self.receive()
 
 
 @pytest.fixture(scope="module")
@@ -61,7 +61,7 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield cluster
 
 
-def test_a_cluster_with_tokens_lets_nobody_in_at_the_peer_port(guarded: Cluster) -> None:
+def test_a_cluster_with_tokens_refuses_unauthenticated_peers(guarded: Cluster) -> None:
     for name, caller in (("leader", "follower1"), ("follower1", "leader")):
         intruder = Intruder(guarded, name)
         with closing(intruder.socket):
@@ -71,12 +71,12 @@ def test_a_cluster_with_tokens_lets_nobody_in_at_the_peer_port(guarded: Cluster)
     guarded.wait_healthy()
 
 
-def test_no_nonsense_of_a_peer_stops_a_node(guarded: Cluster) -> None:
-    """Whoever knows the secret may still be a node gone wrong."""
+def test_invalid_peer_messages_do_not_stop_a_node(guarded: Cluster) -> None:
+    """A peer that knows the secret may still be faulty."""
     secret = (guarded.data_dir / "peer-secret").read_bytes().strip()
     pids = [guarded.pid(name) for name in guarded.names]
     batch, huge = Entry(3, 1, Kind.BATCH, value=b"no batch"), 1 << 63
-    nonsense = [
+    invalid = [
         Ack(1, [2], 1 << 40, 1),
         Ack(1, [-5], 1, 1),
         Fetch(1, huge),
@@ -91,9 +91,9 @@ def test_no_nonsense_of_a_peer_stops_a_node(guarded: Cluster) -> None:
             intruder = Intruder(guarded, name)
             with closing(intruder.socket):
                 assert isinstance(intruder.introduce(caller, members, secret), Refusal)
-        for message in nonsense:
+        for message in invalid:
             intruder = Intruder(guarded, name)
-            # A node that hangs up before it has read the ping resets the connection.
+            # A node that closes the connection before reading the ping resets it.
             with closing(intruder.socket), suppress(ConnectionResetError):
                 assert isinstance(intruder.introduce(caller, guarded.names, secret), Welcome)
                 intruder.socket.sendall(encode_frame(message) + encode_frame(Ping(1)))
@@ -104,14 +104,14 @@ def test_no_nonsense_of_a_peer_stops_a_node(guarded: Cluster) -> None:
     assert not any("Traceback" in guarded.log_file(name).read_text() for name in guarded.names)
 
 
-def test_callers_write_no_lines_into_the_log(guarded: Cluster) -> None:
+def test_peers_cannot_forge_log_lines(guarded: Cluster) -> None:
     secret = (guarded.data_dir / "peer-secret").read_bytes().strip()
     intruder = Intruder(guarded, "leader")
     with closing(intruder.socket):
-        name = "stranger\n2026-01-01 00:00:00,000 INFO retinue: forged\x1b[2J"
+        name = "intruder\n2026-01-01 00:00:00,000 INFO retinue: forged\x1b[2J"
         assert isinstance(intruder.introduce(name, (), secret), Refusal)
     log = guarded.log_file("leader")
     wait_until(lambda: "forged" in log.read_text(), "the refusal in the log")
     (line,) = [line for line in log.read_text().splitlines() if "forged" in line]
-    assert "stranger" in line
+    assert "intruder" in line
     assert "\x1b" not in line

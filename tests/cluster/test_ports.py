@@ -1,4 +1,4 @@
-"""Free ports: no two processes get the same ones, though nobody listens there yet."""
+"""Port allocation: no two processes get the same ports, even before anything listens on them."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def with_derived(ports: list[int]) -> list[int]:
     return [port + offset for port in ports for offset in (-RESP_PORT_OFFSET, 0, PEER_PORT_OFFSET)]
 
 
-def test_processes_side_by_side_get_different_ports() -> None:
+def test_concurrent_processes_get_different_ports() -> None:
     finders = [
         subprocess.Popen(
             [sys.executable, "-c", FIND.format(BLOCK // 2)], text=True, stdin=subprocess.PIPE, stdout=subprocess.PIPE
@@ -42,7 +42,7 @@ def test_processes_side_by_side_get_different_ports() -> None:
     assert set(needed) <= set(range(FREE_FROM, FREE_UPTO))
 
 
-def test_a_port_comes_again_only_after_all_others() -> None:
+def test_a_port_is_reused_only_after_all_others() -> None:
     found: list[int] = []
     while (port := free_ports(1)[0]) not in found:
         found.append(port)
@@ -50,12 +50,12 @@ def test_a_port_comes_again_only_after_all_others() -> None:
     assert len(found) > BLOCK // 2
 
 
-def test_a_host_without_ports_is_named() -> None:
-    with pytest.raises(ClusterError, match=r"cannot be had on 203\.0\.113\.9"):
+def test_an_unusable_host_is_reported() -> None:
+    with pytest.raises(ClusterError, match=r"Cannot find 1 free ports on 203\.0\.113\.9"):
         free_ports(1, "203.0.113.9")
 
 
-def test_a_port_is_passed_over_where_one_that_follows_from_it_is_in_use() -> None:
+def test_a_port_is_skipped_if_a_derived_port_is_in_use() -> None:
     first, second = free_ports(2)
     taken = [
         socket.create_server(("127.0.0.1", port)) for port in (first + PEER_PORT_OFFSET, second - RESP_PORT_OFFSET)

@@ -1,4 +1,4 @@
-"""Processes that this program starts, and how it learns of their end."""
+"""Spawning processes and detecting their exit."""
 
 from __future__ import annotations
 
@@ -12,34 +12,34 @@ import psutil
 from retinue.cluster import processes
 from tests.waiting import wait_until
 
-# The first thread ends at once by the system call of that name, the second one ends the process when told to.
+# The first thread exits by the raw system call; the second exits the process once a trigger file exists.
 TWO_THREADS = """
 import ctypes, os, sys, threading, time
-def end_when_told():
+def exit_on_trigger():
     while not os.path.exists(sys.argv[1]):
         time.sleep(0.01)
     os._exit(3)
-threading.Thread(target=end_when_told).start()
+threading.Thread(target=exit_on_trigger).start()
 SYS_EXIT = {"x86_64": 60, "aarch64": 93}[os.uname().machine]
 ctypes.CDLL(None).syscall(SYS_EXIT, 0)
 """
 
 
-def test_a_process_lives_until_its_last_thread_has_ended_and_then_tells_how(tmp_path: Path) -> None:
-    told = tmp_path / "told"
-    process = processes.spawn([sys.executable, "-c", TWO_THREADS, str(told)], os.environ, tmp_path / "log")
+def test_a_process_is_alive_until_its_last_thread_exits(tmp_path: Path) -> None:
+    trigger = tmp_path / "trigger"
+    process = processes.spawn([sys.executable, "-c", TWO_THREADS, str(trigger)], os.environ, tmp_path / "log")
     wait_until(lambda: process.status() == psutil.STATUS_ZOMBIE, "the first thread has ended")
     assert processes.alive(process)
     same = processes.find(process.pid, processes.started_s(process))
     assert same is not None
     assert processes.alive(same)
-    told.touch()
+    trigger.touch()
     assert process.wait(20) == 3
     assert not processes.alive(process)
     assert not processes.alive(same)
 
 
-def test_log_and_end_of_a_process(tmp_path: Path) -> None:
+def test_log_and_exit_code_of_a_process(tmp_path: Path) -> None:
     process = processes.spawn(["/bin/sh", "-c", "echo secret; echo hello >&2; exit 3"], os.environ, tmp_path / "log")
     assert processes.wait([process], 20) == []
     assert (process.wait(0), (tmp_path / "log").read_text()) == (3, "hello\n")
@@ -49,14 +49,14 @@ def test_log_and_end_of_a_process(tmp_path: Path) -> None:
     assert stubborn.wait(20) == -signal.SIGKILL
 
 
-def test_a_pid_that_now_belongs_to_another_process_is_not_taken_for_ours() -> None:
+def test_a_reused_pid_is_not_mistaken_for_ours() -> None:
     own = psutil.Process()
     assert processes.find(own.pid, processes.started_s(own)) == own
     assert processes.find(own.pid, processes.started_s(own) - 1) is None
 
 
-def test_a_keeper_does_not_wait_for_a_parent_to_notice_the_end(tmp_path: Path) -> None:
-    """In a container the new parent of a process may never notice."""
+def test_a_keeper_does_not_wait_for_zombies(tmp_path: Path) -> None:
+    """In a container, an orphan may never be reaped."""
     folder = tmp_path / "data"
     folder.mkdir()
     keeper = processes.Keeper(folder)

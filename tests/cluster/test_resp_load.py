@@ -1,4 +1,4 @@
-"""Full load over the Redis protocol while nodes freeze or die: no acknowledged write is lost, no other comes back."""
+"""Full load over the Redis protocol while nodes pause or die: no acknowledged write is lost, no refused one appears."""
 
 from __future__ import annotations
 
@@ -29,19 +29,19 @@ from tests.waiting import wait_until
 CONNECTIONS = 32
 
 
-class RedisDoor:
-    """The Redis-protocol door of the leader, as the recording clients see it that share this connection.
+class RedisEndpoint:
+    """One connection to the leader's Redis server, shared by recording clients.
 
-    It tells no versions, and knows neither conditions nor request ids.
+    It returns no versions, and supports neither conditions nor request ids.
     """
 
     idempotent = False
 
     def __init__(self, port: int) -> None:
         self._port = port
-        self._dial()
+        self._connect()
 
-    def _dial(self) -> None:
+    def _connect(self) -> None:
         self.connection = asyncio.create_task(RedisConnection.dial("127.0.0.1", self._port))
 
     def now_ms(self) -> float:
@@ -61,9 +61,9 @@ class RedisDoor:
             code = str(error).split(" ", 1)[0]
             if code.isupper():
                 return Observation(Fate.UNKNOWN if code == QuorumTimeout.resp_code else Fate.FAILED)
-            # It is no error of the server's: the connection broke.
+            # Not an error reply: the connection broke.
             if self.connection is connection:
-                self._dial()
+                self._connect()
             return Observation(Fate.UNKNOWN)
         return Observation(Fate.OK)
 
@@ -72,21 +72,23 @@ class RedisDoor:
 
 
 class RespLoad(Load):
-    """Clients that write to the leader as fast as it takes it, `pipeline` on each connection."""
+    """Clients that write to the leader as fast as it accepts, with `pipeline` writes in flight per connection."""
 
     def __init__(self, cluster: Cluster, name: str, pipeline: int = 4) -> None:
         super().__init__(cluster, [], name)
         self._pipeline = pipeline
 
     async def drive(self) -> None:
-        doors = [RedisDoor(self.cluster.ports[0] - RESP_PORT_OFFSET) for _ in range(CONNECTIONS)]
+        endpoints = [RedisEndpoint(self.cluster.ports[0] - RESP_PORT_OFFSET) for _ in range(CONNECTIONS)]
         names = [f"{self.name}{number}" for number in range(CONNECTIONS * self._pipeline)]
-        clients = [RecordingClient(*each, self.history) for each in zip(names, itertools.cycle(doors), strict=False)]
+        clients = [
+            RecordingClient(*each, self.history) for each in zip(names, itertools.cycle(endpoints), strict=False)
+        ]
         # Some write a few keys in turn, the others each key once.
         keys = itertools.cycle([16, *[sys.maxsize] * 4])
         await asyncio.gather(*map(self._write, clients, keys))
-        for door in doors:
-            (await door.connection).close()
+        for endpoint in endpoints:
+            (await endpoint.connection).close()
 
     async def _write(self, client: RecordingClient, keys: int) -> None:
         for number in itertools.count():
@@ -98,7 +100,7 @@ class RespLoad(Load):
 
 
 def check(cluster: Cluster, load: RespLoad) -> None:
-    """What must hold in the end: all nodes are identical, and every acknowledged write is there."""
+    """Check that all nodes are identical and have every acknowledged write."""
     wait_for_agreement(cluster, 30)
     findings = asyncio.run(verify(Where(url=cluster.url("leader")), load.history, 30, 30))
     assert findings.sentences()[:5] == []
@@ -109,14 +111,14 @@ def check(cluster: Cluster, load: RespLoad) -> None:
 
 
 def test_a_follower_is_frozen_under_full_load_and_catches_up(shared: SharedCluster) -> None:
-    """The leader gives its link up, and keeps nothing for it in memory."""
+    """The leader drops the link, and buffers nothing for it."""
     cluster = shared.cluster
     with RespLoad(cluster, "frozen") as load:
         load.wait_for_writes(1000)
         leader = psutil.Process(cluster.pid("leader"))
         threads, memory = leader.num_threads(), leader.memory_info().rss
         cluster.pause("follower2")
-        wait_until(lambda: not follower(cluster, "follower2")["link"]["connected"], "the leader gives the link up")
+        wait_until(lambda: not follower(cluster, "follower2")["link"]["connected"], "the leader drops the link")
         load.wait_for_writes(1000)
         cluster.resume("follower2")
         wait_until(lambda: follower(cluster, "follower2")["state"] == "live", "follower2 is live again", 60)
@@ -128,7 +130,7 @@ def test_a_follower_is_frozen_under_full_load_and_catches_up(shared: SharedClust
 
 
 def kill_all_under_load(cluster: Cluster, times: int, pipeline: int) -> None:
-    """End all nodes with SIGKILL at the same time, and start them again."""
+    """Kill all nodes at once with SIGKILL, and restart them."""
     with RespLoad(cluster, "killed", pipeline) as load:
         for _ in range(times):
             load.wait_for_writes(1000)

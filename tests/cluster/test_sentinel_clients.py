@@ -21,7 +21,7 @@ CLIENTS = Path(__file__).parents[1] / "resp" / "clients"
 MORE = 50
 FAILOVERS = 10
 
-# It catches no error: the client itself must carry each write through a failover.
+# It catches no errors: the client itself must retry each write through a failover.
 OWN_CLIENT = """
 import itertools, sys, retinue
 client = retinue.Client(sys.argv[1], timeout_s=60)
@@ -34,25 +34,27 @@ for number in itertools.count(1):
 def follow(cluster: Cluster, folder: Path, failovers: int, *command: str, **environment: str) -> None:
     """Let a client write while a node is promoted, and then leaders are killed; no acknowledged write may be lost."""
     ports = [port - RESP_PORT_OFFSET for port in cluster.ports]
-    told = folder / "acknowledged"
+    ack_file = folder / "acknowledged"
 
     def acknowledged() -> list[int]:
-        return [int(line) for line in told.read_text(encoding="ascii").splitlines(keepends=True) if line[-1] == "\n"]
+        return [
+            int(line) for line in ack_file.read_text(encoding="ascii").splitlines(keepends=True) if line[-1] == "\n"
+        ]
 
-    def goes_on() -> None:
+    def wait_for_progress() -> None:
         enough = len(acknowledged()) + MORE
-        wait_until(lambda: len(acknowledged()) >= enough, "the client writes on")
+        wait_until(lambda: len(acknowledged()) >= enough, "the client keeps writing")
 
-    with told.open("w") as output:
+    with ack_file.open("w") as output:
         client = subprocess.Popen([*command, *map(str, ports)], stdout=output, env=os.environ | environment)
     try:
-        goes_on()
+        wait_for_progress()
         cluster.request("follower1", "POST", "/promote", {}, timeout_s=20).checked()
-        goes_on()
+        wait_for_progress()
         for _ in range(failovers):
             killed = led(cluster)
             cluster.kill(killed)
-            goes_on()
+            wait_for_progress()
             cluster.start([killed])
     finally:
         client.kill()

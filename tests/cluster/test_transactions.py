@@ -30,7 +30,7 @@ def now_ms():
 
 
 class Request(NamedTuple):
-    """Commands that are one operation. `judge` makes its reads and writes of the last reply."""
+    """Commands that form one operation. `judge` derives its reads and writes from the last reply."""
 
     commands: list
     wanted: dict
@@ -137,9 +137,9 @@ class Workload:
         found = self.cluster.request("leader", "GET", f"/kv/{key}?read=strong", timeout_s=30)
         if found.status != 404:
             found.checked()
-        reads = {key: found.told.get("value")}
+        reads = {key: found.json_object.get("value")}
         self.history.append(Transaction("http", invoked_ms, now_ms(), reads))
-        headers = {"If-None-Match": "*"} if found.status == 404 else {"If-Match": f'"{found.told["version"]}"'}
+        headers = {"If-None-Match": "*"} if found.status == 404 else {"If-Match": f'"{found.json_object["version"]}"'}
         invoked_ms, outcome = now_ms(), 504
         try:
             outcome = call(self.cluster.url("leader"), "PUT", f"/kv/{key}", {"value": value}, headers).status
@@ -160,7 +160,7 @@ class Workload:
         wait_until(lambda: acknowledged() >= wanted, f"{count} more writes", 100)
 
     def watched(self, since):
-        """All that a watch of a follower shows."""
+        """The events of a watch on a follower."""
         events = []
         with Client(self.cluster.url("leader")) as leader, Client(self.cluster.url("follower3")) as follower:
             leader.put(f"{self.prefix}end", "")

@@ -1,4 +1,4 @@
-"""`retinue start` with settings as people type them, and with the state file of the first release."""
+"""`retinue start` with units and quotes in settings, and with the state file of the first release."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def test_start_takes_units_and_quotes_and_warns_of_a_lowered_limit(tmp_path: Pat
         assert cli.main(["start", "leader", "--max-delay-ms", "1000", "--value-limit-bytes", "2048k"]) == 0
         assert cli.main(["config", "min_delay_ms=0.5s"]) == 0
         cluster = Cluster.load(tmp_path)
-        config = cluster.request("leader", "GET", "/config").told
+        config = cluster.request("leader", "GET", "/config").json_object
         expected = {"min_delay_ms": 500, "max_delay_ms": 1000, "value_limit_bytes": 2 << 20, "batch_limit": 1024}
         assert {name: config[name] for name in expected} == expected
         assert "1024 is used instead" in cluster.log_file("leader").read_text()

@@ -1,4 +1,4 @@
-"""`retinue up` with and without a terminal: what it shows, and that nothing stays behind."""
+"""`retinue up` with and without a terminal: its output, and that it leaves no process behind."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ TIMEOUT_S = 60.0
 
 
 def command(directory: Path, *more: str) -> list[str]:
-    shape = ["--follower-count", "1", "--port", str(ports_in_a_row(2)), "--data-dir", str(directory)]
-    return [sys.executable, "-m", "retinue", "up", *shape, *more]
+    options = ["--follower-count", "1", "--port", str(ports_in_a_row(2)), "--data-dir", str(directory)]
+    return [sys.executable, "-m", "retinue", "up", *options, *more]
 
 
 def processes(directory: Path) -> list[int]:
@@ -33,22 +33,22 @@ def processes(directory: Path) -> list[int]:
 
 
 def test_without_a_terminal_each_change_is_a_line(tmp_path: Path) -> None:
-    """Started as `nohup retinue up &` in a script does it: what the shell ignores is inherited."""
+    """Started like `nohup retinue up &` in a script: the shell's ignored signals are inherited."""
     ignoring = ["bash", "-c", "trap '' INT TERM HUP; exec \"$@\"", "bash"]
     with subprocess.Popen([*ignoring, *command(tmp_path, "--json")], stdout=subprocess.PIPE, text=True) as up:
         assert up.stdout is not None
         states: dict[str, str] = {}
         while list(states.values()) != ["healthy", "healthy"]:
-            sight = json.loads(up.stdout.readline())
-            states[sight["name"]] = sight["state"]
+            event = json.loads(up.stdout.readline())
+            states[event["name"]] = event["state"]
         up.send_signal(signal.SIGHUP)
         (leader, _) = pids = processes(tmp_path)
         os.kill(leader, signal.SIGKILL)
-        sights = map(json.loads, up.stdout)
-        assert any(sight["name"] == "leader" and sight["state"].startswith("stopped") for sight in sights)
+        events = map(json.loads, up.stdout)
+        assert any(event["name"] == "leader" and event["state"].startswith("stopped") for event in events)
         misspelt = os.environ | {"RETINUE_WRITE_QUORM": "1"}
         second = subprocess.run(command(tmp_path), env=misspelt, text=True, capture_output=True, check=False)
-        assert (second.returncode, "runs in" in second.stderr) == (1, True)
+        assert (second.returncode, "already running in" in second.stderr) == (1, True)
         assert second.stderr.count("did you mean RETINUE_WRITE_QUORUM?") == 1
         up.send_signal(signal.SIGTERM)
         up.communicate(timeout=TIMEOUT_S)
@@ -66,7 +66,7 @@ def test_on_a_terminal_there_is_a_table_and_keys(tmp_path: Path) -> None:
     os.kill(processes(tmp_path)[1], signal.SIGKILL)
     screen.wait_for(r"follower1 +follower +stopped")
     os.write(controller, b"1")
-    screen.wait_for(r"follower1 was started again")
+    screen.wait_for(r"follower1 was restarted")
     screen.wait_for(r"follower1 .* healthy")
     pids = processes(tmp_path)
     assert len(pids) == 2
@@ -78,7 +78,7 @@ def test_on_a_terminal_there_is_a_table_and_keys(tmp_path: Path) -> None:
 
 
 class Screen:
-    """Reads a terminal, without its control sequences, until it shows something."""
+    """Reads a terminal, stripping control sequences, until a pattern appears."""
 
     def __init__(self, descriptor: int) -> None:
         self.descriptor = descriptor
@@ -89,7 +89,7 @@ class Screen:
         self.text = re.split(pattern, self.text, maxsplit=1)[1]
 
     def read(self) -> str:
-        """All that was shown since the last text that was waited for."""
+        """The output since the last pattern that was waited for."""
         if select.select([self.descriptor], [], [], 0)[0]:
             shown = os.read(self.descriptor, 65536).decode(errors="replace")
             print(shown, end="")

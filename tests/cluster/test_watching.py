@@ -1,4 +1,4 @@
-"""Watchers of real nodes under load see exactly what was committed, whatever becomes of the nodes that they watch."""
+"""Watchers of real nodes under load receive exactly the committed writes, even if the watched nodes fail."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ from tests.cluster.verification import put, status, stop_cleanly, wait_for_agree
 from tests.cluster.workload import Load
 from tests.waiting import in_loop
 
-Observation = list[tuple[int, str, Any]]
+Changes = list[tuple[int, str, Any]]
 """Versions, keys and values, in order; the value of a deleted key is `None`."""
 
 
-def committed(cluster: Cluster, name: str, since: int) -> Observation:
-    """What the log of a stopped node says."""
+def committed(cluster: Cluster, name: str, since: int) -> Changes:
+    """The writes after `since` in the log of a stopped node."""
     store = Store(cluster.node_dir(name), synchronous="OFF")
     try:
         image = store.load()
@@ -42,12 +42,12 @@ def committed(cluster: Cluster, name: str, since: int) -> Observation:
     ]
 
 
-async def watch(cluster: Cluster, first: str, since: int, told: Observation) -> None:
-    """Watch this node as long as it is there, then others, until the key `end` is written."""
+async def watch(cluster: Cluster, first: str, since: int, received: Changes) -> None:
+    """Watch `first`, failing over to the others, until the key `end` is written."""
     named = sorted(cluster.names, key=lambda name: name != first)
     async with AsyncClient(",".join(map(cluster.url, named)), timeout_s=30) as client:
         async for change in client.watch(since=since):
-            told.append((change.version, change.key, change.value))
+            received.append((change.version, change.key, change.value))
             if change.key == "end":
                 return
 
@@ -56,9 +56,9 @@ async def watch(cluster: Cluster, first: str, since: int, told: Observation) -> 
 async def test_watchers_see_exactly_the_committed_writes(start_cluster: StartCluster) -> None:
     cluster = start_cluster(followers=3, write_quorum=2)
     since = status(cluster, "leader")["trusted"]
-    told: dict[str, Observation] = {name: [] for name in cluster.names}
+    received: dict[str, Changes] = {name: [] for name in cluster.names}
     async with asyncio.TaskGroup() as group:
-        for name, seen in told.items():
+        for name, seen in received.items():
             group.create_task(watch(cluster, name, since, seen))
         await asyncio.to_thread(write_while_nodes_die, cluster)
     wait_for_agreement(cluster)
@@ -66,24 +66,24 @@ async def test_watchers_see_exactly_the_committed_writes(start_cluster: StartClu
     expected = committed(cluster, "leader", since)
     assert len(expected) > 800
     assert len({version for version, _, _ in expected}) < len(expected) - 100, "several keys share a version"
-    for name, seen in told.items():
+    for name, seen in received.items():
         assert seen == expected, f"the watcher that began at {name}"
 
 
-async def write_at_once(cluster: Cluster) -> None:
-    """Plain writes that come together have one version, and so have the keys of a batch."""
+async def write_concurrently(cluster: Cluster) -> None:
+    """Concurrent unconditional puts are batched into one version, as are the keys of a batch."""
     leader = Pools().at(cluster.url("leader"))
     async with asyncio.TaskGroup() as group:
         for number in range(300):
-            group.create_task(leader.ask("PUT", f"/kv/plain{number % 50}", {"value": str(number)}))
-    writes = [{"key": "plain0", "delete": True}, {"key": "batch", "value": "x"}]
-    (await leader.ask("POST", "/batch", {"writes": writes})).checked()
+            group.create_task(leader.request("PUT", f"/kv/single{number % 50}", {"value": str(number)}))
+    writes = [{"key": "single0", "delete": True}, {"key": "batch", "value": "x"}]
+    (await leader.request("POST", "/batch", {"writes": writes})).checked()
     leader.close()
 
 
 def write_while_nodes_die(cluster: Cluster) -> None:
     history: list[Operation] = []
-    asyncio.run(write_at_once(cluster))
+    asyncio.run(write_concurrently(cluster))
     with Load(cluster, history, "load") as load:
         load.wait_for_writes(200)
         cluster.kill("follower1")
@@ -97,7 +97,7 @@ def write_while_nodes_die(cluster: Cluster) -> None:
         client.put("end", "")
 
 
-def test_a_node_that_is_watched_stops_at_once(start_cluster: StartCluster) -> None:
+def test_a_watched_node_stops_promptly(start_cluster: StartCluster) -> None:
     cluster = start_cluster(followers=1, write_quorum=1)
     version = put(cluster, "color", "blue")["version"]
     command = [sys.executable, "-m", "retinue", "watch", "col", "--url", cluster.url("follower1")]
@@ -113,9 +113,9 @@ def test_a_node_that_is_watched_stops_at_once(start_cluster: StartCluster) -> No
         cluster.request("leader", "DELETE", "/kv/color").checked()
         assert changes.stdout.readline() == f"{version + 1}\tdelete\tcolor\t\n"
         assert json.loads(everything.stdout.readline())["event"] == "delete"
-        begun_s = time.monotonic()
+        started_s = time.monotonic()
         stop_cleanly(cluster)
-        assert time.monotonic() - begun_s < 3
+        assert time.monotonic() - started_s < 3
         for process in (changes, everything):
             process.send_signal(signal.SIGINT)
             assert process.communicate(timeout=20) == ("", "retinue: Interrupted.\n")

@@ -1,4 +1,4 @@
-"""Ask the nodes of a cluster, and check what must hold after every fault: all nodes agree, and no client was misled."""
+"""Query a cluster's nodes, and check the invariants after faults: convergence and a linearizable history."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ from tests.waiting import wait_until
 
 
 def status(cluster: Cluster, name: str) -> dict[str, Any]:
-    """What a node says of itself and the cluster."""
-    return cluster.request(name, "GET", "/status").checked().told
+    """`GET /status` of a node."""
+    return cluster.request(name, "GET", "/status").checked().json_object
 
 
 def follower(cluster: Cluster, name: str, leader: str = "leader") -> dict[str, Any]:
-    """What the leader says of a follower."""
+    """The leader's status of a follower."""
     return next(each for each in status(cluster, leader)["followers"] if each["name"] == name)
 
 
 def put(cluster: Cluster, key: str, value: object, node: str = "leader") -> dict[str, Any]:
-    """Write a value; the receipt."""
-    receipt = cluster.request(node, "PUT", f"/kv/{key}", {"value": value}, timeout_s=10).checked().told
+    """Write a value, and return the receipt."""
+    receipt = cluster.request(node, "PUT", f"/kv/{key}", {"value": value}, timeout_s=10).checked().json_object
     assert receipt["outcome"] == "committed"
     return receipt
 
@@ -38,22 +38,22 @@ def dump(cluster: Cluster, name: str) -> bytes:
 
 
 def position(cluster: Cluster, name: str) -> tuple[object, ...] | None:
-    """How far a node is: last version, trusted version, checksum chain; `None` while it has anything undecided."""
+    """A node's last version and checksum chain; `None` if it is unreachable or has undecided entries."""
     try:
-        told = status(cluster, name)
+        body = status(cluster, name)
     except RetinueError:
         return None
-    return (told["last_version"], told["chain"]) if told["last_version"] == told["trusted"] else None
+    return (body["last_version"], body["chain"]) if body["last_version"] == body["trusted"] else None
 
 
 def agree(cluster: Cluster, names: Sequence[str] | None = None) -> bool:
-    """Whether these nodes hold the same, with nothing undecided."""
+    """Whether these nodes have the same log, with nothing undecided."""
     positions = {position(cluster, name) for name in names or cluster.names}
     return len(positions) == 1 and None not in positions
 
 
 def wait_for_agreement(cluster: Cluster, timeout_s: float = 20, names: Sequence[str] | None = None) -> float:
-    """Wait until these nodes hold the same to the byte; the seconds that it took."""
+    """Wait until these nodes have identical dumps, and return the seconds taken."""
     names = names or cluster.names
     took_s = wait_until(lambda: agree(cluster, names), f"{', '.join(names)} agree", timeout_s)
     assert len({dump(cluster, name) for name in names}) == 1
@@ -75,29 +75,29 @@ def versions_held(cluster: Cluster, name: str) -> tuple[int, dict[str, list[int]
 
 
 def stop_cleanly(cluster: Cluster) -> None:
-    """Stop all nodes with SIGTERM: each must end by itself, with exit code 0."""
+    """Stop all nodes with SIGTERM; each must exit with code 0."""
     processes = {name: cluster.process(name) for name in cluster.names if cluster.running(name)}
-    begun_s = time.monotonic()
+    started_s = time.monotonic()
     cluster.stop()
     codes = {name: process.wait(0) for name, process in processes.items()}
-    assert codes == dict.fromkeys(processes, 0), f"after {time.monotonic() - begun_s:.1f} s: {codes}"
+    assert codes == dict.fromkeys(processes, 0), f"after {time.monotonic() - started_s:.1f} s: {codes}"
 
 
 def verify(cluster: Cluster, history: Sequence[Operation]) -> None:
-    """Everything that must hold once all nodes run again; stops the cluster.
+    """Check all invariants once all nodes are running again, and stop the cluster.
 
-    All nodes equal with nothing pending, every acknowledged write exactly once in every log, refused ones in none,
-    unknown ones the same everywhere, no version twice, the history linearizable.
+    All nodes are equal with nothing pending. Every log has each acknowledged write exactly once and no refused one, and
+    the logs agree on the unknown ones. No version is used twice, and the history is linearizable.
     """
     wait_for_agreement(cluster, 60)
     for name in cluster.names:
         assert "commits are missing" not in cluster.log_file(name).read_text(), f"{name} took a crash for damage"
-    told = {name: status(cluster, name) for name in cluster.names}
+    statuses = {name: status(cluster, name) for name in cluster.names}
     stop_cleanly(cluster)
     nodes = []
-    for name, seen in told.items():
-        pending = seen["last_version"] - seen["trusted"]
-        nodes.append(FinalNode(name, seen["trusted"], pending, str(seen["chain"]), *versions_held(cluster, name)))
+    for name, body in statuses.items():
+        pending = body["last_version"] - body["trusted"]
+        nodes.append(FinalNode(name, body["trusted"], pending, str(body["chain"]), *versions_held(cluster, name)))
     verdict = check_history(history, STRONG_ONLY)
     assert [str(violation) for violation in (*check_final(nodes, history), *verdict.violations)][:5] == []
     assert verdict.undecided == 0
@@ -106,7 +106,7 @@ def verify(cluster: Cluster, history: Sequence[Operation]) -> None:
 
 
 def led(cluster: Cluster) -> str:
-    """Wait until all nodes that run follow one leader; its name."""
+    """Wait until all running nodes follow one leader, and return its name."""
     leaders: set[str | None] = set()
 
     def agreed() -> bool:

@@ -1,4 +1,4 @@
-"""Clients that write down what they asked and what they were told, and a load of them that runs beside a test."""
+"""Recording clients of real nodes, and a background load of them."""
 
 from __future__ import annotations
 
@@ -19,21 +19,21 @@ from retinue.cluster.local import Cluster
 from retinue.errors import NOT_WRITTEN, UNKNOWN, ConditionFailed, KeyNotFound, RetinueError
 from tests.waiting import wait_until
 
-NO_ANSWER = (403, 503, 504)
-"""How a node may refuse a read."""
+REFUSED_STATUSES = (403, 503, 504)
+"""The statuses with which a node may refuse a read."""
 
 
 def fate_of(error: RetinueError) -> Fate:
-    """What became of an operation that failed: no error may leave it open whether a write is there."""
+    """The outcome of a failed operation. Every error must state one."""
     assert error.outcome in (NOT_WRITTEN, UNKNOWN), repr(error)
     assert error.outcome == UNKNOWN or not error.fields.get("version"), f"a refusal with a version: {error.fields}"
     return Fate.UNKNOWN if error.outcome == UNKNOWN else Fate.FAILED
 
 
 class Nodes:
-    """Real nodes as a recording client sees them. An `AsyncClient` finds the leader; session reads go to any node.
+    """Real nodes behind a recording client. An `AsyncClient` finds the leader; session reads go to any node.
 
-    The client knows the nodes `named`. For `retry_s` seconds it repeats what was not definite.
+    The client knows the nodes `named`, and retries for `retry_s` seconds.
     """
 
     idempotent = True
@@ -41,22 +41,22 @@ class Nodes:
     def __init__(self, cluster: Cluster, named: Sequence[str], retry_s: float) -> None:
         addresses = ",".join(cluster.url(name) for name in named)
         self._client = AsyncClient(addresses, retry=retry_s > 0, timeout_s=retry_s or 4.0)
-        self._servers = Pools()
+        self._pools = Pools()
         self._cluster = cluster
 
     def now_ms(self) -> float:
         return time.monotonic() * 1000
 
     def leading(self) -> str:
-        """The client knows it."""
+        """Not needed: the client finds the leader."""
         return ""
 
-    async def ask(self, node: str, method: str, path: str, body: object = None) -> Response:
-        return await self._servers.at(self._cluster.url(node)).ask(method, path, body)
+    async def request(self, node: str, method: str, path: str, body: object = None) -> Response:
+        return await self._pools.at(self._cluster.url(node)).request(method, path, body)
 
     async def close(self) -> None:
         await self._client.close()
-        self._servers.close()
+        self._pools.close()
 
     async def write(
         self, key: str, value: str | None, *, expected: int | None, timeout_ms: float, request_id: str
@@ -86,15 +86,18 @@ class Nodes:
         return Observation(Fate.OK) if found is None else Observation(Fate.OK, found.version, found.value)
 
     async def _read_at(self, node: str, key: str, session: str) -> Observation:
-        """What this node shows to a client with this session."""
+        """Read from this node with this session token."""
         try:
-            reply = await self.ask(node, "GET", f"/kv/{quoted(key)}?timeout_ms=4000&min_version={session}")
+            response = await self.request(node, "GET", f"/kv/{quoted(key)}?timeout_ms=4000&min_version={session}")
         except (NotSent, ResponseLost):
             return Observation(Fate.FAILED)
-        assert reply.status in (200, 404, *NO_ANSWER), reply.body
-        fate = Fate.FAILED if reply.status in NO_ANSWER else Fate.OK
+        assert response.status in (200, 404, *REFUSED_STATUSES), response.body
+        fate = Fate.FAILED if response.status in REFUSED_STATUSES else Fate.OK
         return Observation(
-            fate, reply.told.get("version", 0), reply.told.get("value"), reply.headers.get("retinue-session", "")
+            fate,
+            response.json_object.get("version", 0),
+            response.json_object.get("value"),
+            response.headers.get("retinue-session", ""),
         )
 
 
@@ -107,9 +110,9 @@ class NodesClient(RecordingClient):
         self._nodes = Nodes(cluster, named, retry_s)
         super().__init__(name, self._nodes, history)
 
-    async def ask(self, node: str, method: str, path: str, body: object = None) -> Response:
+    async def request(self, node: str, method: str, path: str, body: object = None) -> Response:
         """Any other request; not recorded."""
-        return await self._nodes.ask(node, method, path, body)
+        return await self._nodes.request(node, method, path, body)
 
     async def close(self) -> None:
         """Close the connections."""
@@ -117,10 +120,10 @@ class NodesClient(RecordingClient):
 
 
 class Load:
-    """Clients that read and write a few keys until the end of the `with` block, in a thread of their own.
+    """Clients that read and write a few keys in a background thread, until the `with` block ends.
 
-    They find the leader themselves. Every second one repeats for long what was not definite. `history` has what they
-    saw. The names of clients and keys begin with `name`.
+    They find the leader themselves, and every second one retries for a long time. They record into `history`. Client
+    and key names start with `name`.
     """
 
     def __init__(self, cluster: Cluster, history: list[Operation], name: str, clients: int = 8) -> None:
@@ -151,12 +154,12 @@ class Load:
     def wait_for_writes(self, count: int) -> None:
         """Wait until `count` more writes have been acknowledged."""
         wanted = self.acknowledged() + count
-        wait_until(lambda: self._error is not None or self.acknowledged() >= wanted, f"{count} writes go on")
+        wait_until(lambda: self._error is not None or self.acknowledged() >= wanted, f"{count} more writes")
 
     def _run(self) -> None:
         try:
             asyncio.run(self.drive())
-        except BaseException as error:  # it is raised again where the load is waited for
+        except BaseException as error:  # re-raised in __exit__
             self._error = error
 
     async def drive(self) -> None:

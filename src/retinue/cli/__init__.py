@@ -1,7 +1,7 @@
-"""The `retinue` command. Each verb is a function from parsed arguments to an exit code, in the module of its group.
+"""The `retinue` command. Each subcommand is a function from parsed arguments to an exit code.
 
-What goes wrong is told in one sentence on standard error, with `--json` also as JSON on standard output; the exit code
-says what kind of failure it was (see `retinue.errors`). A traceback never reaches a user.
+An error is one line on standard error, and with `--json` also JSON on standard output. The exit code identifies its
+kind (see `retinue.errors`). Users never see a traceback.
 """
 
 from __future__ import annotations
@@ -22,19 +22,19 @@ from retinue.redaction import RedactingParser
 EXIT_INTERRUPTED = 130
 SHELLS = ("bash", "zsh", "fish")
 
-_OUTPUT_TAKES_NO_MORE = (errno.EPIPE, errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+_OUTPUT_ERRNOS = (errno.EPIPE, errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 LABORATORY = {
-    "simulate": ("retinue.simulator.command", "run whole clusters on virtual time and check every promise"),
+    "simulate": ("retinue.simulator.command", "run whole clusters on virtual time and check every guarantee"),
     "verify": ("retinue.lab.verify", "compare every node of a running cluster with its leader"),
     "lab": ("retinue.lab.command", "experiments: what a write quorum costs, and what it saves"),
     "bench": ("retinue.cli.bench", "measure latency and throughput of a cluster; see also `lab throughput`"),
 }
-"""The verbs of the laboratory: their modules have `add_arguments(parser)` and `run(parsed) -> int`."""
+"""The laboratory's subcommands. Their modules define `add_arguments(parser)` and `run(parsed) -> int`."""
 
 
 def build_parser(laboratory: Collection[str] = ()) -> argparse.ArgumentParser:
-    """All verbs; those of the laboratory with their options only if they are in `laboratory`: loading takes time."""
+    """Build the parser. Laboratory subcommands are slow to import, so only those in `laboratory` get their options."""
     parser = RedactingParser(
         prog="retinue",
         description="A replicated key-value store with a write quorum you choose.",
@@ -43,20 +43,20 @@ def build_parser(laboratory: Collection[str] = ()) -> argparse.ArgumentParser:
     )
     parser.add_argument("--version", action="version", version=f"retinue {__version__}")
     parser.add_argument("--completion", choices=SHELLS, help="print the completion script of a shell")
-    verbs = parser.add_subparsers(title="verbs", metavar="VERB", dest="verb")
+    subcommands = parser.add_subparsers(title="subcommands", metavar="SUBCOMMAND", dest="subcommand")
     for group in (local, up, dashboard, keys, info):
-        group.register(verbs)
-    for verb, (module_name, help_text) in LABORATORY.items():
-        laboratory_verb = verbs.add_parser(verb, help=help_text, description=help_text)
-        if verb in laboratory:
+        group.register(subcommands)
+    for subcommand, (module_name, help_text) in LABORATORY.items():
+        subparser = subcommands.add_parser(subcommand, help=help_text, description=help_text)
+        if subcommand in laboratory:
             module = importlib.import_module(module_name)
-            module.add_arguments(laboratory_verb)
-            laboratory_verb.set_defaults(run=module.run)
+            module.add_arguments(subparser)
+            subparser.set_defaults(run=module.run)
     return parser
 
 
 def _completion(shell: str) -> str:
-    """The script that lets a shell complete every verb and option."""
+    """Generate the shell completion script for all subcommands and options."""
     import shtab
 
     parser = build_parser(laboratory=LABORATORY)
@@ -69,51 +69,51 @@ def _complete_files(parser: argparse.ArgumentParser) -> None:
 
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction):
-            for verb in action.choices.values():
-                _complete_files(verb)
+            for subcommand in action.choices.values():
+                _complete_files(subcommand)
         elif action.metavar in ("FILE", "PATH", "DIR"):
             action.complete = shtab.FILE  # type: ignore[attr-defined]
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the command and return its exit code. Wrong usage ends the program with `SystemExit`, as argparse does it."""
+    """Run the command and return its exit code. A usage error raises `SystemExit`, as in argparse."""
     heed_signals()
     output.prepare()
-    words = list(sys.argv[1:] if arguments is None else arguments)
+    argv = list(sys.argv[1:] if arguments is None else arguments)
     try:
-        code = _run(words)
+        code = _run(argv)
         sys.stdout.flush()
     except BrokenPipeError:
-        output.give_up()
+        output.discard_stdout()
         return EXIT_FAILED
     except OSError as error:
-        output.give_up()
-        output.complain(f"The output cannot be written ({error.strerror}). What the command does was done.")
+        output.discard_stdout()
+        output.warn(f"The output cannot be written ({error.strerror}). The command itself was executed.")
         return EXIT_FAILED
     return code
 
 
-def _run(words: list[str]) -> int:
+def _run(argv: list[str]) -> int:
     parsed = argparse.Namespace()
     try:
-        parser = build_parser(laboratory=words)
-        parsed = parser.parse_args(words)
+        parser = build_parser(laboratory=argv)
+        parsed = parser.parse_args(argv)
         if parsed.completion:
             print(_completion(parsed.completion))
             return EXIT_DONE
-        if parsed.verb is None:
+        if parsed.subcommand is None:
             parser.print_help()
             return EXIT_DONE
         return int(parsed.run(parsed))
     except RetinueError as error:
-        output.tell_error(error, as_json=bool(getattr(parsed, "json", False)))
+        output.print_error(error, as_json=bool(getattr(parsed, "json", False)))
         return error.exit_code
     except KeyboardInterrupt:
-        output.complain("Interrupted.")
+        output.warn("Interrupted.")
         return EXIT_INTERRUPTED
     except Exception as error:
-        if isinstance(error, OSError) and error.errno in _OUTPUT_TAKES_NO_MORE:
+        if isinstance(error, OSError) and error.errno in _OUTPUT_ERRNOS:
             raise
-        place = traceback.extract_tb(error.__traceback__)[-1]
-        output.complain(f"This is a bug in {place.filename}, line {place.lineno}: {error!r}. Please report it.")
+        frame = traceback.extract_tb(error.__traceback__)[-1]
+        output.warn(f"This is a bug in {frame.filename}, line {frame.lineno}: {error!r}. Please report it.")
         return EXIT_FAILED

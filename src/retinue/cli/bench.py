@@ -1,6 +1,6 @@
-"""`retinue bench`: the closed loop of `retinue lab throughput`, with the options and the output of the first release.
+"""`retinue bench`: the closed-loop benchmark of `retinue lab throughput`, with the first release's options and output.
 
-The laboratory is imported when the verb runs, because its packages are optional.
+The laboratory is imported when the subcommand runs, because its dependencies are optional.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from retinue.lab.experiments.throughput import Case, LoadSample
 
 Point = dict[str, Any]
-"""One measured case, as `bench.json` has it."""
+"""One measured case, as stored in `bench.json`."""
 
 RESULTS = "bench.json"
 WARM_UP_S = 1.0
@@ -36,7 +36,7 @@ _CASE = ("storage", "value_bytes", "door", "operation", "quorum", "pipeline")
 _QUANTILES = ("p50_ms", "p95_ms", "p99_ms")
 _UP_TO_1000 = Annotated[int, Meta(ge=1, le=1000)]
 
-# The options that take several values: type of one, default, help.
+# Options that take a list: item type, default, help.
 _LISTS: dict[str, tuple[Any, tuple[object, ...], str]] = {
     "clients": (_UP_TO_1000, (1, 4, 16, 64, 128, 256), "concurrent clients, 1 to 1000"),
     "quorum": (Annotated[int, Meta(ge=0)], (DEFAULT_WRITE_QUORUM,), "write quorums, 0 to the number of followers"),
@@ -50,9 +50,10 @@ _LISTS: dict[str, tuple[Any, tuple[object, ...], str]] = {
 
 @dataclass(frozen=True)
 class _Grid:
-    """What to measure: all combinations of `values`, which has the values of each option in `_LISTS`."""
+    """The benchmark cases: all combinations of `values`."""
 
     values: dict[str, tuple[Any, ...]]
+    """The values of each option in `_LISTS`."""
     duration_s: float
     followers: int
     url: str | None
@@ -76,16 +77,16 @@ class _Grid:
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """The options of `retinue bench`."""
+    """Add the options of `retinue bench`."""
     parser.add_argument("--quick", action="store_true", help="writes over HTTP by 1 and by 64 clients; no files")
-    several = parser.add_argument_group("what to measure: one value or several, such as 1,16,64 or 0..5")
-    for name, (_, default, meaning) in _LISTS.items():
-        several.add_argument(_flag(name), metavar="LIST", help=f"{meaning} (default {','.join(map(str, default))})")
+    lists = parser.add_argument_group("what to measure: one value or several, such as 1,16,64 or 0..5")
+    for name, (_, default, help_text) in _LISTS.items():
+        lists.add_argument(_flag(name), metavar="LIST", help=f"{help_text} (default {','.join(map(str, default))})")
     parser.add_argument("--memory", action="store_true", help="the same as --storage memory")
     parser.add_argument("--duration", metavar="S", help="seconds for each case (default 5; with --quick 3)")
     parser.add_argument("--followers", metavar="N", help="followers of the local cluster, 0 to 16 (default 5)")
     parser.add_argument("--url", help="the leader of a running cluster, instead of starting one here")
-    parser.add_argument("--out", type=Path, metavar="DIR", help="where to write JSON and pictures (default results)")
+    parser.add_argument("--out", type=Path, metavar="DIR", help="where to write JSON and plots (default results)")
     parser.add_argument("--json", action="store_true", help="print the results as JSON")
 
 
@@ -119,36 +120,36 @@ def _grid(arguments: argparse.Namespace) -> _Grid:
     values |= {"storage": ("memory",)} if arguments.memory else {}
     for name, (kind, _, _) in _LISTS.items():
         if (text := getattr(arguments, name)) is not None:
-            given = parse(_flag(name), text, Annotated[tuple[kind, ...], Meta(min_length=1)])  # type: ignore[valid-type]
-            values[name] = tuple(sorted(set(given), reverse=name == "operation"))
+            items = parse(_flag(name), text, Annotated[tuple[kind, ...], Meta(min_length=1)])  # type: ignore[valid-type]
+            values[name] = tuple(sorted(set(items), reverse=name == "operation"))
     duration = arguments.duration or ("3" if arguments.quick else "5")
     duration_s = parse("--duration", duration, Annotated[float, Meta(ge=0.1, le=3600)])
     grid = _Grid(values, duration_s, followers, arguments.url)
-    _refuse_contradictions(arguments, grid)
+    _check_conflicts(arguments, grid)
     return grid
 
 
-def _refuse_contradictions(arguments: argparse.Namespace, grid: _Grid) -> None:
+def _check_conflicts(arguments: argparse.Namespace, grid: _Grid) -> None:
     values = grid.values
     if max(values["quorum"]) > grid.followers:
         raise SettingsError(f"--quorum={arguments.quorum} is above the number of followers ({grid.followers}).")
     if max(values["pipeline"]) > 1 and "resp" not in values["door"]:
         raise SettingsError(f"--pipeline={arguments.pipeline} is for the Redis protocol: add --door resp.")
     if arguments.memory and values["storage"] != ("memory",):
-        raise SettingsError(f"--memory and --storage={arguments.storage} contradict each other: leave one out.")
+        raise SettingsError(f"--memory and --storage={arguments.storage} conflict: omit one.")
     for name in ("quorum", "followers", "storage", "memory"):
         if grid.url is not None and getattr(arguments, name):
-            raise SettingsError(f"--{name} describes a cluster that is started here: leave it out, or leave out --url.")
+            raise SettingsError(f"--{name} applies only to a cluster that bench starts: omit it, or omit --url.")
     for name in ("door", "operation", "pipeline", "out") if arguments.quick else ():
         if getattr(arguments, name) is not None:
-            raise SettingsError(f"--quick writes over HTTP and makes no files: leave out --{name}, or --quick.")
+            raise SettingsError(f"--quick measures HTTP writes and saves no files: omit --{name}, or --quick.")
     for name in ("value_bytes", "quorum", "storage") if arguments.quick else ():
         if len(values[name]) > 1:
-            raise SettingsError(f"--quick takes one value for {_flag(name)}: leave the others out, or --quick.")
+            raise SettingsError(f"--quick takes one value for {_flag(name)}: omit the others, or --quick.")
 
 
 def _with_running_cluster(grid: _Grid) -> _Grid:
-    """The grid with what the cluster at `--url` decides itself: write quorum, storage, number of followers."""
+    """Fill in the write quorum, storage and number of followers of the cluster at `--url`."""
     from retinue.lab.urls import http_url, refusal
 
     if grid.url is None:
@@ -158,15 +159,15 @@ def _with_running_cluster(grid: _Grid) -> _Grid:
     except ValueError as error:
         raise refusal("--url", grid.url, f"{error}.") from None
     try:
-        config: Any = call(url, "GET", "/config", token=tokens.from_environment()).checked().told
+        config: Any = call(url, "GET", "/config", token=tokens.from_environment()).checked().json_object
     except RetinueError as error:
         raise ClusterError(f"The node at {url} cannot be measured: {error.detail}") from None
     if not {"write_quorum", "memory", "members", "resp_port"} <= config.keys():
-        raise ClusterError(f"The server at {url} is not a retinue node: give the address of one.")
+        raise ClusterError(f"The server at {url} is not a retinue node: use the address of one.")
     if "resp" in grid.values["door"] and config["resp_port"] is None:
-        raise SettingsError(f"The node at {url} does not serve the Redis protocol: leave out --door resp.")
-    found = {"quorum": (config["write_quorum"],), "storage": ("memory" if config["memory"] else "disk",)}
-    return replace(grid, values=grid.values | found, followers=len(config["members"]) - 1, url=url)
+        raise SettingsError(f"The node at {url} does not serve the Redis protocol: omit --door resp.")
+    actual = {"quorum": (config["write_quorum"],), "storage": ("memory" if config["memory"] else "disk",)}
+    return replace(grid, values=grid.values | actual, followers=len(config["members"]) - 1, url=url)
 
 
 # --- measuring ---
@@ -181,7 +182,7 @@ def _measure(grid: _Grid, keep: Callable[[Point], None]) -> None:
 
     async def measure(storage: str) -> None:
         settings = ExperimentSettings(followers=grid.followers, memory=storage == "memory")
-        # Of a running cluster only the named node is asked, so the others need not be reachable from here.
+        # Only the given node of a running cluster is contacted, so the others need not be reachable from here.
         where = Where() if grid.url is None else Where(url=grid.url, followers=(grid.url,))
         async with open_target(where, settings) as target:
             meter = Meter(target, grid.duration_s, grid.warm_up_s, readers=target.nodes[:1])
@@ -233,7 +234,7 @@ def _run_quick(arguments: argparse.Namespace, grid: _Grid) -> None:
 
 
 def _run_grid(arguments: argparse.Namespace, grid: _Grid) -> None:
-    """Each point is saved when it is measured. An error or Ctrl-C is raised after the points so far are shown."""
+    """Save each point as it is measured. On an error or Ctrl-C, print the points so far, then re-raise."""
     from retinue.lab.reports import folder as folders
     from retinue.lab.reports.text import print_lines
 
@@ -258,15 +259,15 @@ def _run_grid(arguments: argparse.Namespace, grid: _Grid) -> None:
             folder.rmdir()
             raise
         stopped_by = error
-    files = [RESULTS, *_write_pictures(folder, points)]
-    shown = report | {"folder": str(folder), "files": files}
+    files = [RESULTS, *_write_plots(folder, points)]
+    document = report | {"folder": str(folder), "files": files}
     if not arguments.json:
         _print_table(grid, points)
         print_lines(f"Results: {', '.join(str(folder / name) for name in files)}")
     elif isinstance(stopped_by, RetinueError):
-        stopped_by.fields |= shown
+        stopped_by.fields |= document
     else:
-        print(msgspec.json.encode(shown).decode())
+        print(msgspec.json.encode(document).decode())
     if stopped_by is not None:
         raise stopped_by
 
@@ -275,7 +276,7 @@ def _varying(points: list[Point]) -> list[str]:
     return [name for name in _CASE if len({point[name] for point in points}) > 1]
 
 
-def _described(point: Point, names: list[str]) -> str:
+def _describe(point: Point, names: list[str]) -> str:
     return ", ".join(f"{name.replace('_', ' ')} {point[name]}" for name in names if point[name] is not None)
 
 
@@ -291,24 +292,24 @@ def _print_table(grid: _Grid, points: list[Point]) -> None:
         | {"failures": sum(point["failures"].values()), "generator CPU (%)": round(100 * point["generator_cpu"])}
         for point in points
     ]
-    fixed = _described(points[0], [name for name in _CASE if name not in varying])
-    notes = [f"Not complete: {len(points)} of {len(grid)} cases were measured."] if len(points) < len(grid) else []
+    fixed = _describe(points[0], [name for name in _CASE if name not in varying])
+    notes = [f"Incomplete: {len(points)} of {len(grid)} cases were measured."] if len(points) < len(grid) else []
     print_table(table(f"Followers {grid.followers}, {fixed}; {grid.duration_s:g} s a row", rows, *notes))
 
 
-def _write_pictures(folder: Path, points: list[Point]) -> Iterator[str]:
-    """Write `writes.png` and `reads.png`, with a line for each case; their names."""
+def _write_plots(folder: Path, points: list[Point]) -> Iterator[str]:
+    """Write `writes.png` and `reads.png`, with a line for each case, and yield the file names."""
     from retinue.lab.reports.figures import Panel, Series, plot, png
     from retinue.lab.reports.folder import write_file
 
     for operation in ("write", "read"):
-        here = [point for point in points if point["operation"] == operation and point["requests"]]
-        if not here:
+        matching = [point for point in points if point["operation"] == operation and point["requests"]]
+        if not matching:
             continue
-        varying, lines = _varying(here), dict[str, list[Point]]()
-        for point in here:
-            lines.setdefault(_described(point, varying) or f"{operation}s", []).append(point)
-        clients, panels = sorted({point["clients"] for point in here}), []
+        varying, lines = _varying(matching), dict[str, list[Point]]()
+        for point in matching:
+            lines.setdefault(_describe(point, varying) or f"{operation}s", []).append(point)
+        clients, panels = sorted({point["clients"] for point in matching}), []
         for heading, unit, field in (("Throughput", "requests/s", "per_second"), ("p99 latency", "ms", "p99_ms")):
             series = [
                 Series(name, [(point["clients"], point[field]) for point in line], joined=True)

@@ -1,4 +1,4 @@
-"""The verb that shows a cluster in the browser."""
+"""`retinue dashboard`: show a cluster in the browser."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from retinue import tokens
 from retinue.cli import output
 from retinue.cli.local import DEFAULT_FOLLOWERS
-from retinue.cli.options import Verbs, add_subcommand
+from retinue.cli.options import Subparsers, add_subcommand
 from retinue.cluster import processes
 from retinue.cluster.local import Cluster, addresses
 from retinue.cluster.ports import free_ports
@@ -23,27 +23,25 @@ if TYPE_CHECKING:
     from retinue.dashboard.process import Record
 
 
-def register(verbs: Verbs[argparse.ArgumentParser]) -> None:
-    """Add this verb."""
+def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
+    """Add this subcommand."""
     parser = add_subcommand(
-        verbs, "dashboard", _dashboard, "show a cluster in the browser, by default a new one", with_json=False
+        subcommands, "dashboard", _dashboard, "show a cluster in the browser, by default a new one", with_json=False
     )
-    shown = parser.add_mutually_exclusive_group()
-    shown.add_argument("--data-dir", metavar="DIR", type=Path, help="show the local cluster in this directory")
-    shown.add_argument(
-        "--url", metavar="URL,URL...", help="show a cluster elsewhere: all its nodes, the configured leader first"
-    )
-    parser.add_argument(
-        "--allow-faults", action="store_true", help="let the page kill, pause and cut off the nodes of --data-dir"
+    target = parser.add_mutually_exclusive_group()
+    target.add_argument("--data-dir", metavar="DIR", type=Path, help="show the local cluster in this directory")
+    target.add_argument(
+        "--url", metavar="URL,URL...", help="show a remote cluster: all its nodes, the configured leader first"
     )
     parser.add_argument(
-        "--port", metavar="N", type=int, help="where to listen on 127.0.0.1 (default: 7900, or the next free one)"
+        "--allow-faults", action="store_true", help="let the page kill, pause and disconnect the nodes of --data-dir"
     )
+    parser.add_argument("--port", metavar="N", type=int, help="port on 127.0.0.1 (default: 7900, or the next free one)")
     parser.add_argument(
         "--published-port",
         metavar="N",
         type=int,
-        help="for containers: listen on all addresses; browsers find the port as this one of 127.0.0.1",
+        help="for containers: listen on all addresses; browsers connect to this port of 127.0.0.1",
     )
 
 
@@ -56,55 +54,56 @@ def _dashboard(parsed: argparse.Namespace) -> int:
         if number is not None and not 1 <= number <= PORT_MAX:
             raise SettingsError(f"{option}={number} is not allowed: use a number from 1 to {PORT_MAX}.")
     if parsed.allow_faults and parsed.data_dir is None:
-        raise SettingsError("--allow-faults needs --data-dir: only processes of this machine can be acted on.")
+        raise SettingsError("--allow-faults needs --data-dir: faults can be injected only into local processes.")
     if parsed.url:
         urls = addresses(parsed.url, {})
-        run(Plan(dict(zip(names_of(len(urls) - 1), urls, strict=True)), None, False, port, published_port), _tell)
+        run(
+            Plan(dict(zip(names_of(len(urls) - 1), urls, strict=True)), None, False, port, published_port),
+            _print_address,
+        )
     elif parsed.data_dir is None:
         _show_new_cluster(port)
     elif (running := process.running(parsed.data_dir)) is not None:
-        _tell_running(running, allow_faults=parsed.allow_faults, port=port)
+        _report_running(running, allow_faults=parsed.allow_faults, port=port)
     else:
         cluster = Cluster.load(parsed.data_dir)
         if cluster is None or cluster.stopped:
-            raise ClusterError(f"No cluster runs in {parsed.data_dir}: start it with `retinue start --data-dir`.")
+            raise ClusterError(f"No cluster is running in {parsed.data_dir}: start it with `retinue start --data-dir`.")
         if cluster.settings.get("token_file") and not tokens.from_environment():
-            raise SettingsError(
-                "The nodes ask for a token: put one with the role admin into RETINUE_TOKEN, and start again."
-            )
-        run(Plan(_urls(cluster), cluster, parsed.allow_faults, port), _tell)
+            raise SettingsError("The nodes require a token: set RETINUE_TOKEN to one with the role admin, and retry.")
+        run(Plan(_urls(cluster), cluster, parsed.allow_faults, port), _print_address)
     return EXIT_DONE
 
 
-def _tell_running(running: Record, *, allow_faults: bool, port: int | None) -> None:
-    """The address of a dashboard that runs already, and what it allows beyond what was asked for.
+def _report_running(running: Record, *, allow_faults: bool, port: int | None) -> None:
+    """Print the address of the running dashboard, and warn if it allows faults that were not requested.
 
-    Raises `ClusterError` if it is not as it was asked for.
+    Raises `ClusterError` if it does not match the options.
     """
-    there = f"A dashboard of this cluster runs already (pid {running.pid})"
+    prefix = f"A dashboard for this cluster is already running (pid {running.pid})"
     if allow_faults and not running.allow_faults:
-        raise ClusterError(f"{there}, without --allow-faults: end it, and start again.")
+        raise ClusterError(f"{prefix}, without --allow-faults: stop it and retry.")
     if port not in (None, running.port):
-        raise ClusterError(f"{there}, on port {running.port}: use that one, or end it and start again.")
-    _tell(running.address)
+        raise ClusterError(f"{prefix}, on port {running.port}: use that port, or stop it and retry.")
+    _print_address(running.address)
     if running.allow_faults and not allow_faults:
-        output.say("It was started with --allow-faults: the page can kill, pause and cut off nodes.")
+        output.print_line("It was started with --allow-faults: the page can kill, pause and disconnect nodes.")
 
 
 def _show_new_cluster(port: int | None) -> None:
-    """A cluster that ends with its dashboard, and its data with it, also when the terminal is closed."""
+    """Run a temporary cluster. It is stopped and deleted when the dashboard exits, or the terminal is closed."""
     from retinue.dashboard.server import Plan, run
 
-    ends = [number for number in processes.ENDING if signal.getsignal(number) is not signal.SIG_IGN]
-    for number in ends:
+    signals = [number for number in processes.ENDING if signal.getsignal(number) is not signal.SIG_IGN]
+    for number in signals:
         signal.signal(number, signal.default_int_handler)
     with tempfile.TemporaryDirectory(prefix="retinue-") as folder:
         cluster = Cluster(Path(folder), free_ports(DEFAULT_FOLLOWERS + 1))
         try:
             cluster.launch()
-            run(Plan(_urls(cluster), cluster, allow_faults=True, port=port), _tell)
+            run(Plan(_urls(cluster), cluster, allow_faults=True, port=port), _print_address)
         finally:
-            for number in ends:
+            for number in signals:
                 signal.signal(number, signal.SIG_IGN)  # A second Ctrl-C would leave nodes behind.
             cluster.stop()
 
@@ -113,6 +112,6 @@ def _urls(cluster: Cluster) -> dict[str, str]:
     return {name: cluster.url(name) for name in cluster.names}
 
 
-def _tell(address: str) -> None:
-    output.say(f"Open {address}")
+def _print_address(address: str) -> None:
+    output.print_line(f"Open {address}")
     sys.stdout.flush()

@@ -1,4 +1,4 @@
-"""The verbs that talk to a running node over HTTP: keys and values, its status, its configuration."""
+"""Subcommands that send HTTP requests to a running node: keys and values, status, configuration, promotion."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Any
 
 from retinue import tokens
 from retinue.cli import output
-from retinue.cli.options import Verbs, add_subcommand, add_url_option
+from retinue.cli.options import Subparsers, add_subcommand, add_url_option
 from retinue.client.blocking import Client
 from retinue.client.router import KeyValue, WriteReceipt
 from retinue.client.watching import KeyChange
@@ -21,62 +21,62 @@ from retinue.errors import EXIT_DONE, BadRequest, KeyNotFound
 from retinue.settings import named
 
 PROMOTE_TIMEOUT_S = 30.0
-_STATES = {"catching_up": "catching up", "snapshot": "gets a snapshot"}
+_STATES = {"catching_up": "catching up", "snapshot": "receiving snapshot"}
 
 ACCEPT_LOSS = (
-    "say that the nodes and disks which do not answer are gone for good: writes that only they had are lost, nodes "
-    "with new disks get a vote without them, and they must be wiped before they are started again"
+    "declare the unreachable nodes and disks permanently lost: writes that only they had are lost, nodes with new "
+    "disks become voters without them, and they must be wiped before they are restarted"
 )
 
 
-def register(verbs: Verbs[argparse.ArgumentParser]) -> None:
-    """Add these verbs."""
-    _register_writes(verbs)
-    get = add_subcommand(verbs, "get", _get, "print the value of a key")
+def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
+    """Add these subcommands."""
+    _register_writes(subcommands)
+    get = add_subcommand(subcommands, "get", _get, "print the value of a key")
     get.add_argument("key", metavar="KEY")
     get.add_argument(
-        "--read", default="", choices=("committed", "strong", "local"), help="how fresh the answer must be"
+        "--read", default="", choices=("committed", "strong", "local"), help="consistency level of the read"
     )
     get.add_argument(
-        "--min-version", metavar="TOKEN", default="", help="see at least this: the session token of a write's receipt"
+        "--min-version", metavar="TOKEN", default="", help="read no older than this session token of a write"
     )
-    scan = add_subcommand(verbs, "scan", _scan, "list keys and values in order")
-    scan.add_argument("prefix", metavar="PREFIX", nargs="?", default="", help="only keys that begin so")
-    scan.add_argument("--after", metavar="KEY", default="", help="only keys behind this one")
+    scan = add_subcommand(subcommands, "scan", _scan, "list keys and values in order")
+    scan.add_argument("prefix", metavar="PREFIX", nargs="?", default="", help="only keys with this prefix")
+    scan.add_argument("--after", metavar="KEY", default="", help="only keys after this one")
     scan.add_argument("--limit", metavar="N", type=int, help="at most N keys (default: all)")
-    watch = add_subcommand(verbs, "watch", _watch, "print changes of keys as they happen, until Ctrl-C")
-    watch.add_argument("prefix", metavar="PREFIX", nargs="?", default="", help="only keys that begin so")
+    watch = add_subcommand(subcommands, "watch", _watch, "print changes of keys as they happen, until Ctrl-C")
+    watch.add_argument("prefix", metavar="PREFIX", nargs="?", default="", help="only keys with this prefix")
     begin = watch.add_mutually_exclusive_group()
     begin.add_argument("--since", metavar="N", type=int, help="the changes after this version (default: from now on)")
-    begin.add_argument("--all", action="store_true", help="begin with every key as it is")
-    seen = add_subcommand(verbs, "status", _status, "show the cluster as a node sees it")
-    config = add_subcommand(verbs, "config", _config, "show or change what is in force on a node")
+    begin.add_argument("--all", action="store_true", help="print the current keys first")
+    status = add_subcommand(subcommands, "status", _status, "show the cluster as a node sees it")
+    config = add_subcommand(subcommands, "config", _config, "show or change the runtime configuration of a node")
     config.add_argument("changes", metavar="NAME=VALUE", nargs="*", help="such as write_quorum=2 or max_delay_ms=50")
-    promote = add_subcommand(verbs, "promote", _promote, "make a node the leader")
+    promote = add_subcommand(subcommands, "promote", _promote, "make a node the leader")
     promote.add_argument("--accept-loss", action="store_true", help=ACCEPT_LOSS)
-    for parser in (get, scan, watch, seen, config, promote):
+    for parser in (get, scan, watch, status, config, promote):
         add_url_option(parser)
 
 
-def _register_writes(verbs: Verbs[argparse.ArgumentParser]) -> None:
-    put = add_subcommand(verbs, "put", _put, "store a value under a key")
+def _register_writes(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
+    put = add_subcommand(subcommands, "put", _put, "store a value under a key")
     put.add_argument("key", metavar="KEY")
     put.add_argument("value", metavar="VALUE", nargs="?", help="text; leave it out with --file")
-    put.add_argument("--file", metavar="PATH", help="take the bytes of this file as the value; - is standard input")
+    put.add_argument("--file", metavar="PATH", help="read the value from this file; - is standard input")
     put.add_argument("--json-value", action="store_true", help="the value is JSON, such as 42 or [1, 2]")
-    put.add_argument("--if-absent", action="store_true", help="only if the key has no value")
-    delete = add_subcommand(verbs, "delete", _delete, "remove a key")
+    put.add_argument("--if-absent", action="store_true", help="only if the key does not exist")
+    delete = add_subcommand(subcommands, "delete", _delete, "remove a key")
     delete.add_argument("key", metavar="KEY")
     for parser in (put, delete):
-        parser.add_argument("--if-version", metavar="N", type=int, help="only if this is the version of the key")
-        parser.add_argument("--id", metavar="ID", default="", help="a retry with the same id is not written twice")
+        parser.add_argument("--if-version", metavar="N", type=int, help="only if the key has this version")
+        parser.add_argument("--id", metavar="ID", default="", help="idempotency key: a retry with it is applied once")
         parser.add_argument("--w", metavar="N", help="followers that must acknowledge: a number, majority or all")
         parser.add_argument("--timeout-ms", metavar="MS", type=float, help="deadline of the write")
         add_url_option(parser)
 
 
 def _client(parsed: argparse.Namespace, *, retry: bool = False) -> Client:
-    """A client that tries nothing again: a person sees at once what is wrong, and decides."""
+    """Create a client, by default without retries, so that the operator sees an error immediately."""
     return Client(",".join(addresses(parsed.url, os.environ)), token=tokens.from_environment(), retry=retry)
 
 
@@ -121,7 +121,7 @@ def _scan(parsed: argparse.Namespace) -> int:
 
     def show() -> None:
         for item in found:
-            output.say(f"{output.safe(item.key)}\t{_shown(item)}")
+            output.print_line(f"{output.safe(item.key)}\t{_format_value(item)}")
 
     items = [item.answer for item in found]
     return output.result(parsed, {"items": items, "next": found.next, "version": found.version}, show)
@@ -137,7 +137,9 @@ def _watch(parsed: argparse.Namespace) -> int:
             if parsed.json:
                 print(output.safe_json({"event": event, **change.answer}, indent=None), flush=True)
             else:
-                output.say("\t".join([str(change.version), event, output.safe(change.key), _shown(change)]))
+                output.print_line(
+                    "\t".join([str(change.version), event, output.safe(change.key), _format_value(change)])
+                )
                 sys.stdout.flush()
     return EXIT_DONE
 
@@ -149,9 +151,9 @@ def _status(parsed: argparse.Namespace) -> int:
 
 
 def _show_status(status: Mapping[str, Any]) -> None:
-    """Print the answer of `GET /status`. What a node of another release does not tell is shown as "-", or left out."""
+    """Print `GET /status`. A field that a node of another release lacks is shown as "-", or omitted."""
     for line in _status_lines(status):
-        output.say(line)
+        output.print_line(line)
     followers = status.get("followers")
     if followers:
         columns = ("follower", "state", "votes", "versions behind", "ms behind", "ack ms", "address")
@@ -160,15 +162,15 @@ def _show_status(status: Mapping[str, Any]) -> None:
 
 def _status_lines(status: Mapping[str, Any]) -> Iterator[str]:
     def text(name: str) -> str:
-        return output.plain(status.get(name))
+        return output.format_value(status.get(name))
 
     if status.get("role") == "leader":
-        waits = "" if status.get("serving") else ", and does not serve yet"
+        waits = "" if status.get("serving") else ", and is not serving yet"
         yield f"{text('node')} leads in epoch {text('epoch')}{waits}"
     elif status.get("leader"):
         yield f"{text('node')} follows {text('leader')} at {text('leader_url')} in epoch {text('epoch')}"
     else:
-        yield f"{text('node')} hears no leader in epoch {text('epoch')}"
+        yield f"{text('node')} has no leader in epoch {text('epoch')}"
     if status.get("leader_reason"):
         since_s = status.get("leader_since_s") or 0.0
         yield f"{text('leader')} has led for {since_s:.0f} s: {text('leader_reason')}"
@@ -182,29 +184,31 @@ def _status_lines(status: Mapping[str, Any]) -> Iterator[str]:
     )
     lag = status.get("lag")
     if lag and status.get("role") != "leader":
-        behind, silent_ms = output.plain(lag.get("versions")), lag.get("ms") or 0.0
-        yield f"{behind} versions behind the leader, last heard of {silent_ms:.0f} ms ago"
+        behind, silent_ms = output.format_value(lag.get("versions")), lag.get("ms") or 0.0
+        yield f"{behind} versions behind the leader, last contact {silent_ms:.0f} ms ago"
     if status.get("without_vote"):
-        yield f"new or damaged disks, copying or waiting for a vote: {', '.join(status['without_vote'])}"
+        yield f"new or damaged disks, catching up or waiting for a vote: {', '.join(status['without_vote'])}"
     if status.get("lost_commits"):
-        yield "has no vote: its disk has lost some of the newest writes, and it has not copied them all yet"
+        yield "cannot vote: its disk lost recent writes, and it has not replicated all of them again yet"
     if status.get("cluster_conflict") and status["cluster_conflict"] != status.get("why_not_serving"):
         yield text("cluster_conflict")
     if status.get("why_not_serving"):
         yield text("why_not_serving")
     if status.get("disk_low"):
-        yield "the disk has too little free space: writes are refused"
+        yield "low disk space: writes are refused"
 
 
 def _follower_row(follower: Mapping[str, Any]) -> list[str]:
     state = str(follower.get("state"))
-    name, votes, versions, url = (output.plain(follower.get(key)) for key in ("name", "voter", "lag_versions", "url"))
+    name, votes, versions, url = (
+        output.format_value(follower.get(key)) for key in ("name", "voter", "lag_versions", "url")
+    )
     lag_ms, ack_ms = _number(follower.get("lag_ms"), 0), _number(follower.get("ack_ms"), 1)
     return [name, _STATES.get(state, state), votes, versions, lag_ms, ack_ms, url]
 
 
 def _number(value: object, digits: int) -> str:
-    return f"{value:.{digits}f}" if isinstance(value, int | float) else output.plain(value)
+    return f"{value:.{digits}f}" if isinstance(value, int | float) else output.format_value(value)
 
 
 def _config(parsed: argparse.Namespace) -> int:
@@ -212,7 +216,7 @@ def _config(parsed: argparse.Namespace) -> int:
     for change in parsed.changes:
         name, equals, text = change.partition("=")
         if not equals:
-            raise BadRequest(f"{change} is no change: write NAME=VALUE, such as write_quorum=2.")
+            raise BadRequest(f"{change} is not an assignment: use NAME=VALUE, such as write_quorum=2.")
         try:
             changes[name] = json.loads(text)
         except ValueError:
@@ -228,21 +232,21 @@ def _promote(parsed: argparse.Namespace) -> int:
     body = {"accept_loss": parsed.accept_loss}
     with _client(parsed) as client:
         promoted = client.request("POST", "/promote", body, timeout_s=PROMOTE_TIMEOUT_S)
-    return output.result(parsed, promoted, lambda: output.say(str(promoted.get("message"))))
+    return output.result(parsed, promoted, lambda: output.print_line(str(promoted.get("message"))))
 
 
 def _parsed_json(text: str | bytes) -> object:
     try:
-        return json.loads(text, object_pairs_hook=_members)
+        return json.loads(text, object_pairs_hook=_unique_object)
     except (ValueError, RecursionError) as error:
-        raise BadRequest(f"The value is not JSON ({error}): leave out --json-value to store it as text.") from None
+        raise BadRequest(f"The value is not JSON ({error}): omit --json-value to store it as text.") from None
 
 
-def _members(pairs: list[tuple[str, object]]) -> dict[str, object]:
-    """A JSON object. Raises `ValueError` for a key that it has twice, which nodes refuse too."""
+def _unique_object(pairs: list[tuple[str, object]]) -> dict[str, object]:
+    """Build a JSON object. Raises `ValueError` for a duplicate key, which nodes refuse too."""
     members = dict(pairs)
     if len(members) < len(pairs):
-        raise ValueError("an object has a key twice")
+        raise ValueError("duplicate key in an object")
     return members
 
 
@@ -264,8 +268,8 @@ def _content(item: KeyValue) -> bytes:
     return json.dumps(item.value, ensure_ascii=False).encode()
 
 
-def _shown(item: KeyValue) -> str:
-    """The value in a line with others; nothing for a deleted key."""
+def _format_value(item: KeyValue) -> str:
+    """Format a value for one line of output; empty for a deleted key."""
     if isinstance(item, KeyChange) and item.deleted:
         return ""
     return output.safe(_content(item).decode("utf-8", "backslashreplace"))
@@ -273,8 +277,8 @@ def _shown(item: KeyValue) -> str:
 
 def _show_receipt(parsed: argparse.Namespace, receipt: WriteReceipt) -> int:
     noun = "acknowledgement" if receipt.acks == 1 else "acknowledgements"
-    sentence = (
+    message = (
         f"{receipt.answer.get('outcome')} as version {receipt.version}: {receipt.acks} {noun}, "
         f"{receipt.required_quorum} required ({receipt.answer.get('total_time_ms')} ms, session {receipt.session})"
     )
-    return output.result(parsed, receipt.answer, lambda: output.say(sentence))
+    return output.result(parsed, receipt.answer, lambda: output.print_line(message))

@@ -1,4 +1,4 @@
-"""The verbs for nodes on this machine: one node in the foreground, or a whole cluster in the background."""
+"""Subcommands for local nodes: one node in the foreground, or a whole cluster in the background."""
 
 from __future__ import annotations
 
@@ -14,7 +14,13 @@ from pathlib import Path
 
 from retinue import tokens
 from retinue.cli import output
-from retinue.cli.options import Verbs, add_setting_options, add_subcommand, given_settings, warn_of_unknown_variables
+from retinue.cli.options import (
+    Subparsers,
+    add_setting_options,
+    add_subcommand,
+    given_settings,
+    warn_of_unknown_variables,
+)
 from retinue.client.blocking import Client
 from retinue.cluster.local import (
     DEFAULT_DATA_DIR,
@@ -41,22 +47,24 @@ _FOLLOW_POLL_S = 0.2
 _GIVEN_BY_CLUSTER = PER_NODE - {"port", "data_dir"}
 
 
-def register(verbs: Verbs[argparse.ArgumentParser]) -> None:
-    """Add these verbs."""
-    serve = add_subcommand(verbs, "serve", _serve, "run one node in the foreground", with_json=False)
+def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
+    """Add these subcommands."""
+    serve = add_subcommand(subcommands, "serve", _serve, "run one node in the foreground", with_json=False)
     serve.add_argument("--config", metavar="FILE", type=Path, help="a TOML or env file with settings")
     add_setting_options(serve)
-    start = add_subcommand(verbs, "start", _start, "start a local cluster in the background, or what is missing of it")
-    restart = add_subcommand(verbs, "restart", _restart, "stop and start with the same data and settings")
-    stop = add_subcommand(verbs, "stop", _stop, "stop the local cluster")
-    nodes = add_subcommand(verbs, "nodes", _nodes, "show the nodes of the local cluster")
-    logs = add_subcommand(verbs, "logs", _logs, "print what the nodes of the local cluster wrote", with_json=False)
+    start = add_subcommand(
+        subcommands, "start", _start, "start a local cluster in the background, or its stopped nodes"
+    )
+    restart = add_subcommand(subcommands, "restart", _restart, "stop and start with the same data and settings")
+    stop = add_subcommand(subcommands, "stop", _stop, "stop the local cluster")
+    nodes = add_subcommand(subcommands, "nodes", _nodes, "show the nodes of the local cluster")
+    logs = add_subcommand(subcommands, "logs", _logs, "print the logs of the local cluster", with_json=False)
     for parser in (start, restart, stop, logs):
-        parser.add_argument("node", metavar="NODE", nargs="?", help="only this one")
+        parser.add_argument("node", metavar="NODE", nargs="?", help="only this node")
     logs.add_argument(
         "--lines", metavar="N", type=int, default=LOG_LINES, help="the last N lines (default: %(default)s)"
     )
-    logs.add_argument("--follow", action="store_true", help="go on until Ctrl-C")
+    logs.add_argument("--follow", action="store_true", help="keep printing until Ctrl-C")
     for parser in (start, restart):
         add_cluster_options(parser)
     for parser in (stop, nodes, logs):
@@ -66,30 +74,28 @@ def register(verbs: Verbs[argparse.ArgumentParser]) -> None:
 
 
 def add_cluster_options(parser: argparse.ArgumentParser) -> None:
-    """Add what shapes a local cluster: how many nodes, where, and the settings that they share."""
+    """Add the options of a local cluster: size, location and shared settings."""
     parser.add_argument(
         "--follower-count",
         metavar="N",
         help=f"followers (default: FOLLOWER_COUNT, else as many as the data has, else {DEFAULT_FOLLOWERS})",
     )
-    add_setting_options(parser, leave_out=_GIVEN_BY_CLUSTER)
+    add_setting_options(parser, exclude=_GIVEN_BY_CLUSTER)
 
 
 @dataclass(frozen=True)
 class ClusterOptions:
-    """The options of a local cluster, from flags and the environment. What is not given is `None` or absent.
-
-    `names` has the flag or variable that each setting came from, for error messages.
-    """
+    """The options of a local cluster, from flags and the environment. Unset ones are `None` or absent."""
 
     data_dir: Path
     port: int | None
     followers: int | None
     settings: dict[str, str]
     names: dict[str, str]
+    """The flag or variable that each setting came from, for error messages."""
 
     def cluster(self, before: Cluster | None = None) -> Cluster:
-        """The cluster to start. What is not given stays as it was `before`. Raises `SettingsError`."""
+        """The cluster to start. Unset options keep their values from `before`. Raises `SettingsError`."""
         old_ports = before.ports if before else tuple(range(DEFAULT_PORT, DEFAULT_PORT + DEFAULT_FOLLOWERS + 1))
         count = len(old_ports) - 1 if self.followers is None else self.followers
         port = old_ports[0] if self.port is None else self.port
@@ -100,7 +106,7 @@ class ClusterOptions:
         return Cluster(self.data_dir, ports, self._kept(before.settings if before else {}) | self.settings, self.names)
 
     def _kept(self, before: Mapping[str, str]) -> dict[str, str]:
-        """The settings of `before` that go with these: distances replace random delays, and the other way round."""
+        """The settings of `before` to keep: fixed distances replace random delays, and vice versa."""
         replaced = set(RANDOM_DELAYS) if "distances_ms" in self.settings else set[str]()
         if self.settings.keys() & set(RANDOM_DELAYS):
             replaced = {"distances_ms"}
@@ -120,12 +126,12 @@ class ClusterOptions:
 
 
 def read_options(parsed: argparse.Namespace, environ: Mapping[str, str]) -> ClusterOptions:
-    """The options that the user has given. Raises `SettingsError`."""
+    """Read the options from flags and the environment. Raises `SettingsError`."""
     warn_of_unknown_variables(environ)
     values, names = collect(given_settings(parsed), environ)
     for setting in DEFINITIONS:
         if setting.name in values and (warning := setting.warning(names[setting.name], values[setting.name])):
-            output.complain(warning)
+            output.warn(warning)
     counts = [
         ("--follower-count", parsed.follower_count),
         *((name, cleaned(environ.get(name, ""))) for name in FOLLOWER_COUNT_NAMES),
@@ -135,7 +141,7 @@ def read_options(parsed: argparse.Namespace, environ: Mapping[str, str]) -> Clus
     port = _whole_number(names.get("port", "PORT"), values.pop("port", None), 1, HTTP_PORT_MAX)
     data_dir = _directory(values.pop("data_dir", DEFAULT_DATA_DIR))
     shared = {name: _as_text(value) for name, value in values.items() if name not in _GIVEN_BY_CLUSTER}
-    shared_names = {name: called for name, called in names.items() if name in shared or name == "port"}
+    shared_names = {name: source for name, source in names.items() if name in shared or name == "port"}
     return ClusterOptions(data_dir, port, followers, shared, shared_names)
 
 
@@ -173,45 +179,45 @@ def _start(parsed: argparse.Namespace) -> int:
         cluster = before
     else:
         cluster = new_cluster(options, before)
-    with _waiting(f"starting {parsed.node or f'{len(cluster.names)} nodes'}"):
+    with _spinner(f"starting {parsed.node or f'{len(cluster.names)} nodes'}"):
         started = _start_nodes(parsed, cluster, options)
     return _show_started(parsed, cluster, started)
 
 
 def _start_nodes(parsed: argparse.Namespace, cluster: Cluster, options: ClusterOptions) -> list[str]:
-    """Start the nodes that the user named, or all. A write quorum that the user gives is put in force."""
+    """Start the named node, or all nodes. An explicit write quorum is applied to the leader."""
     started = cluster.start(_chosen(parsed))
     quorum = options.settings.get("write_quorum")
     leader = cluster.leader() if quorum else None
-    if quorum and leader and cluster.request(leader, "GET", "/health").told.get("write_quorum") != int(quorum):
+    if quorum and leader and cluster.request(leader, "GET", "/health").json_object.get("write_quorum") != int(quorum):
         change = {"write_quorum": int(quorum)}
         cluster.request(leader, "PATCH", "/config", change, timeout_s=START_TIMEOUT_S).checked()
     return started
 
 
 def new_cluster(options: ClusterOptions, before: Cluster | None) -> Cluster:
-    """The cluster to start if none runs. If there is data, the number of nodes must stay as it was `before`."""
+    """The cluster to start if none is running. If there is data, the number of nodes must match `before`."""
     if options.followers is None:
         options = replace(options, followers=_followers_of_data(before))
     cluster = options.cluster()
-    _refuse_other_size(before, cluster)
+    _check_size(before, cluster)
     return cluster
 
 
 def _followers_of_data(before: Cluster | None) -> int | None:
-    """How many followers the data of a cluster belongs to; `None` where there is no data."""
+    """The number of followers that a cluster's data was created with; `None` if there is no data."""
     if before is None:
         return None
     data = before.node_dir("leader")
     return len(before.names) - 1 if data.is_dir() and any(data.iterdir()) else None
 
 
-def _refuse_other_size(before: Cluster | None, cluster: Cluster) -> None:
+def _check_size(before: Cluster | None, cluster: Cluster) -> None:
     """The number of nodes is part of the data. Raises `SettingsError` before anything is stopped or started."""
     count, known = len(cluster.names) - 1, _followers_of_data(before)
     if known not in (None, count):
         raise SettingsError(
-            f"FOLLOWER_COUNT={count} is not allowed: the data in {cluster.data_dir} was made with "
+            f"FOLLOWER_COUNT={count} is not allowed: the data in {cluster.data_dir} was created with "
             f"FOLLOWER_COUNT={known}. Use that, or another DATA_DIR."
         )
 
@@ -220,10 +226,10 @@ def _restart(parsed: argparse.Namespace) -> int:
     options = read_options(parsed, os.environ)
     before = Cluster.load(options.data_dir)
     cluster = options.cluster(before)
-    _refuse_other_size(before, cluster)
+    _check_size(before, cluster)
     if parsed.node and before is not None and options.difference(before):
         raise SettingsError("The nodes of a cluster share their settings: restart all of them to change one.")
-    with _waiting("restarting"):
+    with _spinner("restarting"):
         if parsed.node is None:
             dashboard.stop(options.data_dir)
         (before or cluster).stop(_chosen(parsed))
@@ -233,50 +239,50 @@ def _restart(parsed: argparse.Namespace) -> int:
 
 def _stop(parsed: argparse.Namespace) -> int:
     cluster = _existing(parsed)
-    with _waiting("stopping"):
+    with _spinner("stopping"):
         page = cluster is not None and parsed.node is None and dashboard.stop(cluster.data_dir)
         stopped = cluster.stop(_chosen(parsed)) if cluster else []
     ended = [*stopped, *(["the dashboard"] if page else [])]
-    sentence = f"Stopped {', '.join(ended)}." if ended else "Nothing was running."
-    return output.result(parsed, {"stopped": stopped}, lambda: output.say(sentence))
+    message = f"Stopped {', '.join(ended)}." if ended else "Nothing was running."
+    return output.result(parsed, {"stopped": stopped}, lambda: output.print_line(message))
 
 
 def _nodes(parsed: argparse.Namespace) -> int:
     cluster = _existing(parsed)
-    nodes = [_told(node) for node in cluster.status()] if cluster else []
+    nodes = [_node_fields(node) for node in cluster.status()] if cluster else []
     page = dashboard.running(cluster.data_dir) if cluster else None
 
     def show() -> None:
         if nodes:
             output.show_rows(nodes)
         else:
-            output.say("There is no cluster here yet: start one.")
+            output.print_line("No cluster exists here yet: start one.")
         if page is not None:
-            output.say(f"Dashboard (pid {page.pid}): {page.address}")
+            output.print_line(f"Dashboard (pid {page.pid}): {page.address}")
 
-    return output.result(parsed, {"nodes": nodes, "dashboard": _described(page)}, show)
+    return output.result(parsed, {"nodes": nodes, "dashboard": _dashboard_fields(page)}, show)
 
 
-def _described(page: dashboard.Record | None) -> dict[str, object] | None:
+def _dashboard_fields(page: dashboard.Record | None) -> dict[str, object] | None:
     return None if page is None else {"address": page.address, "pid": page.pid}
 
 
-def _told(node: NodeStatus) -> dict[str, object]:
-    """What other programs are told of a node."""
+def _node_fields(node: NodeStatus) -> dict[str, object]:
+    """The fields of a node in JSON output."""
     return {name: getattr(node, name) for name in ("name", "role", "url", "pid", "data_dir", "healthy")}
 
 
 def _logs(parsed: argparse.Namespace) -> int:
     cluster = _existing(parsed)
     if cluster is None:
-        raise ClusterError("There is no cluster here yet: start one.")
+        raise ClusterError("No cluster exists here yet: start one.")
     names = _chosen(parsed) or cluster.names
     read_bytes = dict.fromkeys(names, 0)
     while True:
         for name in names:
             lines, read_bytes[name] = _new_lines(cluster.log_file(name), read_bytes[name], parsed.lines)
             for line in lines:
-                output.say(f"{name}: {line}" if len(names) > 1 else line)
+                output.print_line(f"{name}: {line}" if len(names) > 1 else line)
         sys.stdout.flush()
         if not parsed.follow:
             return EXIT_DONE
@@ -284,7 +290,7 @@ def _logs(parsed: argparse.Namespace) -> int:
 
 
 def _new_lines(file: Path, read_bytes: int, first_lines: int) -> tuple[list[str], int]:
-    """The lines after the first `read_bytes` of a log, or its last lines at the first look; and how long it is now."""
+    """Return the log's lines after `read_bytes` (on the first poll, its last lines), and its new length."""
     try:
         if not read_bytes:
             return read_end(file, first_lines)
@@ -297,7 +303,7 @@ def _new_lines(file: Path, read_bytes: int, first_lines: int) -> tuple[list[str]
 
 
 def _chosen(parsed: argparse.Namespace) -> list[str] | None:
-    """The node that the user named, `None` for all."""
+    """The named node, or `None` for all."""
     return [parsed.node] if parsed.node else None
 
 
@@ -313,11 +319,11 @@ def _directory(value: object) -> Path:
 
 
 def _start_dashboard(cluster: Cluster) -> dashboard.Record | None:
-    """The dashboard of a cluster. The nodes run without it too, so a failure is told and ends nothing."""
+    """Start the dashboard. The nodes run without it, so a failure is only reported."""
     try:
         return dashboard.start(cluster.data_dir)
     except ClusterError as error:
-        output.complain(error.detail)
+        output.warn(error.detail)
         return None
 
 
@@ -328,23 +334,29 @@ def _show_started(parsed: argparse.Namespace, cluster: Cluster, started: list[st
 
     def show() -> None:
         if page is not None:
-            output.say(f"Watch it in a browser: {page.address}")
-        output.say(f"Started {', '.join(started)}." if started else "All nodes were running already.")
+            output.print_line(f"Watch it in a browser: {page.address}")
+        output.print_line(f"Started {', '.join(started)}." if started else "All nodes were already running.")
         for node in nodes:
-            output.say(f"  {node.name:<10}  {node.role:<9}  {node.url}  {'healthy' if node.healthy else 'not running'}")
+            output.print_line(
+                f"  {node.name:<10}  {node.role:<9}  {node.url}  {'healthy' if node.healthy else 'not running'}"
+            )
         if parsed.node is None and healthy:
-            _show_what_to_try(cluster, nodes)
+            _show_examples(cluster, nodes)
 
-    told = {"started": started, "nodes": [_told(node) for node in nodes], "dashboard": _described(page)}
-    output.result(parsed, told, show)
+    document = {
+        "started": started,
+        "nodes": [_node_fields(node) for node in nodes],
+        "dashboard": _dashboard_fields(page),
+    }
+    output.result(parsed, document, show)
     return EXIT_DONE if healthy else EXIT_FAILED
 
 
-def _show_what_to_try(cluster: Cluster, nodes: list[NodeStatus]) -> None:
+def _show_examples(cluster: Cluster, nodes: list[NodeStatus]) -> None:
     leader = next((node.url for node in nodes if node.role == "leader" and node.healthy), nodes[0].url)
     reader = next((node.url for node in nodes if node.role == "follower" and node.healthy), leader)
     value = shlex.quote('{"value": "blue"}')
-    output.say(
+    output.print_line(
         f"Data: {cluster.data_dir} (the processes are in {STATE_FILE} there)\n"
         "Try:\n"
         f"  curl -X PUT {leader}/kv/color -H 'Content-Type: application/json' -d {value}\n"
@@ -354,16 +366,16 @@ def _show_what_to_try(cluster: Cluster, nodes: list[NodeStatus]) -> None:
     with suppress(RetinueError), Client(leader, token=tokens.from_environment(), retry=False) as client:
         resp_port = client.request("GET", "/config").get("resp_port")
         if resp_port:
-            output.say(f"  redis-cli -p {resp_port} get color")
+            output.print_line(f"  redis-cli -p {resp_port} get color")
 
 
 @contextmanager
-def _waiting(what: str) -> Iterator[None]:
-    """A spinner on a terminal for what may take more than a second."""
+def _spinner(label: str) -> Iterator[None]:
+    """Show a spinner on a terminal during a slow operation."""
     if not sys.stderr.isatty():
         yield
         return
     from rich.console import Console
 
-    with Console(stderr=True).status(what):
+    with Console(stderr=True).status(label):
         yield

@@ -1,4 +1,4 @@
-"""Options that several verbs share."""
+"""Options shared by several subcommands."""
 
 from __future__ import annotations
 
@@ -9,15 +9,15 @@ from retinue.cli import output
 from retinue.cluster.local import DEFAULT_URL
 from retinue.settings import DEFINITIONS, unknown_variables
 
-Verbs = argparse._SubParsersAction
+Subparsers = argparse._SubParsersAction
 Run = Callable[[argparse.Namespace], int]
 
 
 def add_subcommand(
-    verbs: Verbs[argparse.ArgumentParser], name: str, run: Run, help_text: str, *, with_json: bool = True
+    subcommands: Subparsers[argparse.ArgumentParser], name: str, run: Run, help_text: str, *, with_json: bool = True
 ) -> argparse.ArgumentParser:
-    """Add a verb and what every verb has."""
-    parser = verbs.add_parser(name, help=help_text, description=f"{help_text[0].upper()}{help_text[1:]}.")
+    """Add a subcommand with the common options."""
+    parser = subcommands.add_parser(name, help=help_text, description=f"{help_text[0].upper()}{help_text[1:]}.")
     parser.set_defaults(run=run)
     if with_json:
         parser.add_argument("--json", action="store_true", help="print JSON")
@@ -25,20 +25,20 @@ def add_subcommand(
 
 
 def add_url_option(parser: argparse.ArgumentParser) -> None:
-    """Add the address of the node to talk to."""
+    """Add `--url`, the addresses of the nodes to contact."""
     parser.add_argument(
         "--url",
         metavar="URL[,URL...]",
-        help="address of a node, or of several: the first that answers is asked, and the token in RETINUE_TOKEN goes "
-        f"only to these (default: RETINUE_URL, else the local cluster that runs, else {DEFAULT_URL})",
+        help="node addresses: the first that responds is used, and the token in RETINUE_TOKEN is sent only to these "
+        f"(default: RETINUE_URL, else the running local cluster, else {DEFAULT_URL})",
     )
 
 
-def add_setting_options(parser: argparse.ArgumentParser, leave_out: Container[str] = ()) -> None:
+def add_setting_options(parser: argparse.ArgumentParser, exclude: Container[str] = ()) -> None:
     """Add an option for each setting; an option that is not given is `None`."""
     group = parser.add_argument_group("settings", "each may also come from the environment; see `retinue settings`")
     for definition in DEFINITIONS:
-        if definition.name in leave_out:
+        if definition.name in exclude:
             continue
         help_text = definition.help.replace("%", "%%")
         if definition.is_switch:
@@ -55,6 +55,6 @@ def given_settings(parsed: argparse.Namespace) -> dict[str, object]:
 
 
 def warn_of_unknown_variables(environ: Mapping[str, str]) -> None:
-    """Tell the user of each variable that is meant for retinue and is no setting."""
-    for sentence in unknown_variables(environ):
-        output.complain(sentence)
+    """Warn about each `RETINUE_` variable that is not a setting."""
+    for message in unknown_variables(environ):
+        output.warn(message)

@@ -1,4 +1,4 @@
-"""What the command prints. A terminal gets no control characters from keys, values or answers."""
+"""Output of the command. Control characters in keys, values and responses never reach a terminal."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ if TYPE_CHECKING:
     from rich.table import Table
 
 _ESCAPED = ("Cc", "Cf", "Cs", "Zl", "Zp")
-"""Unicode categories that a terminal might obey: controls, formats, surrogates, line and paragraph separators."""
+"""Unicode categories that a terminal might interpret: controls, formats, surrogates, line and paragraph separators."""
 
 _JOINER = "\u200d"
 """A format character that joins emoji and changes nothing else."""
 
 
-UNBROKEN_WIDTH = 400
-"""Columns of a table that goes into a file or a pipe, where a broken line would be of no use to `grep`."""
+UNWRAPPED_WIDTH = 400
+"""Width of a table written to a file or pipe, where wrapped lines would defeat `grep`."""
 
 
 def prepare() -> None:
@@ -43,18 +43,18 @@ def prepare() -> None:
 
 
 def safe(text: object, keep: str = "") -> str:
-    """Text with control characters written as escapes, except those in `keep`."""
+    """Escape the control characters of a text, except those in `keep`."""
     return "".join(char if char in keep or not _is_control(char) else _escape(char) for char in str(text))
 
 
 def safe_json(value: object, indent: int | None = 2) -> str:
-    """JSON that any terminal may show: non-ASCII letters stay, control characters are escaped."""
+    """Encode JSON for a terminal: control characters are escaped, other non-ASCII characters are kept."""
     text = json.dumps(value, ensure_ascii=False, indent=indent)
     return "".join(char if char == "\n" or not _is_control(char) else json.dumps(char)[1:-1] for char in text)
 
 
 def result(parsed: argparse.Namespace, document: object, show: Callable[[], None]) -> int:
-    """Print what a command has found or done: `document` with `--json`, else what `show` prints for a person."""
+    """Print the result of a subcommand: `document` with `--json`, else the human-readable output of `show`."""
     if parsed.json:
         show_json(document)
     else:
@@ -68,7 +68,7 @@ def show_json(value: object) -> None:
 
 
 def show_value(content: bytes) -> None:
-    """Print a value: its exact bytes into a file or a pipe, readable text on a terminal."""
+    """Print a value: its exact bytes to a file or pipe, escaped text to a terminal."""
     if not sys.stdout.isatty():
         sys.stdout.buffer.write(content)
         sys.stdout.flush()
@@ -76,78 +76,78 @@ def show_value(content: bytes) -> None:
     print(safe(content.decode("utf-8", "backslashreplace"), keep="\n\t"))
 
 
-def say(text: str) -> None:
-    """Print one line for a person."""
+def print_line(text: str) -> None:
+    """Print a line on standard output, with control characters escaped."""
     print(safe(text, keep="\n\t"))
 
 
-def note(sentence: str) -> None:
-    """Print a remark on standard error; standard output has only the result."""
-    with suppress(OSError):  # a full disk there changes nothing of what was done
-        print(safe(sentence), file=sys.stderr, flush=True)
+def note(message: str) -> None:
+    """Print a note on standard error, so that standard output has only the result."""
+    with suppress(OSError):  # a full disk here does not change the command's result
+        print(safe(message), file=sys.stderr, flush=True)
 
 
-def complain(sentence: str) -> None:
-    """Print one sentence on standard error."""
-    note(f"retinue: {sentence}")
+def warn(message: str) -> None:
+    """Print a warning or error on standard error, prefixed with the program name."""
+    note(f"retinue: {message}")
 
 
-def give_up() -> None:
-    """Discard what is still buffered for standard output, which cannot be written any more."""
+def discard_stdout() -> None:
+    """Discard the buffered standard output once it can no longer be written."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
-def tell_error(error: RetinueError, *, as_json: bool) -> None:
-    """Tell a failure: the sentence on standard error, with `as_json` all its members on standard output too."""
-    complain(error.detail)
+def print_error(error: RetinueError, *, as_json: bool) -> None:
+    """Print an error's detail on standard error, and with `as_json` all its fields on standard output."""
+    warn(error.detail)
     if as_json:
         show_json(error.problem())
 
 
 def show_mapping(document: Mapping[str, object], indent: str = "") -> None:
-    """Print a JSON object for a person: one line a member, tables for lists of objects."""
+    """Print a JSON object as text: a line for each field, a table for a list of objects."""
     width = max((len(name) for name in document), default=0)
     for name, value in document.items():
         if isinstance(value, dict):
-            say(f"{indent}{name}")
+            print_line(f"{indent}{name}")
             show_mapping(value, indent + "  ")
         elif isinstance(value, list) and value and all(isinstance(row, dict) for row in value):
-            say(f"{indent}{name}")
+            print_line(f"{indent}{name}")
             show_rows(value)
         else:
-            say(f"{indent}{name:<{width}}  {plain(value)}")
+            print_line(f"{indent}{name:<{width}}  {format_value(value)}")
 
 
 def show_rows(rows: Sequence[Mapping[str, object]]) -> None:
-    """Print objects as a table; the first one says which columns there are, and nested objects are left out."""
+    """Print objects as a table. The first one determines the columns; nested values are omitted."""
     columns = [name for name, value in rows[0].items() if not isinstance(value, dict | list)]
-    show_table(columns, [[plain(row.get(name)) for name in columns] for row in rows])
+    show_table(columns, [[format_value(row.get(name)) for name in columns] for row in rows])
 
 
 def show_table(columns: Sequence[str], body: Sequence[Sequence[str]]) -> None:
-    """Print a table: as wide as the terminal, or without line breaks into a file or pipe."""
+    """Print a table: at the terminal's width, or unwrapped to a file or pipe."""
     from rich.console import Console
 
-    width = None if sys.stdout.isatty() else UNBROKEN_WIDTH
+    width = None if sys.stdout.isatty() else UNWRAPPED_WIDTH
     Console(highlight=False, width=width).print(table(columns, body))
 
 
 def table(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> Table:
-    """A table for `rich`, with every cell made safe."""
+    """Build a `rich` table, with every cell escaped."""
     from rich import box
     from rich.table import Table
     from rich.text import Text
 
-    made = Table(box=box.SIMPLE_HEAD, pad_edge=False)
+    rendered = Table(box=box.SIMPLE_HEAD, pad_edge=False)
     for name in columns:
-        made.add_column(name, overflow="fold")
+        rendered.add_column(name, overflow="fold")
     for row in rows:
-        made.add_row(*(Text(safe(cell)) for cell in row))
-    return made
+        rendered.add_row(*(Text(safe(cell)) for cell in row))
+    return rendered
 
 
-def plain(value: object) -> str:
-    """A JSON value in words; "-" for null."""
+def format_value(value: object) -> str:
+    """Format a JSON value as text; "-" for null."""
     if value is None:
         return "-"
     if isinstance(value, str):

@@ -1,4 +1,4 @@
-"""`retinue up`: a local cluster that lives as long as this command, with a live table of its nodes."""
+"""`retinue up`: run a local cluster in the foreground, with a live table of its nodes."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ import msgspec
 
 from retinue.cli import output
 from retinue.cli.local import add_cluster_options, new_cluster, read_options
-from retinue.cli.options import Verbs, add_subcommand
+from retinue.cli.options import Subparsers, add_subcommand
 from retinue.cluster import processes
 from retinue.cluster.local import Cluster, NodeStatus
 from retinue.errors import EXIT_DONE, ClusterError, RetinueError
@@ -27,9 +27,9 @@ REFRESH_S = 0.25
 COLUMNS = ("", "node", "role", "state", "T", "lag", "url", "pid")
 
 
-def register(verbs: Verbs[argparse.ArgumentParser]) -> None:
-    """Add this verb."""
-    parser = add_subcommand(verbs, "up", _up, "run a local cluster until Ctrl-C and watch it")
+def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
+    """Add this subcommand."""
+    parser = add_subcommand(subcommands, "up", _up, "run a local cluster until Ctrl-C and watch it")
     add_cluster_options(parser)
 
 
@@ -37,7 +37,7 @@ def _up(parsed: argparse.Namespace) -> int:
     options = read_options(parsed, os.environ)
     before = Cluster.load(options.data_dir)
     if before is not None and any(before.running(name) for name in before.names):
-        raise ClusterError(f"A cluster runs in {options.data_dir} already: stop it, or name another --data-dir.")
+        raise ClusterError(f"A cluster is already running in {options.data_dir}: stop it, or use another --data-dir.")
     cluster = new_cluster(options, before)
     with _stop_signals() as stop:
         try:
@@ -45,27 +45,27 @@ def _up(parsed: argparse.Namespace) -> int:
             if sys.stdout.isatty() and sys.stdin.isatty() and not parsed.json:
                 _watch_live(cluster, stop)
             else:
-                _watch_plainly(cluster, stop, as_json=parsed.json)
+                _watch_lines(cluster, stop, as_json=parsed.json)
         finally:
             cluster.stop()
     if not parsed.json:
-        output.say("All nodes are stopped.")
+        output.print_line("All nodes are stopped.")
     return EXIT_DONE
 
 
 @contextmanager
 def _stop_signals() -> Iterator[threading.Event]:
-    """An event that Ctrl-C, SIGTERM and a closed terminal set, so that none of them interrupts the clean-up.
+    """Yield an event that SIGINT, SIGTERM and SIGHUP set, so that none of them interrupts the cleanup.
 
-    Under `nohup` a closed terminal ends nothing.
+    Under `nohup`, SIGHUP stays ignored.
     """
     stop = threading.Event()
 
-    def ask_to_stop(_number: int, _frame: FrameType | None) -> None:
+    def request_stop(_number: int, _frame: FrameType | None) -> None:
         stop.set()
 
-    heeded = [number for number in processes.ENDING if signal.getsignal(number) is not signal.SIG_IGN]
-    before = {number: signal.signal(number, ask_to_stop) for number in heeded}
+    handled = [number for number in processes.ENDING if signal.getsignal(number) is not signal.SIG_IGN]
+    before = {number: signal.signal(number, request_stop) for number in handled}
     try:
         yield stop
     finally:
@@ -78,49 +78,49 @@ def _watch_live(cluster: Cluster, stop: threading.Event) -> None:
     from rich.live import Live
     from rich.text import Text
 
-    said = "Ctrl-C or q stops all nodes; the number of a stopped node starts it again."
+    message = "Ctrl-C or q stops all nodes; press the number of a stopped node to restart it."
     with _single_keys() as next_key, Live(auto_refresh=False) as live:
         while not stop.is_set():
             nodes = cluster.status()
             table = output.table(COLUMNS, [_cells(number, node) for number, node in enumerate(nodes)])
-            live.update(Group(table, Text(output.safe(said))), refresh=True)
+            live.update(Group(table, Text(output.safe(message))), refresh=True)
             key = next_key(REFRESH_S)
             if key == "q":
                 stop.set()
             elif key.isdigit() and int(key) < len(nodes) and nodes[int(key)].pid is None:
-                said = _start_again(cluster, nodes[int(key)].name)
+                message = _restart(cluster, nodes[int(key)].name)
 
 
 def _cells(number: int, node: NodeStatus) -> list[str]:
-    told = (node.trusted, node.lag_versions, node.url, node.pid)
-    return [str(number), node.name, node.role, node.state, *map(output.plain, told)]
+    values = (node.trusted, node.lag_versions, node.url, node.pid)
+    return [str(number), node.name, node.role, node.state, *map(output.format_value, values)]
 
 
-def _watch_plainly(cluster: Cluster, stop: threading.Event, *, as_json: bool) -> None:
-    """One line for each change of a node, for logs and for other programs."""
-    shown: dict[str, tuple[object, ...]] = {}
+def _watch_lines(cluster: Cluster, stop: threading.Event, *, as_json: bool) -> None:
+    """Print a line for each state change of a node, for logs and other programs."""
+    last_states: dict[str, tuple[object, ...]] = {}
     while not stop.is_set():
         for node in cluster.status():
             state = (node.state, node.role, node.pid)
-            if shown.get(node.name) != state:
-                shown[node.name] = state
-                text = f"{node.name}: {node.state}, {node.role}, {node.url}, pid {output.plain(node.pid)}"
-                as_told = output.safe_json(msgspec.structs.asdict(node), indent=None)
-                print(as_told if as_json else output.safe(text), flush=True)
+            if last_states.get(node.name) != state:
+                last_states[node.name] = state
+                text = f"{node.name}: {node.state}, {node.role}, {node.url}, pid {output.format_value(node.pid)}"
+                encoded = output.safe_json(msgspec.structs.asdict(node), indent=None)
+                print(encoded if as_json else output.safe(text), flush=True)
         stop.wait(REFRESH_S)
 
 
-def _start_again(cluster: Cluster, name: str) -> str:
+def _restart(cluster: Cluster, name: str) -> str:
     try:
         cluster.launch([name])
     except RetinueError as error:
         return error.detail
-    return f"{name} was started again."
+    return f"{name} was restarted."
 
 
 @contextmanager
 def _single_keys() -> Iterator[Callable[[float], str]]:
-    """Read single keys, without Enter: gives a function that waits for a key and returns it, or nothing in time."""
+    """Put the terminal in cbreak mode, and yield a function that returns the next key, or "" on timeout."""
     descriptor = sys.stdin.fileno()
     before = termios.tcgetattr(descriptor)
 

@@ -1,4 +1,4 @@
-"""TCP ports of this machine: which are free, and which of them this process alone may take."""
+"""Port allocation: find free TCP ports, and reserve them for this process."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from retinue.errors import ClusterError
 from retinue.settings import PEER_PORT_OFFSET, RESP_PORT_OFFSET
 
 FREE_FROM, FREE_UPTO = 10_000, 31_700
-"""Where `free_ports` looks: below the range from which the system takes ports for outgoing connections."""
+"""The range of `free_ports`: below the system's ephemeral ports."""
 
 BLOCK = 50
 """Ports in a block. A process claims a block by binding its first port, and uses the others."""
 
-# HTTP ports lie in bands; the Redis and peer ports that follow from them lie in the gaps between these bands.
+# HTTP ports lie in bands; the Redis and peer ports derived from them lie in the gaps between the bands.
 _BAND, _BAND_PERIOD = 1000, 3600
 
 
@@ -37,10 +37,10 @@ def taken_port(host: str, ports: Sequence[int]) -> int | None:
 
 
 def free_ports(count: int, host: str = "127.0.0.1") -> list[int]:
-    """HTTP ports that are free, and whose Redis and peer ports are free too.
+    """Return free HTTP ports whose Redis and peer ports are free too.
 
-    No other process gets them from this function while this one lives, although no node listens there yet. This process
-    gets a port again only after all others of its block. Raises `ClusterError` if there are not enough.
+    While this process lives, no other gets them from this function, even before a node listens there. This process gets
+    a port again only after all others of its block. Raises `ClusterError` if there are not enough.
     """
     found: list[int] = []
     for port in itertools.islice(_own_ports(), BLOCK - 1):
@@ -48,12 +48,12 @@ def free_ports(count: int, host: str = "127.0.0.1") -> list[int]:
             found.append(port)
         if len(found) == count:
             return found
-    raise ClusterError(f"{count} free ports cannot be had on {host}: give an address of this machine, or use fewer.")
+    raise ClusterError(f"Cannot find {count} free ports on {host}: use an address of this machine, or fewer ports.")
 
 
 @cache
 def _own_ports() -> Iterator[int]:
-    """The ports of a block that no other process has claimed, again and again."""
+    """Claim a free block, and cycle through its ports."""
     bands = range(FREE_FROM + RESP_PORT_OFFSET, FREE_UPTO - PEER_PORT_OFFSET, _BAND_PERIOD)
     blocks = [first for band in bands for first in range(band, band + _BAND, BLOCK)]
     for first in random.sample(blocks, len(blocks)):

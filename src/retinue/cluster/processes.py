@@ -1,6 +1,6 @@
-"""Processes of this machine that outlive their parent: start them, and recognise them again.
+"""Detached processes: spawn them, find them again, signal them and clean up after them.
 
-A process is identified by its pid and its start time, so a program that got the same pid later is never signalled.
+A process is identified by its pid and start time, so one that reuses the pid is never signalled.
 """
 
 from __future__ import annotations
@@ -18,21 +18,21 @@ from pathlib import Path
 import psutil
 
 _POLL_S = 0.01
-_ENDING_S = 10.0
+_EXIT_TIMEOUT_S = 10.0
 
 RETINUE = (sys.executable, "-Pm", "retinue")
-"""How to call this program. With -P, Python imports nothing from the current directory, where others may write."""
+"""The command that runs this program. -P keeps the current directory, where others may write, off `sys.path`."""
 
 ENDING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-"""What ends a program: Ctrl-C, `kill`, and a terminal that is closed."""
+"""The termination signals: Ctrl-C, `kill`, and a closed terminal."""
 
 OPEN_FILES = 8192
 
 
 def spawn(arguments: Sequence[str], environment: Mapping[str, str], log_file: Path) -> psutil.Process:
-    """Start a process in a session of its own, without input, with its standard error appended to `log_file`.
+    """Start a process in a new session, without input, with its standard error appended to `log_file`.
 
-    What it prints on standard output is not kept: it may hold secrets, such as the token of the dashboard.
+    Standard output is discarded: it may contain secrets, such as the dashboard's token.
     """
     appending = os.O_WRONLY | os.O_APPEND | os.O_CREAT
     pid = os.posix_spawn(
@@ -63,17 +63,17 @@ os.execv(sys.argv[2], sys.argv[2:])
 
 
 def as_user(user: str, command: Sequence[str]) -> list[str]:
-    """The command that runs `command` as another user, which takes root; the same command for an empty `user`."""
+    """Wrap `command` to run as another user, which requires root. An empty `user` leaves it unchanged."""
     return [sys.executable, "-ISc", _AS_USER, user, *command] if user else [*command]
 
 
 def started_s(process: psutil.Process) -> float:
-    """When it started, in seconds since this machine did: the wall clock may be set anew meanwhile."""
+    """The start time of a process in seconds since boot, which changes of the wall clock do not affect."""
     return round(process.create_time() - psutil.boot_time(), 2)
 
 
 def find(pid: int, started: float) -> psutil.Process | None:
-    """The process with this pid that started then; `None` if there is none any more."""
+    """The process with this pid and start time; `None` if it no longer exists."""
     with suppress(psutil.NoSuchProcess):
         process = psutil.Process(pid)
         if started_s(process) == started:
@@ -82,7 +82,7 @@ def find(pid: int, started: float) -> psutil.Process | None:
 
 
 def was_given(process: psutil.Process, word: str) -> bool:
-    """Whether a word is in the command line of a process. An ended one has none and passes; see `alive`."""
+    """Whether `word` is in the command line of a process. True if the process is gone; see `alive`."""
     try:
         return word in process.cmdline()
     except psutil.NoSuchProcess:
@@ -90,34 +90,34 @@ def was_given(process: psutil.Process, word: str) -> bool:
 
 
 def alive(process: psutil.Process) -> bool:
-    """Whether it runs or is paused. A process that has ended and whose parent has not noticed yet is not alive."""
+    """Whether a process is running or paused. A zombie is not alive."""
     try:
         process.wait(0)
     except psutil.TimeoutExpired:
         with suppress(psutil.NoSuchProcess):
-            # A killed process holds its ports and locks until the last of its threads has ended.
+            # A killed process holds its ports and locks until its last thread has exited.
             zombie = process.status() == psutil.STATUS_ZOMBIE and process.num_threads() <= 1
             return process.is_running() and not zombie
     return False
 
 
 def send(processes: Sequence[psutil.Process], number: signal.Signals) -> None:
-    """Signal those of these processes that are still there."""
+    """Signal those of these processes that still exist."""
     for process in processes:
         with suppress(psutil.NoSuchProcess):
             process.send_signal(number)
 
 
 def wait(processes: Sequence[psutil.Process], timeout_s: float) -> list[psutil.Process]:
-    """Wait until these processes have ended; those that are still alive after `timeout_s`."""
+    """Wait for these processes to exit, and return those still alive after `timeout_s`."""
     deadline = time.monotonic() + timeout_s
-    while (left := [process for process in processes if alive(process)]) and time.monotonic() < deadline:
+    while (remaining := [process for process in processes if alive(process)]) and time.monotonic() < deadline:
         time.sleep(_POLL_S)
-    return left
+    return remaining
 
 
 def heed_signals() -> None:
-    """Let Ctrl-C and SIGTERM end this process, and SIGCHLD arrive, even if its parent ignores them.
+    """Restore the default handling of SIGINT, SIGTERM and SIGCHLD if the parent process ignored them.
 
     Ignored signals are inherited, for example from a shell script that starts a program with `&`. SIGHUP stays ignored,
     because that is the purpose of `nohup`.
@@ -128,7 +128,7 @@ def heed_signals() -> None:
 
 
 def allow_connections() -> None:
-    """Raise the limit of open files, for nodes that are started too: each request under way has a connection."""
+    """Raise the open-file limit, which child nodes inherit: each request in flight needs a connection."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = OPEN_FILES if hard == resource.RLIM_INFINITY else min(OPEN_FILES, hard)
     if soft < wanted:
@@ -136,11 +136,11 @@ def allow_connections() -> None:
 
 
 class Keeper:
-    """Ends processes and removes their folder: when `end` is called, and also when this program is killed.
+    """A watchdog that stops processes and removes their directory, on `end` or when this program is killed.
 
-    A shell reads the ids of the processes from a pipe, all of them in each line. The pipe closes with this program,
-    however it ends. `signal` ends a process; all that it has started in its session get it too. The shell does not
-    wait for zombies: in a container no parent may ever collect them.
+    A shell reads pids from a pipe; each line has the full list. The pipe closes however this program exits. The shell
+    then sends `signal_name` to each process group. It does not wait for zombies: in a container they may never be
+    reaped.
     """
 
     _SCRIPT = """
@@ -161,32 +161,32 @@ class Keeper:
             stdin=subprocess.PIPE,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
-            start_new_session=True,  # so that Ctrl-C does not end it first
+            start_new_session=True,  # so that Ctrl-C does not kill it first
             text=True,
         )
 
     def keep(self, process: psutil.Process) -> None:
-        """Take over a process that `spawn` has just started."""
+        """Watch a process that `spawn` has just started."""
         self._processes.append(process)
-        self._tell()
+        self._send_pids()
 
     def release(self, process: psutil.Process) -> None:
-        """Forget a process that has ended as it should."""
+        """Forget a process that has exited as intended."""
         self._processes.remove(process)
-        self._tell()
+        self._send_pids()
 
-    def _tell(self) -> None:
+    def _send_pids(self) -> None:
         assert self._shell.stdin is not None
         print(*(process.pid for process in self._processes), file=self._shell.stdin, flush=True)
 
     @property
     def ended(self) -> bool:
-        """Whether a process has ended by itself."""
+        """Whether a process has exited by itself."""
         return not all(map(alive, self._processes))
 
     def end(self) -> None:
-        """End the processes, and wait until nothing is left of them."""
+        """Stop the processes, and wait until the cleanup is complete."""
         assert self._shell.stdin is not None
         self._shell.stdin.close()
-        wait(self._processes, _ENDING_S)  # an ended process is there until its parent has noticed
+        wait(self._processes, _EXIT_TIMEOUT_S)  # reap them
         self._shell.wait()

@@ -18,30 +18,33 @@ _DIRECTORY_MODE, _FILE_MODE = 0o700, 0o600
 
 
 class NodeRecord(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One node: its name, its HTTP port, and the process that runs it (`pid` 0: none), see `processes.find`.
-
-    The first release wrote `started`, as "boot id/clock ticks", in place of `started_s`.
-    """
+    """One node in the state file."""
 
     name: str
     port: int
+    """The HTTP port."""
     pid: int = 0
+    """0 if it has no process."""
     started_s: float = 0.0
+    """The start time of the process; see `processes.find`."""
     started: str = ""
+    """The first release's form of `started_s`: "boot id/clock ticks"."""
 
     @property
     def start_time_s(self) -> float:
-        """When the process started, in seconds since the machine did."""
+        """The start time of the process, in seconds since boot."""
         ticks = self.started.rpartition("/")[2]
         return round(int(ticks) / os.sysconf("SC_CLK_TCK"), 2) if ticks.isdecimal() else self.started_s
 
 
 class ClusterState(msgspec.Struct, frozen=True):
-    """The settings that all nodes share, and the nodes. `stopped`: the last thing done was to stop all of them."""
+    """The content of the state file."""
 
     settings: dict[str, str]
+    """The settings that all nodes share."""
     nodes: list[NodeRecord]
     stopped: bool = False
+    """Whether the last operation stopped all nodes."""
 
     def record(self, name: str) -> NodeRecord | None:
         """The record of a node."""
@@ -56,11 +59,13 @@ def read(data_dir: Path) -> ClusterState | None:
     except (FileNotFoundError, NotADirectoryError):
         return None
     except (OSError, msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise ClusterError(f"{file} cannot be read ({error}): remove it once no node of this cluster runs.") from None
+        raise ClusterError(
+            f"{file} cannot be read ({error}): remove it once no node of this cluster is running."
+        ) from None
 
 
 def write(data_dir: Path, state: ClusterState) -> None:
-    """Replace the state file in one step. Raises `ClusterError`."""
+    """Replace the state file atomically. Raises `ClusterError`."""
     temporary = data_dir / f"{STATE_FILE}.new"
     try:
         temporary.touch(_FILE_MODE)
@@ -72,14 +77,14 @@ def write(data_dir: Path, state: ClusterState) -> None:
 
 @contextmanager
 def locked(data_dir: Path) -> Iterator[None]:
-    """Let one program at a time start and stop nodes. Makes the directory."""
+    """Hold the lock that lets one program at a time start and stop nodes. Creates the directory."""
     try:
         data_dir.mkdir(_DIRECTORY_MODE, parents=True, exist_ok=True)
         (data_dir / LOCK_FILE).touch(_FILE_MODE)
         lock = (data_dir / LOCK_FILE).open("a", encoding="ascii")
     except OSError as error:
-        why = f"DATA_DIR={data_dir} is not possible ({error.strerror})"
-        raise SettingsError(f"{why}: name a directory that you may write to.") from None
+        message = f"DATA_DIR={data_dir} cannot be used ({error.strerror})"
+        raise SettingsError(f"{message}: choose a writable directory.") from None
     with lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         yield
