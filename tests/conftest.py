@@ -1,4 +1,4 @@
-"""Nodes and a certificate that tests share. Long tests and those with Docker are left out unless they are asked for."""
+"""Shared fixtures: nodes and a certificate. Long tests and Docker tests run only on request."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ import pytest
 from retinue.cluster.processes import heed_signals
 from tests.serving import Host, Served, StartLeader, lone_leader
 
-# Some images set this. Every node of a test would compile the whole program again, which takes longer than its start.
+# Some images set this. Every test node would then recompile the program, which takes longer than starting it.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
 # Tests send signals to themselves too, and the run may have been started by a script that ignores them.
@@ -57,7 +57,7 @@ def fail_if_skipped_in_ci(report):
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Say which parts were not tested because a program is missing."""
+    """Report which parts were not tested because a program is missing."""
     reasons = " ".join(report.longrepr[2] for report in terminalreporter.stats.get("skipped", ()))
     if "needs a browser" in reasons:
         terminalreporter.write_line("The live page was not tested: no browser (on Debian: apt install chromium).")
@@ -67,7 +67,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 
 @pytest.fixture(scope="session")
 def certificate(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, ssl.SSLContext]:
-    """The file of a certificate for 127.0.0.1, and the context of a server that shows it."""
+    """A certificate file for 127.0.0.1, and a server context that presents it."""
     if shutil.which("openssl") is None:
         pytest.skip("needs openssl to make a certificate")
     folder = tmp_path_factory.mktemp("certificate")
@@ -83,7 +83,7 @@ def certificate(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, ssl.SSL
     return certificate, server_side
 
 
-# --- nodes in this process; those of the session are shared, so tests use keys of their own on them ---
+# --- in-process nodes; those of session scope are shared, so each test uses its own keys ---
 
 
 @pytest.fixture(scope="session")

@@ -1,4 +1,4 @@
-"""Every error once: what is told over HTTP is understood again at the other end, and nothing is left undefined."""
+"""Errors: each survives the round trip through HTTP, and has all its attributes."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ KINDS = [kind for kind in vars(errors).values() if isinstance(kind, type) and is
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_what_a_node_tells_is_the_same_error_again(kind: type[RetinueError]) -> None:
-    told = kind("Something is wrong: put it right.", key="k", acks=2).problem()
-    understood = from_problem(kind.status, told)
-    assert type(understood) is kind
-    assert understood.detail == "Something is wrong: put it right."
-    assert understood.fields == {"key": "k", "acks": 2}
+def test_an_error_round_trips_through_its_problem_body(kind: type[RetinueError]) -> None:
+    problem = kind("Something is wrong: put it right.", key="k", acks=2).problem()
+    decoded = from_problem(kind.status, problem)
+    assert type(decoded) is kind
+    assert decoded.detail == "Something is wrong: put it right."
+    assert decoded.fields == {"key": "k", "acks": 2}
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -32,7 +32,7 @@ def test_every_error_is_fully_defined(kind: type[RetinueError]) -> None:
     assert kind.__doc__
 
 
-def test_problem_says_the_sentence_twice_and_the_outcome() -> None:
+def test_a_problem_has_the_message_twice_and_the_outcome() -> None:
     problem = errors.NoQuorum("Two of three followers are gone: start them.", acks=0, required_quorum=3).problem()
     assert problem == {
         "type": "urn:retinue:no-quorum",
@@ -46,16 +46,16 @@ def test_problem_says_the_sentence_twice_and_the_outcome() -> None:
     }
 
 
-def test_retry_hint_is_no_field() -> None:
+def test_the_retry_hint_is_not_a_field() -> None:
     assert errors.Overloaded("Wait.").retry_after_s == 1
-    patient = errors.Overloaded("Wait.", retry_after_s=7)
-    assert (patient.retry_after_s, patient.fields) == (7, {})
+    delayed = errors.Overloaded("Wait.", retry_after_s=7)
+    assert (delayed.retry_after_s, delayed.fields) == (7, {})
     assert errors.BadRequest("No.").retry_after_s is None
 
 
 def test_an_unknown_type_falls_back_to_the_status() -> None:
     error = from_problem(404, {"title": "Not Found"})
-    assert (type(error), error.detail) == (errors.NotFound, "The node answered with HTTP status 404.")
+    assert (type(error), error.detail) == (errors.NotFound, "The node returned HTTP status 404.")
     assert type(from_problem(599, {"error": "no"})) is RetinueError
 
 

@@ -1,4 +1,4 @@
-"""Settings as people type them, from flags, the environment and files."""
+"""Parsing of setting values from flags, the environment and files."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ TYPED = {
 @pytest.mark.parametrize(
     ("name", "value", "text"), [(name, value, text) for (name, value), texts in TYPED.items() for text in texts]
 )
-def test_what_is_unambiguous_is_accepted(name: str, value: object, text: str) -> None:
+def test_unambiguous_values_are_accepted(name: str, value: object, text: str) -> None:
     assert getattr(load({name: text}, {}), name) == value
     assert getattr(load({}, {f"RETINUE_{name.upper()}": text}), name) == value
     assert named(name).parse(value) == value
@@ -70,7 +70,7 @@ def test_distances(text: str) -> None:
         ("WRITE_QUORUM", "1.5", "whole number"),
         ("DISTANCES", "1,5;2,5", "decimal point"),
         ("DISTANCES", "1,5 2,5", "decimal point"),
-        ("FOLLOWERS", "a 8001", "a number alone is no address"),
+        ("FOLLOWERS", "a 8001", "a bare number is not an address"),
         ("DATA_DIR", "~no-such-user/data", "home directory"),
     ],
 )
@@ -111,7 +111,7 @@ def test_files(tmp_path: Path, content: str, encoding: str) -> None:
     ("content", "message"),
     [
         ("role = ''", "role= is not allowed"),
-        ("port = 1\nport = 2", "contradict"),
+        ("port = 1\nport = 2", "conflict"),
         ('data_dir = "a', "not valid TOML"),
         ("quorum = 1", "did you mean write_quorum"),
     ],

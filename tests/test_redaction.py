@@ -1,4 +1,4 @@
-"""What is hidden in arguments and in text, and what stays readable."""
+"""Redaction: secrets are hidden in arguments and text, and the rest stays readable."""
 
 import argparse
 

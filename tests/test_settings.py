@@ -1,4 +1,4 @@
-"""Settings: where values come from, what is refused and how that is told."""
+"""Settings: precedence, validation and error messages."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ def test_an_empty_variable_counts_as_not_set() -> None:
     assert load({}, {"PORT": " ", "RETINUE_PORT": "", "SEED": ""}).explicit == frozenset()
 
 
-def test_what_platforms_set_beside_a_service_called_retinue_counts_for_nothing() -> None:
+def test_variables_injected_for_a_service_called_retinue_are_ignored() -> None:
     kubernetes = {
         "RETINUE_SERVICE_HOST": "10.0.0.1",
         "RETINUE_SERVICE_PORT": "8000",
@@ -113,7 +113,7 @@ def test_what_platforms_set_beside_a_service_called_retinue_counts_for_nothing()
     assert load({}, kubernetes | {"PORT": "8100"}).port == 8100
 
 
-def test_a_misspelt_variable_is_told_with_the_name_that_was_meant() -> None:
+def test_a_misspelled_variable_is_reported_with_the_closest_name() -> None:
     right = {
         "RETINUE_WRITE_QUORUM": "1",
         "RETINUE_MIN_DELAY": "1",
@@ -121,16 +121,16 @@ def test_a_misspelt_variable_is_told_with_the_name_that_was_meant() -> None:
         "RETINUE_URL": "u",
         "HOME": "/",
     }
-    (sentence,) = unknown_variables(right | {"RETINUE_WRITE_QUORM": "2"})
-    assert sentence == "RETINUE_WRITE_QUORM is no setting and changes nothing: did you mean RETINUE_WRITE_QUORUM?"
+    (message,) = unknown_variables(right | {"RETINUE_WRITE_QUORM": "2"})
+    assert message == "RETINUE_WRITE_QUORM is not a setting and is ignored: did you mean RETINUE_WRITE_QUORUM?"
 
 
-def test_two_names_may_agree_but_not_contradict() -> None:
+def test_two_names_may_agree_but_not_conflict() -> None:
     agreeing = {"FOLLOWERS": FIVE, "MIN_DELAY": "5", "MIN_DELAY_MS": "5.0", "MAX_DELAY": "5"}
     assert load({}, agreeing).min_delay_ms == 5
-    sentence = refusal({"FOLLOWERS": FIVE, "WRITE_QUORUM": "2", "QUORUM_SIZE": "3"})
-    assert "WRITE_QUORUM=2" in sentence
-    assert "QUORUM_SIZE=3" in sentence
+    message = refusal({"FOLLOWERS": FIVE, "WRITE_QUORUM": "2", "QUORUM_SIZE": "3"})
+    assert "WRITE_QUORUM=2" in message
+    assert "QUORUM_SIZE=3" in message
 
 
 @pytest.mark.parametrize(
@@ -143,9 +143,9 @@ def test_two_names_may_agree_but_not_contradict() -> None:
         ({"MIN_DELAY": "nan"}, ("MIN_DELAY=nan", "use a number")),
         ({"MAX_DELAY": "inf"}, ("MAX_DELAY=inf", "use a number")),
         ({"DISTANCES": "1,far"}, ("DISTANCES=1,far", "use a number")),
-        ({"FOLLOWERS": FIVE, "DISTANCES": "1,2"}, ("DISTANCES has 2", "there are 5 followers")),
-        ({"DISTANCES": "1", "MAX_DELAY": "5"}, ("DISTANCES and MAX_DELAY exclude each other",)),
-        ({"DISTANCES": "1", "RETINUE_DELAY_DISTRIBUTION": "fixed"}, ("RETINUE_DELAY_DISTRIBUTION exclude each",)),
+        ({"FOLLOWERS": FIVE, "DISTANCES": "1,2"}, ("DISTANCES has 2", "for 5 followers")),
+        ({"DISTANCES": "1", "MAX_DELAY": "5"}, ("DISTANCES and MAX_DELAY are mutually exclusive",)),
+        ({"DISTANCES": "1", "RETINUE_DELAY_DISTRIBUTION": "fixed"}, ("RETINUE_DELAY_DISTRIBUTION are mutually",)),
         ({"ROLE": "king"}, ("ROLE=king", "leader, follower")),
         ({"PORT": "eighty"}, ("PORT=eighty", "use a whole number")),
         ({"PORT": "65000"}, ("PORT=65000", "64535")),
@@ -170,21 +170,21 @@ def test_two_names_may_agree_but_not_contradict() -> None:
         ({"FOLLOWERS": FIVE, "RETINUE_TOKEN_FILE": "t"}, ("RETINUE_TOKEN_FILE=t", "peer_secret_file")),
     ],
 )
-def test_refusals_name_setting_value_and_cure(environ: dict[str, str], parts: tuple[str, ...]) -> None:
-    sentence = refusal(environ)
+def test_errors_name_the_setting_value_and_remedy(environ: dict[str, str], parts: tuple[str, ...]) -> None:
+    message = refusal(environ)
     for part in parts:
-        assert part in sentence
+        assert part in message
 
 
 def test_a_flag_is_named_as_a_flag() -> None:
     assert "--write-quorum=9" in refusal({"FOLLOWERS": FIVE}, write_quorum="9")
 
 
-def test_a_follower_may_be_told_a_quorum_for_the_day_it_leads() -> None:
+def test_a_follower_accepts_a_quorum_for_when_it_leads() -> None:
     assert load({}, {"ROLE": "follower", "WRITE_QUORUM": "3"}).write_quorum == 3
 
 
-def test_other_addresses_need_token_and_secret_or_the_word_insecure(tmp_path: Path) -> None:
+def test_non_loopback_addresses_need_token_and_secret_or_insecure(tmp_path: Path) -> None:
     token_file = str(tmp_path / "tokens")
     assert "peer_secret_file" in refusal({"RETINUE_HOST": "10.0.0.1", "RETINUE_TOKEN_FILE": token_file})
     both = {"RETINUE_HOST": "10.0.0.1", "RETINUE_TOKEN_FILE": token_file, "RETINUE_PEER_SECRET_FILE": token_file}
@@ -229,7 +229,7 @@ def test_the_redis_port_follows_the_http_port(given: dict[str, Any], expected: t
     assert (settings.resp, settings.resp_port) == expected
 
 
-def test_the_redis_port_is_no_other_port_of_the_node() -> None:
+def test_the_redis_port_must_differ_from_the_other_ports() -> None:
     with pytest.raises(SettingsError, match="resp_port=9000"):
         Settings(resp_port=9000)
 
@@ -263,7 +263,7 @@ def test_distances_are_a_list_in_a_file_too(tmp_path: Path) -> None:
         ("max_delay_ms", 86_400_000, 3_600_000),
     ],
 )
-def test_a_limit_that_an_earlier_release_took_is_lowered_with_a_warning(name: str, given: int, used: int) -> None:
+def test_a_limit_that_an_older_release_accepted_is_lowered_with_a_warning(name: str, given: int, used: int) -> None:
     variable = f"RETINUE_{name.upper()}"
     settings = load({}, {variable: str(given)})
     assert getattr(settings, name) == used
@@ -271,7 +271,7 @@ def test_a_limit_that_an_earlier_release_took_is_lowered_with_a_warning(name: st
     assert load({}, {variable: str(used)}).warnings == []
 
 
-def test_the_largest_value_may_wait() -> None:
+def test_max_pending_bytes_fits_the_largest_value() -> None:
     assert Settings(value_limit_bytes=64 << 20).max_pending_bytes == 128 << 20
 
 
@@ -281,10 +281,10 @@ def test_peer_addresses() -> None:
     assert peer_address("http://a") == ("a", 1080)
 
 
-def test_all_settings_are_plain_json() -> None:
-    plain = load({}, {"FOLLOWERS": FIVE}).to_plain()
-    assert list(plain) == [definition.name for definition in DEFINITIONS]
-    assert all(isinstance(value, str | int | float | bool | list | None) for value in plain.values())
+def test_all_settings_are_json_values() -> None:
+    values = load({}, {"FOLLOWERS": FIVE}).to_plain()
+    assert list(values) == [definition.name for definition in DEFINITIONS]
+    assert all(isinstance(value, str | int | float | bool | list | None) for value in values.values())
 
 
 def test_no_environment_name_means_two_settings() -> None:
@@ -293,7 +293,7 @@ def test_no_environment_name_means_two_settings() -> None:
 
 
 @given(name=st.sampled_from([d.name for d in DEFINITIONS]), text=st.text(max_size=20))
-def test_no_text_is_more_than_refused(name: str, text: str) -> None:
+def test_any_text_is_accepted_or_raises_settings_error(name: str, text: str) -> None:
     with contextlib.suppress(SettingsError):
         settings = load({name: text}, {})
         assert Settings(**{name: getattr(settings, name)}, sources=settings.sources) == settings

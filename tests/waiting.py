@@ -1,4 +1,4 @@
-"""Waiting for something to come true, instead of for a time that a busy machine would miss; and tests in a loop."""
+"""Polling for a condition, instead of sleeps that a busy machine would miss; and a decorator for async tests."""
 
 from __future__ import annotations
 
@@ -19,24 +19,24 @@ Parameters = ParamSpec("Parameters")
 def wait_until(
     condition: Callable[[], object], what: str = "the condition", timeout_s: float = PATIENCE_S, poll_s: float = 0.01
 ) -> float:
-    """Wait until `condition` is true; the seconds that it took. Fails the test if it does not come true."""
-    begun_s = time.monotonic()
+    """Poll until `condition` is true, and return the seconds taken. Fails the test on timeout."""
+    started_s = time.monotonic()
     while not condition():
-        assert time.monotonic() - begun_s < timeout_s, f"not within {timeout_s:g} s: {what}"
+        assert time.monotonic() - started_s < timeout_s, f"not within {timeout_s:g} s: {what}"
         time.sleep(poll_s)
-    return time.monotonic() - begun_s
+    return time.monotonic() - started_s
 
 
 async def until(condition: Callable[[], object], what: str = "the condition", timeout_s: float = PATIENCE_S) -> None:
-    """The same in an event loop, which goes on meanwhile; `condition` may be a coroutine function."""
-    ends_s = time.monotonic() + timeout_s
+    """Like `wait_until`, without blocking the event loop. `condition` may be a coroutine function."""
+    deadline_s = time.monotonic() + timeout_s
     while not (await holds if inspect.isawaitable(holds := condition()) else holds):
-        assert time.monotonic() < ends_s, f"not within {timeout_s:g} s: {what}"
+        assert time.monotonic() < deadline_s, f"not within {timeout_s:g} s: {what}"
         await asyncio.sleep(0.003)
 
 
 def in_loop(test: Callable[Parameters, Coroutine[object, object, None]]) -> Callable[Parameters, None]:
-    """Make a test of a coroutine: it runs on a loop of its own, of the kind that nodes have."""
+    """Turn a coroutine into a test that runs on its own uvloop, as nodes do."""
 
     @functools.wraps(test)
     def run(*args: Parameters.args, **kwargs: Parameters.kwargs) -> None:

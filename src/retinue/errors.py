@@ -1,7 +1,7 @@
-"""Every error once: what it means, its HTTP status, its RESP code, its exit code, and whether anything was written.
+"""The exceptions of retinue, each with its HTTP status, RESP error code, exit code and write outcome.
 
-`outcome` says what a client may conclude about its write: `not_written` is definite (trying again is safe), `unknown`
-means that the write may have happened or may still happen, and `None` means that the error is not about a write.
+`outcome` is what a client may conclude about its write. `not_written` is definite, so a retry is safe. `unknown` means
+that the write may have been applied, or may still be. `None` means that the error is not about a write.
 """
 
 from __future__ import annotations
@@ -23,18 +23,22 @@ EXIT_VIOLATION = 7
 
 
 class RetinueError(Exception):
-    """Anything that is told to a user instead of a result.
+    """The base class of all errors reported to a user.
 
-    `detail` is one plain sentence that names the cure. `fields` are further members of the HTTP answer (`key`,
-    `version`, `acks`, `required_quorum`, `leader`, ...). `retry_after_s`, which may be given among them and is none of
-    them, is a hint in whole seconds, `None` for none.
+    `detail` is a short message with the cause and the remedy. `fields` has the further fields of the HTTP response
+    (`key`, `version`, `acks`, `required_quorum`, `leader`, ...). The keyword `retry_after_s` is not stored in `fields`:
+    it is a retry hint in whole seconds, or `None`.
     """
 
     status: ClassVar[int] = 500
+    """The HTTP status."""
     title: ClassVar[str] = "Internal error"
     resp_code: ClassVar[str] = "ERR"
+    """The first word of the error reply in the Redis protocol."""
     exit_code: ClassVar[int] = EXIT_FAILED
+    """The exit code of the `retinue` command."""
     outcome: ClassVar[str | None] = None
+    """`NOT_WRITTEN`, `UNKNOWN`, or `None` if the error is not about a write."""
     default_retry_after_s: ClassVar[int | None] = None
 
     def __init__(self, detail: str, **fields: object) -> None:
@@ -51,8 +55,8 @@ class RetinueError(Exception):
         return f"urn:retinue:{words.lower()}"
 
     def problem(self) -> dict[str, object]:
-        """The members of the `application/problem+json` answer."""
-        members: dict[str, object] = {
+        """The body of the `application/problem+json` response."""
+        body: dict[str, object] = {
             "type": self.problem_type(),
             "title": self.title,
             "status": self.status,
@@ -60,15 +64,15 @@ class RetinueError(Exception):
             "error": self.detail,
         }
         if self.outcome is not None:
-            members["outcome"] = self.outcome
-        return members | self.fields
+            body["outcome"] = self.outcome
+        return body | self.fields
 
 
-# --- the request is wrong: nothing was changed ---
+# --- invalid requests: nothing was changed ---
 
 
 class BadRequest(RetinueError):
-    """The request cannot be understood: a missing field, invalid JSON, a bad parameter."""
+    """The request is malformed: a missing field, invalid JSON or a bad parameter."""
 
     status = 400
     title = "Bad request"
@@ -76,7 +80,7 @@ class BadRequest(RetinueError):
 
 
 class RequestTimeout(BadRequest):
-    """The client began a request and did not finish sending it in time."""
+    """The client did not finish sending its request in time."""
 
     status = 408
     title = "Request not finished"
@@ -90,7 +94,7 @@ class InvalidValue(BadRequest):
 
 
 class Unauthorized(RetinueError):
-    """No token was given, or an unknown one."""
+    """The token is missing or unknown."""
 
     status = 401
     title = "Token needed"
@@ -98,7 +102,7 @@ class Unauthorized(RetinueError):
 
 
 class Forbidden(RetinueError):
-    """The token does not carry the role that this needs, or the request came from a foreign page."""
+    """The token lacks the required role, or the request is cross-origin."""
 
     status = 403
     title = "Not allowed"
@@ -106,7 +110,7 @@ class Forbidden(RetinueError):
 
 
 class NotLeader(RetinueError):
-    """A write, or a read of committed state, on a follower. `fields["leader"]` is the address to use, if known."""
+    """A follower received a write, or a read that needs the leader. `fields["leader"]` is its address, if known."""
 
     status = 403
     title = "Not the leader"
@@ -124,7 +128,7 @@ class NotFollower(RetinueError):
 
 
 class NotFound(RetinueError):
-    """Nothing is at this address."""
+    """The path does not exist."""
 
     status = 404
     title = "Not found"
@@ -132,13 +136,13 @@ class NotFound(RetinueError):
 
 
 class KeyNotFound(NotFound):
-    """The key has no value. For a delete: nothing was written."""
+    """The key does not exist. A delete that raises this wrote nothing."""
 
     title = "Key not found"
 
 
 class MethodNotAllowed(RetinueError):
-    """The address exists, the method does not."""
+    """The path does not support this method."""
 
     status = 405
     title = "Method not allowed"
@@ -146,7 +150,7 @@ class MethodNotAllowed(RetinueError):
 
 
 class Conflict(RetinueError):
-    """The request does not fit the state: another change of the same thing is under way."""
+    """The request conflicts with the current state, such as another change that is in progress."""
 
     status = 409
     title = "Conflict"
@@ -154,27 +158,27 @@ class Conflict(RetinueError):
 
 
 class WindowExceeded(Conflict):
-    """A replicated version lies too far above what this node holds."""
+    """A replicated version is too far ahead of this node's log."""
 
     title = "Version beyond the window"
 
 
 class SettingsConflict(Conflict):
-    """Settings that are each allowed and exclude each other, or what is in force; `outcome` says if any was changed."""
+    """Valid settings conflict with each other or with those in effect. `outcome` reports whether any was changed."""
 
     title = "Settings exclude each other"
     exit_code = EXIT_USAGE
 
 
 class Compacted(RetinueError):
-    """Changes that a watcher has not seen are no longer in the log. `fields["floor"]`: it has those after this."""
+    """Changes that a watch needs were compacted. The log has only the versions after `fields["floor"]`."""
 
     status = 410
     title = "History gone"
 
 
 class ConditionFailed(RetinueError):
-    """The condition of a write does not hold. `fields["current"]` is the current version, 0 for an absent key."""
+    """A conditional write failed. `fields["current"]` is the key's current version, 0 if it does not exist."""
 
     status = 412
     title = "Condition failed"
@@ -182,7 +186,7 @@ class ConditionFailed(RetinueError):
 
 
 class TooLarge(RetinueError):
-    """A value, a batch or a body above its limit."""
+    """A value, batch or request body exceeds its limit."""
 
     status = 413
     title = "Too large"
@@ -191,7 +195,7 @@ class TooLarge(RetinueError):
 
 
 class UnsupportedMediaType(RetinueError):
-    """A body of a type that this address does not take."""
+    """The path does not accept the body's content type."""
 
     status = 415
     title = "Unsupported media type"
@@ -206,25 +210,25 @@ class Misdirected(RetinueError):
 
 
 class RequestIdReused(InvalidValue):
-    """The idempotency key was used before, for another request."""
+    """The idempotency key was already used for a different request."""
 
     title = "Idempotency key used before"
     outcome = NOT_WRITTEN
 
 
 class HeadersTooLarge(RetinueError):
-    """Headers above their limit."""
+    """The request headers exceed their limit."""
 
     status = 431
     title = "Headers too large"
     exit_code = EXIT_USAGE
 
 
-# --- the cluster cannot do it now ---
+# --- the cluster is temporarily unavailable ---
 
 
 class Overloaded(RetinueError):
-    """Too much is waiting already; refused before a version was assigned."""
+    """Too many requests are pending. This one was refused before a version was assigned."""
 
     status = 429
     title = "Overloaded"
@@ -234,7 +238,7 @@ class Overloaded(RetinueError):
 
 
 class NotServing(RetinueError):
-    """This node cannot answer yet: it starts, recovers, or is in quarantine."""
+    """The node is not serving yet: it is starting, recovering or in quarantine."""
 
     status = 503
     title = "Not serving"
@@ -245,7 +249,7 @@ class NotServing(RetinueError):
 
 
 class Unreachable(RetinueError):
-    """The node did not take the request, or the answer of a read was lost."""
+    """The request did not reach a node, or the response to a read was lost."""
 
     status = 503
     title = "Node not reachable"
@@ -255,7 +259,7 @@ class Unreachable(RetinueError):
 
 
 class NoQuorum(RetinueError):
-    """Fewer followers can be reached than a commit needs; no version was assigned."""
+    """Fewer followers are reachable than the write quorum requires. No version was assigned."""
 
     status = 503
     title = "No quorum"
@@ -266,7 +270,7 @@ class NoQuorum(RetinueError):
 
 
 class NoLeader(RetinueError):
-    """No leader serves at present."""
+    """No leader is currently serving."""
 
     status = 503
     title = "No leader"
@@ -277,7 +281,7 @@ class NoLeader(RetinueError):
 
 
 class DiskLowError(RetinueError):
-    """The disk is nearly full: writes are refused before a version is assigned, reads go on."""
+    """The disk is nearly full. Writes are refused before a version is assigned; reads still work."""
 
     status = 503
     title = "Disk nearly full"
@@ -288,7 +292,7 @@ class DiskLowError(RetinueError):
 
 
 class QuorumTimeout(RetinueError):
-    """No answer by the deadline, or the answer was lost: the write may be there, or may still come."""
+    """The outcome is unknown: the write timed out or its response was lost. It may be applied, now or later."""
 
     status = 504
     title = "Outcome unknown"
@@ -297,11 +301,11 @@ class QuorumTimeout(RetinueError):
     outcome = UNKNOWN
 
 
-# --- this process or this machine ---
+# --- local failures ---
 
 
 class SettingsError(RetinueError):
-    """A setting is wrong. The sentence names the setting, its value and the cure."""
+    """A setting is invalid. The message has its name, its value and the remedy."""
 
     title = "Setting not allowed"
     exit_code = EXIT_USAGE
@@ -321,36 +325,36 @@ class DataDirError(StorageError):
 
 
 class DiskFull(StorageError):
-    """A commit found no space and was rolled back; it may be tried again."""
+    """A commit ran out of disk space and was rolled back. It may be retried."""
 
     title = "Disk full"
 
 
 class SyncFailed(StorageError):
-    """The disk did not confirm a sync: what is durable is not known, so the node must stop."""
+    """An fsync failed. It is unknown what is durable, so the node must stop."""
 
     title = "Sync failed"
 
 
 class ClusterError(RetinueError):
-    """The local cluster of processes could not be started, stopped or reached."""
+    """The local cluster could not be started, stopped or reached."""
 
     title = "Cluster failed"
 
 
 def _all_errors(root: type[RetinueError]) -> list[type[RetinueError]]:
-    found = [root]
+    kinds = [root]
     for child in root.__subclasses__():
-        found.extend(_all_errors(child))
-    return found
+        kinds.extend(_all_errors(child))
+    return kinds
 
 
 def from_problem(status: int, problem: Mapping[str, object]) -> RetinueError:
-    """The error that a node told over HTTP, by its `type`; else the plainest one of that status."""
+    """Rebuild the error of an HTTP response: by its `type`, else as the most general error with that status."""
     kinds = _all_errors(RetinueError)
     named = [kind for kind in kinds if kind.problem_type() == problem.get("type")]
     same_status = [kind for kind in kinds if kind.status == status]
     kind = (named or same_status or [RetinueError])[0]
-    detail = problem.get("detail") or problem.get("error") or f"The node answered with HTTP status {status}."
+    detail = problem.get("detail") or problem.get("error") or f"The node returned HTTP status {status}."
     known = ("type", "title", "status", "detail", "error", "outcome")
     return kind(str(detail), **{name: value for name, value in problem.items() if name not in known})

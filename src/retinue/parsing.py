@@ -1,6 +1,6 @@
-"""Reading the value of a setting as people type it: with units, in quotes, in lists with any usual separator.
+"""Parsers of setting values. They accept units, quotes and lists with any usual separator.
 
-What has two likely meanings is refused, never guessed.
+An ambiguous value is refused, never guessed.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 Parse = Callable[[object], object]
-"""Reads one value, from text or as it stands in a TOML file; `ValueError` has a phrase that says what to use.
+"""Parses one value, from text or from TOML. The message of its `ValueError` states what to use instead.
 
-Reading a value that was read before returns it unchanged.
+Parsing is idempotent: a parsed value is returned unchanged.
 """
 
 Units = Mapping[str, Decimal]
@@ -58,14 +58,14 @@ _HOST_PATTERN = re.compile(r"[A-Za-z0-9._:%-]{1,255}")
 
 
 def unquoted(text: str) -> str:
-    """Text without surrounding space and quotes. `docker run --env-file` and the like pass both on."""
+    """Strip surrounding whitespace and quotes, which `docker run --env-file` and similar tools pass through."""
     text = text.strip(_SPACE)
     closing, inner = _QUOTES.get(text[:1]), text[1:-1]
     return inner.strip(_SPACE) if len(text) > 1 and text[-1] == closing and closing not in inner else text
 
 
 def cleaned(raw: object) -> str:
-    """A value as text, unquoted and without the comments that an env file may have at the ends of lines."""
+    """Convert to text, and strip quotes and the trailing comments of an env file."""
     return unquoted(_COMMENT.sub("", str(raw)))
 
 
@@ -73,7 +73,7 @@ def cleaned(raw: object) -> str:
 
 
 def quantity(raw: object, units: Units, *, whole: bool = False) -> Decimal | None:
-    """A number times its unit, if it has one; `None` for other text. A duration may be a sum, such as 1m30s.
+    """Parse a number with an optional unit; `None` for other text. A duration may be a sum, such as 1m30s.
 
     `whole`: a number without a unit has no decimals, so 1,000 is a thousand. Raises `ValueError` if it is ambiguous.
     """
@@ -95,8 +95,8 @@ def quantity(raw: object, units: Units, *, whole: bool = False) -> Decimal | Non
 
 def _decimal(text: str, *, whole: bool) -> Decimal | None:
     if _AMBIGUOUS.fullmatch(text) and ("." if whole else ",") in text:
-        plain = re.sub("[.,]", "", text)
-        raise ValueError(f"{text} may mean {plain} or {float(text.replace(',', '.')):g}, so write one of those")
+        digits = re.sub("[.,]", "", text)
+        raise ValueError(f"{text} may mean {digits} or {float(text.replace(',', '.')):g}, so write one of those")
     if grouped := _GROUPED.fullmatch(text):
         text = text.replace(grouped[1], "")
     if whole and "," in text:
@@ -131,13 +131,13 @@ def size(low: int, high: int) -> Parse:
     return parse
 
 
-def number(low: float, high: float, units: Units, otherwise: str) -> Parse:
-    """A finite number from `low` to `high`, fractions allowed. `otherwise` tells of its units in the message."""
+def number(low: float, high: float, units: Units, unit_hint: str) -> Parse:
+    """A finite number from `low` to `high`. `unit_hint` describes the units in the error message."""
 
     def parse(raw: object) -> float:
         value = quantity(raw, units)
         if value is None or not low <= float(value) <= high:
-            raise ValueError(f"use a number from {low:.10g} to {high:.10g}{otherwise}")
+            raise ValueError(f"use a number from {low:.10g} to {high:.10g}{unit_hint}")
         return float(value)
 
     return parse
@@ -164,16 +164,16 @@ def number_items(raw: object) -> list[object]:
     return [item.strip() for item in re.split(r"[,;]|\s+(?=[0-9.\"'])", text) if item.strip()]
 
 
-def numbers(one: Parse) -> Parse:
-    """A list of the numbers that `one` takes."""
-    return lambda raw: tuple(map(one, number_items(raw)))
+def numbers(parse_item: Parse) -> Parse:
+    """A list of numbers, each parsed by `parse_item`."""
+    return lambda raw: tuple(map(parse_item, number_items(raw)))
 
 
 # --- words ---
 
 
 def choice(*names: str, **synonyms: str) -> Parse:
-    """One of these words, or a synonym of one; in any case."""
+    """One of these words or their synonyms, case-insensitive."""
     meanings = {name.lower(): name for name in names} | synonyms
 
     def parse(raw: object) -> str:
@@ -194,7 +194,7 @@ def switch(raw: object) -> bool:
 
 
 def path(raw: object) -> Path:
-    """A path; `~` means the home directory. Quotes and space around it count only if such a file exists."""
+    """A path; `~` is the home directory. Surrounding quotes and whitespace are kept only if that file exists."""
     if isinstance(raw, str) and not os.path.lexists(raw):
         raw = unquoted(raw)
     if not isinstance(raw, str | Path) or not str(raw).strip() or "\0" in str(raw):
@@ -206,7 +206,7 @@ def path(raw: object) -> Path:
 
 
 def optional(parse: Parse) -> Parse:
-    """What `parse` takes, or nothing."""
+    """A value that `parse` accepts, or `None`."""
     return lambda raw: None if raw is None else parse(raw)
 
 
@@ -227,7 +227,7 @@ def member_name(raw: object) -> str:
     if text.isascii() and text.isdigit() and 1 <= int(text) <= 9999:
         return f"follower{int(text)}"
     if text and not _NAME_PATTERN.fullmatch(text):
-        raise ValueError("use a number from 1 on, or a name of letters, digits, dots, dashes and underscores")
+        raise ValueError("use a positive number, or a name of letters, digits, dots, dashes and underscores")
     return text
 
 
@@ -240,25 +240,25 @@ def node_url(raw: object) -> str:
         parts = urlsplit(text)
         port = parts.port
     except ValueError:
-        raise ValueError(_URL_CURE) from None
+        raise ValueError(_URL_HINT) from None
     more = parts.path or parts.query or parts.fragment or "@" in parts.netloc
     if more or parts.scheme not in ("http", "https") or not parts.hostname:
-        raise ValueError(_URL_CURE)
+        raise ValueError(_URL_HINT)
     name = host_name(parts.hostname)
     return f"{parts.scheme}://{join_address(name, port)}"
 
 
-_URL_CURE = "use addresses such as http://127.0.0.1:8001, without path or password"
+_URL_HINT = "use addresses such as http://127.0.0.1:8001, without path or password"
 
 
 def node_urls(raw: object) -> tuple[str, ...]:
-    """Addresses of nodes, each once."""
+    """Node addresses without duplicates."""
     items = address_items(raw)
     if any(item.isdigit() for item in items):
-        raise ValueError(f"a number alone is no address: {_URL_CURE}")
+        raise ValueError(f"a bare number is not an address: {_URL_HINT}")
     urls = tuple(map(node_url, items))
     if len(set(urls)) != len(urls):
-        raise ValueError("an address stands there twice: name each follower once")
+        raise ValueError("an address appears twice: list each follower once")
     return urls
 
 
@@ -268,7 +268,7 @@ def host_names(raw: object) -> tuple[str, ...]:
 
 
 def address_items(raw: object) -> list[str]:
-    """The items of a list, or of text with commas, semicolons or spaces between them and maybe brackets around it."""
+    """Split a list of addresses: separated by commas, semicolons or spaces, and optionally in brackets."""
     items = _split_addresses(cleaned(raw)) if isinstance(raw, str) else raw
     if not isinstance(items, list | tuple) or not all(isinstance(item, str) for item in items):
         raise ValueError("use a list of addresses")
@@ -281,7 +281,7 @@ def _split_addresses(text: str) -> object:
             return json.loads(text)
         except ValueError:
             if not text.endswith("]"):
-                raise ValueError("this is no valid JSON list") from None
+                raise ValueError("this is not a valid JSON list") from None
         text = text[1:-1]
     return re.split(r"[,;\s]+", text)
 
@@ -296,6 +296,6 @@ def is_ip_address(text: str) -> bool:
 
 
 def join_address(host: str, port: int | None) -> str:
-    """Host and port as a URL has them, with brackets around an IPv6 address."""
+    """Join host and port as in a URL, with brackets around an IPv6 address."""
     name = f"[{host}]" if ":" in host else host
     return name if port is None else f"{name}:{port}"

@@ -1,8 +1,8 @@
-"""Keeps passwords and tokens out of messages, reports and stored command lines.
+"""Redaction of passwords and tokens in messages, reports and stored command lines.
 
-Secrets are recognised by their place (in a URL, after `password=`), not by their value: replacing every occurrence of
-a password such as "postgres" would garble the text and give the password away. Where the end of a secret is unclear,
-as in a malformed URL, more is hidden rather than less.
+Secrets are recognised by their position (in a URL, after `password=`), not by their value: replacing every occurrence
+of a password such as "postgres" would garble the text and reveal the password. If the end of a secret is unclear, as in
+a malformed URL, more is hidden rather than less.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from retinue.errors import RetinueError
 MASK = "***"
 
 _PLACEHOLDER = "USER:PASSWORD@"
-"""How our own messages explain where credentials go."""
+"""The placeholder for credentials in our own messages."""
 
 _SENSITIVE = r"(?:pass(?:word|wd|phrase)?|pwd|secret|token|auth|(?:api|access)[_-]?key|credentials?|sig(?:nature)?)"
 _ASSIGNMENT = rf"({_SENSITIVE}\s*=\s*)"
@@ -46,11 +46,11 @@ def redact_url(url: str) -> str:
 
 
 def _redact_value(value: str) -> str:
-    """One argument, which may be a URL, a list of URLs, a connection string or something harmless."""
+    """Redact one argument: a URL, a list of URLs, a connection string or something harmless."""
     if not re.search(r"@|:/|^[\w.-]+:\S|^[\w.-]+\?", value):
         return _ASSIGNMENT_TO_END.sub(rf"\1{MASK}", value)
     redacted = redact_url(value)
-    # In USER:PASSWORD without a host, the password stands where the port would.
+    # In USER:PASSWORD without a host, the password is in the position of the port.
     for authority in re.findall(r"(?:^(?![\w+.:-]*://)|://)([^/?#]*)", redacted):
         hosts = re.sub(r",\s*[\w+.-]+:$", "", authority).rpartition("@")[2]
         if not all(re.fullmatch(_HOST, host, re.IGNORECASE) for host in hosts.split(",")):
@@ -84,10 +84,10 @@ def redact_command(command: str) -> str:
 
 
 def redact(text: str, arguments: Sequence[str] = (), secrets: Iterable[str] = ()) -> str:
-    """Any text without secrets.
+    """Redact any text.
 
-    `arguments`: a command line that the text may quote. `secrets`: values that were sent to the server that wrote the
-    text, which may echo them. The value of `RETINUE_TOKEN` is always one.
+    `arguments`: a command line that the text may quote. `secrets`: values sent to the server that wrote the text, which
+    may echo them. The value of `RETINUE_TOKEN` is always treated as one.
     """
     quoted = {value: redacted for _, value, redacted in _values(arguments) if value != redacted}
     quoted |= {secret: MASK for secret in (*secrets, os.environ.get("RETINUE_TOKEN", "").strip()) if secret}
@@ -100,7 +100,7 @@ def redact(text: str, arguments: Sequence[str] = (), secrets: Iterable[str] = ()
 
 @contextmanager
 def redacted_errors(parsed: argparse.Namespace) -> Iterator[None]:
-    """Redact whatever error leaves the block, in which a command runs with these arguments."""
+    """Redact any exception raised in the block, given the command's parsed arguments."""
     arguments = [
         f"--{name}={each}"
         for name, value in vars(parsed).items()
@@ -124,7 +124,7 @@ def redacted_errors(parsed: argparse.Namespace) -> Iterator[None]:
 
 
 class RedactingParser(argparse.ArgumentParser):
-    """A parser whose usage errors, which quote arguments, hold no secrets. Its subparsers inherit that."""
+    """A parser that redacts its usage errors, which quote arguments. Its subparsers do so too."""
 
     _arguments: Sequence[str] = ()
 

@@ -1,10 +1,10 @@
-"""Every setting once: name, default, environment names, allowed values, meaning.
+"""Settings of a node: name, default, environment names, parser and help text of each.
 
-A value comes from a flag, else the environment, else a TOML or env file, else the default. Each environment name that
-`Setting.environment` lists means the same setting; two of them with different values are refused.
-Defaults that depend on other settings are filled in when a `Settings` is made.
+Precedence, from highest: flag, environment, TOML or env file, default. All names in `Setting.environment` are
+equivalent; conflicting values are refused. Defaults that depend on other settings are derived when a `Settings` is
+created.
 
-To add a setting, add a field to `Settings`, and write docs/settings.md again:
+To add a setting, add a field to `Settings` and regenerate docs/settings.md:
 `./run.sh retinue settings --markdown > docs/settings.md`.
 """
 
@@ -55,19 +55,19 @@ DEFAULT_WRITE_QUORUM = 3
 
 MIB = 1 << 20
 KEY_LIMIT_BYTES = 1024
-TIMEOUT_LEAST_MS, TIMEOUT_LIMIT_MS = 1.0, 60_000.0  # of a request
+TIMEOUT_LEAST_MS, TIMEOUT_LIMIT_MS = 1.0, 60_000.0  # range of a request timeout
 PORT_MAX = 65535
 HTTP_PORT_MAX = PORT_MAX - PEER_PORT_OFFSET
 COUNT_MAX, BYTES_MAX, MS_MAX = 1 << 31, 1 << 40, 86_400_000
-# Above an hour a delay is a cut; the limit keeps a mistyped number from filling the queues with entries never sent.
+# A delay above an hour is a partition; the limit keeps a typo from filling the queues with entries never sent.
 DELAY_MAX_MS = 3_600_000
 Distribution = Literal["uniform", "fixed", "exponential", "lognormal"]
 RANDOM_DELAYS = ("min_delay_ms", "max_delay_ms", "delay_distribution")
 """The settings that `distances_ms` excludes."""
 
-MAKE_SECRET = "(umask 077; head -c 32 /dev/urandom | base64 > peer-secret)"  # noqa: S105 - a command
+CREATE_SECRET_COMMAND = "(umask 077; head -c 32 /dev/urandom | base64 > peer-secret)"  # noqa: S105 - a command
 
-# Variables that are no settings of a node: of the command, of the Compose file, of the test run.
+# Variables that are not node settings: those of the command, the Compose file and the tests.
 _OTHER_VARIABLES = ("TOKEN", "URL", "FOLLOWER_COUNT", "IMAGE", "LONG", "CONTAINERS", "CONTAINER_SETUP")
 _INJECTED_NAME = re.compile(r"_SERVICE_(HOST|PORT)|_PORT_[0-9]+_(TCP|UDP)|_ENV_|RETINUE_NAME$")
 
@@ -87,33 +87,34 @@ _SECONDS = seconds(0.01, 86_400)
 
 @dataclass(frozen=True)
 class Setting:
-    """The definition of one setting. `default_text` replaces the default in documentation where that is computed.
-
-    `ceiling`: a larger value that `parse` takes, because an earlier release did, is lowered to it with a warning.
-    """
+    """The definition of one setting."""
 
     name: str
     parse: Parse
     help: str
     unit: str
     aliases: tuple[str, ...]
+    """Further environment names."""
     default: object
     default_text: str
+    """Shown in the documentation instead of `default`."""
     derive: Callable[[Settings], object] | None
+    """Computes the default from other settings."""
     ceiling: float | None
+    """A larger value that `parse` accepts, for compatibility with older releases, is lowered to this with a warning."""
 
-    def read(self, called: str, raw: object) -> Any:
-        """The value that the user gave under the name `called`. Raises `SettingsError`."""
+    def read(self, source: str, raw: object) -> Any:
+        """Parse a value given under the flag or variable `source`. Raises `SettingsError`."""
         try:
             return self.parse(raw)
         except ValueError as error:
-            raise SettingsError(f"{called}={_shown(raw)} is not allowed: {error}.") from None
+            raise SettingsError(f"{source}={_display(raw)} is not allowed: {error}.") from None
 
-    def warning(self, called: str, value: Any) -> str:
-        """What to tell the user about a value that is lowered; empty for any other."""
+    def warning(self, source: str, value: Any) -> str:
+        """The warning for a value above `ceiling`; empty for any other."""
         if self.ceiling is None or value <= self.ceiling:
             return ""
-        return f"{called}={value:.10g} is above the limit of this release: {self.ceiling:.10g} is used instead."
+        return f"{source}={value:.10g} is above the limit of this release: {self.ceiling:.10g} is used instead."
 
     @property
     def environment(self) -> tuple[str, ...]:
@@ -149,17 +150,13 @@ def _setting(
 
 @dataclass(frozen=True, kw_only=True)
 class Settings:
-    """The settings of one node. Making one checks every value; `SettingsError` names what is wrong and the cure.
+    """The settings of one node, validated on creation. Raises `SettingsError` with the setting and the remedy."""
 
-    `sources` has, for each setting that was given and not left at its default, how the user called it.
-    `warnings` tell of values that were lowered.
-    """
-
-    role: str = _setting(_ROLE, "what this node starts as", "leader", aliases=("ROLE", "NODE_ROLE"))
+    role: str = _setting(_ROLE, "initial role of this node", "leader", aliases=("ROLE", "NODE_ROLE"))
     host: str = _setting(host_name, "address to listen on; see `insecure`", "127.0.0.1")
     port: int = _setting(
         integer(0, PORT_MAX),
-        "HTTP port; 0 takes a free one",
+        "HTTP port; 0 picks a free one",
         aliases=("PORT",),
         default_text="8000, on a follower 8001",
         derive=lambda s: 8000 if s.role == "leader" else 8001,
@@ -172,14 +169,14 @@ class Settings:
     )
     resp_port: int = _setting(
         integer(0, PORT_MAX),
-        "port of the Redis protocol; 0 takes a free one",
-        default_text="`port` - 1600, where that is above 1023; a node that finds it in use goes on without",
+        "port of the Redis protocol; 0 picks a free one",
+        default_text="`port` - 1600, if that is above 1023; if it is in use, the node runs without it",
         derive=lambda s: s.port - RESP_PORT_OFFSET if s.port >= RESP_PORT_OFFSET + 1024 else 0,
     )
     resp: bool = _setting(
         switch,
-        "listen for clients of the Redis protocol as well",
-        default_text="true where `host` is loopback and there is a `resp_port`",
+        "also serve the Redis protocol",
+        default_text="true if `host` is loopback and there is a `resp_port`",
         derive=lambda s: is_loopback(s.host) and (s.resp_port > 0 or not s.port or "resp_port" in s.explicit),
     )
     followers: tuple[str, ...] = _setting(
@@ -191,46 +188,46 @@ class Settings:
     )
     follower_id: str = _setting(
         member_name,
-        "name of a follower until the leader tells it its name; a number `3` means `follower3`",
+        "name of a follower until the leader assigns one; a number `3` means `follower3`",
         "",
         aliases=("FOLLOWER_ID",),
         default_text="none",
     )
     advertise_url: str = _setting(
         node_url,
-        "address of this node as clients reach it; followers tell the leader's to clients that want to write",
+        "address at which clients reach this node; followers refer writing clients to the leader's",
         default_text="`http://<host>:<port>`",
         derive=lambda s: f"http://{join_address(s.reachable_host, s.port)}",
     )
     peer_host: str = _setting(
         host_name,
-        "host under which the other nodes reach this node's peer port",
+        "host at which the other nodes reach this node's peer port",
         default_text="`host`, or the host name when listening on every address",
         derive=lambda s: s.reachable_host,
     )
     data_dir: Path = _setting(
         path,
-        "directory of this node's data; made when it is missing",
+        "directory of this node's data; created if missing",
         aliases=("DATA_DIR",),
         default_text="`.retinue/<name of the node>`",
         derive=lambda s: Path(".retinue") / s.name,
     )
-    memory: bool = _setting(switch, "keep everything in memory: a restart forgets it", default=False)
+    memory: bool = _setting(switch, "keep everything in memory: a restart loses it", default=False)
     synchronous: str = _setting(
         choice("FULL", "NORMAL", "OFF"),
-        "FULL: a commit survives a power cut; NORMAL: one may lose acknowledged writes; OFF: for tests",
+        "FULL: a commit survives a power cut; NORMAL: a power cut may lose acknowledged writes; OFF: for tests",
         "FULL",
     )
     write_quorum: int = _setting(
         integer(0, 1000),
         "followers that must acknowledge a write before it is committed",
         aliases=("WRITE_QUORUM", "QUORUM_SIZE"),
-        default_text="3, or the number of followers where there are fewer",
+        default_text="3, or the number of followers if there are fewer",
         derive=lambda s: min(DEFAULT_WRITE_QUORUM, len(s.followers)) if s.role == "leader" else DEFAULT_WRITE_QUORUM,
     )
     min_delay_ms: float = _setting(
         milliseconds(0, MS_MAX),
-        "smallest simulated delay of a replicated entry",
+        "minimum simulated delay of a replicated entry",
         0.0,
         unit="ms",
         aliases=("MIN_DELAY", "MIN_DELAY_MS"),
@@ -238,7 +235,7 @@ class Settings:
     )
     max_delay_ms: float = _setting(
         milliseconds(0, MS_MAX),
-        "largest simulated delay of a replicated entry",
+        "maximum simulated delay of a replicated entry",
         0.0,
         unit="ms",
         aliases=("MAX_DELAY", "MAX_DELAY_MS"),
@@ -246,13 +243,13 @@ class Settings:
     )
     delay_distribution: str = _setting(
         choice(*get_args(Distribution), constant="fixed", exp="exponential"),
-        "law of the delays: `uniform` between the smallest and the largest, `fixed` at the largest, `exponential` with "
-        "the largest as its mean, or `lognormal` with its median halfway",
+        "distribution of the delays: `uniform` between the minimum and maximum delay, `fixed` at the maximum, "
+        "`exponential` with the maximum as its mean, or `lognormal` with its median halfway",
         "uniform",
     )
     distances_ms: tuple[float, ...] = _setting(
         numbers(milliseconds(0, DELAY_MAX_MS)),
-        "fixed delay of the entries to each follower, separated by commas, in place of random ones: near and far "
+        "fixed delay of the entries to each follower, separated by commas, instead of random ones: near and far "
         "data centres",
         (),
         unit="ms",
@@ -261,89 +258,94 @@ class Settings:
     )
     loss: float = _setting(
         number(0, 1, PERCENT, ", or a percentage such as 5%"),
-        "share of the frames on a link that the simulated network loses",
+        "fraction of the frames on a link that the simulated network drops",
         0.0,
     )
     in_order_delivery: bool = _setting(
-        switch, "let no replicated entry overtake another on a link with simulated delays", default=False
+        switch, "deliver replicated entries in order despite simulated delays", default=False
     )
     seed: int | None = _setting(
-        optional(integer(0, 2**63 - 1)), "makes the simulated network draw the same delays again", default_text="random"
+        optional(integer(0, 2**63 - 1)),
+        "random seed of the simulated network, for repeatable delays",
+        default_text="random",
     )
     write_timeout_ms: float = _setting(
-        milliseconds(1, MS_MAX), "a write without a quorum after this long is answered as `unknown`", 4000.0, unit="ms"
+        milliseconds(1, MS_MAX),
+        "request timeout of a write: without a quorum by then, its outcome is `unknown`",
+        4000.0,
+        unit="ms",
     )
     peer_timeout_ms: float = _setting(
-        milliseconds(10, MS_MAX), "a link that is silent for this long is closed and dialled again", 10_000.0, unit="ms"
+        milliseconds(10, MS_MAX), "a link that is silent for this long is closed and reopened", 10_000.0, unit="ms"
     )
     failover_ms: float = _setting(
         milliseconds(0, MS_MAX),
-        "how long a leader may be silent before the others elect another; 0: a person promotes one",
+        "election timeout: how long a leader may be silent before a failover; 0: an operator promotes a node",
         1500.0,
         unit="ms",
     )
     leader_returns: bool = _setting(
-        switch, "after a start, the node with `role=leader` takes the leadership back from an elected one", default=True
+        switch, "after a start, the node with `role=leader` takes leadership back from an elected one", default=True
     )
-    heartbeat_ms: float = _setting(milliseconds(1, MS_MAX), "time between two heartbeats on a link", 100.0, unit="ms")
-    value_limit_bytes: int = _setting(size(1, 64 * MIB), "largest value", MIB, unit="bytes")
-    batch_limit: int = _setting(integer(1, 1_000_000), "most writes in one batch, up to 1024", 1000, ceiling=1024)
+    heartbeat_ms: float = _setting(milliseconds(1, MS_MAX), "heartbeat interval on a link", 100.0, unit="ms")
+    value_limit_bytes: int = _setting(size(1, 64 * MIB), "maximum size of a value", MIB, unit="bytes")
+    batch_limit: int = _setting(integer(1, 1_000_000), "maximum writes in a batch, up to 1024", 1000, ceiling=1024)
     batch_limit_bytes: int = _setting(
-        size(1, 64 * MIB), "largest body of one batch, up to 12 MiB", 4 * MIB, unit="bytes", ceiling=12 * MIB
+        size(1, 64 * MIB), "maximum body size of a batch, up to 12 MiB", 4 * MIB, unit="bytes", ceiling=12 * MIB
     )
-    max_pending_writes: int = _setting(integer(1, COUNT_MAX), "writes that may wait at once; more are refused", 65_536)
+    max_pending_writes: int = _setting(integer(1, COUNT_MAX), "maximum pending writes; more are refused", 65_536)
     max_pending_bytes: int = _setting(
         size(1, BYTES_MAX),
-        "bytes of values that may wait at once; more are refused",
+        "maximum bytes of pending values; more are refused",
         unit="bytes",
-        default_text="`67108864`, or room for two of the largest values or batches",
+        default_text="`67108864`, or enough for two of the largest values or batches",
         derive=lambda s: max(64 * MIB, 2 * s.value_limit_bytes, 2 * s.batch_limit_bytes),
     )
     log_retention: int = _setting(
-        integer(0, COUNT_MAX), "versions of history to keep for catching up and for retries", 100_000, unit="versions"
+        integer(0, COUNT_MAX), "versions of history to keep for catch-up and retries", 100_000, unit="versions"
     )
     min_free_bytes: int = _setting(
         size(0, BYTES_MAX), "writes are refused while the disk has less free space than this", 64 * MIB, unit="bytes"
     )
-    max_connections: int = _setting(integer(1, 1_000_000), "client connections that may be open at once", 1000)
+    max_connections: int = _setting(integer(1, 1_000_000), "maximum open client connections", 1000)
     header_timeout_s: float = _setting(_SECONDS, "time a client may take to send headers", 5.0, unit="s")
-    idle_timeout_s: float = _setting(
-        _SECONDS, "time after which a connection without requests is closed", 120.0, unit="s"
-    )
+    idle_timeout_s: float = _setting(_SECONDS, "time after which an idle connection is closed", 120.0, unit="s")
     token_file: Path | None = _setting(
-        optional(path), "file of client tokens, see `retinue token create`", default_text="none: no token asked"
+        optional(path), "file of client tokens, see `retinue token create`", default_text="none: no token required"
     )
     peer_secret_file: Path | None = _setting(
         optional(path),
-        "file with the secret that all nodes share on their links: at least 32 random characters; needed beside "
+        "file with the secret that all nodes share on their links: at least 32 random characters; required with "
         "`token_file`",
-        default_text="none; a local cluster with a `token_file` makes its own",
+        default_text="none; a local cluster with a `token_file` generates one",
     )
-    insecure: bool = _setting(switch, "listen on other addresses than loopback without token and secret", default=False)
+    insecure: bool = _setting(switch, "allow listening beyond loopback without token and secret", default=False)
     allowed_hosts: tuple[str, ...] = _setting(
         host_names,
-        "further names that a request may use for this node in its `Host` header, separated by commas",
+        "further names of this node to accept in the `Host` header, separated by commas",
         (),
         default_text="loopback and the node's own addresses",
     )
     log_level: str = _setting(
         choice("debug", "info", "warning", "error", warn="warning", err="error"),
-        "least level of what is logged: debug, info, warning or error",
+        "minimum log level: debug, info, warning or error",
         "info",
     )
 
     sources: Mapping[str, str] = field(default_factory=dict)
+    """The flag or variable that each explicit setting came from."""
     warnings: list[str] = field(default_factory=list, init=False, compare=False)
+    """A message for each value that was lowered to its ceiling."""
 
     def __post_init__(self) -> None:
-        """Normalise every value, fill in the defaults that depend on others, check them together."""
+        """Normalise every value, derive the dependent defaults, and validate the combination."""
         for definition in DEFINITIONS:
             value = getattr(self, definition.name)
             if value is None and definition.derive is not None:
                 value = definition.derive(self)
             else:
-                value = definition.read(self._called(definition.name), value)
-            if warning := definition.warning(self._called(definition.name), value):
+                value = definition.read(self._source(definition.name), value)
+            if warning := definition.warning(self._source(definition.name), value):
                 self.warnings.append(warning)
                 value = definition.ceiling
             object.__setattr__(self, definition.name, value)
@@ -356,49 +358,51 @@ class Settings:
 
     @property
     def name(self) -> str:
-        """The name this node starts with: `leader`, `follower3`, or `follower-<port>` when it was given no number."""
+        """The node's initial name: `leader`, `follower3`, or `follower-<port>` without a `follower_id`."""
         if self.role == "leader":
             return "leader"
         return self.follower_id or f"follower-{self.port}"
 
     @property
     def members(self) -> tuple[str, ...]:
-        """The names of all members as the leader's settings say: itself first, then the followers in their order."""
+        """The member names according to the leader's settings: the leader, then the followers in order."""
         return names_of(len(self.followers))
 
     @property
     def reachable_host(self) -> str:
-        """A host under which other machines may reach this node."""
+        """A host name at which other machines can reach this node."""
         return socket.gethostname() if self.host in ("0.0.0.0", "::", "") else self.host  # noqa: S104 - compared, not bound
 
     def to_plain(self) -> dict[str, object]:
         """All settings as JSON values."""
-        return {d.name: _plain(getattr(self, d.name)) for d in DEFINITIONS}
+        return {d.name: _json_value(getattr(self, d.name)) for d in DEFINITIONS}
 
     def _check(self) -> None:
         if self.role == "follower" and self.follower_id == "leader":
-            raise self._refuse("follower_id", "this is the name of the leader: use the follower's number")
+            raise self._invalid("follower_id", "this is the name of the leader: use the follower's number")
         if self.role == "leader" and self.write_quorum > len(self.followers):
             count = len(self.followers)
             allowed = f"use 0 to {count}" if count else "use 0"
-            raise self._refuse("write_quorum", f"the number of followers is {count}: {allowed}, or have more followers")
+            raise self._invalid(
+                "write_quorum", f"the number of followers is {count}: {allowed}, or have more followers"
+            )
         if self.min_delay_ms > self.max_delay_ms:
-            low, high = self._called("min_delay_ms"), self._called("max_delay_ms")
+            low, high = self._source("min_delay_ms"), self._source("max_delay_ms")
             shown = f"{low}={self.min_delay_ms:g} is above {high}={self.max_delay_ms:g}"
-            raise SettingsError(f"{shown}: make the smallest delay the smaller one.")
+            raise SettingsError(f"{shown}: the minimum delay must be the smaller one.")
         self._check_distances()
         if self.peer_port > PORT_MAX:
-            raise self._refuse("port", f"its peer port would be {self.peer_port}: use a port up to {HTTP_PORT_MAX}")
+            raise self._invalid("port", f"its peer port would be {self.peer_port}: use a port up to {HTTP_PORT_MAX}")
         if self.port and not self.peer_port:
-            raise self._refuse("peer_port", f"the other nodes must know this port: use one from 1 to {PORT_MAX}")
+            raise self._invalid("peer_port", f"the other nodes must know this port: use one from 1 to {PORT_MAX}")
         for name, others in (("peer_port", {self.port}), ("resp_port", {self.port, self.peer_port})):
             if getattr(self, name) in others - {0}:
-                raise self._refuse(name, "this is the HTTP port, or that of the peer links: choose another one")
+                raise self._invalid(name, "this is the HTTP port, or that of the peer links: choose another one")
         for url in self.followers:
             if not PEER_PORT_OFFSET < peer_address(url)[1] <= PORT_MAX:
-                raise self._refuse("followers", f"{url} has no port from 1 to {HTTP_PORT_MAX}: use one of those")
+                raise self._invalid("followers", f"{url} has no port from 1 to {HTTP_PORT_MAX}: use one of those")
             if self.role == "leader" and url == self.advertise_url:
-                raise self._refuse("followers", f"{url} is this node itself: name only the others")
+                raise self._invalid("followers", f"{url} is this node itself: list only the others")
         self._check_exposure()
 
     def _check_distances(self) -> None:
@@ -407,33 +411,33 @@ class Settings:
             return
         for name in RANDOM_DELAYS:
             if getattr(self, name) != getattr(Settings, name):
-                both = f"{self._called('distances_ms')} and {self._called(name)}"
-                raise SettingsError(f"{both} exclude each other: set fixed distances or random delays.")
+                both = f"{self._source('distances_ms')} and {self._source(name)}"
+                raise SettingsError(f"{both} are mutually exclusive: set fixed distances or random delays.")
         if self.role == "leader" and count != followers:
-            called = self._called("distances_ms")
-            raise SettingsError(f"{called} has {count} and there are {followers} followers: give a distance for each.")
+            source = self._source("distances_ms")
+            raise SettingsError(f"{source} has {count} values for {followers} followers: give one for each.")
 
     def _check_exposure(self) -> None:
         if self.token_file is not None and self.peer_secret_file is None and (self.followers or self.role != "leader"):
-            raise self._refuse(
+            raise self._invalid(
                 "token_file",
-                "without peer_secret_file the peer port gives every value to callers without a token; make a secret "
-                f"with `{MAKE_SECRET}`, copy it to all nodes, and set peer_secret_file to it",
+                "without peer_secret_file the peer port exposes every value to unauthenticated callers; create a "
+                f"secret with `{CREATE_SECRET_COMMAND}`, copy it to all nodes, and set peer_secret_file to it",
             )
         if self.insecure or is_loopback(self.host):
             return
         for name in ("token_file", "peer_secret_file"):
             if getattr(self, name) is None:
-                why = f"other machines reach this address and {name} is not set"
-                raise self._refuse("host", f"{why}: set it, or give --insecure")
+                reason = f"other machines reach this address and {name} is not set"
+                raise self._invalid("host", f"{reason}: set it, or pass --insecure")
 
-    def _called(self, name: str) -> str:
+    def _source(self, name: str) -> str:
         return self.sources.get(name, name)
 
-    def _refuse(self, name: str, why_and_cure: str) -> SettingsError:
+    def _invalid(self, name: str, reason: str) -> SettingsError:
         value = getattr(self, name)
         shown = ",".join(value) if isinstance(value, tuple) else value
-        return SettingsError(f"{self._called(name)}={shown} is not allowed: {why_and_cure}.")
+        return SettingsError(f"{self._source(name)}={shown} is not allowed: {reason}.")
 
 
 DEFINITIONS: tuple[Setting, ...] = tuple(
@@ -444,10 +448,10 @@ DEFINITIONS: tuple[Setting, ...] = tuple(
 
 
 def load(flags: Mapping[str, object], environ: Mapping[str, str], toml_path: Path | None = None) -> Settings:
-    """The settings from flags (by setting name; `None` means not given), the environment and a TOML file.
+    """Load the settings from flags (by setting name; `None` means unset), the environment and a file.
 
-    Raises `SettingsError` for a value that is not allowed, for an unknown name in the file, and for two environment
-    names of one setting that contradict each other.
+    Raises `SettingsError` for an invalid value, an unknown name in the file, and conflicting environment names of one
+    setting.
     """
     values, sources = collect(flags, environ, toml_path)
     return Settings(**values, sources=sources)
@@ -456,44 +460,44 @@ def load(flags: Mapping[str, object], environ: Mapping[str, str], toml_path: Pat
 def collect(
     flags: Mapping[str, object], environ: Mapping[str, str], toml_path: Path | None = None
 ) -> tuple[dict[str, Any], dict[str, str]]:
-    """The values that were given, each checked by itself, and how the user called each."""
+    """Return the explicit values, each validated on its own, and the flag or variable that each came from."""
     values: dict[str, Any] = {}
     sources: dict[str, str] = {}
     in_file = _read_file(toml_path) if toml_path is not None else []
     for definition in DEFINITIONS:
-        found = _agreed(definition, _from_environment(definition, environ))
+        found = _common_value(definition, _from_environment(definition, environ))
         if flags.get(definition.name) is not None:
-            found = _agreed(definition, [(definition.flag, flags[definition.name])])
+            found = _common_value(definition, [(definition.flag, flags[definition.name])])
         elif found is None:
-            found = _agreed(definition, [(name, value) for name, value in in_file if named(name) is definition])
+            found = _common_value(definition, [(name, value) for name, value in in_file if named(name) is definition])
         if found is not None:
             sources[definition.name], values[definition.name] = found
     return values, sources
 
 
 def named(name: str) -> Setting | None:
-    """The setting with this name or environment name, in any case and also with dashes."""
+    """Find a setting by its name or an environment name, case-insensitive and with dashes for underscores."""
     wanted = name.upper().replace("-", "_")
     return next((d for d in DEFINITIONS if wanted in d.environment or PREFIX + wanted in d.environment), None)
 
 
 def _from_environment(definition: Setting, environ: Mapping[str, str]) -> list[tuple[str, object]]:
-    """The variables that give a setting, with their values; one that is empty counts as not set."""
+    """The variables that define a setting, with their values. An empty one counts as unset."""
     given = [(name, environ[name]) for name in definition.environment if cleaned(environ.get(name, ""))]
     return [(name, text) for name, text in given if not (name.startswith(PREFIX) and _is_injected(name, text))]
 
 
-def _agreed(definition: Setting, given: Sequence[tuple[str, object]]) -> tuple[str, object] | None:
-    """The first of these names of one setting, and the value that all of them have."""
+def _common_value(definition: Setting, given: Sequence[tuple[str, object]]) -> tuple[str, object] | None:
+    """The first name and the common value of these definitions of one setting. Raises if they conflict."""
     parsed = [definition.read(name, raw) for name, raw in given]
     for (name, raw), value in zip(given, parsed, strict=True):
         if value != parsed[0]:
-            both = f"{given[0][0]}={_shown(given[0][1])} and {name}={_shown(raw)} contradict each other"
-            raise SettingsError(f"{both}: both mean {definition.name}, so set one.")
+            both = f"{given[0][0]}={_display(given[0][1])} and {name}={_display(raw)} conflict"
+            raise SettingsError(f"{both}: both mean {definition.name}, so set only one.")
     return (given[0][0], parsed[0]) if given else None
 
 
-def _shown(raw: object) -> str:
+def _display(raw: object) -> str:
     """A value as the user gave it, without the password of a URL."""
     text = str(raw).strip()
     return redact_url(text) if "@" in text else text
@@ -505,7 +509,7 @@ def _toml_float(text: str) -> object:
 
 
 def _read_file(file: Path) -> list[tuple[str, object]]:
-    """The names and values in a TOML file, or in an env file: that differs in needing no quotes."""
+    """Read the names and values of a TOML file, or of an env file, whose values need no quotes."""
     try:
         content = file.read_bytes()
         text = content.decode("utf-16" if content.startswith((BOM_UTF16_LE, BOM_UTF16_BE)) else "utf-8-sig")
@@ -530,8 +534,8 @@ def _read_file(file: Path) -> list[tuple[str, object]]:
     for name, _ in given:
         if named(name) is None:
             near = difflib.get_close_matches(name.lower(), [definition.name for definition in DEFINITIONS], 1)
-            cure = f"did you mean {near[0]}?" if near else "see `retinue settings`."
-            raise SettingsError(f"The settings file {file} has {name}, which is no setting: {cure}")
+            hint = f"did you mean {near[0]}?" if near else "see `retinue settings`."
+            raise SettingsError(f"The settings file {file} has {name}, which is not a setting: {hint}")
     return [(name, value) for name, value in given if cleaned(value) or not name.isupper()]
 
 
@@ -541,21 +545,21 @@ def names_of(followers: int) -> tuple[str, ...]:
 
 
 def unknown_variables(environ: Mapping[str, str]) -> list[str]:
-    """A sentence for each `RETINUE_` variable that means nothing, with the name that may have been meant."""
+    """A warning for each unknown `RETINUE_` variable, with the closest known name."""
     known = [name for definition in DEFINITIONS for name in definition.environment if name.startswith(PREFIX)]
     known += [PREFIX + name for name in _OTHER_VARIABLES]
-    sentences = []
+    messages = []
     for name in sorted(environ):
         if not name.startswith(PREFIX) or name in known or _is_injected(name, environ[name]):
             continue
         near = difflib.get_close_matches(name, known, 1)
-        cure = f"did you mean {near[0]}?" if near else "see `retinue settings`."
-        sentences.append(f"{name} is no setting and changes nothing: {cure}")
-    return sentences
+        hint = f"did you mean {near[0]}?" if near else "see `retinue settings`."
+        messages.append(f"{name} is not a setting and is ignored: {hint}")
+    return messages
 
 
 def _is_injected(name: str, text: str) -> bool:
-    """Whether Kubernetes or Docker set this variable, as they do beside a service that is called retinue."""
+    """Whether Kubernetes or Docker injected this variable for a service called retinue."""
     return bool(_INJECTED_NAME.search(name)) or (name.endswith("_PORT") and text.startswith(("tcp://", "udp://")))
 
 
@@ -566,7 +570,7 @@ def peer_address(url: str) -> tuple[str, int]:
     return parts.hostname or "", (default_port if parts.port is None else parts.port) + PEER_PORT_OFFSET
 
 
-def _plain(value: object) -> object:
+def _json_value(value: object) -> object:
     if isinstance(value, Path):
         return str(value)
     return list(value) if isinstance(value, tuple) else value

@@ -1,6 +1,7 @@
-"""The file of client tokens: one line for each, its role and its SHA-256. The tokens themselves are stored nowhere.
+"""Authentication: client tokens and the peer secret.
 
-The peer secret, which nodes show each other, has a file of its own.
+The token file has a line for each token, with its role and SHA-256; the tokens themselves are never stored. The peer
+secret, with which nodes authenticate each other, has its own file.
 """
 
 from __future__ import annotations
@@ -24,33 +25,32 @@ log = logging.getLogger("retinue.tokens")
 RECHECK_INTERVAL_S = 1.0
 
 ROLES = ("read", "write", "admin")
-"""The roles that tokens have, by name."""
+"""The names of the roles that a token can have."""
 
 
 class Role(enum.IntEnum):
-    """What a client may do: each role allows what those before it allow. `PUBLIC` is for clients without a token.
-
-    `PEER` is for the other nodes of the cluster, which show the peer secret.
-    """
+    """An access level. Each role includes the ones before it."""
 
     PUBLIC = 0
+    """An unauthenticated client."""
     READ = 1
     WRITE = 2
     ADMIN = 3
     PEER = 4
+    """Another node of the cluster, authenticated by the peer secret."""
 
 
 TOKEN_BYTES = 32
-SECRET_LEAST_BYTES = 32
+MIN_SECRET_BYTES = 32
 
 
 def from_environment() -> str:
-    """The token that a client presents, in `RETINUE_TOKEN`; empty without. Raises `SettingsError` as `checked` does."""
+    """The token in `RETINUE_TOKEN`; empty if unset. Raises `SettingsError` as `checked` does."""
     return checked(unquoted(os.environ.get("RETINUE_TOKEN", "")))
 
 
 def checked(token: str) -> str:
-    """The same token. Raises `SettingsError` if no header can carry it."""
+    """Return the token unchanged. Raises `SettingsError` if it is not a valid header value."""
     if not token.isascii() or not token.isprintable():
         raise SettingsError("The token has characters that HTTP does not allow: correct RETINUE_TOKEN.")
     return token
@@ -65,16 +65,16 @@ class TokenHash:
 
 
 def create(file: Path, role: str) -> str:
-    """Make a new token, append its hash to `file` (made with mode 0600) and return the token, which is shown only now.
+    """Create a token, append its hash to `file` (created with mode 0600), and return the token.
 
-    Raises `SettingsError` for a file that cannot be written or that others may read.
+    Raises `SettingsError` if the file cannot be written, or other users can access it.
     """
     token = secrets.token_urlsafe(TOKEN_BYTES)
     line = f"{role} {hashlib.sha256(token.encode()).hexdigest()}\n"
     try:
         descriptor = os.open(file, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o600)
         with os.fdopen(descriptor, "a", encoding="ascii") as lines:
-            _refuse_open_file(file, lines.fileno())
+            _check_private(file, lines.fileno())
             lines.write(line)
     except OSError as error:
         raise SettingsError(f"The token file {file} cannot be written: {error.strerror}.") from None
@@ -82,7 +82,7 @@ def create(file: Path, role: str) -> str:
 
 
 def create_secret(file: Path) -> None:
-    """Make a peer secret in `file`, with mode 0600; a file that exists stays as it is. Raises `SettingsError`."""
+    """Create a peer secret in `file` with mode 0600, unless the file exists. Raises `SettingsError`."""
     if file.exists():
         return
     new = file.with_name(f"{file.name}.new")
@@ -95,40 +95,38 @@ def create_secret(file: Path) -> None:
 
 
 def read_secret(file: Path) -> bytes:
-    """The peer secret in `file`. Raises `SettingsError` for a file that cannot be read, and for a short secret."""
+    """Read the peer secret. Raises `SettingsError` if the file is unreadable or the secret is too short."""
     try:
         secret = file.read_bytes().strip()
     except OSError as error:
         raise SettingsError(f"peer_secret_file={file} cannot be read: {error.strerror}.") from None
-    if len(secret) < SECRET_LEAST_BYTES:
-        raise SettingsError(
-            f"peer_secret_file={file} holds fewer than {SECRET_LEAST_BYTES} bytes: use a longer secret."
-        )
+    if len(secret) < MIN_SECRET_BYTES:
+        raise SettingsError(f"peer_secret_file={file} holds fewer than {MIN_SECRET_BYTES} bytes: use a longer secret.")
     return secret
 
 
 def load(file: Path) -> tuple[TokenHash, ...]:
-    """The tokens of a file; empty lines and lines that start with `#` are left out.
+    """Read a token file, skipping empty lines and lines that start with `#`.
 
-    Raises `SettingsError` for a file that cannot be read, that others may read, or that has another content.
+    Raises `SettingsError` if the file is unreadable, malformed, or accessible to other users.
     """
     try:
         with file.open(encoding="ascii") as opened:
-            _refuse_open_file(file, opened.fileno())
+            _check_private(file, opened.fileno())
             lines = opened.read().splitlines()
     except OSError as error:
         raise SettingsError(f"The token file {file} cannot be read: {error.strerror}.") from None
     except UnicodeDecodeError:
-        raise SettingsError(f"{file} is not a token file: make one with `retinue token create`.") from None
+        raise SettingsError(f"{file} is not a token file: create one with `retinue token create`.") from None
     return tuple(_parsed(file, number, line) for number, line in enumerate(lines, 1) if line and line[0] != "#")
 
 
 def role_of(tokens: tuple[TokenHash, ...], token: str) -> Role | None:
-    """The role of a token that a client shows; `None` if it is not known. Takes the same time for every token."""
-    shown = hashlib.sha256(token.encode("utf-8", "surrogateescape")).digest()
+    """The role of a client's token; `None` if it is unknown. Runs in constant time."""
+    digest = hashlib.sha256(token.encode("utf-8", "surrogateescape")).digest()
     role = None
     for known in tokens:
-        if hmac.compare_digest(known.sha256, shown):
+        if hmac.compare_digest(known.sha256, digest):
             role = known.role
     return role
 
@@ -140,19 +138,19 @@ def _parsed(file: Path, number: int, line: str) -> TokenHash:
     except ValueError:
         sha256 = b""
     if role not in ROLES or len(sha256) != hashlib.sha256().digest_size:
-        raise SettingsError(f"Line {number} of {file} is not a role and a hash: make it with `retinue token create`.")
+        raise SettingsError(f"Line {number} of {file} is not a role and a hash: create it with `retinue token create`.")
     return TokenHash(Role[role.upper()], sha256)
 
 
-def _refuse_open_file(file: Path, descriptor: int) -> None:
+def _check_private(file: Path, descriptor: int) -> None:
     if stat.S_IMODE(os.fstat(descriptor).st_mode) & 0o077:
-        raise SettingsError(f"The token file {file} is open to other users: run `chmod 600 {file}`.")
+        raise SettingsError(f"The token file {file} is accessible to other users: run `chmod 600 {file}`.")
 
 
 class TokenFile:
-    """The tokens that clients may show, read again when their file changes.
+    """The valid client tokens, reloaded when their file changes.
 
-    A file that cannot be used at the start raises `SettingsError`; later the tokens known so far stay in force.
+    An unusable file raises `SettingsError` at startup. On a later reload, the previous tokens stay valid.
     """
 
     def __init__(self, path: Path, recheck_interval_s: float = RECHECK_INTERVAL_S) -> None:
@@ -178,13 +176,13 @@ class TokenFile:
         self._stamp = stamp
         try:
             self._tokens = load(self._path)
-            log.info("The token file was read again and has %d tokens.", len(self._tokens))
+            log.info("Reloaded the token file: %d tokens.", len(self._tokens))
         except SettingsError as error:
-            log.warning("The tokens read before stay in force: %s", error.detail)
+            log.warning("Cannot reload the token file; keeping the previous tokens: %s", error.detail)
 
 
 def _stamp(path: Path) -> tuple[int, int, int]:
-    """What changes when the file does; zeros for a file that is not there."""
+    """A fingerprint that changes with the file; zeros if it does not exist."""
     try:
         status = path.stat()
     except OSError:
