@@ -1,4 +1,4 @@
-# One node. The packages are pinned by hash and installed in a stage of their own, so that the image has no leftovers of it.
+# One node. Dependencies are pinned by hash, and installed in a separate stage to keep build files out of the image.
 FROM python:3.12-slim AS packages
 COPY requirements.txt /build/
 RUN python -m venv --without-pip /opt/retinue \
@@ -13,13 +13,13 @@ RUN /opt/retinue/bin/python -c 'import sysconfig; print(sysconfig.get_path("pure
     && chmod -R a+rX /opt/retinue
 
 FROM python:3.12-slim
-# A named volume takes over owner and mode of the directory it is mounted on.
+# A named volume inherits the owner and mode of its mount point.
 RUN groupadd --system --gid 10001 retinue \
     && useradd --system --uid 10001 --gid retinue --no-create-home --shell /usr/sbin/nologin retinue \
     && install -d -o retinue -g retinue -m 0700 /data
 COPY --from=packages /opt/retinue /opt/retinue
 ENV PATH=/opt/retinue/bin:$PATH
-# Python's own modules come without byte code, and a node could not keep it: compiling them would take most of its start.
+# The base image has no bytecode and a node cannot cache it. Compile now, or compiling would dominate its start time.
 RUN python -c 'import socket, retinue.cli, retinue.server'
 ENV PYTHONDONTWRITEBYTECODE=1 \
     PYTHONUNBUFFERED=1 \
@@ -29,13 +29,13 @@ USER retinue
 WORKDIR /data
 VOLUME /data
 STOPSIGNAL SIGTERM
-# Isolated and without site-packages: this runs once a second in every container. The answer is kept by the engine.
+# Isolated and without site-packages, since this runs every second in every container. The engine records the output.
 HEALTHCHECK --interval=1s --timeout=5s --retries=10 --start-period=30s CMD ["python", "-I", "-S", "-c", "\
 import os, socket, sys\n\
 with socket.create_connection(('127.0.0.1', int(os.environ['PORT'])), 4) as node:\n\
     node.sendall(b'GET /health HTTP/1.0\\r\\n\\r\\n')\n\
-    answer = node.makefile('rb').read()\n\
-print(answer.partition(b'\\r\\n\\r\\n')[2].decode())\n\
-sys.exit(answer.split()[1] != b'200')\n"]
+    response = node.makefile('rb').read()\n\
+print(response.partition(b'\\r\\n\\r\\n')[2].decode())\n\
+sys.exit(response.split()[1] != b'200')\n"]
 ENTRYPOINT ["retinue"]
 CMD ["serve"]

@@ -1,18 +1,18 @@
-# A leader, five followers and a page that shows them: docker compose up -d --build --wait
+# A leader, five followers and the dashboard: docker compose up -d --build --wait
 #
-# From the shell or an .env file: WRITE_QUORUM, MIN_DELAY and MAX_DELAY or DISTANCES (milliseconds), PORT0 to PORT5 and
-# DASHBOARD_PORT, the ports on this machine. See docs/containers.md.
+# Set in the shell or an .env file: WRITE_QUORUM, MIN_DELAY and MAX_DELAY or DISTANCES (milliseconds), PORT0 to PORT5 and
+# DASHBOARD_PORT, the host ports. See docs/containers.md.
 name: retinue
 
 x-node: &node
   image: ${RETINUE_IMAGE:-retinue}
-  pull_policy: never # it is built here, by the leader; a registry may have something else under this name
-  healthcheck: # what it runs stands in the image
+  pull_policy: never # built locally by the leader service; a registry may have another image of this name
+  healthcheck: # the command is defined in the image
     interval: 1s
     timeout: 5s
     retries: 10
     start_period: 30s
-  # A node that was killed stays down until somebody starts it: the tests of a replicated store are made of that.
+  # A killed node stays down until it is started by hand, which fault experiments rely on.
   restart: "no"
   stop_grace_period: 15s
   read_only: true
@@ -21,9 +21,9 @@ x-node: &node
   security_opt: [no-new-privileges:true]
 
 x-environment: &environment
-  # Inside its container a node must listen on every address, or its published port would lead nowhere. Without tokens
-  # it does so only when told. Here that is safe: the ports below are published on loopback only, and the network between
-  # the containers has nobody on it but them and this machine.
+  # In a container a node must listen on all addresses, or its published port is unreachable. Without tokens that
+  # requires RETINUE_INSECURE. It is safe here: the ports below are published on loopback only, and only the containers
+  # and the host are on their network.
   RETINUE_HOST: 0.0.0.0
   RETINUE_INSECURE: "true"
   WRITE_QUORUM: ${WRITE_QUORUM:-3}
@@ -32,8 +32,8 @@ x-environment: &environment
   DISTANCES: ${DISTANCES:-}
   DATA_DIR: /data
 
-# Each node has two addresses: RETINUE_PEER_HOST under which the others dial it, and which is allowed in the Host header
-# too; and RETINUE_ADVERTISE_URL, which clients on this machine are sent to.
+# Each node has two addresses: RETINUE_PEER_HOST, which the other nodes connect to and which is also allowed in the Host
+# header, and RETINUE_ADVERTISE_URL, which clients on the host are redirected to.
 services:
   leader:
     <<: *node
@@ -108,7 +108,7 @@ services:
     ports: ["127.0.0.1:${PORT5:-8005}:8005"]
     volumes: ["follower5:/data"]
 
-  # Its token is in `docker compose logs dashboard`. It has no power over the containers, only over their data.
+  # Its token is in `docker compose logs dashboard`. It can change data, but cannot control the containers.
   dashboard:
     <<: *node
     command:

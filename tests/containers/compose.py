@@ -1,4 +1,4 @@
-"""The compose file as a project of the tests: its own name, image and ports, each command bounded in time."""
+"""The Compose file as a test project, with its own name, image and ports, and a timeout on each command."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _SETTINGS = ("WRITE_QUORUM", "MIN_DELAY", "MAX_DELAY", "DISTANCES")
 
 
 def docker(*arguments: str, timeout_s: float = 60, environ: dict[str, str] | None = None) -> str:
-    """What a docker command prints. Its failure is a failure of the test."""
+    """Run docker and return its output. A failure fails the test."""
     command = ["docker", *arguments]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=timeout_s, env=environ, check=False)
     assert ended.returncode == 0, f"{' '.join(command)} ended with {ended.returncode}:\n{ended.stdout}{ended.stderr}"
@@ -31,7 +31,7 @@ def docker(*arguments: str, timeout_s: float = 60, environ: dict[str, str] | Non
 
 
 def until(condition: Callable[[], bool], what: str, timeout_s: float = 30) -> None:
-    """Wait for a condition; a node that does not answer counts as no."""
+    """Wait for a condition; an unreachable node counts as false."""
 
     def holds() -> bool:
         with suppress(RetinueError):
@@ -49,13 +49,13 @@ class Project:
         self.image = image
         self._ports = dict(zip(SERVICES, ports, strict=True))
         given = {f"PORT{index}": str(port) for index, port in enumerate(ports)} | settings
-        outside = {name: text for name, text in os.environ.items() if name not in _SETTINGS}
-        self._environ = outside | given | {"RETINUE_IMAGE": image}
+        inherited = {name: text for name, text in os.environ.items() if name not in _SETTINGS}
+        self._environ = inherited | given | {"RETINUE_IMAGE": image}
 
     # --- commands ---
 
     def run(self, *arguments: str, timeout_s: float = 60) -> str:
-        """`docker compose` with these arguments; an .env file in the checkout has no say."""
+        """Run `docker compose` with these arguments, ignoring any .env file in the checkout."""
         options = ("--project-name", self.name, "--file", str(ROOT / "docker-compose.yml"), "--env-file", os.devnull)
         return docker("compose", *options, *arguments, timeout_s=timeout_s, environ=self._environ)
 
@@ -68,7 +68,7 @@ class Project:
         return self.run("ps", "--all", "--quiet", service)
 
     def inspect(self, service: str) -> dict[str, Any]:
-        """All that the engine knows of a container."""
+        """`docker inspect` of a container."""
         found: list[dict[str, Any]] = json.loads(docker("inspect", self.container(service)))
         return found[0]
 
@@ -86,11 +86,11 @@ class Project:
         docker("network", "connect", "--alias", service, self.network, self.container(service))
 
     def disconnect(self, service: str) -> None:
-        """Take a container off the network, as a pulled cable does."""
+        """Disconnect a container from the network, like a pulled cable."""
         docker("network", "disconnect", self.network, self.container(service))
 
     def remove(self) -> None:
-        """Take everything away."""
+        """Remove containers, volumes and networks."""
         self.run("down", "--volumes", "--remove-orphans", "--timeout", "5", timeout_s=120)
 
     def left_behind(self) -> list[str]:
@@ -102,10 +102,10 @@ class Project:
     # --- requests ---
 
     def url(self, service: str) -> str:
-        """Where a service is reached from here."""
+        """The URL of a service on the host."""
         return f"http://127.0.0.1:{self._ports[service]}"
 
-    def ask(
+    def request(
         self, service: str, path: str, *, method: str = "GET", document: object = None, timeout_s: float = 15
     ) -> Response:
         """One request to a service."""
@@ -114,30 +114,30 @@ class Project:
     def put(self, key: str, value: str, *, to: str = "leader", timeout_ms: int = 4000) -> Response:
         """Write a value."""
         path = f"/kv/{key}?timeout_ms={timeout_ms}"
-        return self.ask(to, path, method="PUT", document={"value": value})
+        return self.request(to, path, method="PUT", document={"value": value})
 
     def has(self, service: str, key: str, value: str) -> bool:
-        """Whether a service shows this value."""
-        answer = self.ask(service, f"/kv/{key}?read=local")
-        return answer.status == 200 and answer.json()["value"] == value
+        """Whether a service has this value."""
+        response = self.request(service, f"/kv/{key}?read=local")
+        return response.status == 200 and response.json()["value"] == value
 
     def promote(self, service: str) -> None:
         """Make a service the leader."""
-        answer = self.ask(service, "/promote", method="POST", document={})
-        assert answer.status == 200, answer.body
+        response = self.request(service, "/promote", method="POST", document={})
+        assert response.status == 200, response.body
 
     def followers_in(self, leader: str, state: str) -> list[str]:
-        """The nodes that the leader sees in a state."""
-        followers: Any = self.ask(leader, "/status").json()["followers"]
+        """The followers that the leader reports in this state."""
+        followers: Any = self.request(leader, "/status").json()["followers"]
         return sorted(follower["name"] for follower in followers if follower["state"] == state)
 
     def heal(self) -> None:
-        """Undo what tests did: six nodes run, reach each other and follow the leader."""
+        """Undo the faults of earlier tests: six nodes are running, connected and following the leader."""
         for service in SERVICES:
             seen = self.inspect(service)
             if self.network not in seen["NetworkSettings"]["Networks"]:
                 self.connect(service)
         self.up()
-        if self.ask("leader", "/leader").status != 200:
+        if self.request("leader", "/leader").status != 200:
             self.promote("leader")
         until(lambda: self.followers_in("leader", "live") == sorted(FOLLOWERS), "all five followers are live")

@@ -1,4 +1,4 @@
-"""One project for all tests of a module, made whole again before each of them."""
+"""One Compose project for all tests of a module, healed before each test."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def docker_engine() -> Iterator[None]:
 
 @pytest.fixture(scope="module")
 def started_project(docker_engine: None) -> Iterator[Project]:
-    """The compose file as it is started by its users, with a simulated delay."""
+    """The Compose file as users start it, with a simulated delay."""
     delays = {"MIN_DELAY": f"{MIN_DELAY_MS:g}", "MAX_DELAY": f"{MAX_DELAY_MS:g}"}
     name = f"retinue-test-{os.getpid()}"
     *ports, dashboard_port = free_ports(len(SERVICES) + 1)

@@ -1,4 +1,4 @@
-"""The compose file for real: what its users do with it, and what they do to it."""
+"""The Compose file on a real engine: normal use and faults."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def until_all_have(project: Project, key: str, value: str) -> None:
     until(lambda: all(project.has(service, key, value) for service in SERVICES), f"all nodes have {key}")
 
 
-# --- a cluster as it should be ---
+# --- a healthy cluster ---
 
 
 def test_six_nodes_serve_what_was_written(project: Project) -> None:
@@ -31,19 +31,19 @@ def test_six_nodes_serve_what_was_written(project: Project) -> None:
     assert receipt["outcome"] == "committed"
     assert receipt["required_quorum"] == 3
     until_all_have(project, "color", "blue")
-    health = {service: project.ask(service, "/health").json() for service in SERVICES}
+    health = {service: project.request(service, "/health").json() for service in SERVICES}
     assert {service: shown["node"] for service, shown in health.items()} == {service: service for service in SERVICES}
     assert [shown["role"] for shown in health.values()] == ["leader", *["follower"] * 5]
 
 
-def test_entries_are_delayed_as_the_shell_says(project: Project) -> None:
-    config = project.ask("leader", "/config").json()
+def test_entries_are_delayed_as_configured_in_the_shell(project: Project) -> None:
+    config = project.request("leader", "/config").json()
     assert (config["min_delay_ms"], config["max_delay_ms"]) == (MIN_DELAY_MS, MAX_DELAY_MS)
     receipts: list[dict[str, Any]] = [project.put(f"delayed{number}", "x").checked().json() for number in range(10)]
     assert all(ack["ms"] >= MIN_DELAY_MS for receipt in receipts for ack in receipt["acked_by"])
 
 
-def test_nodes_answer_to_the_name_of_their_service_and_to_no_other(project: Project) -> None:
+def test_nodes_accept_only_their_own_service_name_as_host(project: Project) -> None:
     program = "import urllib.request; print(urllib.request.urlopen('http://{}/health', timeout=5).status)"
     assert project.python("leader", program.format("follower3:8003")) == "200"
     assert project.python("follower3", program.format("leader:8000")) == "200"
@@ -66,7 +66,7 @@ def test_containers_have_no_more_rights_than_they_need(project: Project) -> None
     assert project.python("follower1", who) == "10001 10001 0o700"
 
 
-def test_the_page_shows_the_nodes_and_ends_none(project: Project) -> None:
+def test_the_dashboard_shows_the_nodes_and_cannot_kill_them(project: Project) -> None:
     logged = project.run("logs", "--no-log-prefix", "dashboard")
     address, _, token = logged.split("Open ")[1].split()[0].partition("/#token=")
     with closing(Watching(int(address.rpartition(":")[2]), token)) as page:
@@ -78,22 +78,22 @@ def test_the_page_shows_the_nodes_and_ends_none(project: Project) -> None:
     assert call(address, "POST", "/nodes/leader/kill", headers=own).status == 403
 
 
-# --- nodes that go and come back ---
+# --- node failures and recovery ---
 
 
-def test_writes_go_on_without_two_followers_and_stop_without_three(project: Project) -> None:
+def test_writes_continue_without_two_followers_and_stop_without_three(project: Project) -> None:
     project.run("kill", "follower1", "follower2")
     until(lambda: len(project.followers_in("leader", "live")) == 3, "the leader misses two followers")
     assert project.put("kept", "with three followers").status == 200
 
     project.run("kill", "follower3")
     until(lambda: len(project.followers_in("leader", "live")) == 2, "the leader misses three followers")
-    asked_s = time.monotonic()
+    sent_s = time.monotonic()
     refused = project.put("refused", "with two followers")
-    assert time.monotonic() - asked_s < 1
+    assert time.monotonic() - sent_s < 1
     assert refused.status == 503
-    told = refused.json()
-    assert (told["outcome"], told["required_quorum"]) == ("not_written", 3)
+    problem = refused.json()
+    assert (problem["outcome"], problem["required_quorum"]) == ("not_written", 3)
     assert project.has("leader", "kept", "with three followers")
     assert project.inspect("follower1")["State"]["Status"] == "exited", "a killed node stays down"
 
@@ -101,7 +101,7 @@ def test_writes_go_on_without_two_followers_and_stop_without_three(project: Proj
     until_all_have(project, "kept", "with three followers")
     assert project.put("again", "with all").status == 200
     until_all_have(project, "again", "with all")
-    assert all(project.ask(service, "/kv/refused?read=local").status == 404 for service in SERVICES)
+    assert all(project.request(service, "/kv/refused?read=local").status == 404 for service in SERVICES)
 
 
 def test_a_follower_that_was_cut_off_catches_up(project: Project) -> None:
@@ -117,7 +117,7 @@ def test_a_promoted_follower_leads_all_others_and_the_old_leader_follows_it(proj
     project.put("before", "x").checked()
     project.run("kill", "leader")
     project.promote("follower2")
-    until(lambda: len(project.followers_in("follower2", "live")) == 4, "four followers have heard of the new leader")
+    until(lambda: len(project.followers_in("follower2", "live")) == 4, "four followers follow the new leader")
     assert project.put("after", "y", to="follower2").status == 200
     assert project.has("follower2", "before", "x")
 
@@ -125,7 +125,7 @@ def test_a_promoted_follower_leads_all_others_and_the_old_leader_follows_it(proj
     until_all_have(project, "after", "y")
     others = sorted({*SERVICES} - {"follower2"})
     until(lambda: project.followers_in("follower2", "live") == others, "five nodes follow the new leader")
-    assert project.ask("leader", "/health").json()["role"] == "follower"
+    assert project.request("leader", "/health").json()["role"] == "follower"
     refused = project.put("hint", "x")
     assert refused.status == 403
     assert refused.json()["leader"] == project.url("follower2")
@@ -136,15 +136,15 @@ def test_a_restart_of_everything_keeps_the_data(project: Project) -> None:
     project.run("restart", timeout_s=120)
     project.up()
     until_all_have(project, "lasting", "x")
-    assert project.ask("leader", "/kv/lasting").json()["version"] == version
+    assert project.request("leader", "/kv/lasting").json()["version"] == version
     assert project.put("lasting", "y").status == 200
 
 
 @pytest.mark.parametrize("service", ["leader", "follower1"])
-def test_a_node_ends_quickly_and_cleanly(project: Project, service: str) -> None:
-    begun_s = time.monotonic()
+def test_a_node_exits_quickly_and_cleanly(project: Project, service: str) -> None:
+    started_s = time.monotonic()
     project.run("stop", service)
-    assert time.monotonic() - begun_s < 5
+    assert time.monotonic() - started_s < 5
     state = project.inspect(service)["State"]
     assert (state["Status"], state["ExitCode"], state["OOMKilled"]) == ("exited", 0, False)
 
