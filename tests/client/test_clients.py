@@ -120,7 +120,8 @@ def test_importing_the_client_imports_no_store_or_server() -> None:
         "print(*sorted(packages), 'sqlite3' in sys.modules, 'uvicorn' in sys.modules, 'starlette' in sys.modules)"
     )
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True, cwd=Path("/"))
-    assert done.stdout.split() == ["client", "errors", "parsing", "redaction", "tokens", "False", "False", "False"]
+    imported = ["_moved", "client", "errors", "parsing", "redaction", "tokens"]
+    assert done.stdout.split() == [*imported, "False", "False", "False"]
 
 
 @pytest.mark.parametrize(("page", "printed"), [("README.md", "blue\n"), ("docs/python.md", "blue\n10\n")])

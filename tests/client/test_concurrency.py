@@ -148,7 +148,7 @@ async def test_reads_proceed_while_writes_wait() -> None:
 @in_loop
 async def test_close_ends_an_asynchronous_watch(start_leader: StartLeader, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("retinue.node.watches.BOOKMARK_S", 3600)
-    monkeypatch.setattr("retinue.client.asynchronous.SILENCE_S", 3600)
+    monkeypatch.setattr("retinue.client.pool.SILENCE_S", 3600)
     leader = start_leader()
     async with AsyncClient(leader.http.url) as client:
         receipt = await client.put("k", 1)
