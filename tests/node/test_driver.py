@@ -1,4 +1,4 @@
-"""How events reach the core, and what makes a node stop by itself."""
+"""The driver: how events reach the core, write batching, request timeouts, and fatal errors."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from retinue.core.events import Outcome, Reason, Result
 from retinue.node.commands import Lane, SoloWrite
 from retinue.node.driver import Driver
 from retinue.node.executor import STEP_BYTES
-from retinue.node.requests import Answer, new_answer, resolve
+from retinue.node.requests import Answer, new_future, resolve
 from tests.serving import Cluster, Host, lone_leader, wait_until
 
 
-def test_a_node_whose_data_was_taken_away_stops(tmp_path: Path) -> None:
+def test_a_node_stops_if_its_data_directory_is_removed(tmp_path: Path) -> None:
     host, directory = Host(), tmp_path / "data"
     served = lone_leader(host, memory=False, data_dir=directory)
     assert served("PUT", "/kv/a", {"value": 1}).status == 200
@@ -35,7 +35,7 @@ def test_a_node_whose_data_was_taken_away_stops(tmp_path: Path) -> None:
     host.close()
 
 
-def test_a_fault_in_a_door_does_not_stop_replication(host: Host, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_failing_step_listener_does_not_stop_replication(host: Host, caplog: pytest.LogCaptureFixture) -> None:
     def fail() -> None:
         raise RuntimeError
 
@@ -45,11 +45,11 @@ def test_a_fault_in_a_door_does_not_stop_replication(host: Host, caplog: pytest.
     assert [cluster.leader("PUT", "/kv/a", {"value": number}).status for number in range(5)] == [200] * 5
     cluster.stop()
     errors = {record.getMessage() for record in caplog.records if record.levelname == "ERROR"}
-    assert errors == {"a door could not follow a step of the core"}
+    assert errors == {"a step listener failed"}
 
 
-def test_drawn_delays_are_forgotten_also_where_no_receipt_asks_for_them(host: Host) -> None:
-    """A `SET` over the Redis protocol takes this way, and shows no receipt."""
+def test_drawn_delays_are_dropped_even_if_no_receipt_reads_them(host: Host) -> None:
+    """A `SET` over the Redis protocol takes this path, and has no receipt."""
     cluster = Cluster(host)
     node = cluster.leader.node
     assert cluster.leader("PATCH", "/config", {"max_delay_ms": 1}).status == 200
@@ -63,24 +63,24 @@ def test_drawn_delays_are_forgotten_also_where_no_receipt_asks_for_them(host: Ho
     cluster.stop()
 
 
-async def versions(driver: Driver, keys: str, *, told: bool = False, apart: bool = False) -> list[int]:
-    """The versions that a plain write of each key gets; `apart`: each comes in its own turn of the event loop."""
-    answers = []
+async def versions(driver: Driver, keys: str, *, exclusive: bool = False, apart: bool = False) -> list[int]:
+    """The versions of an unconditional put of each key; `apart`: each arrives in its own loop iteration."""
+    futures = []
     for key in keys:
-        answers.append(new_answer())
-        assert driver.executor.try_put(key, "value", 100, partial(resolve, answers[-1]), exclusive=told)
+        futures.append(new_future())
+        assert driver.executor.try_put(key, "value", 100, partial(resolve, futures[-1]), exclusive=exclusive)
         if apart:
             await asyncio.sleep(0)
-    results = await asyncio.gather(*answers)
+    results = await asyncio.gather(*futures)
     return [result.version for result in results if isinstance(result, Result)]
 
 
-def test_plain_writes_that_come_together_are_one_entry(host: Host) -> None:
+def test_concurrent_puts_are_batched_into_one_entry(host: Host) -> None:
     cluster = Cluster(host)
     driver = cluster.leader.node.driver
     assert len(set(host.run(versions(driver, "abca")))) == 1
-    first, *others = host.run(versions(driver, "abca", told=True))
-    assert others == [first, first, first + 1]  # Its client could take the later value of "a" for its own.
+    first, *others = host.run(versions(driver, "abca", exclusive=True))
+    assert others == [first, first, first + 1]  # Its client could mistake the later value of "a" for its own.
     assert len(set(host.run(versions(driver, "abcdefghij" * 5, apart=True)))) < 50
     assert cluster.leader("PATCH", "/config", {"max_delay_ms": 1}).status == 200
     assert len(set(host.run(versions(driver, "abca")))) == 4
@@ -94,11 +94,11 @@ def put_large(driver, size_bytes, finish):
 
 async def write_large(driver: Driver, count: int) -> tuple[list[Result], list[int]]:
     """Write `count` values at once, of which two fill a step. Their results, and how many versions each step gave."""
-    answers, lasts = [new_answer() for _ in range(count)], [driver.replica.log.last]
+    futures, lasts = [new_future() for _ in range(count)], [driver.replica.log.last]
     driver.after_step.add(lambda: lasts.append(driver.replica.log.last))
-    for answer in answers:
-        put_large(driver, STEP_BYTES // 2, partial(resolve, answer))
-    results = [result for result in await asyncio.gather(*answers) if isinstance(result, Result)]
+    for future in futures:
+        put_large(driver, STEP_BYTES // 2, partial(resolve, future))
+    results = [result for result in await asyncio.gather(*futures) if isinstance(result, Result)]
     return results, [after - before for before, after in pairwise(lasts) if after > before]
 
 
@@ -134,7 +134,7 @@ def test_a_step_that_saves_nothing_is_followed_by_the_next(host: Host) -> None:
     cluster.stop()
 
 
-def test_on_a_slow_disk_large_writes_share_one_sync(host: Host, tmp_path: Path) -> None:
+def test_on_a_slow_disk_large_writes_share_one_fsync(host: Host, tmp_path: Path) -> None:
     """The disk is slow because a shell has a transaction open."""
     served = lone_leader(host, memory=False, data_dir=tmp_path)
     with closing(sqlite3.connect(tmp_path / "retinue.db", isolation_level=None)) as shell, ThreadPoolExecutor() as pool:
@@ -147,54 +147,54 @@ def test_on_a_slow_disk_large_writes_share_one_sync(host: Host, tmp_path: Path) 
 
 
 def put(driver: Driver, key: str) -> asyncio.Future[Answer]:
-    answer = new_answer()
-    assert driver.executor.try_put(key, "value", 100, partial(resolve, answer))
-    return answer
+    future = new_future()
+    assert driver.executor.try_put(key, "value", 100, partial(resolve, future))
+    return future
 
 
-def test_a_plain_write_waits_only_a_moment_for_the_answer_to_those_before_it(host: Host) -> None:
+def test_a_put_waits_only_briefly_for_the_entry_in_flight(host: Host) -> None:
     cluster = Cluster(host)
     driver = cluster.leader.node.driver
     last = driver.replica.log.last
 
-    async def hear(wanted: bool) -> None:
-        """Let the followers hear from the leader, or not."""
+    async def set_reading(enabled: bool) -> None:
+        """Resume or pause the followers' reading from the leader."""
         for link in [link for follower in cluster.followers for link in follower.node.driver.peers._links]:
             assert link._transport is not None
-            (link._transport.resume_reading if wanted else link._transport.pause_reading)()
+            (link._transport.resume_reading if enabled else link._transport.pause_reading)()
 
     async def begin(key: str) -> asyncio.Future[Answer]:
         return put(driver, key)
 
-    host.run(hear(False))
-    answers = []
+    host.run(set_reading(False))
+    futures = []
     for key in "abc":
-        answers.append(host.run(begin(key)))
-        wait_until(lambda: driver.replica.log.last == last + len(answers))
-    assert not any(answer.done() for answer in answers)
-    host.run(hear(True))
-    wait_until(lambda: all(answer.done() for answer in answers))
+        futures.append(host.run(begin(key)))
+        wait_until(lambda: driver.replica.log.last == last + len(futures))
+    assert not any(future.done() for future in futures)
+    host.run(set_reading(True))
+    wait_until(lambda: all(future.done() for future in futures))
     cluster.stop()
 
 
-def test_plain_writes_that_a_slow_disk_holds_up_are_answered_at_their_deadline(host: Host, tmp_path: Path) -> None:
+def test_puts_stalled_by_a_slow_disk_time_out_at_their_deadline(host: Host, tmp_path: Path) -> None:
     """The disk is slow because a shell has a transaction open: no commit of the node ends before that one."""
     driver = lone_leader(host, memory=False, data_dir=tmp_path, write_timeout_ms=200).node.driver
 
     async def write(keys: str) -> list[Answer]:
-        answers = []
+        futures = []
         for key in keys:
-            answers.append(put(driver, key))
+            futures.append(put(driver, key))
             await asyncio.sleep(0.02)
-        return await asyncio.gather(*answers)
+        return await asyncio.gather(*futures)
 
     with closing(sqlite3.connect(tmp_path / "retinue.db", isolation_level=None)) as shell, ThreadPoolExecutor() as pool:
         shell.execute("BEGIN IMMEDIATE")
         first = pool.submit(host.run, write("a"))
         time.sleep(0.2)
         shell.execute("ROLLBACK")
-        assert [type(answer) for answer in first.result()] == [Result]
-        shell.execute("BEGIN IMMEDIATE")  # From now on the node commits in a thread, and its event loop goes on.
+        assert [type(result) for result in first.result()] == [Result]
+        shell.execute("BEGIN IMMEDIATE")  # From now on the node commits in a thread, and its event loop continues.
         in_commit, queued = host.run(write("bc"))
         assert (in_commit, queued) == (
             Result(Outcome.UNKNOWN, Reason.TIMEOUT),
@@ -203,12 +203,12 @@ def test_plain_writes_that_a_slow_disk_holds_up_are_answered_at_their_deadline(h
         shell.execute("ROLLBACK")
 
 
-def test_plain_writes_that_wait_for_others_are_answered_when_the_node_stops(host: Host) -> None:
+def test_lingering_puts_are_refused_when_the_node_stops(host: Host) -> None:
     leader = lone_leader(host)
 
     async def write() -> Answer:
-        answer = put(leader.node.driver, "a")
+        future = put(leader.node.driver, "a")
         await leader.node.driver.stop()
-        return await answer
+        return await future
 
     assert host.run(write()).outcome is Outcome.NOT_WRITTEN

@@ -1,4 +1,4 @@
-"""What real nodes show and refuse: after a changed quorum, beside another cluster, and with unfit followers."""
+"""Health and refusals of real nodes: after a quorum change, beside another cluster, and with lagging followers."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ class Nodes:
             return {each["port"] for each in client.sentinel_slaves("mymaster")}
 
     def bootstrap(self, follower: int) -> None:
-        """The leader and one follower begin without the other; the promotion spares the wait for it."""
+        """Bootstrap with the leader and one follower; the promotion skips the wait for the third node."""
         self.start(follower, LEADER)
         assert self[LEADER]("POST", "/promote", {}).status == 200
 
@@ -70,7 +70,7 @@ def nodes(tmp_path: Path) -> Iterator[Nodes]:
 
 
 @pytest.fixture
-def whole(nodes: Nodes) -> Nodes:
+def healthy(nodes: Nodes) -> Nodes:
     """All three run and have one write."""
     nodes.start(SECOND, FIRST, LEADER)
     wait_until(lambda: nodes.put("?w=all").status == 200)
@@ -78,17 +78,17 @@ def whole(nodes: Nodes) -> Nodes:
     return nodes
 
 
-def test_no_write_is_acknowledged_at_the_quorum_from_before_a_restart(whole: Nodes) -> None:
-    whole.stop(FIRST, SECOND, LEADER)
-    whole.start(FIRST, LEADER, write_quorum=2)
-    wait_until(lambda: whole.status(LEADER)["serving"])
-    refusal = whole.put()
+def test_no_write_is_acknowledged_at_the_quorum_from_before_a_restart(healthy: Nodes) -> None:
+    healthy.stop(FIRST, SECOND, LEADER)
+    healthy.start(FIRST, LEADER, write_quorum=2)
+    wait_until(lambda: healthy.status(LEADER)["serving"])
+    refusal = healthy.put()
     assert (refusal.status, refusal.json()["outcome"], refusal.json()["required_quorum"]) == (503, "not_written", 2)
     for path in ("/health", "/leader"):
-        assert "write_quorum=2, and 1 is still in force" in whole[LEADER]("GET", path).json()["detail"]
-    whole.start(SECOND, write_quorum=2)
-    wait_until(lambda: whole[LEADER]("GET", "/health").status == 200)
-    assert whole.put().json()["acks"] == 2
+        assert "write_quorum=2, and 1 is still in force" in healthy[LEADER]("GET", path).json()["detail"]
+    healthy.start(SECOND, write_quorum=2)
+    wait_until(lambda: healthy[LEADER]("GET", "/health").status == 200)
+    assert healthy.put().json()["acks"] == 2
 
 
 def test_a_second_cluster_stops_and_both_sides_report_it(nodes: Nodes, caplog: pytest.LogCaptureFixture) -> None:
@@ -128,28 +128,28 @@ def test_a_known_member_with_a_foreign_directory_is_reported_and_stops_nothing(n
     assert (nodes.put().status, nodes[LEADER]("GET", "/health").status) == (200, 200)
 
 
-def test_an_empty_follower_is_not_offered_until_it_has_caught_up(whole: Nodes) -> None:
-    whole.wipe(SECOND)
+def test_an_empty_follower_is_not_offered_for_reads_until_it_has_caught_up(healthy: Nodes) -> None:
+    healthy.wipe(SECOND)
     slow = {"links": {"follower2": {"min_ms": 60_000, "max_ms": 60_000}}}
-    assert whole[LEADER]("PATCH", "/config", slow).status == 200
-    assert whole.put().status == 200
-    whole.start(SECOND)
-    assert whole[SECOND]("GET", "/readyz").status == 503
-    wait_until(lambda: whole.status(SECOND)["commit"] > whole.status(SECOND)["trusted"])
-    assert [whole[SECOND]("GET", path).status for path in ("/health", "/readyz", "/replica")] == [200, 503, 503]
-    wait_until(lambda: all(whole.replica_ports(number) == {whole[FIRST].resp.port} for number in range(3)))
+    assert healthy[LEADER]("PATCH", "/config", slow).status == 200
+    assert healthy.put().status == 200
+    healthy.start(SECOND)
+    assert healthy[SECOND]("GET", "/readyz").status == 503
+    wait_until(lambda: healthy.status(SECOND)["commit"] > healthy.status(SECOND)["trusted"])
+    assert [healthy[SECOND]("GET", path).status for path in ("/health", "/readyz", "/replica")] == [200, 503, 503]
+    wait_until(lambda: all(healthy.replica_ports(number) == {healthy[FIRST].resp.port} for number in range(3)))
 
-    assert whole[LEADER]("PATCH", "/config", {"links": None}).status == 200
-    assert whole[FIRST]("PATCH", "/config", {"links": None}).status == 200
-    assert whole[FIRST]("POST", "/promote", {}).status == 200  # The next leader has drawn no delays.
-    wait_until(lambda: whole[SECOND]("GET", "/replica").status == 200)
-    wait_until(lambda: whole[SECOND].resp.port in whole.replica_ports(FIRST))
+    assert healthy[LEADER]("PATCH", "/config", {"links": None}).status == 200
+    assert healthy[FIRST]("PATCH", "/config", {"links": None}).status == 200
+    assert healthy[FIRST]("POST", "/promote", {}).status == 200  # The next leader has drawn no delays.
+    wait_until(lambda: healthy[SECOND]("GET", "/replica").status == 200)
+    wait_until(lambda: healthy[SECOND].resp.port in healthy.replica_ports(FIRST))
 
 
-def test_a_silent_follower_is_unreachable_before_its_link_times_out_and_sentinel_announces_it(whole: Nodes) -> None:
-    port, leader_port = whole[SECOND].resp.port, whole[LEADER].resp.port
+def test_a_silent_follower_is_unreachable_before_its_link_times_out_and_sentinel_announces_it(healthy: Nodes) -> None:
+    port, leader_port = healthy[SECOND].resp.port, healthy[LEADER].resp.port
     event = f"slave 127.0.0.1:{port} 127.0.0.1 {port} @ mymaster 127.0.0.1 {leader_port}".encode()
-    with redis.Redis(port=whole[FIRST].resp.port) as client, client.pubsub() as events:
+    with redis.Redis(port=healthy[FIRST].resp.port) as client, client.pubsub() as events:
         events.psubscribe("?sdown")
         assert events.get_message(timeout=20)["type"] == "psubscribe"
 
@@ -158,12 +158,12 @@ def test_a_silent_follower_is_unreachable_before_its_link_times_out_and_sentinel
             return message["channel"], message["data"]
 
         # All messages are lost, but pings pass: the link stays up.
-        assert whole[SECOND]("PATCH", "/config", {"loss": 1}).status == 200
+        assert healthy[SECOND]("PATCH", "/config", {"loss": 1}).status == 200
         assert next_event() == (b"+sdown", event)
-        shown = whole.status(LEADER)["followers"][1]
+        shown = healthy.status(LEADER)["followers"][1]
         assert (shown["state"], shown["link"]["connected"]) == ("unreachable", True)
-        assert whole.replica_ports(LEADER) == {whole[FIRST].resp.port}
-        assert whole[SECOND]("PATCH", "/config", {"loss": 0}).status == 200
+        assert healthy.replica_ports(LEADER) == {healthy[FIRST].resp.port}
+        assert healthy[SECOND]("PATCH", "/config", {"loss": 0}).status == 200
         assert next_event() == (b"-sdown", event)
 
 

@@ -1,4 +1,4 @@
-"""What a refusal says: what is missing, and what helps."""
+"""Error messages name the cause and the remedy."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from retinue.node.refusals import takeover_error
 
 
 @pytest.mark.parametrize(
-    ("promised", "says"), [(1, "2 nodes with a vote must promise, and 1 have"), (2, "enough nodes have promised")]
+    ("promised", "expected"), [(1, "2 nodes with a vote must promise, and 1 have"), (2, "enough nodes have promised")]
 )
-def test_a_take_over_that_takes_long_says_what_it_waits_for(promised: int, says: str) -> None:
+def test_a_slow_take_over_reports_what_it_waits_for(promised: int, expected: str) -> None:
     result = Result(Outcome.UNKNOWN, Reason.TIMEOUT, epoch=7, acks=promised, required=2)
-    assert says in takeover_error(result, "follower1").detail
+    assert expected in takeover_error(result, "follower1").detail

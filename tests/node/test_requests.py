@@ -1,4 +1,4 @@
-"""Those who wait for an answer of the core."""
+"""Requests in flight in the core."""
 
 from __future__ import annotations
 
@@ -10,28 +10,28 @@ from retinue.node.requests import Answer, Requests
 DONE = Result(Outcome.COMMITTED, Reason.OK, 1)
 
 
-def test_an_answer_that_fails_keeps_nobody_else_from_theirs(caplog: pytest.LogCaptureFixture) -> None:
-    room = Requests()
-    heard: list[Answer] = []
+def test_a_failing_callback_does_not_affect_other_requests(caplog: pytest.LogCaptureFixture) -> None:
+    requests = Requests()
+    results: list[Answer] = []
 
     def fail(_: Answer) -> None:
         raise RuntimeError("this client's fault")
 
-    call_ids = [room.enter(heard.append), room.enter(fail), room.enter(heard.append)]
+    call_ids = [requests.enter(results.append), requests.enter(fail), requests.enter(results.append)]
     for call_id in call_ids:
-        room.answer(call_id, DONE)
-    assert heard == [DONE, DONE]
+        requests.answer(call_id, DONE)
+    assert results == [DONE, DONE]
     (record,) = caplog.records
     assert "this client's fault" in caplog.text
-    assert record.message == "an answer could not be given"
+    assert record.message == "a result callback failed"
 
 
-def test_whoever_is_answered_is_answered_once() -> None:
-    room = Requests()
-    heard: list[Answer] = []
-    call_id = room.enter(heard.append, deadline=10)
-    room.answer(call_id, DONE)
-    room.answer(call_id, DONE)
-    room.expire(20)
-    room.close()
-    assert heard == [DONE]
+def test_a_request_gets_exactly_one_result() -> None:
+    requests = Requests()
+    results: list[Answer] = []
+    call_id = requests.enter(results.append, deadline=10)
+    requests.answer(call_id, DONE)
+    requests.answer(call_id, DONE)
+    requests.expire(20)
+    requests.close()
+    assert results == [DONE]

@@ -1,1 +1,1 @@
-"""One running node: events into the core, effects out, and what the doors ask for."""
+"""A running node: the driver of the core, the executor, and the API that the HTTP and Redis servers call."""

@@ -1,4 +1,4 @@
-"""A log entry in the making, and the state that a command sees while it is added to one."""
+"""Write batching: `Batch` collects writes into one log entry, and `State` is what its commands read."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ if TYPE_CHECKING:
     from retinue.node.commands import Update
 
 FULL_BYTES = 128 << 10
-"""A batch of this size takes no further client."""
+"""A batch of this size accepts no more clients."""
 
 PIPELINE_BYTES = 1 << 20
-"""One connection may add about this much to a batch, because it waits for a round trip after each."""
+"""One connection may add about this much to a batch, because each batch costs it a round trip."""
 
 Finish = Callable[[Result], object]
 """Called once, with the result of a client's writes."""
 
 
 class Batch:
-    """Writes in their order that have no version yet, and the clients that wait for them."""
+    """Ordered writes that have no version yet, and the clients that wait for them."""
 
     __slots__ = (
         "_part", "_parts", "clients", "commands", "contents", "deadline", "exclusive", "free_bytes", "reads", "since_ms"
@@ -33,24 +33,24 @@ class Batch:
 
     def __init__(self, since_ms: float, deadline: float) -> None:
         self.since_ms = since_ms
-        """When its first write arrived."""
+        """Arrival time of the first write."""
         self.deadline = deadline
         self.clients: list[Finish] = []
         self.commands = 0
-        """How many commands the clients have in it; a pipeline has several."""
+        """Number of commands in the batch; a pipelining client has several."""
         self.free_bytes = FULL_BYTES
         self.contents: dict[str, Content] = {}
-        """The last content of each key."""
+        """The latest content of each key."""
         self.exclusive: set[str] = set()
-        """Keys that no other write may change here: a client gets the version as the ETag of its value."""
+        """Keys that no other write in this batch may change: a client gets the version as the ETag of its value."""
         self.reads: dict[str, int] = {}
         """See `Write.reads`."""
-        # The writes are kept as dictionaries without a repeated key. Usually there is just one, `contents` itself.
+        # Writes are stored as dictionaries without repeated keys. Usually there is just one, `contents` itself.
         self._part = self.contents
         self._parts: list[dict[str, Content]] = []
 
     def write(self, key: str, content: Content, size_bytes: int) -> None:
-        """Append a write. An earlier one of the same key stays in the entry, for watches."""
+        """Append a write. An earlier write of the same key stays in the entry, so that watches report it."""
         if key in self._part:
             self._parts.append(self._part if self._parts else self._part.copy())
             self._part = {}
@@ -58,7 +58,10 @@ class Batch:
         self.free_bytes -= size_bytes
 
     def try_update(self, command: Update, rows: Table) -> bool:
-        """Append an update, on this batch or else on `rows`. False if its value is special, or the batch is full."""
+        """Append an update of the value in this batch, or else in `rows`.
+
+        Returns false if the batch is full, or if the value has a TTL or an encoding, or the command declines.
+        """
         key = command.key
         row = make_row(0, 0, self.contents[key]) if key in self.contents else rows.find(key)
         if self.free_bytes <= 0 or (row is not None and (row.expires_ms or row.encoding or row.deleted)):
@@ -72,7 +75,7 @@ class Batch:
         return True
 
     def to_write(self, call_id: int) -> Write:
-        """The write that the core gets."""
+        """Build the `Write` that is proposed to the core."""
         reads = None
         if self.reads:
             reads = {key: version for key, version in self.reads.items() if version or key not in self.contents}
@@ -88,7 +91,7 @@ class Batch:
 
 
 class State:
-    """What the commands of one lane read: the batch so far, else committed state, without expired values."""
+    """The view of one lane's commands: the batch so far over committed state, without expired values."""
 
     __slots__ = ("_replica", "batch", "has_read_batch", "has_written", "now_ms", "reads", "version")
 
@@ -96,13 +99,13 @@ class State:
         self._replica = replica
         self.batch = batch
         self.now_ms = now_ms
-        """The wall clock by which TTLs are judged."""
+        """Wall-clock time against which TTLs are checked."""
         self.reads: dict[str, int] = {}
-        """What was read from committed state; see `Write.reads`."""
+        """The keys read from committed state; see `Write.reads`."""
         self.version = 0
         """The highest committed version that was read."""
         self.has_read_batch = self.has_written = False
-        """With either of these, the replies hold only if the batch commits."""
+        """If either is set, the replies are valid only if the batch commits."""
 
     def get(self, key: str) -> Row | None:
         """The row of a key; `None` if it is absent or has expired. A row of the batch has version 0."""
@@ -110,7 +113,7 @@ class State:
         return row if row is None or not row.expires_ms else alive(self._replica, key, row, self.now_ms)
 
     def stored(self, key: str) -> Row | None:
-        """The same, but a row that has expired is returned too."""
+        """Like `get`, but also returns an expired row."""
         contents = self.batch.contents
         if key in contents:
             self.has_read_batch = True

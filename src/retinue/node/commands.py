@@ -1,4 +1,4 @@
-"""What the executor runs: commands that share a log entry, and writes that are an entry of their own."""
+"""The executor's units of work: commands that share a log entry, solo writes, and per-connection lanes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from retinue.core.events import Condition, Outcome, Reason, Result, Write
 from retinue.node.batch import Batch, Finish, State
 
 LARGE_BYTES = 16 << 10
-"""A lone put of this size is an entry of its own: encoding and decoding it in a batch would cost more than that."""
+"""A lone put of this size gets its own entry: encoding and decoding it in a batch would cost more."""
 
 Writes = Sequence[tuple[str, Content]]
 """Keys with their new contents, in order; `None` deletes."""
@@ -26,29 +26,29 @@ class Command(Protocol):
 
     @property
     def reads(self) -> bool:
-        """Whether it depends on what these keys hold."""
+        """Whether it depends on the current values of these keys."""
 
     def run(self, state: State) -> Writes:
-        """Return what is to be written, and keep the reply for `finish`. Only the last call counts."""
+        """Return the writes, and keep the reply for `finish`. May be called again; only the last call counts."""
 
     def finish(self, result: Result) -> None:
         """Send the reply if the outcome is `COMMITTED`, else an error. Called exactly once."""
 
 
 class Update(Command, Protocol):
-    """A command that computes the next text of one key from its present value, for `Executor.try_update`."""
+    """A command that computes a key's next value from its current one, for `Executor.try_update`."""
 
     key: str
 
     def update(self, value: bytes | None) -> str | None:
-        """The next value, of a few bytes; keep the reply for `finish`. `None`: `run` is to be called instead.
+        """Return the next value (a few bytes) and keep the reply for `finish`, or `None` to fall back to `run`.
 
-        `value` has no TTL and no encoding; it is `None` for an absent key. This must not raise.
+        `value` has no TTL and no encoding; it is `None` for an absent key. Must not raise.
         """
 
 
 class FailedCommand:
-    """Stands for a command that raised an exception: whatever becomes of the batch, it has written nothing."""
+    """Replaces a command that raised an exception: it writes nothing, whatever the outcome of the batch."""
 
     keys: Sequence[str] = ()
     reads = False
@@ -57,7 +57,7 @@ class FailedCommand:
         self._command = command
 
     def run(self, state: State) -> Writes:
-        """Nothing."""
+        """Write nothing."""
         return ()
 
     def finish(self, result: Result) -> None:
@@ -66,10 +66,9 @@ class FailedCommand:
 
 
 class SoloWrite(Batch):
-    """Changes that are a log entry of their own, if all `conditions` hold.
+    """Changes that get a log entry of their own, if all `conditions` hold.
 
-    A write is one of these if it is large, or has a condition, a request id, a write quorum or a timeout of its own.
-    `traced`: the live page is to follow it.
+    Used for a write that is large, or has a condition, a request id, or its own write quorum or timeout.
     """
 
     __slots__ = ("_change", "acks", "changes", "conditions", "finish", "keys", "request_id", "size_bytes", "traced")
@@ -94,12 +93,13 @@ class SoloWrite(Batch):
         self.request_id = request_id
         self.acks = acks
         self.traced = traced
+        """Whether the live page traces this write."""
         self.keys = [change.key for change in changes] + [key for key, _ in conditions]
         self._change = merge_changes(changes)
         self.size_bytes = len(self._change.value)
 
     def failure(self, state: State) -> Result | None:
-        """The result if a condition does not hold."""
+        """The result to return if a condition fails; `None` if all hold."""
         for key, condition in self.conditions:
             row = state.get(key)
             current = 0 if row is None else row.version
@@ -112,7 +112,7 @@ class SoloWrite(Batch):
         return [change for change in self.changes if change.kind == Kind.PUT]
 
     def to_write(self, call_id: int) -> Write:
-        """The write that the core gets."""
+        """Build the `Write` that is proposed to the core."""
         written = {change.key for change in self.changes} if self.reads else ()
         reads = {key: version for key, version in self.reads.items() if version or key not in written}
         return Write(call_id, self._change, self.deadline, self.request_id, self.acks, reads)
@@ -132,15 +132,15 @@ def _unmet(condition: Condition, current: int) -> Reason | None:
 
 
 class Lane:
-    """The commands of one connection that have not run yet, in order."""
+    """The queue of one connection's commands that have not run yet."""
 
     __slots__ = ("commands", "deadline", "is_active", "needs_own_batch")
 
     def __init__(self) -> None:
         self.commands: deque[Command | SoloWrite] = deque()
         self.is_active = False
-        """It is in the executor's queue, or waits for the result of its entry."""
+        """The lane is in the executor's queue, or waits for the result of its entry."""
         self.deadline = 0.0
-        """Until when its first command may wait to run."""
+        """The first command is refused if it has not run by then."""
         self.needs_own_batch = False
-        """Its first command writes too much to share an entry."""
+        """The first command writes too much to share an entry."""

@@ -1,9 +1,9 @@
-"""Group commit: one transaction at a time, and what follows from it only when it is durable.
+"""Group commit: one transaction at a time, whose effects are performed only once it is durable.
 
-Where commits are quick they are made in the event loop, because handing one to a thread takes longer than its sync.
-Where the last ones were slow, they are made in a thread, while the loop goes on; so is a copied state, which is large.
-A transaction that finds the disk full is tried again until there is space: the core has taken its step already, so
-nothing can be dropped or go first.
+Fast commits run in the event loop, because dispatching one to a thread takes longer than its fsync. If recent commits
+were slow, they run in a thread and the loop continues; so does installing a snapshot, which is large. A transaction
+that hits a full disk is retried until there is space: the core has already stepped, so nothing can be dropped or
+reordered.
 """
 
 from __future__ import annotations
@@ -21,69 +21,67 @@ from retinue.storage.memory import AnyStore
 log = logging.getLogger("retinue.node.driver")
 
 SLOW_MS = 3.0
-"""A thread makes the commits while they take longer than this, by their moving average."""
+"""Commits run in a thread while their moving average is above this."""
 
 WEIGHT = 0.1
 """The weight of one commit in that average: a single commit of 30 ms moves the next ones to the thread."""
 
 DISK_RETRY_S = 0.2
-STOP_PATIENCE_S = 5.0
+STOP_TIMEOUT_S = 5.0
 
 
 class GroupCommit:
-    """Brings saves into the store. `on_failure` is called once, when the store cannot go on.
-
-    `disk_full`: the transaction under way waits for space.
-    """
+    """Commits saves to the store. `on_failure` is called once, on a fatal storage error."""
 
     def __init__(self, store: AnyStore, on_failure: Callable[[RetinueError], None]) -> None:
         self.disk_full = False
+        """Whether the transaction in flight waits for disk space."""
         self._store = store
         self._on_failure = on_failure
-        self._under_way: asyncio.Future[None] | None = None
+        self._in_flight: asyncio.Future[None] | None = None
         self._executor = ThreadPoolExecutor(1, "commit")
         self._average_ms = 0.0
         self._stopped = False
 
     @property
     def busy(self) -> bool:
-        """Whether a transaction is under way; another must not begin."""
-        return self._under_way is not None
+        """Whether a transaction is in flight; no other may begin."""
+        return self._in_flight is not None
 
     @property
     def is_slow(self) -> bool:
-        """Whether the last commits took longer than `SLOW_MS`."""
+        """Whether recent commits took longer than `SLOW_MS`."""
         return self._average_ms > SLOW_MS
 
     def start(self) -> None:
-        """Called in the event loop, before any `commit`."""
+        """Bind to the running event loop. Call this before `commit`."""
         self._loop = asyncio.get_running_loop()
 
     async def stop(self) -> None:
-        """Finish the transaction under way, as far as the disk lets it."""
+        """Finish the transaction in flight, if the disk allows."""
         self._stopped = True
-        if self._under_way is not None:
-            await asyncio.wait([self._under_way], timeout=STOP_PATIENCE_S)
+        if self._in_flight is not None:
+            await asyncio.wait([self._in_flight], timeout=STOP_TIMEOUT_S)
         self._executor.shutdown()
 
     async def finished(self) -> None:
-        """Wait for the transaction under way. Raises `NotServing` while the disk is full."""
+        """Wait for the transaction in flight. Raises `NotServing` while the disk is full."""
         if self.disk_full:
             raise NotServing("The disk is full, so the last writes are not durable yet: free some space.")
-        if self._under_way is not None:
-            await asyncio.shield(self._under_way)
+        if self._in_flight is not None:
+            await asyncio.shield(self._in_flight)
 
     def commit(self, saves: Sequence[Save], then: Callable[[], None]) -> None:
-        """Make these durable in one transaction, then call `then`: at once, or when the thread is done."""
+        """Make `saves` durable in one transaction, then call `then`: synchronously, or when the thread is done."""
         if not self.is_slow and Install not in map(type, saves):
-            self._ended(self._save(saves), saves, then)
+            self._on_done(self._save(saves), saves, then)
             return
-        self._under_way = self._loop.create_future()
+        self._in_flight = self._loop.create_future()
         work = self._loop.run_in_executor(self._executor, self._save, saves)
-        work.add_done_callback(lambda done: self._ended(done.result(), saves, then))
+        work.add_done_callback(lambda done: self._on_done(done.result(), saves, then))
 
     def _save(self, saves: Sequence[Save]) -> Exception | None:
-        """Returns why the store cannot have them, if it cannot."""
+        """Commit, and return the error if that fails."""
         began_s = time.perf_counter()
         try:
             self._store.commit(saves)
@@ -92,7 +90,7 @@ class GroupCommit:
         self._average_ms += ((time.perf_counter() - began_s) * 1000 - self._average_ms) * WEIGHT
         return None
 
-    def _ended(self, error: Exception | None, saves: Sequence[Save], then: Callable[[], None]) -> None:
+    def _on_done(self, error: Exception | None, saves: Sequence[Save], then: Callable[[], None]) -> None:
         if isinstance(error, DiskFull):
             self._wait_for_space(error, saves, then)
             return
@@ -110,16 +108,16 @@ class GroupCommit:
             log.error("%s", error.detail)
         self.disk_full = True
         self._settle()
-        self._under_way = self._loop.create_future()
-        self._loop.call_later(DISK_RETRY_S, self._try_again, saves, then)
+        self._in_flight = self._loop.create_future()
+        self._loop.call_later(DISK_RETRY_S, self._retry, saves, then)
 
-    def _try_again(self, saves: Sequence[Save], then: Callable[[], None]) -> None:
+    def _retry(self, saves: Sequence[Save], then: Callable[[], None]) -> None:
         if self._stopped:
             self._settle()
         else:
-            self._ended(self._save(saves), saves, then)
+            self._on_done(self._save(saves), saves, then)
 
     def _settle(self) -> None:
-        ended, self._under_way = self._under_way, None
+        ended, self._in_flight = self._in_flight, None
         if ended is not None:
             ended.set_result(None)

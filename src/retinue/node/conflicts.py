@@ -1,7 +1,7 @@
-"""Members that belong to another cluster than this node: for the core, the log and `GET /status`.
+"""Detection of members that belong to another cluster, reported to the core, the log and `GET /status`.
 
-Both ends of such a link refuse it. The ids are read from the text of the refusal, because that is all that a node of
-peer protocol 6 sends.
+Both ends refuse such a link. The cluster ids are parsed from the text of the refusal, because a node of peer protocol 6
+sends nothing else.
 """
 
 from __future__ import annotations
@@ -21,10 +21,11 @@ _CLUSTER_IDS = re.compile(r"belongs to cluster (\S+), the caller to cluster (\S+
 
 
 class ClusterConflicts:
-    """`foreign`: the id of the other cluster for each member that belongs to one."""
+    """Tracks the members that belong to another cluster."""
 
     def __init__(self, driver: Driver) -> None:
         self.foreign: dict[str, str] = {}
+        """The cluster id of each such member."""
         self._driver = driver
         self._logged: str | None = None
 
@@ -32,9 +33,9 @@ class ClusterConflicts:
         """Report changes to the core and the log. Called at each tick."""
         driver, foreign = self._driver, {}
         for name, refusal in driver.peers.refusals().items():
-            found = _CLUSTER_IDS.search(refusal)
-            if found and name != driver.name and driver.replica.cluster_id in found.groups():
-                foreign[name] = found[2] if found[1] == driver.replica.cluster_id else found[1]
+            match = _CLUSTER_IDS.search(refusal)
+            if match and name != driver.name and driver.replica.cluster_id in match.groups():
+                foreign[name] = match[2] if match[1] == driver.replica.cluster_id else match[1]
         if foreign != self.foreign:
             self.foreign = foreign
             driver.post(ForeignMembers(tuple(foreign)))
@@ -60,5 +61,5 @@ class ClusterConflicts:
             f"Two clusters: {replica.name} belongs to cluster {replica.cluster_id}, {others}."
             f"{fenced if replica.disputed else ''} Check the addresses, and compare the data (GET /kv on each node). "
             "Then stop the nodes of the wrong cluster, move their data directories away and start them again. If "
-            "nobody leads after that, promote a node that has the data."
+            "there is no leader after that, promote a node that has the data."
         )

@@ -1,16 +1,19 @@
 """The driver of the core: events in, effects out.
 
-Everything that happens to a node goes through one inbox. In each turn of the event loop, all events that wait there are
-stepped through the core together. What the core wants saved becomes one transaction with one sync (group commit), and
-the other effects are performed, in order, only when that is durable. While a transaction is under way the inbox waits:
-what arrives meanwhile is the next group. A follower steps in the very call that brings it entries.
+All events of a node go through one inbox. In each event loop iteration, the core steps through all queued events. Their
+saves become one transaction with one fsync (group commit), and the other effects are performed, in order, only once it
+is durable. While a transaction is in flight, new events queue up and form the next group. A follower steps
+synchronously, in the call that delivers its entries.
 
-New entries are the exception: they leave for the followers before this node's own sync, so that all disks work at the
-same time. That is safe because the acknowledgements go through the inbox: nothing counts as committed before this node
-has it too. If this node dies in between, the entry was never committed, like others that a take-over finds.
+New entries are the exception: they are sent to the followers before the leader's own fsync, so that all disks work in
+parallel. That is safe because acknowledgements go through the inbox: nothing counts as committed before this node has
+it too. If this node crashes in between, the entry was never committed, like others that a take-over finds.
 
-Writes do not pass the inbox. After the events of the inbox, the executor (`executor.py`) runs the commands that wait,
-and the core gets their entries in the same step.
+Writes bypass the inbox. After the inbox's events, the executor (`executor.py`) runs the queued commands, and the core
+gets their entries in the same step.
+
+The request timeout (`write_timeout_ms`) is a deadline on each request. `Executor.tick` enforces it until a write has a
+version, then the core does, and `Requests.expire` while a slow disk stalls the core.
 """
 
 from __future__ import annotations
@@ -71,20 +74,17 @@ log = logging.getLogger("retinue.node.driver")
 
 TICK_S = 0.05
 DISK_CHECK_S = 1.0
-PATIENCE_S = 0.5
-"""How long after its deadline a request waits for a slow disk before the driver answers that its outcome is unknown."""
+TIMEOUT_GRACE_S = 0.5
+"""Grace period after a request's deadline while the disk is slow; then the driver returns an unknown outcome."""
 
 RANGE_LIMIT_BYTES = 4 << 20
 
-# Looked up by type: `isinstance` asks the metaclass of every class that it is not.
+# Looked up by type: `isinstance` calls the metaclass of every class that does not match.
 _SAVES = frozenset(get_args(Save))
 
 
 class Driver:
-    """One node's core with its store, its links, and the requests that wait for an answer.
-
-    `drawn` has the simulated delays of versions that are on their way. `started`: the core has taken its first step.
-    """
+    """Runs one node's core with its store, its links and its requests in flight."""
 
     def __init__(self, settings: Settings, store: AnyStore, secret: bytes = b"") -> None:
         self.settings = settings
@@ -115,10 +115,10 @@ class Driver:
         self.conflicts = ClusterConflicts(self)
         self.waiting = Requests()
         self.executor = Executor(self, self.replica, self.waiting, settings.write_timeout_ms)
-        self.started = False
-        self.drawn: dict[int, DrawnDelays] = {}
+        self.started = False  # Set by the core's first step.
+        self.drawn: dict[int, DrawnDelays] = {}  # The simulated delays of the versions in flight.
         self.observer: WriteObserver | None = None
-        # Called after each step of the core, for doors whose clients wait for what the core knows.
+        # Called after each step of the core, for clients that wait for a change of its state.
         self.after_step: set[Callable[[], None]] = set()
         self._decided = 0
         self._inbox: list[Event] = []
@@ -127,17 +127,17 @@ class Driver:
         self._disk_checked_s = 0.0
         self._tick_handle: asyncio.TimerHandle | None = None
         self._stopped = False
-        self._told_delays: tuple[str, NetworkPatch] | None = None
+        self._received_delays: tuple[str, NetworkPatch] | None = None
         self._adopted_delays: tuple[int, NetworkPatch] | None = None
         self._wanted_quorum = self._new_quorum()
 
-    # --- life ---
+    # --- lifecycle ---
 
     async def start(self, cluster_id: str, on_failure: Callable[[RetinueError], None]) -> None:
-        """Listen for peers and begin. `cluster_id` names the cluster if this node founds one.
+        """Listen for peers and start the core. `cluster_id` is used if this node bootstraps a new cluster.
 
-        `on_failure` is called when the node can no longer keep its promises, and must then stop the node. Raises
-        `SettingsError` if it cannot listen.
+        `on_failure` is called when the node can no longer keep its guarantees, and must then stop the node. Raises
+        `SettingsError` if the peer port cannot be used.
         """
         self._loop = asyncio.get_running_loop()
         self._on_failure = on_failure
@@ -156,7 +156,7 @@ class Driver:
             raise SettingsError(f"peer_port={port} cannot be used: {error.strerror}. Choose another port.") from None
 
     async def stop(self) -> None:
-        """Take no more steps, finish the transaction under way, close links and store."""
+        """Stop stepping, finish the transaction in flight, and close links and store."""
         self._stopped = True
         if self._tick_handle is not None:
             self._tick_handle.cancel()
@@ -167,7 +167,7 @@ class Driver:
         self.store.close()
 
     def fail(self, error: RetinueError) -> None:
-        """Stop for good: going on could break a promise."""
+        """Stop permanently after a fatal error: continuing could break a guarantee."""
         log.critical("%s", error.detail)
         self._stopped = True
         self._on_failure(error)
@@ -175,7 +175,7 @@ class Driver:
     def observe(self, observer: WriteObserver | None) -> None:
         """Set or remove the observer of the write path."""
         self.observer = observer
-        self.waiting.on_answer = None if observer is None else observer.on_result
+        self.waiting.on_result = None if observer is None else observer.on_result
 
     # --- the inbox ---
 
@@ -185,9 +185,9 @@ class Driver:
         self.schedule()
 
     def _receive(self, received: list[Received]) -> None:
-        """Take what a link has brought. While the disk is full it is dropped: the other node will send it again.
+        """Queue messages from a link. While the disk is full they are dropped: the peer will retransmit.
 
-        A follower steps at once. A leader waits for the other acknowledgements of this turn of the loop.
+        A follower steps immediately. A leader waits for the other acknowledgements of this loop iteration.
         """
         if self._commits.disk_full:
             return
@@ -200,14 +200,14 @@ class Driver:
             self.schedule()
 
     def schedule(self) -> None:
-        """Step the core at the end of this turn of the event loop, or after the transaction under way."""
+        """Step the core at the end of this loop iteration, or after the transaction in flight."""
         if not self._scheduled and not self._commits.busy and not self._stopped:
             self._scheduled = True
             self._loop.call_soon(self._run)
 
     @property
     def disk_full(self) -> bool:
-        """Whether a transaction waits for space on the disk; the core stands still meanwhile."""
+        """Whether a transaction waits for disk space; the core is stalled meanwhile."""
         return self._commits.disk_full
 
     @property
@@ -216,26 +216,26 @@ class Driver:
         return time.monotonic() * 1000
 
     async def settled(self) -> None:
-        """Wait until what this node shows as committed is durable. Raises `NotServing` while the disk is full.
+        """Wait until all that this node exposes as committed is durable. Raises `NotServing` while the disk is full.
 
-        Only without a write quorum can it be shown sooner: any acknowledgement follows this node's own sync.
+        The two differ only with a write quorum of 0: any acknowledgement is processed after this node's own fsync.
         """
         while self.is_unsettled():
             await self._commits.finished()
 
     async def durable_prefix(self) -> int:
-        """The trusted prefix of this moment, once it is durable here. Raises `NotServing` while the disk is full."""
+        """Return the current trusted prefix once it is durable here. Raises `NotServing` while the disk is full."""
         trusted = self.replica.log.trusted
         await self._commits.finished()
         return trusted
 
     def is_unsettled(self) -> bool:
-        """Whether something that this node shows as committed may not be durable yet; see `settled`."""
+        """Whether this node exposes a commit that may not be durable yet; see `settled`."""
         leadership = self.replica.leadership
         return self._commits.busy and leadership is not None and leadership.quorum == 0
 
     def _run(self) -> None:
-        """Step the core through all that waits, commit what it wants saved, and then perform the other effects."""
+        """Step the core through all queued events, commit its saves, then perform the other effects."""
         self._scheduled = False
         if self._commits.busy or self._stopped or not (self._inbox or self.executor.has_work):
             return
@@ -245,7 +245,7 @@ class Driver:
         try:
             events, self._inbox = self._inbox, []
             for event in self._with_writes(events, others) if self.executor.pending else events:
-                # Each event has a time of its own: those before a write do not count for the time that it takes.
+                # Each event gets its own timestamp, so that earlier events do not count towards a write's latency.
                 now_ms = self.now_ms
                 effects = self.replica.step(event, now_ms)
                 for effect in effects:
@@ -254,11 +254,11 @@ class Driver:
                         if self.observer is not None:
                             self.observer.on_replicate(effect, effects, now_ms)
                     elif type(effect) in _SAVES:
-                        saves.append(effect)  # type: ignore[arg-type]  # which mypy cannot know by a set
+                        saves.append(effect)  # type: ignore[arg-type]  # mypy cannot narrow by a set
                     else:
                         others.append(effect)
         except Exception as error:
-            # The core has taken steps whose saves are lost here, so it cannot go on, whatever the error is.
+            # The saves of steps already taken are lost here, so the core cannot continue, whatever the error.
             log.exception("an invariant of the replication protocol is broken")
             self.fail(RetinueError(f"The node stops, an invariant is broken: {error!r}. Keep its data and report it."))
             return
@@ -270,11 +270,11 @@ class Driver:
             try:
                 call()
             except Exception:
-                # A fault in a door must not close the link that brought this step.
-                log.exception("a door could not follow a step of the core")
+                # A bug in a listener must not close the link that triggered this step.
+                log.exception("a step listener failed")
 
     def _with_writes(self, events: list[Event], others: list[Effect]) -> Iterator[Event]:
-        """The events, and when they are stepped, the executor's writes. Its replies are added to `others`."""
+        """Yield the events and, once they are stepped, the executor's writes. Its replies are added to `others`."""
         yield from events
         if self.executor.has_work:
             writes, replies = self.executor.take()
@@ -293,12 +293,12 @@ class Driver:
 
     @property
     def separates_writes(self) -> bool:
-        """Each write has its own simulated delays, and the live page follows only writes that are an entry."""
+        """Whether batching is off: each write has its own simulated delays, and a traced write needs its own entry."""
         return not self.network.quiet or (self.observer is not None and self.observer.needs_single_write())
 
     @property
     def commits_are_slow(self) -> bool:
-        """Whether each step costs a slow sync."""
+        """Whether each step costs a slow fsync."""
         return self._commits.is_slow
 
     def call_later(self, delay_s: float, callback: Callable[[], None]) -> asyncio.TimerHandle:
@@ -306,16 +306,16 @@ class Driver:
         return self._loop.call_later(delay_s, callback)
 
     def on_write(self, write: Write, since_ms: float, traced: bool) -> None:
-        """Let the live page follow a write."""
+        """Report a write to the observer."""
         if self.observer is not None:
             self.observer.on_write(write, since_ms, traced=traced)
 
     def on_refused(self, commands: int) -> None:
-        """Let the live page count refusals."""
+        """Report refused commands to the observer."""
         if self.observer is not None:
             self.observer.on_refused(commands)
 
-    # --- performing ---
+    # --- effects ---
 
     def _perform(self, effects: list[Effect]) -> None:
         peers, several = self.peers, len(effects) > 1
@@ -348,7 +348,7 @@ class Driver:
             self.drawn[entry.version] = DrawnDelays(assigned_ms / 1000, delays_ms)
 
     def _forget_delays(self) -> None:
-        """Forget the delays that have passed, of writes whose receipts are out: answered at the last tick or before."""
+        """Drop the elapsed delays of writes that had their result at the last tick, so their receipts are built."""
         leadership = self.replica.leadership
         if leadership is None:
             self.drawn.clear()
@@ -373,11 +373,11 @@ class Driver:
         if reached < effect.upto:
             self.post(RangeCut(effect.to, reached))
 
-    # --- time ---
+    # --- timers ---
 
     def _on_timer(self) -> None:
         self._tick_handle = self._loop.call_later(TICK_S, self._on_timer)
-        self.leaders.look()
+        self.leaders.poll()
         self.conflicts.poll()
         now_s = time.monotonic()
         if now_s >= self._disk_checked_s + DISK_CHECK_S:
@@ -391,7 +391,7 @@ class Driver:
             self._refuse_queued()
         self.executor.tick()
         if self._commits.busy:
-            self.waiting.expire((now_s - PATIENCE_S) * 1000)
+            self.waiting.expire((now_s - TIMEOUT_GRACE_S) * 1000)
         if not self.disk_full and not any(isinstance(event, Tick) for event in self._inbox[:8]):
             self.post(Tick())
 
@@ -408,46 +408,46 @@ class Driver:
             self.post(DiskLow(low))
 
     def _refuse_queued(self) -> None:
-        """Refuse the requests that have not reached the core: while the disk is full it stands still."""
+        """Refuse the requests that have not reached the core: it is stalled while the disk is full."""
         self.executor.refuse(Reason.DISK_LOW, math.inf)
         self._inbox = [event for event in self._inbox if not self.waiting.refuse(event)]
 
     def pace(self) -> None:
-        """Tell the core how long acknowledgements may take under the simulated network."""
+        """Update the core's retransmission timeout for the simulated network."""
         self.post(Paced(self.network.retransmit_ms))
 
     def _on_delays(self, caller: str, delays: NetworkPatch) -> None:
-        self._told_delays = caller, delays
+        self._received_delays = caller, delays
         self.adopt_delays()
 
     def adopt_delays(self) -> None:
-        """Adopt the delays that the leader has told, if it has changed them, or leads since then."""
-        if self._told_delays is None or self._told_delays[0] != self.replica.leader:
+        """Adopt the delays that the leader has published, if they or the epoch have changed."""
+        if self._received_delays is None or self._received_delays[0] != self.replica.leader:
             return
-        adopted = self.replica.promised, self._told_delays[1]
+        adopted = self.replica.promised, self._received_delays[1]
         if adopted != self._adopted_delays:
             self._adopted_delays = adopted
             self.network.adopt(adopted[1])
             self.pace()
 
-    # --- the write quorum of the settings ---
+    # --- the configured write quorum ---
 
     def _new_quorum(self) -> int | None:
-        """The write quorum of the settings if it has changed since the last start, else `None`.
+        """The configured write quorum if it has changed since the last start, else `None`.
 
-        If it has not changed, the write quorum that the cluster has agreed on since counts.
+        If it is unchanged, the write quorum that the cluster has agreed on since takes precedence.
         """
-        known, given = self.store.get_meta("write_quorum"), self._given_quorum
+        known, given = self.store.get_meta("write_quorum"), self._configured_quorum
         if known is None or (known and not given):
             self.store.set_meta("write_quorum", given)
         return self.settings.write_quorum if given and known not in (None, given) else None
 
     @property
-    def _given_quorum(self) -> str:
+    def _configured_quorum(self) -> str:
         return str(self.settings.write_quorum) if "write_quorum" in self.settings.explicit else ""
 
     def _record_quorum_setting(self) -> None:
-        """The core has applied or dropped the new write quorum: at the next start the cluster's counts."""
+        """Record that the core has applied or dropped the new write quorum: at the next start, the cluster's wins."""
         if self.settings.role == "leader" and self.replica.leadership is None:
             log.warning(
                 "write_quorum=%d is not applied by this node, because %s leads: set it there with PATCH /config.",
@@ -455,16 +455,16 @@ class Driver:
             )
         self._wanted_quorum = None
         try:
-            self.store.set_meta("write_quorum", self._given_quorum)
+            self.store.set_meta("write_quorum", self._configured_quorum)
         except StorageError as error:
-            # On a full disk this is not kept, and the next start takes the setting for new once more.
+            # On a full disk this is not recorded, and the next start treats the setting as new again.
             if not isinstance(error, DiskFull):
                 self.fail(error)
 
     # --- members ---
 
     def _on_members(self, caller: str, name: str, members: tuple[Member, ...]) -> str:
-        """A node that leads, or wants to, tells this node its name and all members. Returns why not, or "" to agree."""
+        """Accept this node's name and the member list from a leader or candidate. Returns a refusal, or "" if OK."""
         refusal = refuse_members(self.settings, self.replica.hard_state(), caller, name, members)
         if refusal:
             return refusal
@@ -490,12 +490,12 @@ class Driver:
         return progress is None or not (progress.silent or progress.diverged)
 
     def url_of(self, name: str | None) -> str | None:
-        """The HTTP address of a member."""
+        """The HTTP URL of a member."""
         return next((member.http_url for member in self.members if member.name == name), None)
 
 
 def _network(settings: Settings) -> Network:
-    """The simulated network as the settings say."""
+    """Build the simulated network from the settings."""
     network = Network(msgspec.convert(settings, LinkConditions, from_attributes=True), seed=settings.seed)
     followers = names_of(len(settings.distances_ms))[1:]
     links = fixed_delays(dict(zip(followers, settings.distances_ms, strict=True)))
@@ -504,7 +504,7 @@ def _network(settings: Settings) -> Network:
 
 
 def _limits(settings: Settings) -> Limits:
-    """What the core may keep and do, by the settings."""
+    """Build the core's limits from the settings."""
     return Limits(
         retention=settings.log_retention,
         max_pending_writes=settings.max_pending_writes,

@@ -1,4 +1,6 @@
-"""The executor: all writes of a node take effect through it, in order. It does no I/O; the simulator runs it too.
+"""The executor: orders all writes of a node and batches them into log entries (write batching).
+
+It does no I/O, so the simulator runs it too.
 
 The rules, each with a mutant in `simulator/executor_mutants.py`:
 
@@ -6,14 +8,14 @@ The rules, each with a mutant in `simulator/executor_mutants.py`:
    no other write gets between what they read and what they write, and nothing is retried.
 2. A command reads the batch that it joins, else committed state. It waits while another entry with a write of its keys
    is uncommitted, because that write may be dropped.
-3. A connection (`Lane`) has writes in one unanswered entry at most, because versions commit in any order.
+3. A connection (`Lane`) has writes in at most one entry in flight, because versions commit in any order.
 4. A command that waits holds its keys: later writes of these keys queue behind it, blind ones only until the first
    waiting command has run. Writes of other keys pass.
 5. Every write is logged, also one that the same entry overwrites. A reply waits for the entry, unless the command has
    neither written nor read the batch.
 6. With simulated delays, commands share an entry only if they share a connection or read a key that it writes.
 7. A put marks the transactions that watch its key (`watched_keys.py`).
-8. A value that a command found present does not expire before that command's entry is trusted (`ttl.py`).
+8. A value that a command read as present does not expire before that command's entry is trusted (`ttl.py`).
 9. No entry overtakes an earlier one that it would split for a reader (`core/commit_order.py`).
 
 An idle connection has two fast paths, which need no lane. Unconditional puts join the open batch on arrival
@@ -41,17 +43,17 @@ from retinue.node.watched_keys import WatchedKeys, Watchers
 log = logging.getLogger(__name__)
 
 STEP_BYTES = 1 << 20
-"""A step runs commands for about this many bytes of writes, so that followers can begin while the rest waits."""
+"""A step runs commands for about this many bytes of writes, so that followers can start while the rest waits."""
 
 STEP_KEYS = 8192
-"""And for about this many keys, so that the event loop goes on."""
+"""A step runs commands for about this many keys, so that it does not block the event loop."""
 
 _OVERLOADED = Result(Outcome.NOT_WRITTEN, Reason.OVERLOADED)
 _UNDELIVERED = "a result could not be delivered"
 
 
 class Executor:
-    """The commands that have not run, and the batches that have no version."""
+    """Holds the commands that have not run yet, and the batches that have no version yet."""
 
     batch_class = Batch
 
@@ -65,15 +67,18 @@ class Executor:
         """Called for each value with a TTL that is written."""
         self.watchers = Watchers()
         self._requests = requests
-        self._most_pending = replica.limits.max_pending_writes
+        self._max_pending = replica.limits.max_pending_writes
         self._linger = Linger(host.call_later, self._wake)
         self._open: Batch | None = None
+        """The batch that new writes join."""
         self._closed: list[Batch] = []
+        """Batches that are ready for the next step."""
         self._lanes: list[Lane] = []
         self._updates: list[Update] = []
         self._updates_deadline = 0.0
         self._held: set[str] = set()
-        # The rest has a meaning only while commands run.
+        """Keys of waiting commands (rule 4)."""
+        # The rest is valid only while commands run.
         self._owners: dict[str, Batch] = {}  # the last batch of this step that reads or writes each key
         self._replies: list[Reply] = []
         self._step_bytes = self._step_keys = 0
@@ -81,11 +86,11 @@ class Executor:
     # --- the fast paths ---
 
     def try_put(self, key: str, content: Content, size_bytes: int, finish: Finish, exclusive: bool = False) -> bool:
-        """Add a small put without a TTL to the open batch. If this returns false, it must be submitted instead.
+        """The fast path of `SET`: add a small put without a TTL to the open batch. If false, use `submit` instead.
 
-        Its connection must have no other write in flight, and begin none until `finish`. `exclusive`: see `Batch`.
+        The connection must have no other write in flight, and start none until `finish`. `exclusive`: see `Batch`.
         """
-        if (self._held and key in self._held) or self.pending >= self._most_pending:
+        if (self._held and key in self._held) or self.pending >= self._max_pending:
             return False
         batch = self._open
         if batch is None or size_bytes > batch.free_bytes or key in (batch.contents if exclusive else batch.exclusive):
@@ -98,14 +103,14 @@ class Executor:
         batch.clients.append(finish)
         batch.commands += 1
         self.pending += 1
-        # Each waiting client has a pending command, so the first test spares most writes the second.
+        # Each waiting client has a pending command, so the cheap first test spares most writes the second.
         if 0 < self._linger.enough <= self.pending and self.waiting() == self._linger.enough:
             self._linger.end()
         return True
 
     def try_put_all(self, puts: Sequence[tuple[str, Content, int]], finish: Finish) -> bool:
-        """The same for a pipeline of puts, each with its size. They stay in one entry, so they have one result."""
-        if self.pending + len(puts) > self._most_pending:
+        """Like `try_put`, for a pipeline of puts with their sizes. They stay in one entry, so they have one result."""
+        if self.pending + len(puts) > self._max_pending:
             return False
         if self._held or self.watchers or (self._open is not None and self._open.exclusive):
             taken = self._held, self.watchers, () if self._open is None else self._open.exclusive
@@ -121,8 +126,8 @@ class Executor:
         return True
 
     def try_update(self, command: Update) -> bool:
-        """Run a command without a lane if possible. The caller has the same duties as with `try_put`."""
-        if self.pending >= self._most_pending or not self.replica.serving:
+        """Run a command without a lane if possible. The caller has the same obligations as with `try_put`."""
+        if self.pending >= self._max_pending or not self.replica.serving:
             return False
         self.pending += 1
         self._updates.append(command)
@@ -134,16 +139,16 @@ class Executor:
         return True
 
     def _run_updates(self) -> None:
-        """Add the updates to the open batch. Those that a rule may concern become ordinary commands."""
+        """Add the updates to the open batch. Those that a rule may affect become ordinary commands."""
         updates, self._updates = self._updates, []
         leadership, deadline = self.replica.leadership, self._updates_deadline
         batch = self._open or self.batch_class(deadline - self.timeout_ms, deadline)
-        may_run = leadership is not None and self._has_no_obstacle(leadership)
-        special = self._held | batch.exclusive
+        may_run = leadership is not None and self._can_batch_updates(leadership)
+        blocked = self._held | batch.exclusive
         pending = self.replica.log.versions_of
         for command in updates:
             key = command.key
-            is_free = may_run and key not in special and key not in pending and key not in self.watchers
+            is_free = may_run and key not in blocked and key not in pending and key not in self.watchers
             if not (is_free and batch.try_update(command, self.replica.log.rows)):
                 lane = Lane()
                 lane.commands.append(command)
@@ -152,7 +157,7 @@ class Executor:
         if batch.clients:
             self._open = batch
 
-    def _has_no_obstacle(self, leadership: Leadership) -> bool:
+    def _can_batch_updates(self, leadership: Leadership) -> bool:
         """Whether this step may have one shared entry, and the core will give it a version."""
         if self._closed or self.separates_writes or not leadership.recovered or self.transfers_leadership(leadership):
             return False
@@ -186,11 +191,11 @@ class Executor:
         """Rule 6."""
         return self.host.separates_writes
 
-    # --- commands arrive ---
+    # --- submitting commands ---
 
     def submit(self, lane: Lane, command: Command | SoloWrite) -> None:
         """Run a command after the earlier ones of its lane."""
-        if self.pending >= self._most_pending:
+        if self.pending >= self._max_pending:
             self.host.on_refused(1)
             command.finish(_OVERLOADED)
             return
@@ -226,12 +231,12 @@ class Executor:
         if self._open is not None or self._lanes or self._updates:
             self.host.schedule()
 
-    # --- commands run ---
+    # --- running commands ---
 
     def take(self) -> tuple[list[Write], list[Reply]]:
-        """Run what may run. The core must get the writes as its very next event.
+        """Run all commands that can run now. The core must get the writes as its very next event.
 
-        The replies are for commands that need no entry. They are due when this step is durable.
+        The replies are for commands that need no entry. They may be sent once this step is durable.
         """
         if self._linger.behind is None:
             if self._updates:
@@ -287,11 +292,11 @@ class Executor:
         self._owners = {}
 
     def transfers_leadership(self, leadership: Leadership) -> bool:
-        """Rule 1: the core would keep the entry back, and its keys would not count as undecided."""
+        """Rule 1: the core would hold the entry back, and its keys would not count as undecided."""
         return bool(leadership.transfer.transferee)
 
     def _byte_budget(self, lanes: list[Lane]) -> int:
-        """Above `max_pending_bytes` the core gets all that waits, so that it refuses the excess."""
+        """Bytes to run in this step. Above `max_pending_bytes` the core gets everything, and refuses the excess."""
         waiting_bytes = sum([first.size_bytes for lane in lanes if isinstance(first := lane.commands[0], SoloWrite)])
         takes_all = self.host.commits_are_slow or waiting_bytes > self.replica.limits.max_pending_bytes
         return STEP_BYTES + waiting_bytes if takes_all else STEP_BYTES
@@ -356,7 +361,7 @@ class Executor:
     def _run_solo(
         self, lane: Lane, write: SoloWrite, leadership: Leadership, refusal: Reason | None, now_ms: int
     ) -> None:
-        """Check the conditions of a write. A retry skips them: the core returns the result of its first attempt."""
+        """Check the conditions of a solo write. A retry skips them: the core returns the first attempt's result."""
         state = State(self.replica, write, now_ms)
         if not (write.request_id and self.replica.log.request(write.request_id)):
             if refusal is not None:
@@ -405,7 +410,7 @@ class Executor:
         return row is not None and 0 < row.expires_ms <= now_ms and is_pinned(replica, key, row)
 
     def hold(self, lane: Lane) -> None:
-        """Rule 4: a lane waits for the next step."""
+        """Rule 4: defer a lane to the next step, and hold its keys."""
         self._lanes.append(lane)
         self._held.update(lane.commands[0].keys)
 
@@ -445,7 +450,7 @@ class Executor:
         assert isinstance(result, Result)
         self.pending -= batch.commands
         waiting = self.waiting()
-        clients, batch.clients = batch.clients, []  # A solo write is among its own clients: end that cycle.
+        clients, batch.clients = batch.clients, []  # A solo write is among its own clients: break that cycle.
         for finish in clients:
             try:
                 finish(result)
@@ -470,7 +475,7 @@ class Executor:
     # --- refusals ---
 
     def tick(self) -> None:
-        """Refuse what has waited until its deadline without getting a version."""
+        """Enforce the request timeout: refuse writes that have reached their deadline without getting a version."""
         if not self.pending:
             return
         leadership, now_ms = self.replica.leadership, self.host.now_ms
@@ -478,7 +483,7 @@ class Executor:
         self.refuse(Reason.EXPIRED if is_leading else Reason.RECOVERING, now_ms)
 
     def refuse(self, reason: Reason, until_ms: float) -> None:
-        """Refuse all that has no version and a deadline up to `until_ms`: nothing of it is written."""
+        """Refuse all writes without a version whose deadline is at most `until_ms`. None of them is written."""
         result = Result(Outcome.NOT_WRITTEN, reason)
         if self._updates and self._updates_deadline <= until_ms:
             lane = Lane()
@@ -512,7 +517,7 @@ class Executor:
     # --- WATCH ---
 
     def watch(self, watched: WatchedKeys, key: str, row: Row | None) -> None:
-        """Watch a key that has this row now. A write that is pending takes effect later, so it counts as a change."""
+        """Watch a key whose current row is `row`. A pending write takes effect later, so it counts as a change."""
         self.watchers.add(watched, key, row, self.replica.epoch)
         leadership = self.replica.leadership
         if leadership is not None and (leadership.undecided(key) or leadership.transfer.held):

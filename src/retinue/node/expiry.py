@@ -1,4 +1,4 @@
-"""How the leader deletes expired values. They count as absent before that (`ttl.py`)."""
+"""Active TTL expiry: the leader deletes expired values. Reads treat them as absent before that (`ttl.py`)."""
 
 from __future__ import annotations
 
@@ -13,29 +13,29 @@ from retinue.node.executor import Executor
 from retinue.node.linger import Timer
 
 INTERVAL_S = 0.1
-DELETES_AT_ONCE = 1000
-KEYS_PER_LOOK = 20_000
-AGAIN_MS = 1000
+MAX_DELETES_IN_FLIGHT = 1000
+KEYS_PER_CYCLE = 20_000
+RETRY_MS = 1000
 SPARE_ENTRIES = 10_000
 
 
 class Expiry:
-    """Deletes expired values, as long as this node leads.
-
-    `_due` has the next moment to look at each key whose value may expire, and `_heap` orders these moments. An entry of
-    the heap that disagrees with `_due` is out of date. `deleted` counts the deletes.
-    """
+    """Deletes expired values while this node is the leader."""
 
     def __init__(self, executor: Executor) -> None:
         self.deleted = 0
+        """Number of expired keys deleted so far."""
         self._executor = executor
         self._replica = executor.replica
         self._lane = Lane()
         self._due: dict[str, int] = {}
+        """The timestamp of the next check, for each key whose value may expire."""
         self._heap: list[tuple[int, str]] = []
-        self._under_way = 0
+        """`_due` ordered by timestamp. An entry that disagrees with `_due` is stale."""
+        self._in_flight = 0
         self._epoch = 0
         self._unseen: Iterator[str] = iter(())
+        """Keys that the initial scan of this epoch has not reached yet."""
         self._prune_at = SPARE_ENTRIES
         self._handle: Timer | None = None
         executor.on_ttl = self.watch
@@ -44,17 +44,17 @@ class Expiry:
         return len(self._due)
 
     def start(self) -> None:
-        """Begin to look at what is due. Called when the driver has started."""
+        """Start the periodic expiry cycle. Call this after the driver has started."""
         self._handle = self._executor.host.call_later(INTERVAL_S, self.start)
-        self._look()
+        self._run_cycle()
 
     def stop(self) -> None:
-        """Delete nothing any more."""
+        """Stop the expiry cycle."""
         if self._handle is not None:
             self._handle.cancel()
 
     def watch(self, key: str, due_ms: int) -> None:
-        """Look at this key at `due_ms`, or before: a value that may end then was written."""
+        """Check this key at `due_ms` at the latest: its value may expire then."""
         known = self._due.get(key)
         if known is None or due_ms < known:
             self._due[key] = due_ms
@@ -63,9 +63,9 @@ class Expiry:
                 self._heap = [(due, each) for each, due in self._due.items()]
                 heapq.heapify(self._heap)
 
-    # --- looking ---
+    # --- the expiry cycle ---
 
-    def _look(self) -> None:
+    def _run_cycle(self) -> None:
         replica = self._replica
         if not replica.serving:
             self._due.clear()
@@ -77,7 +77,7 @@ class Expiry:
             self._unseen = iter(list(replica.log.rows))
             for key in replica.log.versions_of:  # written before this node served, and not trusted yet
                 self.watch(key, 0)
-        for key in islice(self._unseen, KEYS_PER_LOOK):
+        for key in islice(self._unseen, KEYS_PER_CYCLE):
             row = replica.log.rows.find(key)
             if row is not None and row.expires_ms:
                 self.watch(key, row.expires_ms)
@@ -87,18 +87,18 @@ class Expiry:
 
     def _delete_due(self) -> None:
         now = self._executor.host.wall_ms()
-        while self._heap and self._heap[0][0] <= now and self._under_way < DELETES_AT_ONCE:
+        while self._heap and self._heap[0][0] <= now and self._in_flight < MAX_DELETES_IN_FLIGHT:
             due, key = heapq.heappop(self._heap)
             if self._due.get(key) == due:
                 del self._due[key]
-                self._see_to(key, now)
+                self._check(key, now)
 
-    def _see_to(self, key: str, now: int) -> None:
+    def _check(self, key: str, now: int) -> None:
         leadership = self._replica.leadership
-        assert leadership is not None, "only a leader looks"
+        assert leadership is not None, "only the leader expires keys"
         row = self._replica.read_committed(key)
         if leadership.undecided(key):
-            self.watch(key, now + AGAIN_MS)
+            self.watch(key, now + RETRY_MS)
         elif row is not None and row.expires_ms:
             if row.expires_ms <= now:
                 self._delete(key)
@@ -106,15 +106,15 @@ class Expiry:
                 self.watch(key, row.expires_ms)
 
     def _prune(self) -> None:
-        """Forget keys that have been deleted or overwritten since: their moment may be years away."""
+        """Drop keys that have since been deleted or overwritten: their timestamp may be years away."""
         replica, leadership = self._replica, self._replica.leadership
-        assert leadership is not None, "only a leader looks"
+        assert leadership is not None, "only the leader expires keys"
 
-        def may_end(key: str) -> bool:
+        def may_expire(key: str) -> bool:
             row = replica.read_committed(key)
             return (row is not None and row.expires_ms != 0) or leadership.undecided(key)
 
-        self._due = {key: due for key, due in self._due.items() if may_end(key)}
+        self._due = {key: due for key, due in self._due.items() if may_expire(key)}
         self._heap = [(due, key) for key, due in self._due.items()]
         heapq.heapify(self._heap)
         self._prune_at = 2 * len(self._due) + SPARE_ENTRIES
@@ -122,16 +122,16 @@ class Expiry:
     # --- deleting ---
 
     def _delete(self, key: str) -> None:
-        self._under_way += 1
+        self._in_flight += 1
         self._executor.submit(self._lane, _DeleteExpired(self, key))
 
     def on_deleted(self, key: str, *, has_deleted: bool) -> None:
-        """A delete has ended. If it has removed nothing, the key may still hold an expiring value."""
-        self._under_way -= 1
+        """Handle a finished delete. If it removed nothing, the key may still hold an expiring value."""
+        self._in_flight -= 1
         if has_deleted:
             self.deleted += 1
         else:
-            self.watch(key, self._executor.host.wall_ms() + AGAIN_MS)
+            self.watch(key, self._executor.host.wall_ms() + RETRY_MS)
 
 
 class _DeleteExpired:

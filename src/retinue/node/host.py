@@ -1,4 +1,4 @@
-"""What the executor needs of its driver. The real driver and the simulated one both provide it."""
+"""The executor's interface to its driver, implemented by the real driver and by the simulator."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from retinue.node.linger import Timer
 
 
 class Host(Protocol):
-    """Clocks, timers, and the hooks of the live page."""
+    """Clocks, timers, and the observer's hooks."""
 
     @property
     def now_ms(self) -> float:
@@ -22,7 +22,7 @@ class Host(Protocol):
 
     @property
     def commits_are_slow(self) -> bool:
-        """Whether a step costs so much that it should take all bytes that wait."""
+        """Whether a step is so expensive that it should take all queued bytes."""
 
     def wall_ms(self) -> int:
         """The clock of TTLs."""

@@ -1,4 +1,4 @@
-"""Who leads, since when and why, as this node sees it: for the log, `GET /status` and the metrics."""
+"""Leader tracking: the current leader, since when and why, for the log, `GET /status` and the metrics."""
 
 from __future__ import annotations
 
@@ -10,68 +10,67 @@ from retinue.core.takeover import Mode
 
 log = logging.getLogger("retinue.node.leaders")
 
-PATIENCE_S = 2.0
-"""How long nobody may lead before a node says what is missing: an election is faster."""
+NO_LEADER_GRACE_S = 2.0
+"""A node reports why there is no leader only after this long: a normal election is faster."""
 
 _REASONS = {
-    Mode.BOOTSTRAP.value: "it founded the cluster",
-    Mode.RESUME.value: "it led before it was restarted",
-    Mode.PROMOTE.value: "it was promoted by hand",
-    Mode.ELECTION.value: "it was elected, because the leader before was restarted, was not heard, or could not write",
+    Mode.BOOTSTRAP.value: "it bootstrapped the cluster",
+    Mode.RESUME.value: "it was the leader before its restart",
+    Mode.PROMOTE.value: "it was promoted by an operator",
+    Mode.ELECTION.value: "it was elected, because the previous leader restarted, sent no heartbeat, or could not write",
     Mode.RETURN.value: "it is the configured leader, and took the leadership back",
 }
 
 
 class Leaders:
-    """The leader that this node hears, and those before.
-
-    `leader`: its name, or `None`. `since_s`: since when that is so, on the clock of `time.monotonic`. `changes`: how
-    many leaders this node has heard, one after another.
-    """
+    """Tracks leader changes as this node observes them."""
 
     def __init__(self, replica: Replica) -> None:
         self.leader: str | None = None
+        """The leader from which this node gets heartbeats, if any."""
         self.since_s = time.monotonic()
+        """When `leader` last changed, by `time.monotonic`."""
         self.changes = 0
+        """How many successive leaders this node has observed."""
         self._replica = replica
         self._epoch = 0
-        self._said: str | None = None
+        self._logged: str | None = None
 
     @property
     def reason(self) -> str | None:
-        """Why the present leader leads; `None` if there is none, or nobody has told this node."""
+        """Why the current leader leads; `None` if there is none, or the reason is not known here."""
         return _REASONS.get(self._replica.led_by) if self.leader is not None else None
 
-    def look(self) -> None:
-        """Notice a change. Called a few times a second."""
+    def poll(self) -> None:
+        """Detect and log a leader change. Called at each tick."""
         replica = self._replica
         leader = replica.heard_leader
         if leader is not None and replica.promised != self._epoch:
             self.changes += 1
         elif leader == self.leader:
-            self._say_why_nobody_leads()
+            self._log_why_nobody_leads()
             return
         self.leader, self.since_s = leader, time.monotonic()
         if leader is None:
-            log.warning("%s is not heard any more, or cannot write", replica.leader or "the leader")
+            log.warning("lost leader %s: no heartbeat, or it cannot write", replica.leader or "(unknown)")
         else:
-            self._epoch, self._said = replica.promised, None
+            self._epoch, self._logged = replica.promised, None
             log.info("%s leads in epoch %d%s", leader, self._epoch, f": {self.reason}" if self.reason else "")
 
-    def _say_why_nobody_leads(self) -> None:
-        sentence = self.why_nobody_leads()
-        if sentence is not None and sentence != self._said:
-            self._said = sentence
-            log.warning("%s", sentence)
+    def _log_why_nobody_leads(self) -> None:
+        message = self.why_nobody_leads()
+        if message is not None and message != self._logged:
+            self._logged = message
+            log.warning("%s", message)
 
     def why_nobody_leads(self) -> str | None:
-        """What is missing, once this node has looked for a leader for longer than an election takes; else `None`."""
+        """Why there is no leader, once this node has been without one for longer than an election; else `None`."""
         replica, election = self._replica, self._replica.election
-        if election.asked_ms is None or time.monotonic() < self.since_s + PATIENCE_S:
+        if election.asked_ms is None or time.monotonic() < self.since_s + NO_LEADER_GRACE_S:
             return None
         needed, present = election.needed, len(election.links) + 1
         if present >= needed:
-            return "This node hears no leader, but others do, so it does not replace it: see whether links are cut."
+            return "This node gets no heartbeat from the leader, but others do, so no election starts: check the links."
         return (
             f"Nobody leads: {needed} of the {replica.nodes} nodes must take part in an election, and {present} are "
             f"here. Start {' or '.join(election.absent)}. If they are gone for good, promote a node by hand; "

@@ -1,10 +1,10 @@
-"""How long writes wait for each other, so that they share a log entry.
+"""Linger time for write batching: how long writes wait for each other to share a log entry.
 
 An entry costs the cluster about as much as 25 writes in it. So there are two rules:
 
-1. A write that finds no entry in flight leaves at the end of this loop iteration. A single client notices nothing.
-2. Other writes wait for the result of that entry, and then until its clients have written again, all but one.
-   Without the second wait, clients that write all the time fall into small groups that take turns.
+1. With no entry in flight, a write is proposed at the end of this loop iteration. A single client sees no delay.
+2. Otherwise writes wait for the result of that entry, and then until all but one of its clients have written again.
+   Without the second wait, continuously writing clients split into small groups that alternate.
 """
 
 from __future__ import annotations
@@ -13,31 +13,31 @@ from collections.abc import Callable
 from typing import Protocol
 
 IN_FLIGHT_S = 0.005
-"""How long a write waits at most for the result of the entry before it."""
+"""The longest that a write waits for the result of the entry in flight."""
 
-AGAIN_S = 0.001
-"""How long it waits after that result, for the clients of that entry to write again."""
+REFILL_S = 0.001
+"""How long it then waits for the clients of that entry to write again."""
 
-AGAIN_EACH_S, AGAIN_MOST_S = 20e-6, 0.005
-"""What each of these clients adds to that time, and the limit of the sum."""
+REFILL_PER_CLIENT_S, REFILL_MAX_S = 20e-6, 0.005
+"""What each of these clients adds to that time, and the cap on the total."""
 
 
 class Timer(Protocol):
-    """A callback that is due later."""
+    """A handle of a scheduled callback."""
 
     def cancel(self) -> None:
-        """Do not call it."""
+        """Cancel the callback."""
 
 
 class Linger:
-    """The wait of the next entry. `on_end` is called when the wait is over."""
+    """The linger timer of the next entry. `on_end` is called when the wait is over."""
 
     def __init__(self, call_later: Callable[[float, Callable[[], None]], Timer], on_end: Callable[[], None]) -> None:
         self._call_later = call_later
         self._on_end = on_end
         self._timer: Timer | None = None
         self.behind: object = None
-        """The entry that new writes wait behind; `None` if they may leave."""
+        """The entry that new writes wait behind; `None` if they need not wait."""
         self.enough = 0
         """This number of waiting clients ends the wait; 0 while the entry is in flight."""
 
@@ -47,7 +47,7 @@ class Linger:
         self.behind, self.enough = entry, 0
 
     def begin(self) -> None:
-        """A write waits: make sure that its wait ends."""
+        """Ensure that the wait of a newly queued write ends."""
         if self.behind is None:
             self._on_end()
         elif self._timer is None:
@@ -58,12 +58,12 @@ class Linger:
         if clients > 1:
             self._stop_timer()
             self.enough = waiting + clients - 1
-            self._timer = self._call_later(min(AGAIN_S + clients * AGAIN_EACH_S, AGAIN_MOST_S), self.end)
+            self._timer = self._call_later(min(REFILL_S + clients * REFILL_PER_CLIENT_S, REFILL_MAX_S), self.end)
         else:
             self.end()
 
     def end(self) -> None:
-        """Wait no longer."""
+        """End the wait."""
         self.follow(None)
         self._on_end()
 

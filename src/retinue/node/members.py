@@ -1,7 +1,7 @@
-"""Who the members are, and under which addresses they are reached.
+"""Cluster membership: member names and addresses.
 
-The leader's settings say it; the others hear it when the leader links to them, and keep it in their data directory, so
-that any of them can reach all others when it is promoted.
+The leader's settings define the members. The others receive the list when the leader connects to them, and store it in
+their data directory, so that any of them can reach all others when it is promoted.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from retinue.settings import Settings, join_address, names_of, peer_address
 
 
 def members_of(settings: Settings) -> tuple[Member, ...]:
-    """The members as the leader's settings name them: itself first."""
+    """The members according to the leader's settings, the leader first."""
     members = [Member("leader", join_address(settings.peer_host, settings.peer_port), settings.advertise_url)]
     for name, url in zip(settings.members[1:], settings.followers, strict=True):
         members.append(Member(name, join_address(*peer_address(url)), url))
@@ -26,9 +26,9 @@ def members_of(settings: Settings) -> tuple[Member, ...]:
 
 
 def with_own_url(settings: Settings, name: str, members: tuple[Member, ...]) -> tuple[Member, ...]:
-    """The members with the address that this node's own settings, if they give one, have for its clients.
+    """Return the members with this node's URL replaced by its own `advertise_url`, if that is set.
 
-    The leader's settings name followers as the leader reaches them, which is not always where clients do.
+    The leader's settings have the URLs by which the leader reaches followers; clients may need other ones.
     """
     if "advertise_url" not in settings.explicit:
         return members
@@ -37,14 +37,14 @@ def with_own_url(settings: Settings, name: str, members: tuple[Member, ...]) -> 
 
 
 def identity_of(settings: Settings, name: str, replica: Replica) -> Identity:
-    """What a node says of itself when a link is made."""
+    """The identity that a node sends in the link handshake."""
     return Identity(name, replica.node_id, replica.cluster_id, replica.promised, settings.advertise_url)
 
 
 def refuse_members(settings: Settings, hard: HardState, caller: str, name: str, members: tuple[Member, ...]) -> str:
-    """Why this node does not take the name and the members that `caller` tells it, in one sentence; empty if it does.
+    """Why this node refuses the name and member list that `caller` sends, in one sentence; empty if it accepts.
 
-    `hard` says which member of which cluster its data belongs to. A name is for good: epochs are owned by members.
+    `hard` records the member and cluster that the data belongs to. A name is permanent: epochs are owned by members.
     """
     names = [member.name for member in members]
     if caller not in names or name not in names or names != list(names_of(len(names) - 1)):
@@ -65,16 +65,16 @@ def refuse_members(settings: Settings, hard: HardState, caller: str, name: str, 
 
 
 def fixed_name(settings: Settings) -> str:
-    """The member name that the settings leave no doubt about: `leader`, or a follower's number; else empty."""
+    """The member name if the settings determine it (`leader`, or a numbered follower); else empty."""
     name = settings.name
     return name if name == "leader" or re.fullmatch(r"follower[1-9][0-9]*", name) else ""
 
 
-def known_members(settings: Settings, remembered: str | None, nodes: int) -> tuple[Member, ...]:
-    """The members that a node starts with: those of its settings on the leader, those it remembers on a follower.
+def known_members(settings: Settings, stored: str | None, nodes: int) -> tuple[Member, ...]:
+    """The members at startup: from the settings on the leader, from the stored list on a follower.
 
-    `nodes` is the size of the cluster that the data belongs to, 0 for none. Raises `SettingsError` if another number of
-    followers is set: the membership of a cluster is fixed.
+    `nodes` is the size of the cluster that the data belongs to, 0 for none. Raises `SettingsError` if the settings have
+    a different number of followers: membership is static.
     """
     if settings.role == "leader":
         members = members_of(settings)
@@ -84,4 +84,4 @@ def known_members(settings: Settings, remembered: str | None, nodes: int) -> tup
                 f"cluster with {nodes - 1}: name as many as before, or use a new data directory."
             )
         return members
-    return msgspec.json.decode(remembered, type=tuple[Member, ...]) if remembered else ()
+    return msgspec.json.decode(stored, type=tuple[Member, ...]) if stored else ()

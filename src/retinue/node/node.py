@@ -1,6 +1,7 @@
-"""What the doors ask of a node: writes, reads, lists, its state, and changes of its settings while it runs.
+"""The node API of the HTTP and Redis servers: lifecycle, writes, reads, scans and runtime configuration.
 
-A request becomes an event for the core, its result becomes a receipt or one of the errors of `retinue.errors`.
+A request becomes an event for the core; its result becomes a receipt or one of the errors of `retinue.errors`. The
+request timeout of writes and reads is `write_timeout_ms`, unless the request has its own.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ from retinue.node.refusals import (
     takeover_error,
     write_error,
 )
-from retinue.node.requests import new_answer, resolve
+from retinue.node.requests import new_future, resolve
 from retinue.node.ttl import alive, now_ms, read_time
 from retinue.node.versions import check_assigned, wait_until_trusted
 from retinue.node.watched_keys import WatchedKeys
@@ -65,33 +66,28 @@ PROMOTE_TIMEOUT_MS = 5_000.0
 POLL_S = 0.02
 PAGE_BYTES = 1 << 20
 
-# A member of an enumeration costs a lookup each time.
+# Each access to an enum member costs a lookup.
 _DELETE, _OK = Kind.DELETE, Reason.OK
 
 
 class Receipt(msgspec.Struct, frozen=True):
-    """The answer to a write: what became of it, and how long the client has waited for that.
-
-    `delays_ms` is the simulated delay drawn for each follower that the entry was sent to at once; `None` when none is
-    simulated.
-    """
+    """The result of a write, with its latency."""
 
     result: Result
     total_time_ms: float
     delays_ms: dict[str, float] | None
+    """The simulated delay of each follower that got the entry immediately; `None` without simulated delays."""
 
 
 class ReadResponse(msgspec.Struct, frozen=True):
-    """The answer to a read: the row of `key`, the node that answered, and its role.
-
-    `session` is the token of a client that has seen it; empty if the row is not known to be committed.
-    """
+    """The result of a read: the row of `key`, and the node that served it with its role."""
 
     key: str
     row: Row
     node: str
     role: str
     session: str
+    """The session token that covers this row; empty if the row is not known to be committed."""
 
 
 def next_page(rows: Iterator[tuple[str, Row]], limit: int) -> list[tuple[str, Row]]:
@@ -107,15 +103,17 @@ def next_page(rows: Iterator[tuple[str, Row]], limit: int) -> list[tuple[str, Ro
 
 
 class Page(msgspec.Struct, frozen=True):
-    """A page of a list: the trusted state at `version`. `next` is the last key if there are more, else `None`."""
+    """One page of a scan."""
 
     items: list[tuple[str, Row]]
     next: str | None
+    """The last key if there are more, else `None`."""
     version: int
+    """The page shows the trusted state at this version."""
 
 
 class Node:
-    """One node as the doors see it."""
+    """One node, as the HTTP and Redis servers use it."""
 
     def __init__(self, settings: Settings, store: AnyStore, secret: bytes = b"") -> None:
         self.settings = settings
@@ -189,10 +187,10 @@ class Node:
         timeout_ms: float | None = None,
         traced: bool = False,
     ) -> Receipt:
-        """Write one change, or several as one. A delete of a single key asks for it to be there.
+        """Write one change, or several atomically. Deleting a single key requires it to exist.
 
-        A `traced` write is followed on the live page, if that is open.
-        The HTTP fast path calls this without a task, so it may await only futures (`http/fast_path.py`).
+        A `traced` write is shown on the live page, if that is open. The HTTP fast path calls this without a task, so it
+        may await only futures (`http/fast_path.py`).
 
         Raises `NotLeader`, `NoLeader`, `NoQuorum`, `Overloaded`, `DiskLowError`, `KeyNotFound`, `ConditionFailed` and
         `RequestIdReused` when nothing was written, `QuorumTimeout` when the outcome is unknown.
@@ -201,8 +199,8 @@ class Node:
         traced = traced and driver.observer is not None
         if not batch and changes[0].kind == _DELETE and condition is None:
             condition = Condition(present=True)
-        begun_ms, answer = driver.now_ms, new_answer()
-        finish = partial(resolve, answer)
+        begun_ms, future = driver.now_ms, new_future()
+        finish = partial(resolve, future)
         is_solo = batch or condition is not None or request_id or acks is not None or timeout_ms is not None or traced
         if is_solo or not self._try_put(changes[0], finish):
             deadline = begun_ms + (self.settings.write_timeout_ms if timeout_ms is None else timeout_ms)
@@ -218,7 +216,7 @@ class Node:
                 traced=traced,
             )
             self.executor.submit(Lane(), write)
-        result = await answer
+        result = await future
         assert isinstance(result, Result)
         if result.reason is not _OK:
             raise self._write_error(result, "" if batch else changes[0].key)
@@ -239,7 +237,7 @@ class Node:
         self.executor.watchers.remove(watched)
 
     def _try_put(self, change: Change, finish: Finish) -> bool:
-        """Let a small put share its entry with writes of other keys, if the executor's fast path is open."""
+        """Batch a small put with writes of other keys, if the executor's fast path accepts it."""
         key, value = change.key, change.value
         if len(value) >= LARGE_BYTES or change.expires_ms:
             return False
@@ -255,11 +253,11 @@ class Node:
         return error
 
     def write_state(self, version: int) -> dict[str, object]:
-        """What this node knows of a version: `committed`, `pending`, or `unknown` on a follower that cannot tell.
+        """The state of a version: `committed`, `pending`, or `unknown` on a follower that does not know yet.
 
-        `kind`, `keys` and `idempotency_key` say which write it is: a take-over may have given the version to another
-        one, or to none (`noop`). `kind` is `None` where that history is compacted. Raises `NotFound` for a version that
-        this node has not seen.
+        `kind`, `keys` and `idempotency_key` identify the write: a take-over may have given the version to another
+        write, or to none (`noop`). `kind` is `None` if that part of the log is compacted. Raises `NotFound` for a
+        version that this node has not seen.
         """
         replica = self.replica
         if version > replica.log.last:
@@ -287,20 +285,20 @@ class Node:
     async def replicate(
         self, key: str, value: bytes, encoding: int, version: int, *, delete: bool = False
     ) -> dict[str, object]:
-        """Keep one entry that did not come from the leader, until the leader sends its own of that version.
+        """Store an entry that did not come from the leader, until the leader sends its own for that version.
 
         Raises `NotFollower` on the leader, `WindowExceeded` for a version too far ahead.
         """
         change = Change(Kind.DELETE, key) if delete else Change(Kind.PUT, key, value, encoding)
-        call_id, answer = self.driver.waiting.enter_future()
+        call_id, future = self.driver.waiting.enter_future()
         self.driver.post(Injected(call_id, version, change))
-        result = await answer
+        result = await future
         assert isinstance(result, Result)
         if result.reason is not _OK:
             raise replicate_error(result, key)
         row = self.replica.log.newest(key)
-        shown = None if row is None else row.version
-        return {"status": "success", "key": key, "version": version, "current_version": shown, "node": self.name}
+        current = None if row is None else row.version
+        return {"status": "success", "key": key, "version": version, "current_version": current, "node": self.name}
 
     # --- reads ---
 
@@ -312,8 +310,8 @@ class Node:
         With a `session` token (epoch, version) the read waits until this node has all that the client can have seen.
         The HTTP fast path calls this without a task, so it may await only futures (`http/fast_path.py`).
 
-        Raises `KeyNotFound`, `NotLeader` for committed and strong reads elsewhere, `NotServing` when it cannot be
-        answered.
+        Raises `KeyNotFound`, `NotLeader` for committed and strong reads on a follower, and `NotServing` if the read
+        cannot be served.
         """
         replica = self.replica
         leading = replica.leadership is not None
@@ -326,40 +324,40 @@ class Node:
         if session is None and level != "strong":
             if level == "committed":
                 self._refuse_unrecovered()
-            return self._found(key, replica.read_now(key, local=level == "local"))
+            return self._read_response(key, replica.read_now(key, local=level == "local"))
         deadline = self.driver.now_ms + (self.settings.write_timeout_ms if timeout_ms is None else timeout_ms)
         if session is not None:
-            # A token of a later epoch comes from a newer leader, which this node will hear from.
+            # A token of a later epoch comes from a newer leader, which will contact this node.
             if session[1] > replica.log.last and session[0] <= replica.epoch:
                 await check_assigned(self.driver, session[1], deadline)
-            result = await self._ask(key, SessionRead(0, key, session[0], session[1], deadline))
+            result = await self._submit_read(key, SessionRead(0, key, session[0], session[1], deadline))
             if level != "strong":
-                return self._found(key, result, session)
+                return self._read_response(key, result, session)
         at_ms = read_time(replica, key, now_ms())
-        result = await self._ask(key, StrongRead(0, key, deadline))
-        return self._found(key, result, session, at_ms)
+        result = await self._submit_read(key, StrongRead(0, key, deadline))
+        return self._read_response(key, result, session, at_ms)
 
     async def settled(self) -> None:
-        """Wait until all that this node shows as committed is durable. Raises `NotServing` while the disk is full."""
+        """Wait until all that this node exposes as committed is durable. Raises `NotServing` while the disk is full."""
         await self.driver.settled()
 
     async def wait_until_trusted(self, version: int) -> None:
         """Wait until the trusted prefix includes `version`. Raises `NotServing` and `Conflict`."""
         await wait_until_trusted(self.driver, version)
 
-    async def _ask(self, key: str, read: StrongRead | SessionRead) -> ReadResult:
-        call_id, answer = self.driver.waiting.enter_future(read.deadline, ReadResult(Reason.TIMEOUT))
+    async def _submit_read(self, key: str, read: StrongRead | SessionRead) -> ReadResult:
+        call_id, future = self.driver.waiting.enter_future(read.deadline, ReadResult(Reason.TIMEOUT))
         self.driver.post(msgspec.structs.replace(read, call_id=call_id))
-        result = await answer
+        result = await future
         assert isinstance(result, ReadResult)
         if result.reason is not _OK:
             raise read_error(result.reason, self.leader_url())
         return result
 
-    def _found(
+    def _read_response(
         self, key: str, result: ReadResult, given: tuple[int, int] | None = None, at_ms: int | None = None
     ) -> ReadResponse:
-        """What a read found that was `given` a token: the client goes on with that one if it is newer than the row."""
+        """Build the response of a read. The client keeps its `given` session token if that is newer than the row."""
         row, session = alive(self.replica, key, result.row, at_ms), result.session
         if session is not None and given is not None and given[1] > session[1]:
             session = given
@@ -379,30 +377,30 @@ class Node:
         self._refuse_unrecovered()
 
     def scan(self, prefix: str, after: str | None, limit: int, level: str | None) -> Page:
-        """Up to `limit` keys with `prefix`, above `after`: a state that really existed, at the page's version.
+        """Up to `limit` keys with `prefix`, above `after`: a consistent snapshot at the page's version.
 
-        Large values make the page shorter, see `next_page`.
+        Large values make the page shorter; see `next_page`.
 
-        Raises `NotLeader` if committed state is asked for elsewhere, `NotServing` if this leader has none to show yet.
+        Raises `NotLeader` for a committed scan on a follower, `NotServing` on a leader that is still recovering.
         """
         if level == "committed":
             self.check_committed_list()
-        living = (item for item in self.replica.scan(prefix, after) if alive(self.replica, *item) is not None)
-        items = next_page(living, limit)
-        more = next(living, None) is not None
+        unexpired = (item for item in self.replica.scan(prefix, after) if alive(self.replica, *item) is not None)
+        items = next_page(unexpired, limit)
+        more = next(unexpired, None) is not None
         return Page(items, items[-1][0] if more else None, self.replica.log.trusted)
 
     def dump(self) -> Iterator[tuple[str, Row]]:
-        """All keys as they are now: the committed state on the leader, the newest rows elsewhere, in key order.
+        """All keys in order: the committed state on the leader, the newest rows on a follower.
 
-        Raises `NotServing` on a leader that cannot show committed state yet.
+        Raises `NotServing` on a leader that is still recovering.
         """
         if self.replica.leadership is not None:
             self._refuse_unrecovered()
         at_ms = now_ms()
         return (item for item in self.replica.all_rows() if alive(self.replica, *item, at_ms) is not None)
 
-    # --- what this node is ---
+    # --- role and addresses ---
 
     @property
     def role(self) -> str:
@@ -411,7 +409,7 @@ class Node:
 
     @property
     def write_quorum(self) -> int:
-        """The write quorum in force, as far as this node knows."""
+        """The effective write quorum, as far as this node knows."""
         replica = self.replica
         if replica.leadership is not None:
             return replica.leadership.quorum
@@ -419,10 +417,10 @@ class Node:
         return replica.bootstrap_quorum if configuration is None else configuration.write_quorum
 
     def leader_url(self) -> str | None:
-        """The HTTP address of the leader; `None` where clients should look for it at another node.
+        """The HTTP URL of the leader; `None` if clients should try another node.
 
-        A leader that cannot write does not name itself: it may be cut off, and another one elected. While the disk is
-        full, this node hears of no other one.
+        A leader that cannot write does not name itself: it may be partitioned, and another one elected. While its disk
+        is full, this node cannot learn of a new leader.
         """
         election = self.replica.election
         is_in_doubt = election.doubts_leader or (election.enabled and self.driver.disk_full)
@@ -430,7 +428,7 @@ class Node:
 
     @property
     def resp_port(self) -> int | None:
-        """Where this node serves the Redis protocol; `None` for nowhere."""
+        """The port on which this node serves the Redis protocol; `None` if it does not."""
         return self.driver.peers.redis_port or None
 
     def advertise_resp_port(self, port: int) -> None:
@@ -447,7 +445,7 @@ class Node:
         return self.driver.is_offered(name)
 
     def redis_addresses(self) -> dict[str, tuple[str, int]]:
-        """Host and port of the Redis protocol of each member, as far as it serves it and this node knows."""
+        """The Redis host and port of each member that is known to serve the Redis protocol."""
         ports = self.driver.peers.redis_ports()
         return {
             member.name: (urlsplit(member.http_url).hostname or "", ports[member.name])
@@ -455,13 +453,13 @@ class Node:
             if member.name in ports
         }
 
-    # --- settings in force ---
+    # --- runtime configuration ---
 
     def config(self) -> dict[str, object]:
-        """The settings in force: those of this node, and those of the cluster."""
-        shown = self.settings.to_plain()
-        del shown["distances_ms"]  # The links in force tell them.
-        shown |= {
+        """The effective settings of this node and of the cluster."""
+        config = self.settings.to_plain()
+        del config["distances_ms"]  # The effective link delays include them.
+        config |= {
             "node": self.name,
             "role": self.role,
             "write_quorum": self.write_quorum,
@@ -469,16 +467,15 @@ class Node:
             "members": [member.name for member in self.members],
             "resp_port": self.resp_port,
         }
-        return shown | self.driver.network.settings(self.name)
+        return config | self.driver.network.settings(self.name)
 
     async def configure(self, network: NetworkPatch, write_quorum: int | UnsetType = UNSET) -> dict[str, object]:
         """Change the simulated network of this node's links and, on the leader, the write quorum.
 
-        A leader passes the delays on: its followers know them when this returns, as far as they answer.
-        Everything is checked before anything changes. Raises `InvalidValue`, `SettingsConflict`, `NotLeader`, and the
-        errors of a write.
+        A leader publishes the delays: responsive followers have them when this returns. Everything is validated before
+        anything changes. Raises `InvalidValue`, `SettingsConflict`, `NotLeader`, and the errors of a write.
         """
-        self.driver.adopt_delays()  # Later they would undo this change.
+        self.driver.adopt_delays()  # Adopted later, they would undo this change.
         peers = tuple(name for name in self.replica.members if name != self.name)
         copy(self.driver.network).configure(network, peers)
         if write_quorum is not UNSET:
@@ -487,8 +484,8 @@ class Node:
             self.driver.network.configure(network, peers)
         except SettingsConflict:
             raise SettingsConflict(
-                "While the write quorum was changed, another request changed the delays, and they exclude those "
-                "asked for: the write quorum is in force, the rest is not. Send the rest again.",
+                "Another request set conflicting delays while the write quorum was being changed: the write quorum is "
+                "in force, the rest is not. Send the rest again.",
                 outcome="committed",
             ) from None
         self.driver.pace()
@@ -500,53 +497,53 @@ class Node:
             raise not_leader("a change of the write quorum", self.leader_url())
         if quorum > followers:
             raise InvalidValue(f"write_quorum must be a whole number from 0 to {followers}, the number of followers.")
-        call_id, answer = self.driver.waiting.enter_future()
+        call_id, future = self.driver.waiting.enter_future()
         self.driver.post(ConfigureRequested(call_id, quorum, self.driver.now_ms + CONFIGURE_TIMEOUT_MS))
-        result = await answer
+        result = await future
         assert isinstance(result, Result)
         if result.outcome is not Outcome.COMMITTED:
             raise write_error(result, "", self.leader_url())
 
-    async def _followers_to_write_to(self, deadline: float) -> None:
+    async def _wait_for_quorum(self, deadline: float) -> None:
         """Wait until enough followers are reachable for a write: the next request after a promotion is usually one."""
         while (leadership := self.replica.leadership) is not None and leadership.reachable < leadership.quorum:
             if self.driver.now_ms >= deadline:
                 return
             await asyncio.sleep(POLL_S)
 
-    def _promoted(self, version: int) -> str:
-        """The result of a promotion, in sentences; `version` is the one with which it ended."""
+    def _promotion_message(self, version: int) -> str:
+        """The message of a successful promotion, which ended at `version`."""
         replica, leadership = self.replica, self.replica.leadership
-        said = [f"Node {self.name} leads in epoch {replica.epoch}."]
+        parts = [f"Node {self.name} leads in epoch {replica.epoch}."]
         configuration = replica.log.configuration
         if (
             configuration is not None
             and configuration.surviving_voters
             and version == replica.log.configuration_version
         ):
-            said.append("The nodes with new disks have a vote. Never start their old disks again: wipe them.")
+            parts.append("The nodes with new disks have a vote. Never start their old disks again: wipe them.")
         if leadership is not None and leadership.reachable < leadership.quorum:
-            what = "takes no writes" if replica.serving else "neither shows the last writes nor takes new ones"
-            said.append(f"It {what} yet: {lack_of_followers(leadership.reach, leadership.quorum)}")
-        return " ".join(said)
+            what = "accepts no writes" if replica.serving else "neither serves the last writes nor accepts new ones"
+            parts.append(f"It {what} yet: {lack_of_followers(leadership.reach, leadership.quorum)}")
+        return " ".join(parts)
 
     async def promote(self, accept_loss: bool = False, timeout_ms: float | None = None) -> dict[str, object]:
         """Make this node the leader.
 
-        Raises `NoQuorum` when too few nodes answer to be sure that no acknowledged write is lost. `accept_loss` says
-        that what does not answer is gone: the node leads without it, and nodes with new disks get a vote.
+        Raises `NoQuorum` if too few nodes respond to rule out the loss of an acknowledged write. `accept_loss` declares
+        the unresponsive nodes lost: this node leads without them, and nodes with new disks get a vote.
         """
-        call_id, answer = self.driver.waiting.enter_future()
+        call_id, future = self.driver.waiting.enter_future()
         deadline = self.driver.now_ms + (PROMOTE_TIMEOUT_MS if timeout_ms is None else timeout_ms)
         self.driver.post(PromoteRequested(call_id, accept_loss, deadline))
-        result = await answer
+        result = await future
         assert isinstance(result, Result)
         if result.outcome is not Outcome.COMMITTED:
             raise takeover_error(result, self.name)
-        await self._followers_to_write_to(deadline)
+        await self._wait_for_quorum(deadline)
         return {
             "status": "success",
-            "message": self._promoted(result.version),
+            "message": self._promotion_message(result.version),
             "node": self.name,
             "role": self.role,
             "epoch": self.replica.epoch,

@@ -17,7 +17,7 @@ class WriteObserver(Protocol):
         """Whether the next write must be a log entry of its own, so that it can be traced."""
 
     def on_write(self, write: Write, since_ms: float, *, traced: bool) -> None:
-        """A write that arrived at `since_ms` goes to the core. `traced`: its client asked for a trace."""
+        """A write that arrived at `since_ms` goes to the core. `traced`: its client requested a trace."""
 
     def on_refused(self, commands: int) -> None:
         """Commands were refused before they reached the core."""
@@ -29,4 +29,4 @@ class WriteObserver(Protocol):
         """Messages from other nodes have arrived, before the core sees them."""
 
     def on_result(self, call_id: int, result: Result | ReadResult, clients: int) -> None:
-        """A request has its result. It may stand for several `clients` whose writes share an entry."""
+        """A request has its result. It may represent several `clients` whose writes share an entry."""

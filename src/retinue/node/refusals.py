@@ -1,4 +1,4 @@
-"""From the core's reasons to the sentences that clients read: what happened, to which key, and what to do."""
+"""Client errors for the core's results: what happened, to which key, and what to do."""
 
 from __future__ import annotations
 
@@ -26,36 +26,36 @@ ACCEPT_LOSS = "`retinue promote --accept-loss`"
 
 
 def _and(names: Sequence[str]) -> str:
-    """The names as a sentence has them."""
+    """Join names as `a, b and c`."""
     return " and ".join([", ".join(names[:-1]), names[-1]] if len(names) > 1 else names)
 
 
 def lack_of_followers(reach: Reach, required: int) -> str:
-    """Why a leader has fewer followers than it needs, and what brings back enough, in sentences."""
+    """Explain why a leader has too few followers, and how to restore the quorum."""
     able, missing, learners = reach.able, reach.missing, reach.learners
-    said = [f"{required} followers must acknowledge, and {len(able)} of {len(able + missing + learners)} can."]
+    parts = [f"{required} followers must acknowledge, and {len(able)} of {len(able + missing + learners)} can."]
     if missing:
         them = "it" if len(missing) == 1 else "them"
-        said.append(f"Start {_and(missing)}, or see in GET /status why this node does not reach {them}.")
+        parts.append(f"Start {_and(missing)}, or check in GET /status why this node cannot reach {them}.")
     if learners:
         has = "has a new or damaged disk and waits" if len(learners) == 1 else "have new or damaged disks and wait"
-        said.append(f"{_and(learners)} {has} for a vote, which needs {required} others.")
+        parts.append(f"{_and(learners)} {has} for a vote, which needs {required} others.")
         if len(able) + len(missing) < required:
-            said.append(f"If the old disks are gone for good, run {ACCEPT_LOSS} on this node.")
-    return " ".join(said)
+            parts.append(f"If the old disks are permanently lost, run {ACCEPT_LOSS} on this node.")
+    return " ".join(parts)
 
 
 def not_leader(what: str, leader: str | None, **fields: object) -> NotLeader:
-    """The refusal of what only the leader serves, such as "a strong read"."""
-    cure = f"ask {leader}" if leader else "no leader is known here: find it with GET /leader, or promote a node"
-    return NotLeader(f"This node is a follower and cannot serve {what}: {cure}.", leader=leader, **fields)
+    """The error for a leader-only request on a follower; `what` is, for example, "a strong read"."""
+    remedy = f"use {leader}" if leader else "no leader is known here: find it with GET /leader, or promote a node"
+    return NotLeader(f"This node is a follower and cannot serve {what}: {remedy}.", leader=leader, **fields)
 
 
 def write_error(result: Result, key: str, leader: str | None) -> RetinueError:
-    """The error for a write, or a change of the write quorum, that did not end as asked."""
+    """The error for a failed write or write quorum change."""
     fields: dict[str, object] = {"acks": result.acks}
     if result.required:
-        # Refusals that do not depend on followers come without it; the door adds the quorum in force.
+        # Refusals that do not depend on followers have none; the HTTP server adds the effective quorum.
         fields["required_quorum"] = result.required
     if key:
         fields["key"] = key
@@ -63,9 +63,9 @@ def write_error(result: Result, key: str, leader: str | None) -> RetinueError:
         return _after_assignment(result, fields)
     reason = result.reason
     if reason is Reason.CONDITION_FAILED:
-        found = f"its version is {result.current}" if result.current else "it has no value"
+        actual = f"its version is {result.current}" if result.current else "it has no value"
         return ConditionFailed(
-            f"The condition on key {key!r} does not hold, {found}: read it again and decide.",
+            f"The condition on key {key!r} does not hold, {actual}: read it again and decide.",
             current=result.current,
             **fields,
         )
@@ -76,16 +76,16 @@ def write_error(result: Result, key: str, leader: str | None) -> RetinueError:
             "This idempotency key was used before for another request: use a new one for a new request.", **fields
         )
     if reason is Reason.NO_QUORUM:
-        assert result.reach is not None, "a leader that lacks followers says which"
+        assert result.reach is not None, "a NO_QUORUM result names the missing followers"
         fields |= {"missing": [*result.reach.missing], "without_vote": [*result.reach.learners]}
         return NoQuorum(f"Nothing was written: {lack_of_followers(result.reach, result.required)}", **fields)
     if reason is Reason.NOT_LEADER and leader is not None:
         return not_leader("a write", leader, **fields)
-    return _plain_refusal(reason, fields)
+    return _other_refusal(reason, fields)
 
 
 def _after_assignment(result: Result, fields: dict[str, object]) -> RetinueError:
-    """The version was assigned, so the write may be there or still come."""
+    """The error for a write that has, or may have, a version: it may be committed now or later."""
     fields["version"] = result.version or None
     if not result.version:
         return QuorumTimeout(
@@ -96,7 +96,7 @@ def _after_assignment(result: Result, fields: dict[str, object]) -> RetinueError
     if result.outcome is Outcome.COMMITTED:
         error: RetinueError = QuorumTimeout(
             f"Version {result.version} is committed, but only {result.acks} of the {result.required} "
-            "acknowledgements that the request asked for arrived in time.",
+            "acknowledgements required by the request arrived in time.",
             **fields,
         )
         error.fields["outcome"] = "committed"
@@ -107,23 +107,20 @@ def _after_assignment(result: Result, fields: dict[str, object]) -> RetinueError
         else f"{result.acks} of {result.required} followers acknowledged it in time"
     )
     return QuorumTimeout(
-        f"Version {result.version} may or may not be committed: {why}. Ask GET /writes/{result.version} what became of "
-        "it and whose it is, or repeat the request with the same Idempotency-Key.",
+        f"Version {result.version} may or may not be committed: {why}. Check its state and idempotency key with GET "
+        f"/writes/{result.version}, or repeat the request with the same Idempotency-Key.",
         **fields,
     )
 
 
-def _plain_refusal(reason: Reason, fields: dict[str, object]) -> RetinueError:
+def _other_refusal(reason: Reason, fields: dict[str, object]) -> RetinueError:
     if reason is Reason.NOT_LEADER:
         return NoLeader(
-            "No leader is known here at the moment, so nothing was written: try again. GET /status says what is "
-            "missing if that lasts.",
+            "No leader is known here, so nothing was written: try again. If this persists, see GET /status.",
             **fields,
         )
     if reason is Reason.OVERLOADED:
-        return Overloaded(
-            "Too many writes wait for their quorum: nothing was written, try again in a moment.", **fields
-        )
+        return Overloaded("Too many writes wait for their quorum: nothing was written, retry shortly.", **fields)
     if reason is Reason.DISK_LOW:
         return DiskLowError("The leader's disk is nearly full: nothing was written. Free some space on it.", **fields)
     if reason is Reason.EXPIRED:
@@ -135,14 +132,14 @@ def _plain_refusal(reason: Reason, fields: dict[str, object]) -> RetinueError:
     if reason is Reason.INTERNAL_ERROR:
         return RetinueError("Internal error; see the node's log. Nothing was written.", **fields)
     if reason is Reason.BUSY:
-        return Conflict("Another change of the configuration is under way: try again when it is done.", **fields)
+        return Conflict("Another change of the configuration is in progress: try again when it is done.", **fields)
     if reason is Reason.TIMEOUT:
         return NoQuorum("Too few followers have caught up to raise the write quorum: nothing was changed.", **fields)
-    return NoLeader("The leader is still taking over: nothing was written, try again in a moment.", **fields)
+    return NoLeader("The leader is still taking over: nothing was written, retry shortly.", **fields)
 
 
 def read_error(reason: Reason, leader: str | None) -> RetinueError:
-    """The error for a read that this node cannot answer, or not in time."""
+    """The error for a read that this node cannot serve, or not within the request timeout."""
     if reason in (Reason.NOT_LEADER, Reason.LEADERSHIP_LOST):
         return not_leader("a strong read", leader)
     if reason is Reason.NO_QUORUM:
@@ -150,8 +147,8 @@ def read_error(reason: Reason, leader: str | None) -> RetinueError:
             "Too few followers are reachable to confirm that this node still leads: try again, or read=committed."
         )
     if reason is Reason.RECOVERING:
-        return NotServing("This node is taking over the leadership and cannot show committed values yet: try again.")
-    return NotServing("This node could not show a state new enough in time: try again, or ask the leader.")
+        return NotServing("This node is taking over the leadership and cannot serve committed values yet: try again.")
+    return NotServing("This node did not reach the required version in time: try again, or read from the leader.")
 
 
 def replicate_error(result: Result, key: str) -> RetinueError:
@@ -159,20 +156,20 @@ def replicate_error(result: Result, key: str) -> RetinueError:
     fields = {"key": key, "version": result.version}
     if result.reason is Reason.NOT_FOLLOWER:
         return NotFollower(
-            "This node is the leader and takes no replicated entries: write with PUT /kv/{key}.", **fields
+            "This node is the leader and accepts no replicated entries: write with PUT /kv/{key}.", **fields
         )
     return WindowExceeded(
-        f"Version {result.version} lies too far above what this follower holds: send the versions before it first.",
+        f"Version {result.version} is too far ahead of this follower's log: send the versions before it first.",
         **fields,
     )
 
 
 def takeover_error(result: Result, name: str) -> RetinueError:
-    """The error for a promotion that did not end in leadership."""
+    """The error for a failed promotion."""
     if result.reason is Reason.TOO_FEW_NODES:
         return NoQuorum(
             f"Node {name} was not promoted: {result.required} nodes must take part to be sure that no acknowledged "
-            f"write is lost, and {result.acks} answered. Start more nodes. If the others are gone for good, run "
+            f"write is lost, and {result.acks} responded. Start more nodes. If the others are permanently lost, run "
             f"{ACCEPT_LOSS}.",
             acks=result.acks,
             required_quorum=result.required,
@@ -185,21 +182,21 @@ def takeover_error(result: Result, name: str) -> RetinueError:
         return Conflict(f"Node {name} is taking over already: wait for it.")
     if result.reason is Reason.TIMEOUT and result.version:
         return QuorumTimeout(
-            f"Node {name} leads and gives the nodes with new disks a vote, but they have not copied everything yet, or "
-            "other followers do not answer. It goes on with that: see GET /status."
+            f"Node {name} leads and is giving the nodes with new disks a vote, but they have not caught up yet, or "
+            "other followers do not respond. This continues in the background: see GET /status."
         )
     if result.reason is Reason.TIMEOUT and result.acks >= result.required:
         return QuorumTimeout(
-            f"Node {name} has begun to take over and goes on: enough nodes have promised, and what they hold is "
-            "still being copied to it and to the write quorum. See GET /status.",
+            f"Node {name} is still taking over: enough nodes have promised, and their entries are still being "
+            "replicated to it and to the write quorum. See GET /status.",
             acks=result.acks,
             required_quorum=result.required,
         )
     if result.reason is Reason.TIMEOUT:
         return QuorumTimeout(
-            f"Node {name} has begun to take over and goes on trying. {result.required} nodes with a vote must promise, "
+            f"Node {name} is still trying to take over. {result.required} nodes with a vote must promise, "
             f"and {result.acks} have; nodes with new disks have none. Start the others. If they or their old disks are "
-            f"gone for good, run {ACCEPT_LOSS}.",
+            f"permanently lost, run {ACCEPT_LOSS}.",
             acks=result.acks,
             required_quorum=result.required,
         )

@@ -1,4 +1,4 @@
-"""The requests that wait for an answer of the core, by token."""
+"""Requests in flight in the core, by call id, and their timeout while the core is stalled."""
 
 from __future__ import annotations
 
@@ -26,73 +26,78 @@ from retinue.core.events import (
 log = logging.getLogger("retinue.node.driver")
 
 Answer = Result | ReadResult
-Answered = Callable[[Answer], object]
-"""What is called with the answer to a request."""
+Callback = Callable[[Answer], object]
+"""Called with the result of a request."""
 
 UNKNOWN = Result(Outcome.UNKNOWN, Reason.TIMEOUT)
 
 
 class _Waiting(msgspec.Struct, gc=False):
-    """Who gets the answer to a request, its deadline (ms), and the answer if the core is held up until then."""
+    """A request in flight."""
 
-    answered: Answered
+    callback: Callback
     deadline: float
-    late: Answer
+    """In milliseconds, on the driver's clock."""
+    timeout_result: Answer
+    """The result if the core is stalled until the deadline."""
     count: int
+    """How many writes share the request's entry."""
 
 
-def new_answer() -> asyncio.Future[Answer]:
-    """The future of an answer."""
+def new_future() -> asyncio.Future[Answer]:
+    """Create the future of a result."""
     return asyncio.get_running_loop().create_future()
 
 
-def resolve(future: asyncio.Future[Answer], answer: Answer) -> None:
-    """Give a future its answer, unless nobody waits for it any more."""
+def resolve(future: asyncio.Future[Answer], result: Answer) -> None:
+    """Set the result of a future, unless it is done or cancelled."""
     if not future.done():
-        future.set_result(answer)
+        future.set_result(result)
 
 
 class Requests:
-    """The requests on their way through the core. Their tokens count from 0 by `call_id_step`.
-
-    `on_answer`, if there is one, is called with the token of each request, its answer, and how many writes it has.
-    """
+    """The requests in flight in the core. Call ids count from 0 in steps of `call_id_step`."""
 
     def __init__(self, call_id_step: int = 1) -> None:
-        self.on_answer: Callable[[int, Answer, int], None] | None = None
+        self.on_result: Callable[[int, Answer, int], None] | None = None
+        """If set, called with each request's call id, result and number of writes."""
         self._waiting: dict[int, _Waiting] = {}
         self._call_id = 0
         self._call_id_step = call_id_step
 
-    def enter(self, answered: Answered, deadline: float = math.inf, late: Answer = UNKNOWN, count: int = 1) -> int:
-        """A token for a request, which may stand for `count` writes that share an entry.
+    def enter(
+        self, callback: Callback, deadline: float = math.inf, timeout_result: Answer = UNKNOWN, count: int = 1
+    ) -> int:
+        """Register a request and return its call id. It may represent `count` writes that share an entry.
 
-        `answered` is called once: with `late` if the core stands still at `deadline` (ms).
+        `callback` is called once; with `timeout_result` if the core is stalled at `deadline` (ms).
         """
         self._call_id += self._call_id_step
-        self._waiting[self._call_id] = _Waiting(answered, deadline, late, count)
+        self._waiting[self._call_id] = _Waiting(callback, deadline, timeout_result, count)
         return self._call_id
 
-    def enter_future(self, deadline: float = math.inf, late: Answer = UNKNOWN) -> tuple[int, asyncio.Future[Answer]]:
-        """A token, and the future that gets the answer."""
-        future = new_answer()
-        return self.enter(partial(resolve, future), deadline=deadline, late=late), future
+    def enter_future(
+        self, deadline: float = math.inf, timeout_result: Answer = UNKNOWN
+    ) -> tuple[int, asyncio.Future[Answer]]:
+        """Register a request; return its call id and the future of its result."""
+        future = new_future()
+        return self.enter(partial(resolve, future), deadline=deadline, timeout_result=timeout_result), future
 
-    def answer(self, call_id: int, answer: Answer) -> None:
-        """Answer a request, unless it was answered already."""
+    def answer(self, call_id: int, result: Answer) -> None:
+        """Deliver the result of a request, unless it already has one."""
         waiting = self._waiting.pop(call_id, None)
         if waiting is None:
             return
-        if self.on_answer is not None:
-            self.on_answer(call_id, answer, waiting.count)
+        if self.on_result is not None:
+            self.on_result(call_id, result, waiting.count)
         try:
-            waiting.answered(answer)
+            waiting.callback(result)
         except Exception:
-            # Other requests of the same group commit must still get their answers.
-            log.exception("an answer could not be given")
+            # The other requests of the same group commit must still get their results.
+            log.exception("a result callback failed")
 
     def refuse(self, event: Event) -> bool:
-        """Answer the request in an event that cannot reach the core: the disk is full. False if it has none."""
+        """Refuse the request in an event that cannot reach the core because the disk is full. False if it has none."""
         if isinstance(event, StrongRead | SessionRead):
             self.answer(event.call_id, ReadResult(Reason.DISK_LOW))
         elif isinstance(event, PromoteRequested | ConfigureRequested | Injected):
@@ -102,11 +107,11 @@ class Requests:
         return True
 
     def expire(self, now_ms: float) -> None:
-        """Answer the requests whose deadline has passed while the core is held up."""
+        """Enforce the request timeout while the core is stalled: fail the requests whose deadline has passed."""
         for call_id in [call_id for call_id, waiting in self._waiting.items() if waiting.deadline <= now_ms]:
-            self.answer(call_id, self._waiting[call_id].late)
+            self.answer(call_id, self._waiting[call_id].timeout_result)
 
     def close(self) -> None:
-        """The node stops: answer all requests that still wait. The outcome of a write is unknown."""
+        """Fail all requests in flight at shutdown. The outcome of a write is unknown."""
         for call_id in list(self._waiting):
-            self.answer(call_id, self._waiting[call_id].late)
+            self.answer(call_id, self._waiting[call_id].timeout_result)

@@ -1,4 +1,4 @@
-"""What a node shows of itself and of the cluster: its role, health, lag, and the state of each follower."""
+"""Status reports of a node: health, readiness, replication lag, and the state of each follower."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from retinue.node.refusals import lack_of_followers
 
 
 def health(node: Node) -> dict[str, object]:
-    """What a health check shows; raises `NotServing` with the reason when this node does not serve."""
+    """The body of a health check. Raises `NotServing` with the reason if this node is unhealthy."""
     replica = node.replica
     if not node.driver.started:
         raise NotServing(f"Node {node.name} is starting.")
     if replica.quarantined:
         raise NotServing(
             f"Node {node.name} is in quarantine: its history differs from the leader's. Stop it, wipe its data "
-            "directory and start it again; it will copy everything from the leader."
+            "directory and start it again; it will resync from the leader."
         )
     conflict = node.driver.conflicts.message
     if conflict and (replica.disputed or replica.heard_leader is None):
@@ -28,16 +28,16 @@ def health(node: Node) -> dict[str, object]:
     if why := _why_not_leading_yet(node) or _why_quorum_not_in_force(node):
         raise NotServing(why)
     if node.driver.settings.role == "leader" and replica.lost_commits and replica.leader is None:
-        cure = "promote a follower, and this node will copy what it lacks"
+        remedy = "promote a follower, and this node will fetch what it lacks"
         if len(replica.members) == 1:
-            cure = "no follower has them, so to go on with what is left, promote it with --accept-loss"
+            remedy = "no follower has them, so to continue with what is left, promote it with --accept-loss"
         raise NotServing(
-            f"Node {node.name} does not lead, because its disk has lost some of the newest writes: {cure}."
+            f"Node {node.name} does not lead, because its disk has lost some of the newest writes: {remedy}."
         )
     if node.driver.settings.role == "leader" and not replica.cluster_id:
         raise NotServing(
             f"Node {node.name} has an empty data directory, but the followers belong to a cluster already, so it "
-            "founds none: promote a follower, and this node will copy everything from it."
+            "does not bootstrap one: promote a follower, and this node will resync from it."
         )
     return {
         "status": "healthy",
@@ -67,7 +67,7 @@ def check_ready(node: Node) -> None:
 
 
 def _why_quorum_not_in_force(node: Node) -> str | None:
-    """What a new write quorum of the settings still waits for; `None` unless it is up to this node."""
+    """Why a newly configured write quorum is not in effect yet; `None` unless this node is to apply it."""
     replica, leadership, wanted = node.replica, node.replica.leadership, node.replica.wanted_quorum
     if wanted is None or wanted == node.write_quorum:
         return None
@@ -78,48 +78,48 @@ def _why_quorum_not_in_force(node: Node) -> str | None:
     if leadership.reachable >= leadership.required:
         return f"{pending} The change is in progress."
     return (
-        f"{pending} It refuses writes: {lack_of_followers(leadership.reach, leadership.required)} To go on with the "
+        f"{pending} It refuses writes: {lack_of_followers(leadership.reach, leadership.required)} To keep the "
         f"old quorum, run `retinue config write_quorum={node.write_quorum}`."
     )
 
 
 def _why_not_leading_yet(node: Node) -> str | None:
-    """What a node that wants to lead still needs; `None` if it serves, or only follows."""
+    """What a candidate or recovering leader still waits for; `None` if this node serves, or is a follower."""
     replica, takeover, leadership = node.replica, node.replica.takeover, node.replica.leadership
     if takeover is not None:
-        answered = len(takeover.votes()) if takeover.answers else len(takeover.links) + 1
+        responded = len(takeover.votes()) if takeover.answers else len(takeover.links) + 1
         if takeover.is_bootstrapping:
-            return _why_not_founded(node.name, takeover, answered)
+            return _why_not_bootstrapped(node.name, takeover, responded)
         return (
-            f"Node {node.name} is taking over: {answered} of the {takeover.needed} nodes with a vote that it needs "
-            "have answered."
+            f"Node {node.name} is taking over: {responded} of the {takeover.needed} nodes with a vote that it needs "
+            "have responded."
         )
     if replica.is_candidate:
         election = replica.election
         return (
-            f"Node {node.name} led until it was restarted. To go on it needs {election.needed} nodes that hear no "
-            f"other leader, and {len(election.supporters) + 1} have said so. "
-            f"Not here: {', '.join(election.absent) or 'none'}."
+            f"Node {node.name} was the leader before its restart. To resume it needs {election.needed} nodes that have "
+            f"no other leader, and {len(election.supporters) + 1} have confirmed that. "
+            f"Unreachable: {', '.join(election.absent) or 'none'}."
         )
     if leadership is not None and not leadership.recovered:
         lack = leadership.reachable < leadership.quorum
         why = f" {lack_of_followers(leadership.reach, leadership.quorum)}" if lack else ""
-        return f"Node {node.name} leads and is still bringing the last writes to the write quorum.{why}"
+        return f"Node {node.name} leads and is still replicating the last writes to the write quorum.{why}"
     return None
 
 
-def _why_not_founded(name: str, takeover: Takeover, present: int) -> str:
+def _why_not_bootstrapped(name: str, takeover: Takeover, present: int) -> str:
     waits = f"Node {name} has no data yet and waits for {', '.join(takeover.absent)}"
     if present >= takeover.needed:
-        return f"{waits}. In a few seconds it founds a cluster without them."
+        return f"{waits}. In a few seconds it bootstraps a cluster without them."
     return (
-        f"{waits}: it founds a cluster when {takeover.needed} nodes without data are there, and {present} are. "
-        f"Start the others. If they and their data are gone for good, promote {name} with --accept-loss."
+        f"{waits}: it bootstraps a cluster when {takeover.needed} nodes without data are reachable, and {present} are. "
+        f"Start the others. If they and their data are permanently lost, promote {name} with --accept-loss."
     )
 
 
 def why_not_serving(node: Node) -> str | None:
-    """The reason that a health check shows; `None` for a healthy node."""
+    """The reason why the health check fails; `None` for a healthy node."""
     try:
         health(node)
     except NotServing as error:
@@ -128,7 +128,7 @@ def why_not_serving(node: Node) -> str | None:
 
 
 def lag(node: Node) -> dict[str, float]:
-    """How far this node is behind the leader, in versions and in ms since it heard from it; 0 on the leader."""
+    """Replication lag, in versions and in ms since the leader's last message; 0 on the leader."""
     replica = node.replica
     if replica.leadership is not None:
         return {"versions": 0, "ms": 0.0}
@@ -138,7 +138,7 @@ def lag(node: Node) -> dict[str, float]:
 
 
 def cluster_status(node: Node) -> dict[str, object]:
-    """The cluster as this node sees it."""
+    """The body of `GET /status`: the cluster as this node sees it."""
     replica, log = node.replica, node.replica.log
     leadership, leaders = replica.leadership, node.driver.leaders
     return {
@@ -186,7 +186,7 @@ def _followers(node: Node) -> list[dict[str, object]]:
         return []
     links = node.driver.peers.status()
     now_ms, last = node.driver.now_ms, node.replica.log.last
-    shown: list[dict[str, object]] = []
+    followers: list[dict[str, object]] = []
     for name, progress in leadership.progress.items():
         link = links.get(name)
         if not progress.linked or (progress.silent and not progress.diverged):
@@ -195,7 +195,7 @@ def _followers(node: Node) -> list[dict[str, object]]:
             state = "quarantined"
         else:
             state = "live" if progress.live else "snapshot" if progress.snapshot else "catching_up"
-        shown.append(
+        followers.append(
             {
                 "name": name,
                 "url": node.driver.url_of(name),
@@ -209,9 +209,9 @@ def _followers(node: Node) -> list[dict[str, object]]:
                 "link": link,
             }
         )
-    return shown
+    return followers
 
 
 def _lag_ms(progress: Progress, now_ms: float) -> float | None:
-    """For how long a follower has been behind; `None` if it was never reached."""
+    """How long a follower has been behind; `None` if it was never reached."""
     return round(now_ms - progress.since_ms, 3) if progress.since_ms else None

@@ -1,10 +1,10 @@
-"""When a value with a TTL counts as absent.
+"""TTL expiry on read: when a value counts as absent. `expiry.py` deletes it later.
 
-A TTL is part of the value: a timestamp on the wall clock, in milliseconds since 1970. Every node treats a value whose
-timestamp has passed on its own clock as absent.
+A TTL is part of the value: a wall-clock timestamp in milliseconds since 1970. Every node treats a value whose timestamp
+has passed on its own clock as absent.
 
-One exception, on the leader: a command that found the value present takes effect only when its entry commits, which may
-be after the timestamp. Readers must not see the value expire before that, or a `PEXPIRE` would bring it back. So the
+One exception, on the leader: a command that read the value as present takes effect only when its entry commits, which
+may be after the timestamp. Readers must not see the value expire before that, or a `PEXPIRE` would resurrect it. So the
 value is *pinned* until that entry is trusted.
 """
 
@@ -23,7 +23,7 @@ def now_ms() -> int:
 
 def is_pinned(replica: Replica, key: str, row: Row) -> bool:
     """Whether this value of `key` stays present beyond its TTL for now."""
-    # A row of a batch that has no version yet cannot have been found by an earlier entry.
+    # No earlier entry can have read a row of a batch that has no version yet.
     return row.version > 0 and replica.leadership is not None and replica.leadership.commit_order.pins(key, row.version)
 
 
@@ -35,10 +35,10 @@ def alive(replica: Replica, key: str, row: Row | None, at_ms: int | None = None)
 
 
 def read_time(replica: Replica, key: str, at_ms: int) -> int:
-    """The time by which a strong read that arrives at `at_ms` judges the TTL of `key`.
+    """The timestamp against which a strong read that arrives at `at_ms` checks the TTL of `key`.
 
-    The read returns the value of its arrival. By the end of its confirmation round that value may have been replaced in
-    time, so the clock and the pins of that later time say nothing about it.
+    The read returns the value as of its arrival. By the end of its confirmation round that value may have been replaced
+    before it expired, so the clock and the pins of that later time do not apply to it.
     """
     row = replica.read_committed(key)
     if row is not None and 0 < row.expires_ms <= at_ms and is_pinned(replica, key, row):

@@ -1,4 +1,4 @@
-"""Checks of the versions that clients present: they may be from another cluster, or from a history that was lost."""
+"""Validation of client-supplied versions, which may be from another cluster or from a lost history."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def names_same_write(replica: Replica, key: str, version: int, epoch: int) -> bo
 
 
 async def check_assigned(driver: Driver, version: int, deadline_ms: float) -> None:
-    """On a leader, refuse a version above its log at once: waiting for it would be in vain.
+    """On a leader, refuse a version above its log at once: it would never arrive.
 
     A replaced leader lacks committed versions too. So `Conflict` is raised only after followers have confirmed the
     leadership, and `NotServing` if they do not.

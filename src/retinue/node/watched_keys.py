@@ -1,4 +1,4 @@
-"""The keys that a Redis transaction has watched, and whether one has been written since."""
+"""Optimistic locking for Redis's `WATCH`: the watched keys, and whether one has been written since."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from retinue.core.entries import Row
 
 
 class WatchedKeys:
-    """What one connection has watched.
+    """The keys that one connection watches.
 
     Comparing versions finds every change but one: a key that was absent, got a value, and is absent again. For that
     the executor sets `is_dirty` with each put. A delete does not set it, so the removal of a value that had expired
@@ -22,10 +22,10 @@ class WatchedKeys:
         """The version of each key at `WATCH`; 0 if it was absent."""
         self.is_dirty = False
         self.epoch = 0
-        """The epoch at the first `WATCH`. The puts of another leader pass no executor here."""
+        """The epoch at the first `WATCH`. Puts under another leader bypass this node's executor."""
 
     def is_broken(self, epoch: int, find: Callable[[str], Row | None]) -> bool:
-        """Whether a key may have been written since it was watched. `find` gives its row now, in this `epoch`."""
+        """Whether a key may have been written since it was watched. `find` returns its current row, in `epoch`."""
         if self.versions and (self.is_dirty or epoch != self.epoch):
             return True
         return any(version != _version_of(find(key)) for key, version in self.versions.items())
@@ -36,17 +36,17 @@ def _version_of(row: Row | None) -> int:
 
 
 class Watchers(dict[str, set[WatchedKeys]]):
-    """Who watches each key."""
+    """The watchers of each key."""
 
     def add(self, watched: WatchedKeys, key: str, row: Row | None, epoch: int) -> None:
-        """Watch a key that has this row now."""
+        """Watch a key whose current row is `row`."""
         if not watched.versions:
             watched.epoch = epoch
         watched.versions[key] = _version_of(row)
         self.setdefault(key, set()).add(watched)
 
     def remove(self, watched: WatchedKeys) -> None:
-        """Forget all that a connection has watched."""
+        """Unwatch all keys of a connection."""
         for key in watched.versions:
             self[key].remove(watched)
             if not self[key]:
@@ -54,6 +54,6 @@ class Watchers(dict[str, set[WatchedKeys]]):
         watched.versions = {}
 
     def mark(self, key: str) -> None:
-        """A watched key gets a value."""
+        """Mark the watchers of `key` as dirty: it gets a value."""
         for watched in self[key]:
             watched.is_dirty = True

@@ -1,12 +1,12 @@
-"""Watches: every committed change, once and in order, for clients that follow the store.
+"""Watches: a stream of every committed change, exactly once and in order.
 
-A watcher is told of versions up to the trusted prefix only. They are final, and equal on every node, so it may go on at
-another node after the last version that it was told.
+A watcher gets only versions up to the trusted prefix. These are final and identical on every node, so it can resume on
+another node after the last version that it received.
 
-The log in the store is the source, and nothing is queued for a watcher. After steps of the core, one read of the log
-serves all watchers that have seen everything before: `_recent` keeps its last few MiB. A watcher that is further behind
-reads the log itself, piece by piece, as fast as its client takes them. If it falls below the floor of the log, the
-changes that it lacks are gone, and it ends with `Compacted`.
+The stored log is the source, and nothing is queued per watcher. After steps of the core, one read of the log serves all
+watchers that are up to date: `_recent` caches its last few MiB. A watcher that is further behind reads the log itself,
+chunk by chunk, as fast as its client consumes them. If it falls below the floor of the log, the changes that it needs
+are gone, and it ends with `Compacted`.
 """
 
 from __future__ import annotations
@@ -23,20 +23,24 @@ from retinue.node.driver import Driver
 from retinue.node.versions import wait_until_trusted
 
 BOOKMARK_S = 5.0
-"""After so long without a change, a watcher is told how far it has come. That also keeps its connection open, so it is
-more often where idle connections are closed early."""
+"""After this long without a change, a watcher gets a bookmark with its current version.
+
+Bookmarks also keep the connection alive, so they are more frequent if the idle timeout is short.
+"""
 
 PACE_S = 0.01
 PACE_EACH_S = 0.0002
-"""How long changes are collected while writes go on, and how much longer for each watcher. Telling one watcher takes
-about 70 us, so all of them together take about a third of the node's time at most."""
+"""How long changes are collected during continuous writes, and how much each watcher adds to that.
 
-PIECE_BYTES = 64 << 10
+Notifying one watcher takes about 70 us, so all of them together take at most about a third of the node's time.
+"""
+
+CHUNK_BYTES = 64 << 10
 RECENT_BYTES = 4 << 20
 
 
 class WatchUpdate(NamedTuple):
-    """What a watcher is told: changes in the order of their versions. It has then seen all versions up to `version`."""
+    """Changes for a watcher, in version order. With them it has seen all versions up to `version`."""
 
     version: int
     changes: list[tuple[str, Row]]
@@ -51,38 +55,37 @@ class _Written(NamedTuple):
 
 
 class Watches:
-    """The watchers of one node: `count` of them, at most half as many as there may be connections.
-
-    `_durable`: the log in the store has every version up to this one, and they are trusted. It grows while there are
-    watchers. `_recent` has the last versions up to it.
-    """
+    """The watchers of one node."""
 
     def __init__(self, driver: Driver) -> None:
         self.count = 0
+        """Number of watchers; at most half of `max_connections`."""
         self._driver = driver
-        self._most = max(1, driver.settings.max_connections // 2)
+        self._max_watchers = max(1, driver.settings.max_connections // 2)
         self._bookmark_s = min(BOOKMARK_S, driver.settings.idle_timeout_s / 3)
         self._durable = 0
+        """All versions up to this one are trusted and in the stored log. Advances while there are watchers."""
         self._recent: dict[int, _Written] = {}
+        """A cache of the last versions up to `_durable`."""
         self._recent_bytes = 0
         self._stepped = asyncio.Event()
-        self._news = asyncio.Event()
+        self._advanced = asyncio.Event()
         self._reading: asyncio.Task[None] | None = None
         self._stopped = False
 
-    # --- the life of a watcher ---
+    # --- watcher lifecycle ---
 
     async def begin(self, since: int | None) -> int:
-        """The version after which a new watcher begins: `since`, or the present one.
+        """Return the version after which a new watcher starts: `since`, or the current one.
 
-        It waits for a version that this node does not have yet. Raises `Compacted`, `NotServing`, and `Conflict` for a
+        Waits for a version that this node does not have yet. Raises `Compacted`, `NotServing`, and `Conflict` for a
         version that no leader has assigned.
         """
         if since is not None:
             await wait_until_trusted(self._driver, since)
         durable = await self._driver.durable_prefix()
         self._refuse_if_ended()
-        if self.count >= self._most:
+        if self.count >= self._max_watchers:
             raise NotServing(
                 f"This node has {self.count} watchers, half as many as connections: watch another node, or raise the "
                 "setting max_connections."
@@ -95,11 +98,11 @@ class Watches:
 
     @contextmanager
     def watcher(self) -> Iterator[None]:
-        """Count a watcher. The log is read as long as there is one."""
+        """Register a watcher. The log is tailed as long as there is one."""
         self.count += 1
         if self._reading is None:
             self._driver.after_step.add(self._stepped.set)
-            self._reading = asyncio.create_task(self._read_on())
+            self._reading = asyncio.create_task(self._tail_log())
         try:
             yield
         finally:
@@ -108,42 +111,42 @@ class Watches:
                 self._end_reading()
 
     async def follow(self, prefix: str, since: int) -> AsyncGenerator[WatchUpdate, None]:
-        """The changes of keys with `prefix` after version `since`, until the node stops; first where it begins.
+        """Yield an empty update at `since`, then the later changes of keys with `prefix`, until the node stops.
 
-        Raises `Compacted` for a watcher that is too slow, and `NotServing` when this node is put in quarantine.
+        Raises `Compacted` for a watcher that is too slow, and `NotServing` when this node is quarantined.
         """
         yield WatchUpdate(since, [])
         reached, quiet_until_s = since, time.monotonic() + self._bookmark_s
         while not self._stopped:
             self._refuse_if_ended()
-            piece = self._next(reached)
-            if piece:
-                reached = piece[-1].version
-            changes = [(key, row) for part in piece for key, row in part.rows if key.startswith(prefix)]
+            chunk = self._next(reached)
+            if chunk:
+                reached = chunk[-1].version
+            changes = [(key, row) for part in chunk for key, row in part.rows if key.startswith(prefix)]
             if changes or time.monotonic() >= quiet_until_s:
                 yield WatchUpdate(reached, changes)
                 quiet_until_s = time.monotonic() + self._bookmark_s
             if reached < self._durable:
-                await asyncio.sleep(0)  # Others have their turn, however much there is to tell.
+                await asyncio.sleep(0)  # Yield to other tasks, however large the backlog.
             else:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(quiet_until_s - time.monotonic()):
-                        await self._news.wait()
+                        await self._advanced.wait()
 
     def stop(self) -> None:
-        """The node stops: end all watchers at once, and take no more."""
+        """End all watchers immediately at shutdown, and accept no more."""
         self._stopped = True
         self._end_reading()
         self._wake()
 
     # --- reading the log ---
 
-    async def _read_on(self) -> None:
-        """Read what becomes trusted, once for all watchers, and wake them."""
+    async def _tail_log(self) -> None:
+        """Read newly trusted versions, once for all watchers, and wake them."""
         while True:
             await self._stepped.wait()
             self._stepped.clear()
-            with suppress(NotServing):  # The disk is full: there is another step when it no longer is.
+            with suppress(NotServing):  # The disk is full: another step follows when there is space.
                 upto = await self._driver.durable_prefix()
                 while self._durable < upto:
                     self._read_recent(upto)
@@ -152,7 +155,7 @@ class Watches:
 
     def _read_recent(self, upto: int) -> None:
         if self._durable < self._driver.replica.log.floor:
-            # This node got a copy of the state in place of the log.
+            # This node has installed a snapshot in place of these entries.
             self._forget_recent()
             self._durable = upto
             return
@@ -164,21 +167,21 @@ class Watches:
             self._recent_bytes -= self._recent.pop(next(iter(self._recent))).size_bytes
 
     def _next(self, after: int) -> list[_Written]:
-        """The next versions for a watcher, about `PIECE_BYTES`; none if it has seen everything."""
-        piece: list[_Written] = []
+        """The next chunk of versions for a watcher, about `CHUNK_BYTES`; empty if it is up to date."""
+        chunk: list[_Written] = []
         size_bytes = 0
-        while size_bytes < PIECE_BYTES and (written := self._recent.get(after + len(piece) + 1)) is not None:
-            piece.append(written)
+        while size_bytes < CHUNK_BYTES and (written := self._recent.get(after + len(chunk) + 1)) is not None:
+            chunk.append(written)
             size_bytes += written.size_bytes
-        if piece or after >= self._durable:
-            return piece
+        if chunk or after >= self._durable:
+            return chunk
         self._refuse_compacted(after)
         return self._read(after, self._durable)
 
     def _read(self, after: int, upto: int) -> list[_Written]:
-        """At least one version after this one, which is not below the floor."""
+        """Read at least one version above `after`, which must not be below the floor."""
         try:
-            entries = self._driver.store.read_range(after, upto, PIECE_BYTES)
+            entries = self._driver.store.read_range(after, upto, CHUNK_BYTES)
             if not entries:
                 raise StorageError(f"The node stops, its log lacks version {after + 1}. Keep its data and report it.")
         except StorageError as error:
@@ -205,8 +208,8 @@ class Watches:
             )
 
     def _wake(self) -> None:
-        self._news.set()
-        self._news.clear()
+        self._advanced.set()
+        self._advanced.clear()
 
     def _end_reading(self) -> None:
         if self._reading is not None:
