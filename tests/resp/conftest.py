@@ -1,4 +1,4 @@
-"""Nodes for the tests of the Redis door; those of the session are shared, so tests use keys of their own on them."""
+"""Fixtures of the Redis server's tests. Session-scoped nodes are shared, so each test uses its own keys on them."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.serving import Cluster, Host, Served
 
 @pytest.fixture(scope="session")
 def cluster(host: Host) -> Iterator[Cluster]:
-    """Three nodes whose replication takes some milliseconds, in no order."""
+    """Three nodes whose replication takes a few milliseconds and reorders entries."""
     running = Cluster(host, min_delay_ms=0, max_delay_ms=4, seed=7)
     yield running
     running.stop()
@@ -20,7 +20,7 @@ def cluster(host: Host) -> Iterator[Cluster]:
 
 @pytest.fixture
 def new_cluster(host: Host) -> Iterator[Cluster]:
-    """The same for a test that compares all keys: values of other tests could end meanwhile."""
+    """Like `cluster`, for a test that compares all keys: values of other tests could expire meanwhile."""
     running = Cluster(host, min_delay_ms=0, max_delay_ms=4, seed=7)
     yield running
     running.stop()
@@ -34,7 +34,7 @@ def slow(cluster: Cluster) -> Served:
 
 @pytest.fixture
 def connect(alone: Served) -> Iterator[Connect]:
-    """Opens connections that end with the test, to the shared node unless told otherwise."""
+    """Opens connections that close with the test, by default to the shared node."""
     opened: list[Raw] = []
 
     def open_one(served: Served = alone) -> Raw:
@@ -47,6 +47,6 @@ def connect(alone: Served) -> Iterator[Connect]:
 
 
 @pytest.fixture
-def talk(connect: Connect) -> Raw:
+def conn(connect: Connect) -> Raw:
     """A connection to the shared node."""
     return connect()

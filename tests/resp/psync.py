@@ -1,4 +1,4 @@
-"""Throw-away servers of Redis and Valkey, and what they hold."""
+"""Temporary Redis and Valkey servers, and their contents."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ VALKEY, REDIS = "valkey-server", "redis-server"
 
 
 def path_of(name: str) -> Path:
-    """Where this program is. Skips the test where it cannot be had."""
+    """The path of a program. Skips the test if it is not available."""
     try:
         return asyncio.run(program(name))
     except ProgramMissing as error:
@@ -25,8 +25,8 @@ def path_of(name: str) -> Path:
 
 
 @contextmanager
-def outside_server(name: str, folder: Path, **options: str) -> Iterator[redis.Redis]:
-    """A client of a new server, which keeps its data below `folder`. Skips the test where the program cannot be had."""
+def external_server(name: str, folder: Path, **options: str) -> Iterator[redis.Redis]:
+    """A client of a new server with its data below `folder`. Skips the test if the program is not available."""
     servers = ValkeyServers(0, server=name, options=options, parent=folder)
     try:
         asyncio.run(servers.__aenter__())

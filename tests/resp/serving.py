@@ -1,4 +1,4 @@
-"""A Redis client that sends exactly what it is told."""
+"""A raw Redis client that sends exactly the given bytes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def encoded(*arguments: bytes | str | int) -> bytes:
 
 
 class Raw:
-    """A connection on which bytes are bytes."""
+    """A connection without client-side encoding or decoding."""
 
     def __init__(self, port: int) -> None:
         self.socket = socket.create_connection(("127.0.0.1", port), timeout=WAIT_S)
@@ -48,11 +48,11 @@ class Raw:
         return self.reply().removesuffix(b"\r\n")
 
     def read(self, count: int) -> bytes:
-        """The next bytes, which are no reply; fewer only if the node has closed the connection."""
+        """Read raw bytes; fewer than `count` only if the node has closed the connection."""
         return self._stream.read(count)
 
     def rest(self) -> bytes:
-        """What comes until the node closes."""
+        """Read until the node closes the connection."""
         with contextlib.suppress(ConnectionResetError):
             return self._stream.read()
         return b""
@@ -62,10 +62,10 @@ class Raw:
         self.socket.close()
 
 
-def scanned(talk: Raw, cursor: bytes, *words: str) -> tuple[list[bytes], bytes]:
+def scanned(conn: Raw, cursor: bytes, *words: str) -> tuple[list[bytes], bytes]:
     """One page of a scan, and the cursor for the next."""
-    talk.send(encoded("SCAN", cursor, *words))
-    lines = talk.reply().split(b"\r\n")
+    conn.send(encoded("SCAN", cursor, *words))
+    lines = conn.reply().split(b"\r\n")
     return [key for key in lines[5::2] if key], lines[2]
 
 

@@ -1,4 +1,4 @@
-"""Clients of Redis as they are: redis-py in both protocols, sync and asyncio, redis-cli, redis-benchmark."""
+"""Unmodified Redis clients: redis-py in both protocols, sync and asyncio, redis-cli, redis-benchmark."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 import redis
 
 from retinue.resp.commands import COMMANDS
-from tests.resp.psync import VALKEY, outside_server, port_of
+from tests.resp.psync import VALKEY, external_server, port_of
 from tests.resp.serving import Connect
 from tests.serving import Served, StartLeader
 
@@ -47,7 +47,7 @@ def test_an_application_uses_every_command_that_is_not_for_tools(start_leader: S
 
 
 def test_the_same_application_passes_on_valkey(tmp_path: Path) -> None:
-    with outside_server(VALKEY, tmp_path) as server:
+    with external_server(VALKEY, tmp_path) as server:
         assert drive_redis_py(port_of(server)) == redis.__version__
 
 
@@ -60,8 +60,8 @@ def test_other_versions_of_redis_py(alone: Served, tmp_path: Path, version: str)
         [*pip, "--target", str(tmp_path), f"redis{version}"], capture_output=True, text=True, timeout=300, check=False
     )
     if done.returncode:
-        said = done.stderr.strip().splitlines() or ["pip does not say why"]
-        pytest.skip(f"redis{version} cannot be installed here: {said[-1]}")
+        lines = done.stderr.strip().splitlines() or ["pip gave no reason"]
+        pytest.skip(f"redis{version} cannot be installed here: {lines[-1]}")
     assert drive_redis_py(alone.resp.port, packages=tmp_path)[0] == version[2]
 
 
@@ -74,8 +74,8 @@ def run(*words: str) -> str:
 def test_redis_cli(start_leader: StartLeader, connect: Connect) -> None:
     cli = tool("redis-cli")
     served = start_leader()
-    talk = connect(served)
-    talk("MSET", *[part for n in range(120) for part in (f"cli:{n:03}", "x" * n)])
+    conn = connect(served)
+    conn("MSET", *[part for n in range(120) for part in (f"cli:{n:03}", "x" * n)])
     port = str(served.resp.port)
     assert run(cli, "-p", port, "SET", "k", "a b") == "OK\n"
     assert run(cli, "-3", "-p", port, "GET", "k") == "a b\n"
@@ -90,7 +90,7 @@ def test_redis_cli(start_leader: StartLeader, connect: Connect) -> None:
         check=False,
     )
     assert b"replies: 2" in piped.stdout
-    assert talk("GET", "piped") == b"$1\r\n2"
+    assert conn("GET", "piped") == b"$1\r\n2"
 
 
 def test_redis_cli_stat(alone: Served) -> None:
@@ -107,8 +107,8 @@ def test_redis_cli_stat(alone: Served) -> None:
 
 def test_redis_benchmark(alone: Served) -> None:
     benchmark = tool("redis-benchmark")
-    shown = run(
+    output = run(
         benchmark, "-p", str(alone.resp.port), "-t", "set,get,incr,mset", "-P", "16", "-n", "2000", "-c", "20", "--csv"
     )
-    assert [line.split(",")[0] for line in shown.splitlines()[1:]] == ['"SET"', '"GET"', '"INCR"', '"MSET (10 keys)"']
-    assert "rror" not in shown
+    assert [line.split(",")[0] for line in output.splitlines()[1:]] == ['"SET"', '"GET"', '"INCR"', '"MSET (10 keys)"']
+    assert "rror" not in output

@@ -1,4 +1,4 @@
-"""The Redis door of a real cluster of processes: followers, quorums, kills."""
+"""The Redis server of a real cluster of processes: followers, quorums, kills."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ Connect = Callable[..., Raw]
 
 @pytest.fixture
 def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    """Three nodes without elections; the write quorum is 2 unless the test asks for another."""
+    """Three nodes without elections; the write quorum is 2 unless the test sets another."""
     settings = {"write_quorum": getattr(request, "param", "2"), "write_timeout_ms": "1500", "failover_ms": "0"}
     with Cluster(tmp_path, free_ports(3), settings) as running:
         yield running
@@ -37,11 +37,11 @@ def test_followers_name_the_port_that_the_leader_really_has(host: Host) -> None:
     followers = [host.start(Settings(role="follower", port=free_ports(1)[0], memory=True)) for _ in range(2)]
     urls = tuple(follower.http.url for follower in followers)
     leader = host.start(Settings(port=free_ports(1)[0], resp_port=port, followers=urls, memory=True))
-    talk = Raw(followers[0].resp.port)
-    wait_until(lambda: b"The leader is 127.0.0.1:%d" % port in talk("SET", "k", "v"))
+    conn = Raw(followers[0].resp.port)
+    wait_until(lambda: b"The leader is 127.0.0.1:%d" % port in conn("SET", "k", "v"))
     host.run(leader.resp.stop())
-    wait_until(lambda: talk("SET", "k", "v").endswith(b"its HTTP address is " + leader.http.url.encode()))
-    talk.close()
+    wait_until(lambda: conn("SET", "k", "v").endswith(b"its HTTP address is " + leader.http.url.encode()))
+    conn.close()
     for served in (leader, *followers):
         host.stop(served)
 
@@ -85,7 +85,7 @@ def test_followers_read_and_refuse_writes(cluster: Cluster, connect: Connect) ->
     assert b"connected_slaves:2" in leader("INFO", "replication")
 
 
-def test_wait_tells_how_many_followers_have_what_was_written(cluster: Cluster, connect: Connect) -> None:
+def test_wait_returns_how_many_followers_have_the_writes(cluster: Cluster, connect: Connect) -> None:
     leader = connect()
     assert leader("SET", "k", "v") == b"+OK"
     assert leader("WAIT", "2", "5000") == b":2"
@@ -101,7 +101,7 @@ def test_writes_without_a_quorum_are_refused_or_unknown(cluster: Cluster, connec
     for name in cluster.names[1:]:
         cluster.pause(name)
     # Paused followers still count as reachable, so the write gets a version and its outcome is not known.
-    unknown = b"-UNKNOWN The write quorum did not answer in time; the write may still take effect."
+    unknown = b"-UNKNOWN The write quorum did not acknowledge in time; the write may still take effect."
     assert leader("SET", "k", "2") == unknown
     assert leader("GET", "k") == b"$1\r\n1"
     assert (
@@ -132,7 +132,7 @@ def test_writes_without_a_quorum_are_refused_or_unknown(cluster: Cluster, connec
 
 # With 1 a leader needs another node to lead again.
 @pytest.mark.parametrize("cluster", ["1"], indirect=True)
-def test_kills_lose_neither_values_nor_when_they_end(cluster: Cluster, connect: Connect) -> None:
+def test_kills_lose_neither_values_nor_ttls(cluster: Cluster, connect: Connect) -> None:
     leader = connect()
     assert leader("SET", "long", "v", "EX", "1000") == b"+OK"
     assert leader("MSET", "a", "1", "b", "2") == b"+OK"
@@ -144,7 +144,7 @@ def test_kills_lose_neither_values_nor_when_they_end(cluster: Cluster, connect: 
     cluster.launch(["leader"])
     wait_until(lambda: is_open(resp_port(cluster, "leader")))
     leader = connect()
-    # Clients such as ioredis hold writes back while INFO says so.
+    # Clients such as ioredis hold writes back while INFO reports loading.
     assert leader("SET", "early", "v").startswith(b"-LOADING")
     assert b"\r\nloading:1\r\n" in leader("INFO")
     cluster.start()
@@ -160,7 +160,7 @@ def test_kills_lose_neither_values_nor_when_they_end(cluster: Cluster, connect: 
         assert follower("GET", "brief") == b"$-1"
 
 
-def test_a_promoted_node_goes_on_with_what_ends(cluster: Cluster, connect: Connect) -> None:
+def test_a_promoted_node_continues_ttl_expiry(cluster: Cluster, connect: Connect) -> None:
     leader, other = connect(), connect("follower1")
     assert leader("SET", "brief", "v", "PX", "2500") == b"+OK"
     assert leader("SET", "k", "1") == b"+OK"
@@ -168,7 +168,7 @@ def test_a_promoted_node_goes_on_with_what_ends(cluster: Cluster, connect: Conne
     assert other("INCR", "k") == b":2"
     assert leader.rest() == b""
     leader = connect()
-    told = b"The leader is 127.0.0.1:%d" % resp_port(cluster, "follower1")
-    wait_until(lambda: leader("SET", "k", "9").endswith(told))
+    expected = b"The leader is 127.0.0.1:%d" % resp_port(cluster, "follower1")
+    wait_until(lambda: leader("SET", "k", "9").endswith(expected))
     wait_until(lambda: other("DBSIZE") == b":1")
     wait_until(lambda: leader("DBSIZE") == b":1")

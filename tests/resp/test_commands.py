@@ -1,4 +1,4 @@
-"""Every command: its replies in both protocols, and its errors in the words of Redis."""
+"""Every command: its replies in both protocols, and its errors in Redis's wording."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 
 from retinue.resp.commands import COMMANDS, SUBCOMMANDS, Command
 from retinue.resp.server import NO_TOKENS
-from tests.resp.psync import VALKEY, outside_server, port_of
+from tests.resp.psync import VALKEY, external_server, port_of
 from tests.resp.serving import Connect, Raw
 from tests.serving import Served, StartLeader
 
@@ -186,9 +186,9 @@ CONVERSATION: list[tuple[str, str]] = [
 ]  # fmt: skip
 
 
-def test_a_long_conversation(talk: Raw) -> None:
+def test_a_long_conversation(conn: Raw) -> None:
     for sent, expected in CONVERSATION:
-        assert (sent, talk(*sent.split()).decode()) == (sent, expected)
+        assert (sent, conn(*sent.split()).decode()) == (sent, expected)
 
 
 # Replies that differ from those of Valkey on purpose.
@@ -205,12 +205,14 @@ OUR_OWN = {
 
 
 @pytest.mark.parametrize("version", ["2", "3"])
-def test_valkey_says_the_same(start_leader: StartLeader, connect: Connect, tmp_path: Path, version: str) -> None:
+def test_valkey_gives_the_same_replies(
+    start_leader: StartLeader, connect: Connect, tmp_path: Path, version: str
+) -> None:
     ours = connect(start_leader())
-    with outside_server(VALKEY, tmp_path) as server:
+    with external_server(VALKEY, tmp_path) as server:
         theirs = Raw(port_of(server))
-        for talk in (ours, theirs):
-            talk("HELLO", version)
+        for conn in (ours, theirs):
+            conn("HELLO", version)
         replies = [(sent, ours(*sent.split()), theirs(*sent.split())) for sent, _ in CONVERSATION]
         theirs.close()
     assert [reply for reply in replies if reply[1] != reply[2] and reply[0] not in OUR_OWN] == []
@@ -218,37 +220,37 @@ def test_valkey_says_the_same(start_leader: StartLeader, connect: Connect, tmp_p
 
 
 @pytest.mark.parametrize("command", ["CLIENT", "COMMAND", "CONFIG", "MEMORY", "OBJECT"])
-def test_the_help_that_errors_name_is_there(talk: Raw, command: str) -> None:
-    refused = talk(command, "FOO")
+def test_the_help_that_errors_refer_to_exists(conn: Raw, command: str) -> None:
+    refused = conn(command, "FOO")
     assert refused.endswith(f"Try {command} HELP.".encode())
-    shown = talk(*refused.decode().removesuffix(".").split()[-2:])
+    shown = conn(*refused.decode().removesuffix(".").split()[-2:])
     assert shown.startswith(b"*")
     assert f"\r\n+{command} ".encode() in shown
 
 
-def test_version_three_has_its_own_nulls_maps_sets_and_texts(talk: Raw) -> None:
-    talk("SET", "c3:a", "1")
-    assert talk("HELLO", "3").startswith(b"%7\r\n$6\r\nserver\r\n$5\r\nredis\r\n")
-    assert talk("GET", "c3:x") == b"_"
-    assert talk("MGET", "c3:a", "c3:x") == b"*2\r\n$1\r\n1\r\n_"
-    assert talk("CONFIG", "GET", "save") == b"%1\r\n$4\r\nsave\r\n$0\r\n"
-    assert talk("SET", "c3:a", "2", "NX") == b"_"
-    assert talk("SET", "c3:a", "2", "IFEQ", "0") == b"_"
-    assert talk("INFO", "cpu").startswith(b"=")
-    assert b"~2\r\n+readonly\r\n+fast" in talk("COMMAND", "INFO", "get")
-    assert talk("COMMAND", "DOCS", "get").startswith(b"%1\r\n$3\r\nget\r\n%3\r\n")
-    assert talk("HELLO", "2", "SETNAME", "me").startswith(b"*14\r\n")
-    assert talk("CLIENT", "GETNAME") == b"$2\r\nme"
+def test_version_three_has_its_own_nulls_maps_sets_and_texts(conn: Raw) -> None:
+    conn("SET", "c3:a", "1")
+    assert conn("HELLO", "3").startswith(b"%7\r\n$6\r\nserver\r\n$5\r\nredis\r\n")
+    assert conn("GET", "c3:x") == b"_"
+    assert conn("MGET", "c3:a", "c3:x") == b"*2\r\n$1\r\n1\r\n_"
+    assert conn("CONFIG", "GET", "save") == b"%1\r\n$4\r\nsave\r\n$0\r\n"
+    assert conn("SET", "c3:a", "2", "NX") == b"_"
+    assert conn("SET", "c3:a", "2", "IFEQ", "0") == b"_"
+    assert conn("INFO", "cpu").startswith(b"=")
+    assert b"~2\r\n+readonly\r\n+fast" in conn("COMMAND", "INFO", "get")
+    assert conn("COMMAND", "DOCS", "get").startswith(b"%1\r\n$3\r\nget\r\n%3\r\n")
+    assert conn("HELLO", "2", "SETNAME", "me").startswith(b"*14\r\n")
+    assert conn("CLIENT", "GETNAME") == b"$2\r\nme"
 
 
-def test_values_are_bytes(talk: Raw) -> None:
+def test_values_are_bytes(conn: Raw) -> None:
     value = bytes(range(256))
-    assert talk("SET", "bytes", value) == b"+OK"
-    assert talk("GET", "bytes") == b"$256\r\n" + value
+    assert conn("SET", "bytes", value) == b"+OK"
+    assert conn("GET", "bytes") == b"$256\r\n" + value
 
 
 @pytest.mark.parametrize("key", [b"", b"x" * 1025, b"\xff", b"\xed\xa0\x80"])
-def test_keys_that_cannot_be_are_refused(talk: Raw, key: bytes) -> None:
+def test_invalid_keys_are_refused(conn: Raw, key: bytes) -> None:
     for command in (
         (b"SET", key, b"v"),
         (b"GET", key),
@@ -256,39 +258,39 @@ def test_keys_that_cannot_be_are_refused(talk: Raw, key: bytes) -> None:
         (b"DEL", b"k", key),
         (b"MSET", b"k", b"v", key, b"v"),
     ):
-        assert talk(*command) == b"-ERR a key has 1 to 1024 bytes of UTF-8"
-    assert talk("SET", "x" * 1024, "v") == b"+OK"
+        assert conn(*command) == b"-ERR a key has 1 to 1024 bytes of UTF-8"
+    assert conn("SET", "x" * 1024, "v") == b"+OK"
 
 
 def test_values_beyond_the_limit_are_refused(start_leader: StartLeader, connect: Connect) -> None:
-    talk = connect(start_leader(value_limit_bytes=10, batch_limit=2))
+    conn = connect(start_leader(value_limit_bytes=10, batch_limit=2))
     too_long = b"-ERR string exceeds maximum allowed size (proto-max-bulk-len)"
-    assert talk("SET", "k", "x" * 10) == b"+OK"
+    assert conn("SET", "k", "x" * 10) == b"+OK"
     for command in (("SET", "k", "x" * 11), ("SETNX", "n", "x" * 11), ("APPEND", "k", "x"), ("MSET", "k", "x" * 11)):
-        assert talk(*command) == too_long
-    assert talk("MSET", "a", "1", "b", "2", "c", "3") == b"-ERR a batch has at most 2 keys (batch_limit)"
-    assert talk("GET", "k") == b"$10\r\nxxxxxxxxxx"
+        assert conn(*command) == too_long
+    assert conn("MSET", "a", "1", "b", "2", "c", "3") == b"-ERR a batch has at most 2 keys (batch_limit)"
+    assert conn("GET", "k") == b"$10\r\nxxxxxxxxxx"
 
 
-def test_both_doors_show_the_same_values(talk: Raw, alone: Served) -> None:
-    talk("SET", "door", "gr\u00fc\u00df")
-    assert alone("GET", "/kv/door").json()["value"] == "gr\u00fc\u00df"
-    alone("PUT", "/kv/door", {"value": "bl\u00e5"})
-    assert talk("GET", "door") == b"$4\r\n" + "bl\u00e5".encode()
-    alone("PUT", "/kv/door", {"value": {"a": [1, None]}})
-    assert talk("GET", "door") == b'$14\r\n{"a":[1,null]}'
-    alone("PUT", "/kv/door", {"value": 41})
-    assert talk("INCR", "door") == b":42"
-    assert alone("GET", "/kv/door").json()["value"] == 42
-    talk("SET", "door", b"\xff\x00")
-    assert alone("GET", "/kv/door").json()["encoding"] == "base64"
-    talk("DEL", "door")
-    assert alone("GET", "/kv/door").status == 404
+def test_http_and_redis_return_the_same_values(conn: Raw, alone: Served) -> None:
+    conn("SET", "shared", "gr\u00fc\u00df")
+    assert alone("GET", "/kv/shared").json()["value"] == "gr\u00fc\u00df"
+    alone("PUT", "/kv/shared", {"value": "bl\u00e5"})
+    assert conn("GET", "shared") == b"$4\r\n" + "bl\u00e5".encode()
+    alone("PUT", "/kv/shared", {"value": {"a": [1, None]}})
+    assert conn("GET", "shared") == b'$14\r\n{"a":[1,null]}'
+    alone("PUT", "/kv/shared", {"value": 41})
+    assert conn("INCR", "shared") == b":42"
+    assert alone("GET", "/kv/shared").json()["value"] == 42
+    conn("SET", "shared", b"\xff\x00")
+    assert alone("GET", "/kv/shared").json()["encoding"] == "base64"
+    conn("DEL", "shared")
+    assert alone("GET", "/kv/shared").status == 404
 
 
-def test_info_has_what_tools_look_at(talk: Raw) -> None:
-    talk("PING")  # This test may be the first on its node, and INFO does not count itself.
-    shown = talk("INFO").decode()
+def test_info_has_the_fields_that_tools_read(conn: Raw) -> None:
+    conn("PING")  # This test may be the first on its node, and INFO does not count itself.
+    shown = conn("INFO").decode()
     fields = dict(line.split(":", 1) for line in shown.split("\r\n") if ":" in line)
     assert fields["redis_version"].startswith("7.")
     assert fields["role"] == "master"
@@ -298,34 +300,34 @@ def test_info_has_what_tools_look_at(talk: Raw) -> None:
     assert int(fields["total_commands_processed"]) > 0
     assert int(fields["connected_clients"]) >= 1
     assert "keys=" in fields.get("db0", "keys=")
-    only = talk("INFO", "replication", "cpu").decode()
+    only = conn("INFO", "replication", "cpu").decode()
     assert "# Replication" in only
     assert "# CPU" in only
     assert "# Clients" not in only
 
 
-def test_role_time_and_clients(talk: Raw, alone: Served) -> None:
-    talk("SET", "role", "1")
+def test_role_time_and_clients(conn: Raw, alone: Served) -> None:
+    conn("SET", "role", "1")
     version = alone.last_version
-    assert talk("ROLE") == b"*3\r\n$6\r\nmaster\r\n:%d\r\n*0" % version
-    seconds = int(talk("TIME").split(b"\r\n")[2])
+    assert conn("ROLE") == b"*3\r\n$6\r\nmaster\r\n:%d\r\n*0" % version
+    seconds = int(conn("TIME").split(b"\r\n")[2])
     assert abs(seconds - time.time()) < 60
-    number = int(talk("CLIENT", "ID")[1:])
-    assert f"id={number} addr=127.0.0.1:".encode() in talk("CLIENT", "LIST")
-    shown = dict(word.split(b"=", 1) for word in talk("CLIENT", "INFO").split()[1:])
+    number = int(conn("CLIENT", "ID")[1:])
+    assert f"id={number} addr=127.0.0.1:".encode() in conn("CLIENT", "LIST")
+    shown = dict(word.split(b"=", 1) for word in conn("CLIENT", "INFO").split()[1:])
     assert shown[b"resp"] == b"2"
     # The numbers without which redis-py 5 cannot read it.
     wanted = b"id age idle db sub psub multi qbuf qbuf-free obl argv-mem oll omem tot-mem".split()
     assert all(int(shown[name]) >= -1 for name in wanted)
 
 
-def test_every_command_is_described(talk: Raw) -> None:
-    assert talk("COMMAND", "COUNT") == b":%d" % len(COMMANDS)
-    listed = talk("COMMAND", "LIST")
+def test_every_command_is_described(conn: Raw) -> None:
+    assert conn("COMMAND", "COUNT") == b":%d" % len(COMMANDS)
+    listed = conn("COMMAND", "LIST")
     assert all(name in listed for name in COMMANDS)
     get = b"*10\r\n$3\r\nget\r\n:2\r\n*2\r\n+readonly\r\n+fast\r\n:1\r\n:1\r\n:1\r\n*1\r\n+@read\r\n*0\r\n*0\r\n*0"
-    assert talk("COMMAND", "INFO", "get") == b"*1\r\n" + get
-    assert talk("COMMAND").startswith(b"*%d\r\n" % len(COMMANDS))
+    assert conn("COMMAND", "INFO", "get") == b"*1\r\n" + get
+    assert conn("COMMAND").startswith(b"*%d\r\n" % len(COMMANDS))
     page = (Path(__file__).parents[2] / "docs" / "redis.md").read_text(encoding="utf-8")
     names = [command.name.upper() for command in COMMANDS.values()]
     assert [name for name in names if not re.search(rf"`{name}\b", page)] == []
@@ -335,18 +337,18 @@ EVERY_COMMAND = [known for table in (COMMANDS, *SUBCOMMANDS.values()) for known 
 
 
 @pytest.mark.parametrize("known", EVERY_COMMAND, ids=lambda known: known.full_name)
-def test_a_wrong_number_of_arguments_is_told(talk: Raw, known: Command) -> None:
+def test_a_wrong_number_of_arguments_is_an_error(conn: Raw, known: Command) -> None:
     words = known.full_name.split("|")
     fewest = abs(known.arity) - len(words)
     for count in {fewest - 1, fewest + 1 if known.arity > 0 else fewest - 1} - {-1}:
         start = "EXECABORT Transaction discarded because of:" if known.name == "exec" else "ERR"
         assert (
-            talk(*words, *["1"] * count).decode()
+            conn(*words, *["1"] * count).decode()
             == f"-{start} wrong number of arguments for '{known.full_name}' command"
         )
 
 
-def test_commands_are_counted(talk: Raw, alone: Served) -> None:
+def test_commands_are_counted(conn: Raw, alone: Served) -> None:
     def counted() -> float:
         text = alone("GET", "/metrics").body.decode()
         [line] = [
@@ -354,9 +356,9 @@ def test_commands_are_counted(talk: Raw, alone: Served) -> None:
         ]
         return float(line.split()[1])
 
-    talk("STRLEN", "k")
+    conn("STRLEN", "k")
     before = counted()
-    talk("STRLEN", "k")
+    conn("STRLEN", "k")
     assert counted() == before + 1
 
 

@@ -1,4 +1,4 @@
-"""Connections: halves and pipelines, bad input, clients that vanish, never read, or speak HTTP; limits; the end."""
+"""Connections: partial requests, pipelines, bad input, backpressure, fast paths, limits, shutdown and tokens."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from retinue import tokens
 from retinue.cluster.ports import free_ports
 from retinue.errors import SettingsError
 from retinue.resp.connection import QUEUE_LIMIT, RespConnection
-from retinue.resp.server import HELD_LIMIT_BYTES
+from retinue.resp.server import BUFFER_LIMIT_BYTES
 from tests.resp.serving import Connect, Raw, encoded
 from tests.serving import Host, Served, StartLeader
 from tests.waiting import wait_until
@@ -42,14 +42,14 @@ PIPELINE = [
 ]
 
 
-def test_kinds_of_commands_in_one_pipeline_take_effect_in_order(talk: Raw) -> None:
-    talk("DEL", "o:k", "o:n")
-    talk.send(b"".join([encoded(*sent.split()) for sent, _ in PIPELINE]))
-    assert [talk.reply().decode().removesuffix("\r\n") for _ in PIPELINE] == [reply for _, reply in PIPELINE]
+def test_kinds_of_commands_in_one_pipeline_take_effect_in_order(conn: Raw) -> None:
+    conn("DEL", "o:k", "o:n")
+    conn.send(b"".join([encoded(*sent.split()) for sent, _ in PIPELINE]))
+    assert [conn.reply().decode().removesuffix("\r\n") for _ in PIPELINE] == [reply for _, reply in PIPELINE]
 
 
 @pytest.mark.parametrize(
-    ("last", "told"),
+    ("last", "expected"),
     [
         (b"*1\r\n$2000000\r\n", b"-ERR Protocol error: invalid bulk length\r\n"),
         (b"GET 'a\r\n", b"-ERR Protocol error: unbalanced quotes in request\r\n"),
@@ -58,20 +58,20 @@ def test_kinds_of_commands_in_one_pipeline_take_effect_in_order(talk: Raw) -> No
     ],
     ids=["malformed", "quotes", "quit", "end of input"],
 )
-def test_what_came_before_the_end_is_answered_and_nothing_after_it(talk: Raw, last: bytes, told: bytes) -> None:
-    talk.send(encoded("SET", "end", "1") + encoded("INCR", "end") + b"GET end\r\n" + last)
+def test_only_requests_before_the_end_of_the_connection_get_replies(conn: Raw, last: bytes, expected: bytes) -> None:
+    conn.send(encoded("SET", "end", "1") + encoded("INCR", "end") + b"GET end\r\n" + last)
     if last:
-        talk.send(encoded("SET", "end", "9"))
+        conn.send(encoded("SET", "end", "9"))
     else:
-        talk.socket.shutdown(socket.SHUT_WR)
-    assert talk.rest() == b"+OK\r\n:2\r\n$1\r\n2\r\n" + told
+        conn.socket.shutdown(socket.SHUT_WR)
+    assert conn.rest() == b"+OK\r\n:2\r\n$1\r\n2\r\n" + expected
 
 
 @pytest.mark.parametrize(
     "begun",
     [
         b"POST / HTTP/1.1\r\nHost: localhost:6400\r\nContent-Length: 20\r\n\r\n",
-        # What a page may send to a name that has become this node's address.
+        # What a web page can send after DNS rebinding to this node's address.
         b"SET http HTTP/1.1\r\n",
         # The beginning of a TLS hello; names and tickets in it may hold a line.
         b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03\n",
@@ -102,15 +102,15 @@ def test_a_client_that_dies_does_not_disturb_others(alone: Served, connect: Conn
 
 def test_a_client_that_never_reads_costs_little_and_is_closed(start_leader: StartLeader, connect: Connect) -> None:
     served = start_leader(idle_timeout_s=1.0)
-    talk, other = connect(served), connect(served)
-    talk.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+    conn, other = connect(served), connect(served)
+    conn.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
     assert other("SET", "large", "x" * 1_000_000) == b"+OK"
     refused = threading.Event()
 
     def send() -> None:
         try:
             while True:
-                talk.send(encoded("GET", "large") * 1000)
+                conn.send(encoded("GET", "large") * 1000)
         except OSError:
             refused.set()
 
@@ -121,77 +121,77 @@ def test_a_client_that_never_reads_costs_little_and_is_closed(start_leader: Star
     for _ in range(50):
         assert other("STRLEN", "large") == b":1000000"
     assert connection.transport.get_write_buffer_size() < 4_000_000
-    assert connection.parser.held_bytes + sum(len(each) for each in connection.backlog) < 2_000_000
+    assert connection.parser.buffered_bytes + sum(len(each) for each in connection.backlog) < 2_000_000
     assert refused.wait(20)
-    wait_until(lambda: connection.number not in served.resp.connections)
+    wait_until(lambda: connection.id not in served.resp.connections)
 
 
 def test_a_client_that_reads_for_longer_than_the_limit_gets_everything(
     start_leader: StartLeader, connect: Connect
 ) -> None:
     served = start_leader(idle_timeout_s=2.5)
-    talk = connect(served)
-    assert talk("SET", "large", "x" * 1_000_000) == b"+OK"
-    talk.send(encoded("MGET", *["large"] * 60))
+    conn = connect(served)
+    assert conn("SET", "large", "x" * 1_000_000) == b"+OK"
+    conn.send(encoded("MGET", *["large"] * 60))
     count = 0
     while count < 60_000_000:
         time.sleep(0.1)
-        piece = talk.socket.recv(1_500_000, socket.MSG_WAITALL)
-        assert piece, f"closed after {count} bytes"
-        count += len(piece)
+        chunk = conn.socket.recv(1_500_000, socket.MSG_WAITALL)
+        assert chunk, f"closed after {count} bytes"
+        count += len(chunk)
 
 
 def test_a_delete_of_many_keys_does_not_keep_others_waiting(start_leader: StartLeader, connect: Connect) -> None:
     served = start_leader(write_timeout_ms=60_000)
-    talk, other = connect(served), connect(served)
-    talk.send(encoded("DEL", *range(60_000)))
-    answers = 0
-    while not select.select([talk.socket], [], [], 0)[0]:
+    conn, other = connect(served), connect(served)
+    conn.send(encoded("DEL", *range(60_000)))
+    pongs = 0
+    while not select.select([conn.socket], [], [], 0)[0]:
         assert other("PING") == b"+PONG"
-        answers += 1
-    assert talk.reply() == b":0\r\n"
+        pongs += 1
+    assert conn.reply() == b":0\r\n"
     # If the command ran in one go, the first PING would wait for its end.
-    assert answers > 1
+    assert pongs > 1
 
 
 def paused(served: Served) -> RespConnection | None:
     """The connection whose client does not read."""
-    return next((each for each in open_connections(served) if each.paused), None)
+    return next((each for each in open_connections(served) if each.write_paused), None)
 
 
-def test_a_client_is_not_read_from_while_it_has_too_much_under_way(connect: Connect, alone: Served) -> None:
-    """Everything is answered in the end, in order, however much comes at once."""
-    talk = connect()
-    turns, plain = 60, QUEUE_LIMIT // 10
+def test_reading_pauses_while_a_client_has_too_much_in_flight(connect: Connect, alone: Served) -> None:
+    """Every request gets its reply, in order, however many arrive at once."""
+    conn = connect()
+    turns, sets = 60, QUEUE_LIMIT // 10
     most = 0
-    one = encoded("SET", "flood", "x") * plain + encoded("INCR", "flood:n")
-    threading.Thread(target=talk.send, args=(one * turns,), daemon=True).start()
+    one = encoded("SET", "flood", "x") * sets + encoded("INCR", "flood:n")
+    threading.Thread(target=conn.send, args=(one * turns,), daemon=True).start()
     for turn in range(1, turns + 1):
-        assert all(talk.reply() == b"+OK\r\n" for _ in range(plain))
-        assert talk.reply() == b":%d\r\n" % turn
+        assert all(conn.reply() == b"+OK\r\n" for _ in range(sets))
+        assert conn.reply() == b":%d\r\n" % turn
         most = max([most, *[len(each.backlog) for each in open_connections(alone)]])
     assert most < 15_000
 
 
 def test_what_waits_behind_a_command_is_bounded_in_bytes(start_leader: StartLeader, connect: Connect) -> None:
     served = start_leader()
-    talk = connect(served)
+    conn = connect(served)
     refused = threading.Event()
 
     def send() -> None:
         with contextlib.suppress(OSError):
-            talk.send(encoded("WAIT", "9", "0") + encoded("SET", "large", "x" * 1_000_000) * 50)
+            conn.send(encoded("WAIT", "9", "0") + encoded("SET", "large", "x" * 1_000_000) * 50)
         refused.set()
 
     threading.Thread(target=send, daemon=True).start()
-    wait_until(lambda: any(each.waiting and each.stopped_at_s for each in open_connections(served)))
-    assert open_connections(served)[0].held_bytes < 4_000_000
+    wait_until(lambda: any(each.follower_wait and each.read_paused_at_s for each in open_connections(served)))
+    assert open_connections(served)[0].buffered_bytes < 4_000_000
     assert not refused.is_set()
-    talk.socket.shutdown(socket.SHUT_RDWR)
+    conn.socket.shutdown(socket.SHUT_RDWR)
     assert refused.wait(20)
 
 
-def test_a_pipeline_of_reads_lets_others_have_their_turn(start_leader: StartLeader, connect: Connect) -> None:
+def test_a_pipeline_of_reads_does_not_starve_other_clients(start_leader: StartLeader, connect: Connect) -> None:
     served = start_leader()
     busy, other = connect(served), connect(served)
     count = 500
@@ -219,21 +219,21 @@ def test_all_unread_replies_together_have_a_limit(start_leader: StartLeader, con
     other = connect(served)
     assert other("SET", "large", "x" * 1_000_000) == b"+OK"
     greedy = [connect(served) for _ in range(6)]
-    for talk in greedy:
-        talk.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-        assert talk("PING") == b"+PONG"
-    for talk in greedy:
-        talk.send(encoded("MGET", *["large"] * 60))
+    for conn in greedy:
+        conn.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        assert conn("PING") == b"+PONG"
+    for conn in greedy:
+        conn.send(encoded("MGET", *["large"] * 60))
     wait_until(lambda: len(open_connections(served)) < 7)
     assert other("PING") == b"+PONG"
-    held = sum(connection.held_bytes for connection in open_connections(served))
-    assert 100_000_000 < held <= HELD_LIMIT_BYTES
+    held = sum(connection.buffered_bytes for connection in open_connections(served))
+    assert 100_000_000 < held <= BUFFER_LIMIT_BYTES
 
 
-def test_values_that_are_too_large_together_are_refused_before_the_rest_is_read(talk: Raw) -> None:
-    assert talk("MSET", "large", "x" * 1_000_000, "other", "") == b"+OK"
+def test_values_that_are_too_large_together_are_refused_before_the_rest_is_read(conn: Raw) -> None:
+    assert conn("MSET", "large", "x" * 1_000_000, "other", "") == b"+OK"
     no_key = ""
-    assert talk("MGET", *["large"] * 100, no_key).endswith(b"ask for fewer keys at once")
+    assert conn("MGET", *["large"] * 100, no_key).endswith(b"request fewer keys at once")
 
 
 @pytest.mark.parametrize("value", [encoded("GET", "k"), encoded("SET", "k", "v")])
@@ -241,15 +241,15 @@ def test_a_value_that_comes_alone_is_not_taken_for_a_command(
     start_leader: StartLeader, connect: Connect, value: bytes
 ) -> None:
     served = start_leader()
-    talk = connect(served)
+    conn = connect(served)
     head = encoded("SET", "k", value)[: -len(value) - 2]
-    talk.send(head)
-    wait_until(lambda: any(each.parser.held_bytes for each in open_connections(served)))
-    talk.send(value)
-    wait_until(lambda: any(each.taken_bytes == len(head + value) for each in open_connections(served)))
-    talk.send(b"\r\n")
-    assert talk.reply() == b"+OK\r\n"
-    assert talk("GET", "k") == b"$%d\r\n%b" % (len(value), value)
+    conn.send(head)
+    wait_until(lambda: any(each.parser.buffered_bytes for each in open_connections(served)))
+    conn.send(value)
+    wait_until(lambda: any(each.input_bytes == len(head + value) for each in open_connections(served)))
+    conn.send(b"\r\n")
+    assert conn.reply() == b"+OK\r\n"
+    assert conn("GET", "k") == b"$%d\r\n%b" % (len(value), value)
 
 
 def open_connections(served: Served) -> list[RespConnection]:
@@ -263,10 +263,10 @@ def test_a_client_that_hangs_up_while_it_waits_is_gone(
     served = start_leader()
     polite = connect(served)
     for _ in range(5):
-        talk = Raw(served.resp.port)
-        talk.send(encoded(*command))
-        wait_until(lambda: any(each.waiting for each in open_connections(served)))
-        talk.close()
+        conn = Raw(served.resp.port)
+        conn.send(encoded(*command))
+        wait_until(lambda: any(each.follower_wait for each in open_connections(served)))
+        conn.close()
         wait_until(lambda: len(served.resp.connections) == 1)
     polite.send(encoded(*command))
     polite.socket.shutdown(socket.SHUT_WR)
@@ -274,10 +274,10 @@ def test_a_client_that_hangs_up_while_it_waits_is_gone(
 
 
 @pytest.mark.skipif(not Path("/proc/net/tcp").exists(), reason="the timers of sockets are read from /proc")
-def test_the_machine_of_a_quiet_client_is_asked_whether_it_is_there(connect: Connect) -> None:
-    talk = connect()
-    assert talk("PING") == b"+PONG"
-    (_, near), (_, far) = talk.socket.getsockname(), talk.socket.getpeername()
+def test_an_idle_connection_has_tcp_keepalive(connect: Connect) -> None:
+    conn = connect()
+    assert conn("PING") == b"+PONG"
+    (_, near), (_, far) = conn.socket.getsockname(), conn.socket.getpeername()
 
     def timer() -> str:
         rows = [line.split() for line in Path("/proc/net/tcp").read_text(encoding="ascii").splitlines()[1:]]
@@ -303,16 +303,16 @@ def test_connections_above_the_limit_are_refused(start_leader: StartLeader) -> N
 
 
 def test_too_many_pending_writes_are_refused(start_leader: StartLeader, connect: Connect) -> None:
-    talk = connect(start_leader(max_pending_writes=1))
-    talk.send(b"".join([encoded("SET", "busy", n) for n in range(50)]))
-    replies = [talk.reply() for _ in range(50)]
+    conn = connect(start_leader(max_pending_writes=1))
+    conn.send(b"".join([encoded("SET", "busy", n) for n in range(50)]))
+    replies = [conn.reply() for _ in range(50)]
     assert replies[0] == b"+OK\r\n"
     assert set(replies[1:]) <= {
         b"+OK\r\n",
-        b"-BUSY Too many writes wait for their quorum: nothing was written, try again in a moment.\r\n",
+        b"-BUSY Too many writes wait for their quorum: nothing was written, retry shortly.\r\n",
     }
     assert len(set(replies)) == 2
-    assert talk("SET", "busy", "x") == b"+OK"
+    assert conn("SET", "busy", "x") == b"+OK"
 
 
 @pytest.mark.parametrize(("name", "count", "slots"), [("SET", 40, 1), ("SET", 42, 42), ("Set", 42, 42)])
@@ -320,20 +320,20 @@ def test_a_pipeline_of_sets_shares_a_slot_unless_they_have_different_outcomes(
     host: Host, start_leader: StartLeader, connect: Connect, name: str, count: int, slots: int
 ) -> None:
     served = start_leader(max_pending_writes=40)
-    talk, connection = both_ends(served, connect)
+    conn, connection = both_ends(served, connect)
 
     async def in_flight() -> int:
         connection.data_received(b"".join([encoded(name, "shared", n) for n in range(count)]))
         return len(connection.slots)
 
     assert host.run(in_flight()) == slots
-    assert [talk.reply().split()[0] for _ in range(count)] == [b"+OK"] * 40 + [b"-BUSY"] * (count - 40)
-    assert talk("GET", "shared") == b"$2\r\n39"
+    assert [conn.reply().split()[0] for _ in range(count)] == [b"+OK"] * 40 + [b"-BUSY"] * (count - 40)
+    assert conn("GET", "shared") == b"$2\r\n39"
     assert served.node.executor.pending == 0
 
 
 @pytest.mark.parametrize(
-    ("before", "is_short"),
+    ("before", "is_fast"),
     [
         ([], True),
         (["SET k v"], True),
@@ -344,41 +344,41 @@ def test_a_pipeline_of_sets_shares_a_slot_unless_they_have_different_outcomes(
     ],
     ids=str,
 )
-def test_a_set_takes_the_short_way_whenever_its_connection_is_idle(
-    host: Host, start_leader: StartLeader, connect: Connect, before: list[str], is_short: bool
+def test_a_set_takes_the_fast_path_whenever_its_connection_is_idle(
+    host: Host, start_leader: StartLeader, connect: Connect, before: list[str], is_fast: bool
 ) -> None:
     served = start_leader()
-    talk = connect(served)
+    conn = connect(served)
     wait_until(lambda: bool(served.resp.connections))
     for command in before:
-        talk(*command.split())
+        conn(*command.split())
     (connection,) = open_connections(served)
 
-    async def goes_short() -> bool:
+    async def takes_fast_path() -> bool:
         connection.data_received(encoded("SET", "k", "new"))
         return not (connection.slots or connection.out)
 
-    assert host.run(goes_short()) is is_short
-    assert talk.reply() == (b"+OK\r\n" if is_short else b"+QUEUED\r\n")
+    assert host.run(takes_fast_path()) is is_fast
+    assert conn.reply() == (b"+OK\r\n" if is_fast else b"+QUEUED\r\n")
 
 
-def test_the_rest_of_a_request_is_never_taken_for_a_set(talk: Raw) -> None:
+def test_the_rest_of_a_request_is_never_taken_for_a_set(conn: Raw) -> None:
     inner = encoded("SET", "rest:inner", "x")
-    talk.send(encoded("PING") + encoded("SET", "rest:outer", inner).removesuffix(inner + b"\r\n"))
-    assert talk.reply() == b"+PONG\r\n"
-    talk.send(inner)
+    conn.send(encoded("PING") + encoded("SET", "rest:outer", inner).removesuffix(inner + b"\r\n"))
+    assert conn.reply() == b"+PONG\r\n"
+    conn.send(inner)
     time.sleep(0.05)  # So that it is likely to be read by itself.
-    talk.send(b"\r\n")
-    assert talk.reply() == b"+OK\r\n"
-    assert [talk("EXISTS", "rest:inner"), talk("STRLEN", "rest:outer")] == [b":0", b":%d" % len(inner)]
+    conn.send(b"\r\n")
+    assert conn.reply() == b"+OK\r\n"
+    assert [conn("EXISTS", "rest:inner"), conn("STRLEN", "rest:outer")] == [b":0", b":%d" % len(inner)]
 
 
 def both_ends(served: Served, connect: Connect) -> tuple[Raw, RespConnection]:
     """A new client, and the node's end of its connection."""
-    talk = connect(served)
-    talk("PING")
+    conn = connect(served)
+    conn("PING")
     (connection,) = open_connections(served)
-    return talk, connection
+    return conn, connection
 
 
 @pytest.mark.parametrize("flushes", [False, True])
@@ -386,7 +386,7 @@ def test_a_set_waits_while_its_client_does_not_read(
     host: Host, start_leader: StartLeader, connect: Connect, flushes: bool
 ) -> None:
     served = start_leader()
-    talk, connection = both_ends(served, connect)
+    conn, connection = both_ends(served, connect)
 
     async def held_back() -> int:
         connection.pause_writing()
@@ -398,56 +398,56 @@ def test_a_set_waits_while_its_client_does_not_read(
         return count
 
     assert host.run(held_back()) == 1
-    assert talk.reply() == b"+OK\r\n"
+    assert conn.reply() == b"+OK\r\n"
 
 
 @pytest.mark.parametrize("behind", [[], ["INCR n"], ["GET n"], ["NOSUCH"]], ids=str)
-def test_a_write_that_came_alone_is_replied_to_before_what_follows_it(host, start_leader, connect, behind):
-    talk, connection = both_ends(start_leader(), connect)
+def test_a_lone_write_gets_its_reply_before_later_requests(host, start_leader, connect, behind):
+    conn, connection = both_ends(start_leader(), connect)
 
     async def receive():
         for command in ("INCRBY n 7", *behind):
             connection.data_received(encoded(*command.split()))
 
     host.run(receive())
-    assert talk.reply() == b":7\r\n"
-    assert all(talk.reply().startswith((b":8", b"$1\r\n7", b"-ERR unknown")) for _ in behind)
-    assert (talk("PING"), connection.written > 0) == (b"+PONG", True)
+    assert conn.reply() == b":7\r\n"
+    assert all(conn.reply().startswith((b":8", b"$1\r\n7", b"-ERR unknown")) for _ in behind)
+    assert (conn("PING"), connection.written_version > 0) == (b"+PONG", True)
 
 
 @pytest.mark.parametrize("behind", [[], [encoded("PING")]], ids=["stays alone", "another command follows"])
-def test_wait_knows_the_version_of_a_set_that_came_alone(
+def test_wait_knows_the_version_of_a_lone_set(
     host: Host, start_leader: StartLeader, connect: Connect, behind: list[bytes]
 ) -> None:
     served = start_leader()
-    talk, connection = both_ends(served, connect)
+    conn, connection = both_ends(served, connect)
 
     async def write() -> None:
         for request in (encoded("SET", "k", "v"), *behind):
             connection.data_received(request)
 
     host.run(write())
-    assert talk.reply() == b"+OK\r\n"
-    assert connection.written == served.node.replica.log.rows["k"].version
+    assert conn.reply() == b"+OK\r\n"
+    assert connection.written_version == served.node.replica.log.rows["k"].version
 
 
-def test_a_set_that_came_alone_is_told_its_refusal_and_the_connection_goes_on(
+def test_a_refused_lone_set_gets_its_error_and_the_connection_continues(
     host: Host, start_leader: StartLeader, connect: Connect
 ) -> None:
     served = start_leader(max_pending_writes=1)
-    talks = [connect(served) for _ in range(2)]
-    assert [talk("PING") for talk in talks] == [b"+PONG"] * 2
+    conns = [connect(served) for _ in range(2)]
+    assert [conn("PING") for conn in conns] == [b"+PONG"] * 2
 
     async def write_on_both() -> None:
         for connection in served.resp.connections.values():
-            connection.data_received(encoded("SET", "k", connection.number))
+            connection.data_received(encoded("SET", "k", connection.id))
 
     host.run(write_on_both())
-    assert [talk.reply().split()[0] for talk in talks] == [b"+OK", b"-BUSY"]
-    assert [talks[1]("GET", "k"), talks[1]("SET", "k", "v")] == [b"$1\r\n1", b"+OK"]
+    assert [conn.reply().split()[0] for conn in conns] == [b"+OK", b"-BUSY"]
+    assert [conns[1]("GET", "k"), conns[1]("SET", "k", "v")] == [b"$1\r\n1", b"+OK"]
 
 
-def test_a_stop_answers_what_is_under_way_and_ends(host: Host, start_leader: StartLeader) -> None:
+def test_a_stop_replies_to_requests_in_flight_and_closes(host: Host, start_leader: StartLeader) -> None:
     served = start_leader()
     raw = Raw(served.resp.port)
     assert raw("SET", "k", "v") == b"+OK"
@@ -459,7 +459,7 @@ def test_a_stop_answers_what_is_under_way_and_ends(host: Host, start_leader: Sta
         socket.create_connection(("127.0.0.1", served.resp.port), timeout=5)
 
 
-def test_a_port_in_use_is_an_error_only_where_it_was_asked_for(host: Host, start_leader: StartLeader) -> None:
+def test_a_port_in_use_is_an_error_only_if_it_was_set_explicitly(host: Host, start_leader: StartLeader) -> None:
     port = free_ports(1)[0]
     with socket.create_server(("127.0.0.1", port)):
         served = start_leader(resp_port=port)
@@ -480,16 +480,16 @@ def guarded(start_leader: StartLeader, tmp_path: Path) -> tuple[Served, dict[str
 
 
 def test_without_a_token_nothing_is_allowed(guarded: tuple[Served, dict[str, str]], connect: Connect) -> None:
-    talk = connect(guarded[0])
+    conn = connect(guarded[0])
     for command in (("GET", "k"), ("SET", "k", "v"), ("PING",), ("CLIENT", "LIST"), ("FOO",)):
-        assert talk(*command) == b"-NOAUTH Authentication required."
-    assert talk("HELLO", "3").startswith(b"-NOAUTH HELLO must be called")
-    assert talk("AUTH", "wrong").startswith(b"-WRONGPASS")
-    talk.send(b"*100\r\n")
-    assert talk.rest() == b"-ERR Protocol error: unauthenticated multibulk length\r\n"
+        assert conn(*command) == b"-NOAUTH Authentication required."
+    assert conn("HELLO", "3").startswith(b"-NOAUTH HELLO must be called")
+    assert conn("AUTH", "wrong").startswith(b"-WRONGPASS")
+    conn.send(b"*100\r\n")
+    assert conn.rest() == b"-ERR Protocol error: unauthenticated multibulk length\r\n"
 
 
-def test_a_client_that_shows_no_token_is_closed(start_leader: StartLeader, connect: Connect, tmp_path: Path) -> None:
+def test_an_unauthenticated_client_is_closed(start_leader: StartLeader, connect: Connect, tmp_path: Path) -> None:
     file = tmp_path / "tokens"
     token = tokens.create(file, "read")
     served = start_leader(token_file=file, idle_timeout_s=1.0)

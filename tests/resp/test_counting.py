@@ -1,4 +1,4 @@
-"""Commands that read and write at once, from many clients, against other writers of the same keys."""
+"""Read-modify-write commands from many clients, racing with other writers of the same keys."""
 
 from __future__ import annotations
 
@@ -14,54 +14,54 @@ def test_every_increment_counts_once_and_is_seen_by_what_follows(slow: Served, c
     seen: list[list[int]] = [[] for _ in range(clients)]
 
     def count(number: int) -> None:
-        talk = connections[number]
+        conn = connections[number]
         for turn in range(each):
             if turn % 3:
-                seen[number].append(int(talk("INCR", "hot")[1:]))
+                seen[number].append(int(conn("INCR", "hot")[1:]))
             else:
-                talk.send(encoded("INCR", "hot") * 2 + encoded("GET", "hot"))
-                first, second = int(talk.reply()[1:]), int(talk.reply()[1:])
-                shown = int(talk.reply().split(b"\r\n")[1])
+                conn.send(encoded("INCR", "hot") * 2 + encoded("GET", "hot"))
+                first, second = int(conn.reply()[1:]), int(conn.reply()[1:])
+                shown = int(conn.reply().split(b"\r\n")[1])
                 assert first < second <= shown
                 seen[number] += [first, second]
 
     in_threads(count, clients)
     numbers = [number for found in seen for number in found]
     assert sorted(numbers) == list(range(1, len(numbers) + 1))
-    # What one client saw rises, because each of its commands began after the one before was answered.
+    # Each client's values increase, because each of its commands started after the previous reply.
     assert all(found == sorted(found) for found in seen)
 
 
 def test_a_hot_counter_costs_far_fewer_versions_than_increments(slow: Served, connect: Connect) -> None:
-    talk = connect(slow)
+    conn = connect(slow)
     before = slow.last_version
-    talk.send(encoded("INCR", "cheap") * 1000)
-    assert [talk.reply() for _ in range(1000)] == [b":%d\r\n" % n for n in range(1, 1001)]
+    conn.send(encoded("INCR", "cheap") * 1000)
+    assert [conn.reply() for _ in range(1000)] == [b":%d\r\n" % n for n in range(1, 1001)]
     assert slow.last_version - before < 100
 
 
-def test_values_that_get_their_end_by_a_second_command_cost_one_version_each(slow: Served, connect: Connect) -> None:
+def test_set_and_expire_in_a_pipeline_cost_one_version_per_key(slow: Served, connect: Connect) -> None:
     """Only the first `EXPIRE` of the pipeline waits; from then on both commands on a key are written together."""
-    talk = connect(slow)
+    conn = connect(slow)
     before = slow.last_version
-    talk.send(
+    conn.send(
         b"".join([encoded("SET", f"timed:{n}", n) + encoded("EXPIRE", f"timed:{n}", 1000 + n) for n in range(300)])
     )
-    assert [talk.reply() for _ in range(600)] == [b"+OK\r\n", b":1\r\n"] * 300
+    assert [conn.reply() for _ in range(600)] == [b"+OK\r\n", b":1\r\n"] * 300
     assert slow.last_version - before < 320
-    assert talk("TTL", "timed:299") in (b":1299", b":1298")
+    assert conn("TTL", "timed:299") in (b":1299", b":1298")
 
 
-def test_plain_writes_between_increments_lose_nothing(slow: Served, connect: Connect) -> None:
+def test_sets_between_increments_lose_nothing(slow: Served, connect: Connect) -> None:
     """Whoever sets the counter to a number above all others sees every later increment start from there."""
     connections = [connect(slow) for _ in range(6)]
     seen: list[int] = []
 
     def work(number: int) -> None:
-        talk = connections[number]
+        conn = connections[number]
         if number == 0:
             for turn in range(1, 21):
-                assert talk("SET", "mixed", turn * 100_000) == b"+OK"
+                assert conn("SET", "mixed", turn * 100_000) == b"+OK"
         elif number == 1:
             client = Client(slow.http.port)
             for turn in range(10):
@@ -69,7 +69,7 @@ def test_plain_writes_between_increments_lose_nothing(slow: Served, connect: Con
             client.close()
         else:
             for _ in range(40):
-                reply = talk("INCR", "mixed")
+                reply = conn("INCR", "mixed")
                 assert reply[:1] == b":"
                 seen.append(int(reply[1:]))
 
@@ -92,16 +92,16 @@ def test_one_of_many_takes_a_lock(slow: Served, connect: Connect) -> None:
 
 
 def test_a_write_on_the_condition_of_a_value_overwrites_no_other_write(slow: Served, connect: Connect) -> None:
-    """Each client adds 1 by `SET ... IFEQ`, while others do so too: as many were written as the last value says."""
+    """Clients concurrently add 1 by `SET ... IFEQ`: the final value equals the number of successful writes."""
     connections = [connect(slow) for _ in range(6)]
     connections[0]("SET", "compared", 0)
     written = []
 
     def work(number: int) -> None:
-        talk = connections[number]
+        conn = connections[number]
         for _ in range(40):
-            before = int(talk("GET", "compared").split(b"\r\n")[1])
-            reply = talk("SET", "compared", before + 1, "IFEQ", before)
+            before = int(conn("GET", "compared").split(b"\r\n")[1])
+            reply = conn("SET", "compared", before + 1, "IFEQ", before)
             assert reply in (b"+OK", b"$-1")
             if reply == b"+OK":
                 written.append(before)
@@ -112,7 +112,7 @@ def test_a_write_on_the_condition_of_a_value_overwrites_no_other_write(slow: Ser
     assert 0 < len(written) < 240
 
 
-def test_only_the_owner_of_a_lock_gives_it_back(slow: Served, connect: Connect) -> None:
+def test_only_the_owner_of_a_lock_releases_it(slow: Served, connect: Connect) -> None:
     connections = [connect(slow) for _ in range(6)]
     connections[0]("SET", "owned", 3)
     deleted = []
@@ -126,12 +126,12 @@ def test_appends_and_deletes_are_each_seen_once(slow: Served, connect: Connect) 
     taken: list[bytes] = []
 
     def work(number: int) -> None:
-        talk = connections[number]
+        conn = connections[number]
         for turn in range(30):
             if number:
-                talk("APPEND", "list", f"{number}.{turn};")
+                conn("APPEND", "list", f"{number}.{turn};")
             else:
-                taken.append(talk("GETDEL", "list"))
+                taken.append(conn("GETDEL", "list"))
 
     in_threads(work, 5)
     taken.append(connections[0]("GETDEL", "list"))
@@ -150,46 +150,46 @@ def test_a_delete_of_several_keys_counts_each_once(slow: Served, connect: Connec
 
 
 def test_order_holds_across_kinds_with_slow_replication(slow: Served, connect: Connect) -> None:
-    talk = connect(slow)
+    conn = connect(slow)
     turns = 15
     one = [
         encoded("SET", "w", n) + encoded("INCR", "w") + encoded("GET", "w") + encoded("DEL", "w", "v")
         for n in range(turns)
     ]
-    talk.send(b"".join(one))
+    conn.send(b"".join(one))
     for n in range(turns):
         shown = str(n + 1).encode()
         expected = [b"+OK\r\n", b":%b\r\n" % shown, b"$%d\r\n%b\r\n" % (len(shown), shown), b":1\r\n"]
-        assert [talk.reply() for _ in range(4)] == expected
+        assert [conn.reply() for _ in range(4)] == expected
 
 
 def test_a_scan_and_a_count_see_what_was_just_written(slow: Served, connect: Connect) -> None:
     """Also while an earlier version of another client has still to commit."""
-    talk, noisy = connect(slow), connect(slow)
+    conn, noisy = connect(slow), connect(slow)
     for turn in range(20):
         noisy.send(encoded("SET", f"noise:{turn}", "x") * 5)
-        assert talk("SET", f"mine:{turn:02}", "x") == b"+OK"
-        assert f"mine:{turn:02}".encode() in talk("KEYS", "mine:*")
-        found, cursor = scanned(talk, b"0", "COUNT", "9")
+        assert conn("SET", f"mine:{turn:02}", "x") == b"+OK"
+        assert f"mine:{turn:02}".encode() in conn("KEYS", "mine:*")
+        found, cursor = scanned(conn, b"0", "COUNT", "9")
         while cursor != b"0":
-            more, cursor = scanned(talk, cursor, "COUNT", "9")
+            more, cursor = scanned(conn, cursor, "COUNT", "9")
             found += more
         assert f"mine:{turn:02}".encode() in found
-        assert talk("EXISTS", f"mine:{turn:02}") == b":1"
+        assert conn("EXISTS", f"mine:{turn:02}") == b":1"
         for _ in range(5):
             noisy.reply()
-    count = int(talk("DBSIZE")[1:])
-    assert count == int(talk("KEYS", "*").split(b"\r\n")[0][1:])
+    count = int(conn("DBSIZE")[1:])
+    assert count == int(conn("KEYS", "*").split(b"\r\n")[0][1:])
 
 
 @pytest.mark.parametrize("start", [None, "0", "41", "-3", "007", "", "1.5", "9" * 18, str(2**63 - 1), "7 EX 100"])
 @pytest.mark.parametrize("request_", ["INCR", "incrby 0", "INCRBY 07", "INCRBY -1", "INCRBY " + "9" * 18])
-def test_the_fast_path_of_a_counter_agrees_with_the_ordinary_command(talk, start, request_):
+def test_the_fast_path_of_a_counter_agrees_with_the_ordinary_command(conn, start, request_):
     def outcome(key, spell):
         name, *amount = request_.split()
-        talk("DEL", key)
+        conn("DEL", key)
         if start is not None:
-            talk("SET", key, *start.split(" "))
-        return talk(spell(name), key, *amount), talk("GET", key), talk("TTL", key) == b":-1"
+            conn("SET", key, *start.split(" "))
+        return conn(spell(name), key, *amount), conn("GET", key), conn("TTL", key) == b":-1"
 
     assert outcome("lone:fast", str) == outcome("lone:ordinary", str.title)

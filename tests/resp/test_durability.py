@@ -1,4 +1,4 @@
-"""What the Redis door shows is durable, also without a write quorum; and what waiting costs."""
+"""Durability of what the Redis server returns, also with a write quorum of 0; and the cost of waiting."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.resp.serving import encoded
 
 
 class SlowStore(Store):
-    """A store on a disk that takes its time, so that commits happen in a thread."""
+    """A store on a slow disk, so that commits run in a thread."""
 
     durable = b""
     commits = 0
@@ -102,7 +102,7 @@ def test_a_pipeline_of_counters_is_one_group_commit(tmp_path: Path) -> None:
         (encoded("GET"), b"-ERR wrong number of arguments for 'get' command\r\n"),
     ],
 )
-def test_nothing_overtakes_a_write_that_came_alone(tmp_path: Path, behind: bytes, replies: bytes) -> None:
+def test_nothing_overtakes_a_lone_write(tmp_path: Path, behind: bytes, replies: bytes) -> None:
     """More commands, and the end of the client's input, come while the write waits for the disk."""
 
     async def work(store: SlowStore, port: int) -> None:
@@ -129,7 +129,7 @@ def test_reads_wait_for_the_disk_without_a_quorum(tmp_path: Path) -> None:
                 head = await reading[0].readline()
                 if head != b"$-1\r\n":
                     shown = (await reading[0].readline()).strip()
-                    # The command has been answered, so what it shows must have been durable by then.
+                    # The reply has arrived, so its value must be durable.
                     assert int(shown) <= int(store.durable)
             assert await writing[0].readline() == b"+OK\r\n"
         # A client that finds the key taken learns of a write, which must be durable by then too.
@@ -154,7 +154,7 @@ def test_a_client_that_waits_for_followers_costs_nothing(tmp_path: Path) -> None
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.write(encoded("WAIT", "1", "0"))
         await asyncio.sleep(1)
-        # Looking again and again whether a follower has come took 30 times as many.
+        # Polling for followers would set about 30 times as many timers.
         assert max(loop.timers.values()) <= 2 * loop.timers["Driver._on_timer"], loop.timers
         writer.write_eof()
         assert await reader.read() == b":0\r\n"

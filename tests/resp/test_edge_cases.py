@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.resp.psync import VALKEY, outside_server, port_of
+from tests.resp.psync import VALKEY, external_server, port_of
 from tests.resp.serving import Connect, Raw
 from tests.serving import StartLeader
 
@@ -127,24 +127,24 @@ def test_edge_cases(start_leader: StartLeader) -> None:
 
 
 def test_valkey_agrees(tmp_path: Path) -> None:
-    with outside_server(VALKEY, tmp_path) as server:
+    with external_server(VALKEY, tmp_path) as server:
         assert last_replies(port_of(server), CASES) == CASES
 
 
-def test_a_subscriber_may_send_any_command_unlike_in_redis(talk: Raw) -> None:
-    talk("SUBSCRIBE", "a")
-    assert (talk("SET", "subscribed", "1"), talk("GET", "subscribed")) == (b"+OK", b"$1\r\n1")
+def test_a_subscriber_may_send_any_command_unlike_in_redis(conn: Raw) -> None:
+    conn("SUBSCRIBE", "a")
+    assert (conn("SET", "subscribed", "1"), conn("GET", "subscribed")) == (b"+OK", b"$1\r\n1")
 
 
 def test_a_float_keeps_to_the_value_limit(start_leader: StartLeader, connect: Connect) -> None:
-    talk = connect(start_leader(value_limit_bytes=10))
-    assert talk("INCRBYFLOAT", "k", "1e10").startswith(b"-ERR string exceeds maximum allowed size")
-    assert talk("GET", "k") == b"$-1"
+    conn = connect(start_leader(value_limit_bytes=10))
+    assert conn("INCRBYFLOAT", "k", "1e10").startswith(b"-ERR string exceeds maximum allowed size")
+    assert conn("GET", "k") == b"$-1"
 
 
 def test_client_list_filters(start_leader: StartLeader, connect: Connect) -> None:
     served = start_leader()
-    asking, subscriber, queuing, replica = clients = [connect(served) for _ in range(4)]
+    admin, subscriber, queuing, replica = clients = [connect(served) for _ in range(4)]
     ids = [client("CLIENT", "ID")[1:].decode() for client in clients]
     subscriber("SUBSCRIBE", "a")
     queuing("MULTI")
@@ -153,7 +153,7 @@ def test_client_list_filters(start_leader: StartLeader, connect: Connect) -> Non
     replica("PSYNC", "?", "-1")
 
     def listed(*words: str) -> list[tuple[str, ...]]:
-        lines = asking("CLIENT", "LIST", *words).decode().splitlines()[1:]
+        lines = admin("CLIENT", "LIST", *words).decode().splitlines()[1:]
         rows = [dict(field.split("=", 1) for field in line.split()) for line in lines]
         return [(row["id"], row["flags"], row["sub"], row["psub"], row["multi"]) for row in rows]
 
@@ -161,7 +161,7 @@ def test_client_list_filters(start_leader: StartLeader, connect: Connect) -> Non
     assert listed("TYPE", "pubsub") == [(ids[1], "P", "1", "0", "-1")]
     assert listed("TYPE", "replica") == [(ids[3], "S", "0", "0", "-1")]
     assert [row[0] for row in listed("ID", ids[3], ids[0])] == [ids[3], ids[0]]
-    assert b"pubsub_channels:1\r\npubsub_patterns:0\r\n" in asking("INFO", "stats")
+    assert b"pubsub_channels:1\r\npubsub_patterns:0\r\n" in admin("INFO", "stats")
 
 
 @pytest.mark.parametrize(
@@ -173,5 +173,5 @@ def test_client_list_filters(start_leader: StartLeader, connect: Connect) -> Non
         ("OBJECT|encoding", "$15 object|encoding :3 *2 +readonly +fast :2 :2 :1"),
     ],
 )
-def test_only_commands_that_read_keys_are_flagged_readonly(talk: Raw, name: str, start: str) -> None:
-    assert talk("COMMAND", "INFO", name).decode().replace("\r\n", " ").startswith(f"*1 *10 {start}")
+def test_only_commands_that_read_keys_are_flagged_readonly(conn: Raw, name: str, start: str) -> None:
+    assert conn("COMMAND", "INFO", name).decode().replace("\r\n", " ").startswith(f"*1 *10 {start}")

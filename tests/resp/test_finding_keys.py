@@ -1,4 +1,4 @@
-"""Finding keys: patterns against a matcher that follows their definition word by word, KEYS and SCAN."""
+"""Glob patterns, checked against a reference matcher, and KEYS and SCAN."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ from tests.serving import StartLeader
 
 ALPHABET = b"ab-]"
 keys = st.lists(st.sampled_from(list(ALPHABET)), max_size=8).map(bytes)
-pieces = st.sampled_from(
+tokens = st.sampled_from(
     [b"*", b"?", b"a", b"b", b"[ab]", b"[^a]", b"[a-b]", b"[b-a]", b"\\*", b"\\a", b"[\\]]", b"]", b"-"]
 )
-patterns = st.lists(pieces, max_size=7)
+patterns = st.lists(tokens, max_size=7)
 
 MEANINGS = {
     b"?": ALPHABET,
@@ -32,18 +32,18 @@ MEANINGS = {
 }
 
 
-def fits(pattern: list[bytes], key: bytes) -> bool:
+def matches(pattern: list[bytes], key: bytes) -> bool:
     if not pattern:
         return not key
-    piece, rest = pattern[0], pattern[1:]
-    if piece == b"*":
-        return any(fits(rest, key[start:]) for start in range(len(key) + 1))
-    return bool(key) and key[:1] in MEANINGS.get(piece, piece) and fits(rest, key[1:])
+    token, rest = pattern[0], pattern[1:]
+    if token == b"*":
+        return any(matches(rest, key[start:]) for start in range(len(key) + 1))
+    return bool(key) and key[:1] in MEANINGS.get(token, token) and matches(rest, key[1:])
 
 
 @given(patterns, keys)
 def test_patterns_mean_what_their_parts_mean(pattern: list[bytes], key: bytes) -> None:
-    assert (Pattern(b"".join(pattern)).fits(key)) == fits(pattern, key)
+    assert (Pattern(b"".join(pattern)).matches(key)) == matches(pattern, key)
 
 
 @pytest.mark.parametrize(
@@ -61,23 +61,23 @@ def test_patterns_mean_what_their_parts_mean(pattern: list[bytes], key: bytes) -
     ],
 )
 def test_corners(pattern: bytes, key: bytes, expected: bool) -> None:
-    assert (Pattern(pattern).fits(key)) == expected
+    assert (Pattern(pattern).matches(key)) == expected
 
 
-def test_no_pattern_takes_for_ever() -> None:
+def test_no_pattern_backtracks_exponentially() -> None:
     began = time.process_time()
     for pattern in (b"a*" * 200 + b"b", b"*?" + b"a" * 500 + b"b*", b"*" + b"[a-c]" * 200 + b"d*"):
-        assert not Pattern(pattern).fits(b"a" * 1024)
+        assert not Pattern(pattern).matches(b"a" * 1024)
     assert time.process_time() - began < 5
 
 
 def test_keys_are_found_by_pattern_and_by_pages(start_leader: StartLeader, connect: Connect) -> None:
-    talk = connect(start_leader())
+    conn = connect(start_leader())
     names = {b"s:%03d" % number for number in range(250)}
-    talk("MSET", *[part for name in names for part in (name, b"v")], "other", "v")
-    assert talk("DBSIZE") == b":251"
-    assert talk("KEYS", "s:1[0-4]?").count(b"$5") == 50
-    assert talk("KEYS", "*").startswith(b"*251\r\n")
+    conn("MSET", *[part for name in names for part in (name, b"v")], "other", "v")
+    assert conn("DBSIZE") == b":251"
+    assert conn("KEYS", "s:1[0-4]?").count(b"$5") == 50
+    assert conn("KEYS", "*").startswith(b"*251\r\n")
     odd = {name for name in names if name.endswith(b"1")}
     for words, expected in (
         (("MATCH", "s:*"), names),
@@ -85,34 +85,34 @@ def test_keys_are_found_by_pattern_and_by_pages(start_leader: StartLeader, conne
         (("COUNT", "1000"), names | {b"other"}),
         (("MATCH", "*1", "COUNT", "100", "TYPE", "string"), odd),
     ):
-        found, cursor = scanned(talk, b"0", *words)
+        found, cursor = scanned(conn, b"0", *words)
         while cursor != b"0":
-            more, cursor = scanned(talk, cursor, *words)
+            more, cursor = scanned(conn, cursor, *words)
             found += more
         assert sorted(found) == sorted(expected)
-    assert talk("RANDOMKEY").startswith(b"$5\r\n")
+    assert conn("RANDOMKEY").startswith(b"$5\r\n")
 
 
-def test_a_scan_goes_on_while_keys_come_and_go(start_leader: StartLeader, connect: Connect) -> None:
-    talk = connect(start_leader())
-    talk("MSET", *[part for number in range(100) for part in (f"k:{number:02}", "v")])
-    found, cursor = scanned(talk, b"0", "COUNT", "9")
+def test_a_scan_continues_while_keys_are_added_and_deleted(start_leader: StartLeader, connect: Connect) -> None:
+    conn = connect(start_leader())
+    conn("MSET", *[part for number in range(100) for part in (f"k:{number:02}", "v")])
+    found, cursor = scanned(conn, b"0", "COUNT", "9")
     turn = 0
     while cursor != b"0":
         turn += 1
-        talk("SET", f"j:{turn}", "v")
-        talk("DEL", f"k:{turn:02}")
-        more, cursor = scanned(talk, cursor, "COUNT", "9")
+        conn("SET", f"j:{turn}", "v")
+        conn("DEL", f"k:{turn:02}")
+        more, cursor = scanned(conn, cursor, "COUNT", "9")
         found += more
     assert set(found) >= {b"k:%02d" % number for number in range(turn + 1, 100)}
 
 
 def test_a_cursor_is_all_that_a_scan_needs(start_leader: StartLeader, connect: Connect) -> None:
-    """Neither what other clients scan meanwhile nor another node in between changes where it goes on."""
+    """Neither other clients' scans nor switching nodes changes where a scan resumes."""
     nodes = [connect(start_leader()) for _ in range(2)]
     names = {b"c:%03d" % number for number in range(300)}
-    for talk in nodes:
-        talk("MSET", *[part for name in names for part in (name, "v")])
+    for conn in nodes:
+        conn("MSET", *[part for name in names for part in (name, "v")])
     found, cursor = scanned(nodes[0], b"0", "COUNT", "1")
     turn = 0
     while cursor != b"0":

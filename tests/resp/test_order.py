@@ -20,19 +20,19 @@ def cluster(host):
 
 @contextmanager
 def no_acknowledgements(cluster):
-    async def hear(wanted):
+    async def set_reading(enabled):
         for link in [link for follower in cluster.followers for link in follower.node.driver.peers._links]:
-            (link._transport.resume_reading if wanted else link._transport.pause_reading)()
+            (link._transport.resume_reading if enabled else link._transport.pause_reading)()
 
-    cluster.host.run(hear(False))
+    cluster.host.run(set_reading(False))
     try:
         yield
     finally:
-        cluster.host.run(hear(True))
+        cluster.host.run(set_reading(True))
 
 
-def send(talk, *commands):
-    talk.send(b"".join([encoded(*command.split()) for command in commands]))
+def send(conn, *commands):
+    conn.send(b"".join([encoded(*command.split()) for command in commands]))
 
 
 def watched(served, since, count):
@@ -56,19 +56,19 @@ def test_a_pipeline_keeps_its_order_while_another_client_changes_its_first_key(c
 
 def test_a_pipeline_of_large_values_does_not_take_a_round_trip_for_each(cluster, connect):
     leader = cluster.leader
-    talk, since = connect(leader), leader.last_version
+    conn, since = connect(leader), leader.last_version
     with no_acknowledgements(cluster):
-        talk.send(b"".join([encoded("SET", f"large{number}", "x" * 20_000) for number in range(30)]))
+        conn.send(b"".join([encoded("SET", f"large{number}", "x" * 20_000) for number in range(30)]))
         wait_until(lambda: sum(len(connection.slots) for connection in list(leader.resp.connections.values())) == 30)
-    assert [talk.reply() for _ in range(30)] == [b"+OK\r\n"] * 30
+    assert [conn.reply() for _ in range(30)] == [b"+OK\r\n"] * 30
     assert leader.last_version - since <= 2
 
 
 def test_commands_that_undo_each_other_wait_for_the_quorum_and_are_watched(cluster, connect):
     leader = cluster.leader
-    talk, since = connect(leader), leader.last_version
+    conn, since = connect(leader), leader.last_version
     with no_acknowledgements(cluster):
-        send(talk, "SET lock 1 NX", "SET job 1", "SET job 2", "DEL lock")
+        send(conn, "SET lock 1 NX", "SET job 1", "SET job 2", "DEL lock")
         wait_until(lambda: leader.last_version > since)
         assert [slot.reply for connection in leader.resp.connections.values() for slot in connection.slots] == [
             None
@@ -77,12 +77,12 @@ def test_commands_that_undo_each_other_wait_for_the_quorum_and_are_watched(clust
 
 
 @pytest.mark.parametrize("writes", [["SET came 1", "DEL came"], ["MSET came 1 too 1", "GETDEL came"]])
-def test_exec_fails_if_a_watched_key_came_and_went(talk, connect, writes):
+def test_exec_fails_if_a_watched_key_was_set_and_deleted(conn, connect, writes):
     other = connect()
-    assert talk("WATCH", "came") == b"+OK"
+    assert conn("WATCH", "came") == b"+OK"
     for write in writes:
         other(*write.split())
-    assert [talk("MULTI"), talk("SET", "after", "1"), talk("EXEC")] == [b"+OK", b"+QUEUED", b"*-1"]
+    assert [conn("MULTI"), conn("SET", "after", "1"), conn("EXEC")] == [b"+OK", b"+QUEUED", b"*-1"]
 
 
 def test_a_connection_leaves_no_watched_key_behind(start_leader, connect):
@@ -96,24 +96,24 @@ def test_a_connection_leaves_no_watched_key_behind(start_leader, connect):
         ["MULTI", "INCR n", "EXEC"],
         ["QUIT"],
     ):
-        talk = connect(served)
-        assert talk("WATCH", "k") == b"+OK"
+        conn = connect(served)
+        assert conn("WATCH", "k") == b"+OK"
         assert watchers
-        send(talk, *ending)
+        send(conn, *ending)
         wait_until(lambda: not watchers)
 
 
 @pytest.mark.parametrize("protocol", ["redis", "http"])
 def test_a_value_whose_renewal_is_pending_is_never_seen_expired(cluster, connect, protocol):
     leader = cluster.leader
-    talk, reader = connect(leader), connect(leader)
+    conn, reader = connect(leader), connect(leader)
     for ttl_ms in (300, 3000, 30_000):  # A busy machine may need more time for the renewal to arrive.
         expires_ms = int(time.time() * 1000) + ttl_ms
-        assert talk("SET", "lease", "old", "PXAT", expires_ms) == b"+OK"
+        assert conn("SET", "lease", "old", "PXAT", expires_ms) == b"+OK"
         version = leader.last_version
         with ThreadPoolExecutor() as pool, no_acknowledgements(cluster):
             if protocol == "redis":
-                renewal = pool.submit(talk, "PEXPIRE", "lease", 600_000)
+                renewal = pool.submit(conn, "PEXPIRE", "lease", 600_000)
             else:
                 renewal = pool.submit(leader, "PUT", "/kv/lease", {"value": "old"}, {"If-Match": f'"{version}"'})
             wait_until(lambda: leader.last_version > version or renewal.done())  # noqa: B023
@@ -133,9 +133,9 @@ def test_a_delete_of_several_keys_is_one_entry_and_counts_each_once_also_above_t
     start_leader, connect, count
 ):
     served = start_leader(batch_limit=4)
-    talk, keys = connect(served), [f"key{number}" for number in range(count)]
+    conn, keys = connect(served), [f"key{number}" for number in range(count)]
     for key in keys[1:]:
-        talk("SET", key, "v")
+        conn("SET", key, "v")
     before = served.last_version
-    assert talk("DEL", *keys, *keys) == b":%d" % (count - 1)
-    assert (served.last_version - before, talk("DBSIZE")) == (1, b":0")
+    assert conn("DEL", *keys, *keys) == b":%d" % (count - 1)
+    assert (served.last_version - before, conn("DBSIZE")) == (1, b":0")

@@ -1,4 +1,4 @@
-"""The pages about moving to Valkey and about backups, word for word: their commands are run on real servers."""
+"""The docs on migrating to Valkey and on backups: their commands are run verbatim on real servers."""
 
 from __future__ import annotations
 
@@ -108,10 +108,10 @@ def open_page(tmp_path: Path) -> Iterator[OpenPage]:
         page.stop()
 
 
-def fill(talk: Raw) -> None:
-    """Bytes of all kinds and lengths; every other value ends at some time."""
+def fill(conn: Raw) -> None:
+    """Bytes of all kinds and lengths; every other value has a TTL."""
     for number in range(500):
-        talk("SET", f"moving:{number}", bytes([number % 256]) * number, *(("PX", 9_000_000) if number % 2 else ()))
+        conn("SET", f"moving:{number}", bytes([number % 256]) * number, *(("PX", 9_000_000) if number % 2 else ()))
 
 
 def everything_of(served: Served) -> dict[bytes, tuple[bytes, int]]:
@@ -122,19 +122,19 @@ def everything_of(served: Served) -> dict[bytes, tuple[bytes, int]]:
 @pytest.mark.timeout(180)
 def test_an_application_moves_with_its_data(new_cluster: Cluster, connect: Connect, open_page: OpenPage) -> None:
     page = open_page("outgrow.md", "To a replicated Valkey", new_cluster.leader)
-    talk = connect(new_cluster.leader)
-    fill(talk)
+    conn = connect(new_cluster.leader)
+    fill(conn)
     page.run_next()
     page.run_next()
-    talk("DEL", "moving:1", "moving:2")
-    talk("SET", "moving:3", "changed meanwhile", "PX", 8_000_000)
+    conn("DEL", "moving:1", "moving:2")
+    conn("SET", "moving:3", "changed meanwhile", "PX", 8_000_000)
     page.run_next()
     ours = everything_of(new_cluster.leader)
     assert len(ours) > 498
     assert page.everything_at("6379") == ours
     assert page.everything_at("6380") == ours
 
-    # retinue still runs, so a restarted server could copy it again.
+    # retinue still runs, so a restarted server could replicate from it again.
     with redis.Redis(port=page.ports["6379"]) as client:
         client.set("after the move", "kept")
     page.restart("6379")
@@ -158,14 +158,14 @@ def test_an_application_moves_with_its_data(new_cluster: Cluster, connect: Conne
     assert page.run_next().count("passed") == 3 * 4
 
 
-def test_a_backup_is_brought_back(start_leader: StartLeader, connect: Connect, open_page: OpenPage) -> None:
+def test_a_backup_is_restored(start_leader: StartLeader, connect: Connect, open_page: OpenPage) -> None:
     served = start_leader()
-    talk = connect(served)
-    fill(talk)
+    conn = connect(served)
+    fill(conn)
     before = everything_of(served)
     page = open_page("redis.md", "Backups", served)
     page.run_next()
-    talk("DEL", *[f"moving:{number}" for number in range(400)])
-    talk("SET", "moving:499", "changed")
+    conn("DEL", *[f"moving:{number}" for number in range(400)])
+    conn("SET", "moving:499", "changed")
     assert "errors: 0" in page.run_next()
     assert everything_of(served) == before

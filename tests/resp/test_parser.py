@@ -1,4 +1,4 @@
-"""Requests out of bytes, however they are cut, and the errors of Redis for what is none."""
+"""The RESP parser: requests split at any byte, Redis's errors for malformed input, and the fast paths."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_requests_are_the_same_however_their_bytes_are_cut(commands: list[list[b
                 wire = wire[cut:]
     assert found == commands
     assert reading.error == ""
-    assert reading.held_bytes == 0
+    assert reading.buffered_bytes == 0
 
 
 @pytest.mark.parametrize(
@@ -57,18 +57,16 @@ def test_requests_are_the_same_however_their_bytes_are_cut(commands: list[list[b
         (b"*20\r\n" + b"$1000\r\n%b\r\n" % bytes(1000) * 11, 0, "too big request"),
     ],
 )
-def test_what_cannot_be_understood_ends_the_connection_with_the_error_of_redis(
-    sent: bytes, commands: int, error: str
-) -> None:
+def test_malformed_input_ends_the_connection_with_the_error_of_redis(sent: bytes, commands: int, error: str) -> None:
     reading = parser()
     assert len(reading.feed(sent)) == commands
     assert reading.error == f"Protocol error: {error}"
     assert reading.feed(PING) == []
-    assert reading.held_bytes == 0
+    assert reading.buffered_bytes == 0
 
 
 @pytest.mark.parametrize("nothing", [b"*0\r\n*-1\r\n\r\n  \r\n", b"*0\r\n", b"*0\r\n*0\r\n", b"*-10\r\n", b"\r\n"])
-def test_requests_of_no_arguments_are_passed_over(nothing: bytes) -> None:
+def test_requests_without_arguments_are_skipped(nothing: bytes) -> None:
     assert parser().feed(nothing) == []
     assert parser().feed(nothing + PING) == [[b"PING"]]
     assert parser().feed(PING + nothing + PING + PING) == [[b"PING"]] * 3
@@ -85,7 +83,7 @@ def test_inline_commands_may_stand_between_others() -> None:
     assert cut == found
 
 
-def test_a_request_that_has_begun_takes_no_more_than_its_limit() -> None:
+def test_a_partial_request_is_bounded_by_the_limit() -> None:
     reading = parser(request_limit=2000)
     reading.feed(b"*9999\r\n")
     for _ in range(20):
@@ -126,30 +124,30 @@ def test_nothing_of_another_protocol_is_a_command(sent: bytes, protocol: str) ->
     assert reading.feed(PING) == []
 
 
-def test_a_request_that_has_begun_is_held_wherever_it_is_cut() -> None:
-    """A connection that holds nothing takes what comes next for the beginning of a request."""
+def test_a_partial_request_is_buffered_wherever_it_is_cut() -> None:
+    """A connection with an empty buffer treats the next input as the start of a request."""
     wire = encoded("SET", "k", "v")
     for cut in range(1, len(wire)):
         reading = parser()
         assert reading.feed(wire[:cut]) == []
-        assert reading.held_bytes > 0
+        assert reading.buffered_bytes > 0
 
 
 def test_a_large_value_is_kept_once_and_read_when_it_is_whole() -> None:
     reading = RequestParser(1 << 24, 1 << 25)
     value = bytes(range(256)) * 40_000
     wire = encoded("SET", "k", value)
-    pieces = [wire[start : start + 60_000] for start in range(0, len(wire), 60_000)]
-    for piece in pieces[:-1]:
-        assert reading.feed(piece) == []
-    assert reading.held_bytes < len(wire)
-    assert reading.feed(pieces[-1] + PING) == [[b"SET", b"k", value], [b"PING"]]
+    chunks = [wire[start : start + 60_000] for start in range(0, len(wire), 60_000)]
+    for chunk in chunks[:-1]:
+        assert reading.feed(chunk) == []
+    assert reading.buffered_bytes < len(wire)
+    assert reading.feed(chunks[-1] + PING) == [[b"SET", b"k", value], [b"PING"]]
 
 
-def test_strangers_get_little() -> None:
+def test_unauthenticated_clients_have_lower_limits() -> None:
     for sent, error in ((b"*11\r\n", "multibulk"), (b"*1\r\n$16385\r\n", "bulk")):
         reading = parser(1 << 20, 1 << 21)
-        reading.stranger = True
+        reading.unauthenticated = True
         assert reading.feed(encoded("AUTH", "x")) == [[b"AUTH", b"x"]]
         assert reading.feed(sent) == []
         assert reading.error == f"Protocol error: unauthenticated {error} length"
@@ -183,7 +181,7 @@ def test_words_of_a_line(line: bytes, expected: list[bytes] | None) -> None:
     st.integers(0, 3),
     st.sampled_from([b"", b"*", b"\r\n", PING]),
 )
-def test_a_write_that_comes_alone_is_read_in_the_same_way(
+def test_the_fast_path_of_set_agrees_with_the_parser(
     name: bytes, key: bytes, value: bytes, cut: int, more: bytes
 ) -> None:
     whole = encoded(name, key, value)
@@ -192,7 +190,7 @@ def test_a_write_that_comes_alone_is_read_in_the_same_way(
     if found is not None:
         ((command, read_key, read_value),) = reading.feed(data)
         assert (command.upper(), read_key.decode(), content_of(read_value)) == (b"SET", *found)
-        assert reading.held_bytes == 0
+        assert reading.buffered_bytes == 0
     elif name != b"GET" and key == b"k" and len(value) < 1000 and b"\r\n" not in value:
         assert data != whole
 
@@ -215,7 +213,7 @@ def test_a_pipeline_of_writes_is_taken_as_a_whole_or_left_to_the_parser(values: 
     st.sampled_from([b"", b"*", b"\r\n", PING]),
 )
 @example(b"GET", b"k", 0, b"*")
-def test_only_one_whole_read_is_taken_as_coming_alone(name: bytes, key: bytes, cut: int, more: bytes) -> None:
+def test_the_fast_path_of_get_takes_only_one_complete_request(name: bytes, key: bytes, cut: int, more: bytes) -> None:
     whole = encoded(name, key)
     data = whole[: len(whole) - cut] + more
     found = lone_get(data)
@@ -226,7 +224,7 @@ def test_only_one_whole_read_is_taken_as_coming_alone(name: bytes, key: bytes, c
 
 
 @given(st.lists(words, max_size=4), st.integers(0, 3), st.sampled_from([b"", b"*", b"\r\n", b"$1\r\nx\r\n", PING]))
-def test_only_one_whole_request_is_taken_as_coming_alone(arguments, cut, more):
+def test_the_fast_path_of_other_commands_takes_only_one_complete_request(arguments, cut, more):
     whole = encoded(*arguments)
     data = whole[: len(whole) - cut] + more
     found = lone_command(data)

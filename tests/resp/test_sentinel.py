@@ -1,4 +1,4 @@
-"""SENTINEL on every node: who leads, who else is there, and what clients hear when that changes."""
+"""SENTINEL on every node: leader and replica discovery, and failover notifications."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def address(served: Served) -> bytes:
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_every_node_tells_who_leads_and_who_else_is_there(cluster: Cluster, protocol: int) -> None:
+def test_every_node_reports_the_leader_the_replicas_and_the_sentinels(cluster: Cluster, protocol: int) -> None:
     nodes = (cluster.leader, *cluster.followers)
     ports = {served.resp.port for served in nodes}
     for served in nodes:
@@ -57,15 +57,15 @@ def test_every_node_tells_who_leads_and_who_else_is_there(cluster: Cluster, prot
             assert {each["port"] for each in client.sentinel_sentinels(NAME)} == ports - {served.resp.port}
 
 
-def test_other_questions_and_errors(cluster: Cluster, connect: Connect) -> None:
+def test_other_queries_and_errors(cluster: Cluster, connect: Connect) -> None:
     leader, follower = connect(cluster.leader), connect(cluster.followers[0])
-    for talk in (leader, follower):
-        assert talk("SENTINEL", "get-master-addr-by-name", NAME) == address(cluster.leader)
-        assert talk("SENTINEL", "get-master-addr-by-name", "other") == b"*-1"
-        assert talk("SENTINEL", "MASTER", "other") == b"-ERR No such master with that name: here it is mymaster"
-        assert talk("SENTINEL", "CKQUORUM", NAME).startswith(b"+OK 3 usable Sentinels.")
-        assert talk("SENTINEL", "FAILOVER", NAME).startswith(b"-ERR unknown subcommand")
-        assert talk("SENTINEL", "MASTER").startswith(b"-ERR unknown subcommand or wrong number of arguments")
+    for conn in (leader, follower):
+        assert conn("SENTINEL", "get-master-addr-by-name", NAME) == address(cluster.leader)
+        assert conn("SENTINEL", "get-master-addr-by-name", "other") == b"*-1"
+        assert conn("SENTINEL", "MASTER", "other") == b"-ERR No such master with that name: here it is mymaster"
+        assert conn("SENTINEL", "CKQUORUM", NAME).startswith(b"+OK 3 usable Sentinels.")
+        assert conn("SENTINEL", "FAILOVER", NAME).startswith(b"-ERR unknown subcommand")
+        assert conn("SENTINEL", "MASTER").startswith(b"-ERR unknown subcommand or wrong number of arguments")
     assert cluster.leader.node.replica.node_id.encode() in leader("SENTINEL", "MYID")
     for served in cluster.followers:
         cluster.host.stop(served)
@@ -73,33 +73,33 @@ def test_other_questions_and_errors(cluster: Cluster, connect: Connect) -> None:
     wait_until(lambda: connect(cluster.leader)("SENTINEL", "CKQUORUM", NAME).startswith(lack))
 
 
-def test_a_question_waits_for_a_leader(host: Host, connect: Connect) -> None:
+def test_a_query_waits_for_a_leader(host: Host, connect: Connect) -> None:
     follower = host.start(Settings(role="follower", port=free_ports(1)[0], memory=True))
-    talk = connect(follower)
+    conn = connect(follower)
     began_s = time.monotonic()
-    assert talk("SENTINEL", "get-master-addr-by-name", NAME) == b"*-1"
+    assert conn("SENTINEL", "get-master-addr-by-name", NAME) == b"*-1"
     assert time.monotonic() - began_s > 0.3
-    assert b"master,s_down,o_down" in talk("SENTINEL", "MASTER", NAME)
-    assert talk("SENTINEL", "CKQUORUM", NAME) == b"-NOQUORUM No leader is known here."
-    # With a leader that comes at last, none of the questions in between is left without an answer.
+    assert b"master,s_down,o_down" in conn("SENTINEL", "MASTER", NAME)
+    assert conn("SENTINEL", "CKQUORUM", NAME) == b"-NOQUORUM No leader is known here."
+    # While a leader starts, every query gets a reply.
     leader = host.start(Settings(port=free_ports(1)[0], followers=(follower.http.url,), memory=True))
-    wait_until(lambda: talk("SENTINEL", "get-master-addr-by-name", NAME) == address(leader))
+    wait_until(lambda: conn("SENTINEL", "get-master-addr-by-name", NAME) == address(leader))
     host.stop(leader)
     host.stop(follower)
 
 
 def test_while_the_leader_changes_nodes_name_the_old_or_the_new_one(cluster: Cluster, connect: Connect) -> None:
-    witness, heir = connect(cluster.followers[1]), cluster.followers[0]
-    told = [address(cluster.leader)]
+    observer, transferee = connect(cluster.followers[1]), cluster.followers[0]
+    replies = [address(cluster.leader)]
     with ThreadPoolExecutor(1) as pool:
-        promoted = pool.submit(promote, heir)
-        while told[-1] != address(heir):
-            told.append(witness("SENTINEL", "get-master-addr-by-name", NAME))
+        promoted = pool.submit(promote, transferee)
+        while replies[-1] != address(transferee):
+            replies.append(observer("SENTINEL", "get-master-addr-by-name", NAME))
         promoted.result()
-    assert set(told) == {address(cluster.leader), address(heir)}
+    assert set(replies) == {address(cluster.leader), address(transferee)}
 
 
-def test_a_deposed_leader_answers_what_is_under_way_and_closes(cluster: Cluster, connect: Connect) -> None:
+def test_a_deposed_leader_replies_to_requests_in_flight_and_closes(cluster: Cluster, connect: Connect) -> None:
     idle, writing, reader = connect(cluster.leader), connect(cluster.leader), connect(cluster.followers[1])
     assert idle("PING") == reader("PING") == b"+PONG"
     writing.send(encoded("SET", "k", "v"))
@@ -124,35 +124,39 @@ def test_a_leader_that_is_cut_off_sends_its_clients_to_others(cluster: Cluster, 
 
 
 @pytest.mark.parametrize(("protocol", "kind"), [(2, b"*"), (3, b">")])
-def test_subscribers_hear_of_each_new_leader(cluster: Cluster, connect: Connect, protocol: int, kind: bytes) -> None:
+def test_subscribers_are_notified_of_each_new_leader(
+    cluster: Cluster, connect: Connect, protocol: int, kind: bytes
+) -> None:
     nodes = (cluster.leader, *cluster.followers)
 
     def subscriber(served: Served, word: str, *names: str) -> Raw:
-        talk = connect(served)
-        talk("HELLO", protocol)
-        talk.send(encoded(word, *names))
+        conn = connect(served)
+        conn("HELLO", protocol)
+        conn.send(encoded(word, *names))
         for count, name in enumerate(names, 1):
-            assert told(talk) == [kind + b"3", word.lower().encode(), name.encode(), b":%d" % count]
-        return talk
+            assert next_message(conn) == [kind + b"3", word.lower().encode(), name.encode(), b":%d" % count]
+        return conn
 
-    plain = [subscriber(served, "SUBSCRIBE", "+switch-master", "+other") for served in nodes]
-    patterned = subscriber(nodes[1], "PSUBSCRIBE", "+switch*", "-*")
+    by_channel = [subscriber(served, "SUBSCRIBE", "+switch-master", "+other") for served in nodes]
+    by_pattern = subscriber(nodes[1], "PSUBSCRIBE", "+switch*", "-*")
     for old, new in pairwise((*nodes, nodes[0])):
         promote(new)
         message = f"{NAME} 127.0.0.1 {old.resp.port} 127.0.0.1 {new.resp.port}".encode()
-        assert [told(talk) for talk in plain] == [[kind + b"3", b"message", b"+switch-master", message]] * 3
-        assert told(patterned) == [kind + b"4", b"pmessage", b"+switch*", b"+switch-master", message]
+        assert [next_message(conn) for conn in by_channel] == [
+            [kind + b"3", b"message", b"+switch-master", message]
+        ] * 3
+        assert next_message(by_pattern) == [kind + b"4", b"pmessage", b"+switch*", b"+switch-master", message]
 
 
-def told(talk: Raw) -> list[bytes]:
+def next_message(conn: Raw) -> list[bytes]:
     """The lines of the next reply, without the lengths of its strings."""
-    return [line for line in talk.reply().split(b"\r\n") if line[:1] not in (b"$", b"")]
+    return [line for line in conn.reply().split(b"\r\n") if line[:1] not in (b"$", b"")]
 
 
-def test_subscriptions_end(talk: Raw) -> None:
-    assert talk("SUBSCRIBE", "a") == b"*3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1"
-    assert talk("PSUBSCRIBE", "a") == b"*3\r\n$10\r\npsubscribe\r\n$1\r\na\r\n:2"
-    assert talk("UNSUBSCRIBE") == b"*3\r\n$11\r\nunsubscribe\r\n$1\r\na\r\n:1"
-    assert talk("UNSUBSCRIBE") == b"*3\r\n$11\r\nunsubscribe\r\n$-1\r\n:1"
-    assert talk("PUNSUBSCRIBE", "a") == b"*3\r\n$12\r\npunsubscribe\r\n$1\r\na\r\n:0"
-    assert talk("SUBSCRIBE", *map(str, range(65))) == b"-ERR a client has at most 64 subscriptions"
+def test_subscriptions_end(conn: Raw) -> None:
+    assert conn("SUBSCRIBE", "a") == b"*3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1"
+    assert conn("PSUBSCRIBE", "a") == b"*3\r\n$10\r\npsubscribe\r\n$1\r\na\r\n:2"
+    assert conn("UNSUBSCRIBE") == b"*3\r\n$11\r\nunsubscribe\r\n$1\r\na\r\n:1"
+    assert conn("UNSUBSCRIBE") == b"*3\r\n$11\r\nunsubscribe\r\n$-1\r\n:1"
+    assert conn("PUNSUBSCRIBE", "a") == b"*3\r\n$12\r\npunsubscribe\r\n$1\r\na\r\n:0"
+    assert conn("SUBSCRIBE", *map(str, range(65))) == b"-ERR a client has at most 64 subscriptions"

@@ -73,15 +73,15 @@ CONVERSATION = [
 ]
 
 
-def test_a_long_conversation(talk: Raw) -> None:
+def test_a_long_conversation(conn: Raw) -> None:
     for sent, expected in CONVERSATION:
-        assert (sent, talk(*sent.split()).decode()) == (sent, expected)
+        assert (sent, conn(*sent.split()).decode()) == (sent, expected)
 
 
-def transaction(talk: Raw, *commands: tuple[object, ...]) -> bytes:
+def transaction(conn: Raw, *commands: tuple[object, ...]) -> bytes:
     """The reply to the EXEC of these commands, sent in one go as clients do."""
-    talk.send(b"".join([encoded(*map(str, command)) for command in (("MULTI",), *commands, ("EXEC",))]))
-    return [talk.reply() for _ in range(len(commands) + 2)][-1]
+    conn.send(b"".join([encoded(*map(str, command)) for command in (("MULTI",), *commands, ("EXEC",))]))
+    return [conn.reply() for _ in range(len(commands) + 2)][-1]
 
 
 def test_a_sum_over_several_keys_stays_the_same_for_all_clients(cluster: Cluster, connect: Connect) -> None:
@@ -90,14 +90,14 @@ def test_a_sum_over_several_keys_stays_the_same_for_all_clients(cluster: Cluster
     connections[0]("MSET", *[part for name in accounts for part in (name, "100")])
 
     def work(number: int) -> None:
-        talk = connections[number]
+        conn = connections[number]
         for turn in range(25):
             if number == 0:
-                shown = transaction(talk, *[("GET", name) for name in accounts])
+                shown = transaction(conn, *[("GET", name) for name in accounts])
                 assert sum(map(int, shown.split(b"\r\n")[2::2])) == 300
             else:
                 giving, taking = accounts[turn % 3], accounts[(turn + number) % 3]
-                reply = transaction(talk, ("DECRBY", giving, number), ("INCRBY", taking, number))
+                reply = transaction(conn, ("DECRBY", giving, number), ("INCRBY", taking, number))
                 assert reply.startswith(b"*2\r\n:")
 
     in_threads(work, len(connections))
@@ -105,7 +105,7 @@ def test_a_sum_over_several_keys_stays_the_same_for_all_clients(cluster: Cluster
 
 
 def test_many_clients_that_count_one_key_share_their_commits(cluster: Cluster, connect: Connect) -> None:
-    """As programs do that limit the requests of a minute."""
+    """The pattern of a per-minute rate limiter."""
     connections = [connect(cluster.leader) for _ in range(10)]
     before = cluster.leader.last_version
     seen: list[int] = []
@@ -126,12 +126,12 @@ def test_watched_keys_make_a_read_and_a_write_one_step(cluster: Cluster, connect
     connections = [connect(cluster.leader) for _ in range(4)]
 
     def work(number: int) -> None:
-        talk, done = connections[number], 0
+        conn, done = connections[number], 0
         while done < 10:
-            talk("WATCH", "watched")
-            value = talk("GET", "watched").split(b"\r\n")
+            conn("WATCH", "watched")
+            value = conn("GET", "watched").split(b"\r\n")
             following = int(value[1]) + 1 if len(value) > 1 else 1
-            done += transaction(talk, ("SET", "watched", following), ("SET", f"by:{number}", done)) != b"*-1\r\n"
+            done += transaction(conn, ("SET", "watched", following), ("SET", f"by:{number}", done)) != b"*-1\r\n"
 
     in_threads(work, len(connections))
     assert connections[0]("GET", "watched") == b"$2\r\n40"
@@ -152,39 +152,39 @@ def test_nothing_runs_by_itself_after_a_refused_transaction(
 ) -> None:
     file = tmp_path / "tokens"
     token = tokens.create(file, "write")
-    talk = connect(start_leader(token_file=file))
-    assert transaction(talk, ("AUTH", token), ("INCR", "k")).startswith(b"-EXECABORT")
-    assert talk("AUTH", token) == b"+OK"
-    assert talk("GET", "k") == b"$-1"
+    conn = connect(start_leader(token_file=file))
+    assert transaction(conn, ("AUTH", token), ("INCR", "k")).startswith(b"-EXECABORT")
+    assert conn("AUTH", token) == b"+OK"
+    assert conn("GET", "k") == b"$-1"
 
 
 def test_a_transaction_has_the_limits_of_a_batch(start_leader: StartLeader, connect: Connect) -> None:
-    talk = connect(start_leader(batch_limit=2, value_limit_bytes=1000, batch_limit_bytes=2000))
-    assert transaction(talk, *[("SET", key, "v") for key in "abc"]).startswith(b"-ERR a batch has at most 2 ")
-    assert transaction(talk, *[("APPEND", key, "x" * 600) for key in "abcd"]).startswith(b"-EXECABORT")
-    assert transaction(talk, ("INFO",), ("SET", "a", "v")).startswith(b"-EXECABORT")
-    assert talk("DBSIZE") == b":0"
-    assert transaction(talk, ("SET", "a", "v"), ("SET", "b", "v")) == b"*2\r\n+OK\r\n+OK\r\n"
+    conn = connect(start_leader(batch_limit=2, value_limit_bytes=1000, batch_limit_bytes=2000))
+    assert transaction(conn, *[("SET", key, "v") for key in "abc"]).startswith(b"-ERR a batch has at most 2 ")
+    assert transaction(conn, *[("APPEND", key, "x" * 600) for key in "abcd"]).startswith(b"-EXECABORT")
+    assert transaction(conn, ("INFO",), ("SET", "a", "v")).startswith(b"-EXECABORT")
+    assert conn("DBSIZE") == b":0"
+    assert transaction(conn, ("SET", "a", "v"), ("SET", "b", "v")) == b"*2\r\n+OK\r\n+OK\r\n"
 
 
 def test_the_reply_to_a_transaction_is_bounded(start_leader: StartLeader, connect: Connect) -> None:
-    talk = connect(start_leader())
-    assert talk("MSET", "large", "x" * 1_000_000, "other", "v") == b"+OK"
+    conn = connect(start_leader())
+    assert conn("MSET", "large", "x" * 1_000_000, "other", "v") == b"+OK"
     for key in ("large", "other"):
         reads = [("GET", "large")] * 70
-        assert transaction(talk, ("SET", key, "new", "GET"), ("SET", key, "x" * 1_000_000), *reads)[:5] == b"-ERR "
-    assert talk("GET", "other") == b"$1\r\nv"
+        assert transaction(conn, ("SET", key, "new", "GET"), ("SET", key, "x" * 1_000_000), *reads)[:5] == b"-ERR "
+    assert conn("GET", "other") == b"$1\r\nv"
 
 
 def test_watched_keys_have_a_limit(start_leader: StartLeader, connect: Connect) -> None:
-    talk = connect(start_leader(value_limit_bytes=1000, batch_limit_bytes=2000))
+    conn = connect(start_leader(value_limit_bytes=1000, batch_limit_bytes=2000))
     keys = [f"{number}".ljust(600, "k") for number in range(4)]
-    assert [talk("WATCH", key)[:4] for key in [*keys[:3], keys[0], *keys[3:]]] == [
+    assert [conn("WATCH", key)[:4] for key in [*keys[:3], keys[0], *keys[3:]]] == [
         b"+OK",
         b"+OK",
         b"+OK",
         b"+OK",
         b"-ERR",
     ]
-    assert talk("UNWATCH") == b"+OK"
-    assert talk("WATCH", keys[3]) == b"+OK"
+    assert conn("UNWATCH") == b"+OK"
+    assert conn("WATCH", keys[3]) == b"+OK"

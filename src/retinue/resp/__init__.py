@@ -1,9 +1,9 @@
-"""The Redis-protocol door of a node: Redis clients talk to it as they talk to a Redis server.
+"""Redis protocol (RESP) server of a node, for unmodified Redis clients.
 
-`commands` has every command: begin there. `parser` turns bytes into requests, `connection` keeps their order and sends
-the replies. `changes`, `counters` and `transactions` make write commands for the executor, `keys` finds keys, `info`
-describes the node, and `outside` lets servers of Redis and Valkey copy it. `server` listens, and holds what all clients
-together may take.
+Start at `commands`, which has every command. `parser` turns bytes into requests; `connection` keeps their order, sends
+the replies and has the fast path of SET. `writes`, `counters` and `transactions` build write commands for the executor,
+`keys` finds keys, `info` describes the node, `sentinel` names the leader, and `psync` replicates to Redis and Valkey
+servers. `server` listens, and enforces the limits across all clients.
 """
 
 from retinue.resp.server import RespServer

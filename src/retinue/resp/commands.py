@@ -1,15 +1,14 @@
-"""Every Redis command of a node.
+"""The Redis command table.
 
-To add a command, write one function here: its decorator says everything else. Name the command in docs/redis.md, and
-put examples of its replies into tests/resp/test_commands.py. A subcommand is a function of its own, named as in
+To add a command, write one function here: its decorator declares everything else. List the command in docs/redis.md,
+and put examples of its replies into tests/resp/test_commands.py. A subcommand is a function of its own, named as in
 Redis: `client|id`.
 
-A function takes the client and the arguments, the name of the command first. It returns
-
-* `bytes`, the reply, for a command that reads. Such a command runs when everything before it has been answered;
-* `Changes`, what is to be written, for a write that reads nothing;
-* `Steps` for a command that reads and writes keys, see `writes.py`;
-* `None` if the reply comes later: the command has called `client.later` or `client.work`.
+A function takes the client and the arguments, the command name first. It returns
+* `bytes`, the reply, for a read. A read runs once all earlier commands have their replies;
+* `Changes` for a blind write, which reads nothing;
+* `Steps` for a read-modify-write command; see `writes.py`;
+* `None` for a deferred reply: the command has called `client.defer_reply` or `client.start_job`.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from retinue.node.ttl import now_ms
 from retinue.resp import info, sentinel
 from retinue.resp.floats import add_floats, parse_float
 from retinue.resp.keys import PATTERN_LIMIT_BYTES, Pattern, find_all, find_some, key_of
-from retinue.resp.psync import MOST_AT_ONCE, PsyncReplica
+from retinue.resp.psync import MAX_FULL_SYNCS, PsyncReplica
 from retinue.resp.replies import (
     LOADING,
     NO_LIST,
@@ -54,28 +53,28 @@ if TYPE_CHECKING:
 
 PUBLIC, READ, WRITE = Role.PUBLIC, Role.READ, Role.WRITE
 
-# Where the keys are among the arguments: the first, the last, and the step from one key to the next.
+# Key positions among the arguments: first, last, and step.
 NO_KEY, ONE_KEY, ALL_KEYS, PAIRS = (0, 0, 0), (1, 1, 1), (1, -1, 1), (1, -1, 2)
 
-NAME_SHOWN_BYTES = 128
+ECHOED_NAME_BYTES = 128
 
 Run = Callable[["RespConnection", list[bytes]], "bytes | Changes | Steps | None"]
 
 
 class Command(NamedTuple):
-    """One command.
-
-    `arity` is the number of arguments with the name; a negative one is the least number. `role` is what a client
-    needs; a command that needs `WRITE` returns changes or steps. `summary` begins with the syntax. `name` is the first
-    word of a request; `full_name` has the subcommand too.
-    """
+    """An entry of the command table."""
 
     name: str
+    """The first word of a request."""
     full_name: str
+    """The name with its subcommand, if any."""
     arity: int
+    """The number of arguments, including the name; negative for a minimum."""
     role: Role
+    """The role that a client needs. A command that needs `WRITE` returns changes or steps."""
     keys: tuple[int, int, int]
     summary: str
+    """One line of help that begins with the syntax."""
     run: Run
 
     def allow(self, role: Role) -> None:
@@ -98,7 +97,7 @@ SUBCOMMANDS: dict[str, dict[bytes, Command]] = {}
 
 
 def command(names: str, arity: int, role: Role, keys: tuple[int, int, int] = NO_KEY) -> Callable[[Run], Run]:
-    """Make a function the command of these names. The first line of its docstring is shown to clients."""
+    """Register a function under these command names. The first line of its docstring is shown to clients."""
 
     def add(run: Run) -> Run:
         for full_name in names.split():
@@ -112,7 +111,7 @@ def command(names: str, arity: int, role: Role, keys: tuple[int, int, int] = NO_
 
 
 def find(client: RespConnection, arguments: list[bytes]) -> Command:
-    """The command that a client asks for. Raises `CommandError` if it is not known or not allowed."""
+    """Look up the command of a request. Raises `CommandError` if it is unknown or not allowed."""
     found = FAST_COMMANDS.get(arguments[0].lower())
     # The fast path, with `Command.takes` inlined.
     if found is not None and client.role >= found.role:  # noqa: SIM102
@@ -126,7 +125,7 @@ def find(client: RespConnection, arguments: list[bytes]) -> Command:
         raise _unknown_command(arguments)
     found.allow(client.role)
     if (found := _subcommand(found, arguments)) is None:
-        raise CommandError(f"ERR unknown subcommand '{_shown(arguments[1])}'. Try {word_of(arguments[0])} HELP.")
+        raise CommandError(f"ERR unknown subcommand '{_printable(arguments[1])}'. Try {word_of(arguments[0])} HELP.")
     if not found.takes(arguments):
         raise CommandError(f"ERR wrong number of arguments for '{found.full_name}' command")
     return found
@@ -140,47 +139,47 @@ def _subcommand(known: Command, words: list[bytes]) -> Command | None:
 def _unknown_command(arguments: list[bytes]) -> CommandError:
     given = ""
     for argument in arguments[1:]:
-        if len(given) >= NAME_SHOWN_BYTES:
+        if len(given) >= ECHOED_NAME_BYTES:
             break
-        given += f"'{_shown(argument[: NAME_SHOWN_BYTES - len(given)])}' "
-    return CommandError(f"ERR unknown command '{_shown(arguments[0])}', with args beginning with: {given}")
+        given += f"'{_printable(argument[: ECHOED_NAME_BYTES - len(given)])}' "
+    return CommandError(f"ERR unknown command '{_printable(arguments[0])}', with args beginning with: {given}")
 
 
-def _shown(raw: bytes) -> str:
-    return raw[:NAME_SHOWN_BYTES].decode("utf-8", "backslashreplace")
+def _printable(raw: bytes) -> str:
+    return raw[:ECHOED_NAME_BYTES].decode("utf-8", "backslashreplace")
 
 
-# --- what arguments mean ---
+# --- argument parsing ---
 
 INTEGER_MIN, INTEGER_MAX = -(1 << 63), (1 << 63) - 1
 NO_INTEGER = "ERR value is not an integer or out of range"
 SYNTAX_ERROR = "ERR syntax error"
 
 _INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
-_PUT = int(Kind.PUT)  # a plain number, because it is compared and encoded with every entry
+_PUT = int(Kind.PUT)  # a bare int, because it is compared and encoded with every entry
 
 
-def integer_of(raw: bytes, otherwise: str = NO_INTEGER) -> int:
-    """A whole number of 64 bits, written as Redis writes it. Raises `CommandError`."""
+def integer_of(raw: bytes, message: str = NO_INTEGER) -> int:
+    """Parse a 64-bit integer in Redis's format. Raises `CommandError`."""
     if _INTEGER.fullmatch(raw) and INTEGER_MIN <= (number := int(raw)) <= INTEGER_MAX:
         return number
-    raise CommandError(otherwise)
+    raise CommandError(message)
 
 
-def integer_between(raw: bytes, least: int, most: int) -> int:
-    """A whole number within these bounds. Raises `CommandError`."""
-    if not least <= (number := integer_of(raw)) <= most:
-        raise CommandError(f"ERR value is out of range, value must between {least} and {most}")
+def integer_between(raw: bytes, low: int, high: int) -> int:
+    """Parse an integer within these bounds. Raises `CommandError`."""
+    if not low <= (number := integer_of(raw)) <= high:
+        raise CommandError(f"ERR value is out of range, value must between {low} and {high}")
     return number
 
 
 def word_of(raw: bytes) -> str:
-    """A word of a command's syntax, in capitals."""
+    """A keyword of a command's syntax, in upper case."""
     return raw.decode("latin-1").upper()
 
 
 def options_of(arguments: list[bytes], flags: tuple[str, ...], valued: tuple[str, ...]) -> list[tuple[str, bytes]]:
-    """The options that a client gives, in order: `flags` are empty, `valued` have a value. Raises `CommandError`.
+    """Parse options, in order: `flags` have an empty value, `valued` take one. Raises `CommandError`.
 
     An option may be repeated, as in Redis; its last value counts.
     """
@@ -196,7 +195,7 @@ def options_of(arguments: list[bytes], flags: tuple[str, ...], valued: tuple[str
 
 
 def limited(client: RespConnection, value: bytes) -> bytes:
-    """The same value. Raises `CommandError` for one above the limit."""
+    """Return `value`. Raises `CommandError` if it exceeds the value limit."""
     if len(value) > client.value_limit:
         raise CommandError("ERR string exceeds maximum allowed size (proto-max-bulk-len)")
     return value
@@ -217,7 +216,7 @@ def help_(client: RespConnection, arguments: list[bytes]) -> bytes:
 def get(client: RespConnection, arguments: list[bytes]) -> bytes:
     """GET key: the value of a key."""
     row = client.view.row(arguments[1])
-    return NULLS[client.version] if row is None else bulk(row.value)
+    return NULLS[client.protocol] if row is None else bulk(row.value)
 
 
 @command("mget", -2, READ, ALL_KEYS)
@@ -228,8 +227,8 @@ def mget(client: RespConnection, arguments: list[bytes]) -> bytes:
         rows.append(row)
         size_bytes += 0 if row is None else len(row.value)
         if size_bytes > REPLY_LIMIT_BYTES:
-            raise CommandError(f"ERR the values have more than {REPLY_LIMIT_BYTES} bytes: ask for fewer keys at once")
-    return array([NULLS[client.version] if row is None else bulk(row.value) for row in rows])
+            raise CommandError(f"ERR the values have more than {REPLY_LIMIT_BYTES} bytes: request fewer keys at once")
+    return array([NULLS[client.protocol] if row is None else bulk(row.value) for row in rows])
 
 
 @command("strlen", 2, READ, ONE_KEY)
@@ -278,13 +277,13 @@ def object_(client: RespConnection, arguments: list[bytes]) -> bytes:
     """OBJECT ENCODING | REFCOUNT | IDLETIME | FREQ key: about the value of a key."""
     word = word_of(arguments[1])
     if client.view.row(arguments[2]) is None:
-        return NULLS[client.version]
+        return NULLS[client.protocol]
     if word == "FREQ":
         raise CommandError("ERR An LFU maxmemory policy is not selected, access frequency not tracked.")
     return text("raw") if word == "ENCODING" else integer(word == "REFCOUNT")
 
 
-# What a row costs in memory beside key and value: the row, its place in the table, two headers of strings.
+# Memory per row beyond key and value: the row, its table slot, and two string headers.
 ROW_OVERHEAD_BYTES = 250
 
 
@@ -296,7 +295,7 @@ def memory(client: RespConnection, arguments: list[bytes]) -> bytes:
         raise CommandError(SYNTAX_ERROR)
     row = client.view.row(arguments[2])
     if row is None:
-        return NULLS[client.version]
+        return NULLS[client.protocol]
     return integer(len(arguments[2]) + len(row.value) + ROW_OVERHEAD_BYTES)
 
 
@@ -309,7 +308,7 @@ SCAN_COUNT_MAX = 100_000
 @command("keys", 2, READ)
 def keys(client: RespConnection, arguments: list[bytes]) -> None:
     """KEYS pattern: the keys that match a pattern."""
-    client.work(find_all(client.view, Pattern(arguments[1])))
+    client.start_job(find_all(client.view, Pattern(arguments[1])))
 
 
 @command("scan", -2, READ)
@@ -326,7 +325,7 @@ def scan(client: RespConnection, arguments: list[bytes]) -> bytes | None:
     pattern = Pattern(given.get("MATCH", b"*"))
     if word_of(given.get("TYPE", b"string")) != "STRING":
         return array([text("0"), array([])])
-    client.work(find_some(client.view, cursor, pattern, min(count, SCAN_COUNT_MAX)))
+    client.start_job(find_some(client.view, cursor, pattern, min(count, SCAN_COUNT_MAX)))
     return None
 
 
@@ -340,12 +339,12 @@ def dbsize(client: RespConnection, arguments: list[bytes]) -> bytes:
 def randomkey(client: RespConnection, arguments: list[bytes]) -> bytes:
     """RANDOMKEY: any key."""
     key = client.view.any_key()
-    return NULLS[client.version] if key is None else text(key)
+    return NULLS[client.protocol] if key is None else text(key)
 
 
 # --- writing values ---
 
-_MOMENTS = ("EX", "PX", "EXAT", "PXAT")
+_EXPIRY_OPTIONS = ("EX", "PX", "EXAT", "PXAT")
 
 # Stands for every expiry time that has already passed when its command begins; 0 would mean "never".
 _PAST = 1
@@ -356,23 +355,23 @@ def _unit_ms(word: str) -> int:
     return 1 if word.startswith("P") else 1000
 
 
-def moment_of(raw: bytes, word: str, name: bytes, *, positive: bool = True) -> int:
-    """The wall-clock time in ms that `raw` means to the option or command `word`. Raises `CommandError` for others."""
+def timestamp_of(raw: bytes, word: str, name: bytes, *, positive: bool = True) -> int:
+    """Convert `raw` to a timestamp in ms, by the unit of the option or command `word`. Raises `CommandError`."""
     number = integer_of(raw)
     given_ms, current_ms = number * _unit_ms(word), now_ms()
-    moment = given_ms + (0 if word.endswith("AT") else current_ms)
-    if (positive and number <= 0) or given_ms < INTEGER_MIN or moment > INTEGER_MAX:
+    timestamp = given_ms + (0 if word.endswith("AT") else current_ms)
+    if (positive and number <= 0) or given_ms < INTEGER_MIN or timestamp > INTEGER_MAX:
         raise CommandError(f"ERR invalid expire time in '{word_of(name).lower()}' command")
-    return moment if moment > current_ms else _PAST
+    return timestamp if timestamp > current_ms else _PAST
 
 
-def _with_expiry(held: StoredValue, expires_ms: int) -> StoredValue | None:
+def _with_expiry(stored: StoredValue, expires_ms: int) -> StoredValue | None:
     """The same value with another expiry time (0: none). A time in the past deletes it."""
-    return None if expires_ms == _PAST else held._replace(expires_ms=expires_ms)
+    return None if expires_ms == _PAST else stored._replace(expires_ms=expires_ms)
 
 
-def _old(client: RespConnection, held: StoredValue | None) -> bytes:
-    return NULLS[client.version] if held is None else bulk(held.value)
+def _old(client: RespConnection, stored: StoredValue | None) -> bytes:
+    return NULLS[client.protocol] if stored is None else bulk(stored.value)
 
 
 @command("set", -3, WRITE, ONE_KEY)
@@ -381,26 +380,26 @@ def set_(client: RespConnection, arguments: list[bytes]) -> Changes | Steps:
     key, value = key_of(arguments[1]), limited(client, arguments[2])
     if len(arguments) == 3:
         return (Change(_PUT, key, value),)
-    options = options_of(arguments[3:], ("NX", "XX", "GET", "KEEPTTL"), ("IFEQ", *_MOMENTS))
+    options = options_of(arguments[3:], ("NX", "XX", "GET", "KEEPTTL"), ("IFEQ", *_EXPIRY_OPTIONS))
     given = dict(options)
-    timed = [word for word in _MOMENTS if word in given]
+    timed = [word for word in _EXPIRY_OPTIONS if word in given]
     # Unlike NX and XX, IFEQ may not be repeated.
     conditions = ("NX" in given) + ("XX" in given) + [word for word, _ in options].count("IFEQ")
     if len(timed) + ("KEEPTTL" in given) > 1 or conditions > 1:
         raise CommandError(SYNTAX_ERROR)
-    expires_ms = moment_of(given[timed[0]], timed[0], arguments[0]) if timed else 0
+    expires_ms = timestamp_of(given[timed[0]], timed[0], arguments[0]) if timed else 0
     if len(given) == len(timed):
         return (Change(_PUT, key, value, Encoding.RAW, expires_ms),)
 
-    def step(held: StoredValue | None) -> tuple[bytes, StoredValue | None]:
+    def step(stored: StoredValue | None) -> tuple[bytes, StoredValue | None]:
         if (
-            ("NX" in given and held is not None)
-            or ("XX" in given and held is None)
-            or ("IFEQ" in given and (held is None or held.value != given["IFEQ"]))
+            ("NX" in given and stored is not None)
+            or ("XX" in given and stored is None)
+            or ("IFEQ" in given and (stored is None or stored.value != given["IFEQ"]))
         ):
-            return _old(client, held) if "GET" in given else NULLS[client.version], held
-        until_ms = held.expires_ms if "KEEPTTL" in given and held is not None else expires_ms
-        return _old(client, held) if "GET" in given else OK, StoredValue(value, Encoding.RAW, until_ms)
+            return _old(client, stored) if "GET" in given else NULLS[client.protocol], stored
+        until_ms = stored.expires_ms if "KEEPTTL" in given and stored is not None else expires_ms
+        return _old(client, stored) if "GET" in given else OK, StoredValue(value, Encoding.RAW, until_ms)
 
     return Steps([key], step)
 
@@ -408,7 +407,7 @@ def set_(client: RespConnection, arguments: list[bytes]) -> Changes | Steps:
 @command("setex psetex", 4, WRITE, ONE_KEY)
 def setex(client: RespConnection, arguments: list[bytes]) -> Changes:
     """[P]SETEX key time value: sets a value that expires after some seconds or milliseconds."""
-    expires_ms = moment_of(arguments[2], word_of(arguments[0]), arguments[0])
+    expires_ms = timestamp_of(arguments[2], word_of(arguments[0]), arguments[0])
     return (Change(_PUT, key_of(arguments[1]), limited(client, arguments[3]), Encoding.RAW, expires_ms),)
 
 
@@ -427,26 +426,26 @@ def mset(client: RespConnection, arguments: list[bytes]) -> Changes:
 def setnx(client: RespConnection, arguments: list[bytes]) -> Steps:
     """SETNX key value: sets the value of a key that has none."""
     after = StoredValue(limited(client, arguments[2]))
-    return Steps([key_of(arguments[1])], lambda held: (ONE, after) if held is None else (ZERO, held))
+    return Steps([key_of(arguments[1])], lambda stored: (ONE, after) if stored is None else (ZERO, stored))
 
 
 @command("getset", 3, WRITE, ONE_KEY)
 def getset(client: RespConnection, arguments: list[bytes]) -> Steps:
     """GETSET key value: sets a value and returns the one before."""
     after = StoredValue(limited(client, arguments[2]))
-    return Steps([key_of(arguments[1])], lambda held: (_old(client, held), after))
+    return Steps([key_of(arguments[1])], lambda stored: (_old(client, stored), after))
 
 
 @command("getdel", 2, WRITE, ONE_KEY)
 def getdel(client: RespConnection, arguments: list[bytes]) -> Steps:
     """GETDEL key: deletes a key and returns its value."""
-    return Steps([key_of(arguments[1])], lambda held: (_old(client, held), None))
+    return Steps([key_of(arguments[1])], lambda stored: (_old(client, stored), None))
 
 
 @command("del unlink", -2, WRITE, ALL_KEYS)
 def delete(client: RespConnection, arguments: list[bytes]) -> Steps:
     """DEL key [key ...]: deletes keys; UNLINK is the same."""
-    return Steps(list(map(key_of, arguments[1:])), lambda held: (ZERO, None) if held is None else (ONE, None))
+    return Steps(list(map(key_of, arguments[1:])), lambda stored: (ZERO, None) if stored is None else (ONE, None))
 
 
 @command("delifeq", 3, WRITE, ONE_KEY)
@@ -454,7 +453,7 @@ def delifeq(client: RespConnection, arguments: list[bytes]) -> Steps:
     """DELIFEQ key value: deletes a key if this is its value."""
     return Steps(
         [key_of(arguments[1])],
-        lambda held: (ONE, None) if held is not None and held.value == arguments[2] else (ZERO, held),
+        lambda stored: (ONE, None) if stored is not None and stored.value == arguments[2] else (ZERO, stored),
     )
 
 
@@ -462,12 +461,12 @@ def delifeq(client: RespConnection, arguments: list[bytes]) -> Steps:
 def append(client: RespConnection, arguments: list[bytes]) -> Steps:
     """APPEND key value: adds to the end of a value."""
 
-    def step(held: StoredValue | None) -> tuple[bytes, StoredValue | None]:
-        before = held or StoredValue(b"")
+    def step(stored: StoredValue | None) -> tuple[bytes, StoredValue | None]:
+        before = stored or StoredValue(b"")
         try:
             value = limited(client, before.value + arguments[2])
         except CommandError as failed:
-            return error(str(failed)), held
+            return error(str(failed)), stored
         return integer(len(value)), StoredValue(value, Encoding.RAW, before.expires_ms)
 
     return Steps([key_of(arguments[1])], step)
@@ -486,14 +485,14 @@ def incr(client: RespConnection, arguments: list[bytes]) -> Steps:
             raise CommandError("ERR decrement would overflow")
         amount = -amount
 
-    def step(held: StoredValue | None) -> tuple[bytes, StoredValue | None]:
-        before = held or StoredValue(b"0")
+    def step(stored: StoredValue | None) -> tuple[bytes, StoredValue | None]:
+        before = stored or StoredValue(b"0")
         try:
             number = integer_of(before.value) + amount
         except CommandError as failed:
-            return error(str(failed)), held
+            return error(str(failed)), stored
         if not INTEGER_MIN <= number <= INTEGER_MAX:
-            return error("ERR increment or decrement would overflow"), held
+            return error("ERR increment or decrement would overflow"), stored
         # A number that was written as JSON stays one.
         return integer(number), StoredValue(b"%d" % number, before.encoding, before.expires_ms)
 
@@ -505,18 +504,18 @@ def incrbyfloat(client: RespConnection, arguments: list[bytes]) -> Steps:
     """INCRBYFLOAT key number: adds a decimal number."""
     amount = parse_float(arguments[2])
 
-    def step(held: StoredValue | None) -> tuple[bytes, StoredValue | None]:
-        before = held or StoredValue(b"0")
+    def step(stored: StoredValue | None) -> tuple[bytes, StoredValue | None]:
+        before = stored or StoredValue(b"0")
         try:
             value = limited(client, add_floats(parse_float(before.value), amount))
         except CommandError as failed:
-            return error(str(failed)), held
+            return error(str(failed)), stored
         return bulk(value), before._replace(value=value)
 
     return Steps([key_of(arguments[1])], step)
 
 
-# --- when a value expires ---
+# --- TTLs ---
 
 
 @command("expire pexpire expireat pexpireat", -3, WRITE, ONE_KEY)
@@ -525,34 +524,34 @@ def expire(client: RespConnection, arguments: list[bytes]) -> Steps:
     given = set(map(word_of, arguments[3:]))
     for raw in arguments[3:]:
         if word_of(raw) not in ("NX", "XX", "GT", "LT"):
-            raise CommandError(f"ERR Unsupported option {_shown(raw)}")
+            raise CommandError(f"ERR Unsupported option {_printable(raw)}")
     if "NX" in given and len(given) > 1:
         raise CommandError("ERR NX and XX, GT or LT options at the same time are not compatible")
     if {"GT", "LT"} <= given:
         raise CommandError("ERR GT and LT options at the same time are not compatible")
-    moment = moment_of(arguments[2], word_of(arguments[0]), arguments[0], positive=False)
+    timestamp = timestamp_of(arguments[2], word_of(arguments[0]), arguments[0], positive=False)
 
-    def step(held: StoredValue | None) -> tuple[bytes, StoredValue | None]:
-        if held is None:
+    def step(stored: StoredValue | None) -> tuple[bytes, StoredValue | None]:
+        if stored is None:
             return ZERO, None
-        before = held.expires_ms
+        before = stored.expires_ms
         refused = (
             ("NX" in given and before)
             or ("XX" in given and not before)
-            or ("GT" in given and (not before or moment <= before))
-            or ("LT" in given and before and moment >= before)
+            or ("GT" in given and (not before or timestamp <= before))
+            or ("LT" in given and before and timestamp >= before)
         )
-        return (ZERO, held) if refused else (ONE, _with_expiry(held, moment))
+        return (ZERO, stored) if refused else (ONE, _with_expiry(stored, timestamp))
 
     return Steps([key_of(arguments[1])], step)
 
 
 @command("persist", 2, WRITE, ONE_KEY)
 def persist(client: RespConnection, arguments: list[bytes]) -> Steps:
-    """PERSIST key: a value expires no more."""
+    """PERSIST key: removes the TTL of a key."""
 
-    def step(held: StoredValue | None) -> tuple[bytes, StoredValue | None]:
-        return (ZERO, held) if held is None or not held.expires_ms else (ONE, held._replace(expires_ms=0))
+    def step(stored: StoredValue | None) -> tuple[bytes, StoredValue | None]:
+        return (ZERO, stored) if stored is None or not stored.expires_ms else (ONE, stored._replace(expires_ms=0))
 
     return Steps([key_of(arguments[1])], step)
 
@@ -560,23 +559,23 @@ def persist(client: RespConnection, arguments: list[bytes]) -> Steps:
 @command("getex", -2, WRITE, ONE_KEY)
 def getex(client: RespConnection, arguments: list[bytes]) -> Steps:
     """GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]: returns a value and sets when it expires."""
-    given = dict(options_of(arguments[2:], ("PERSIST",), _MOMENTS))
+    given = dict(options_of(arguments[2:], ("PERSIST",), _EXPIRY_OPTIONS))
     if len(given) > 1:
         raise CommandError(SYNTAX_ERROR)
-    moments = [0 if word == "PERSIST" else moment_of(raw, word, arguments[0]) for word, raw in given.items()]
+    timestamps = [0 if word == "PERSIST" else timestamp_of(raw, word, arguments[0]) for word, raw in given.items()]
 
-    def step(held: StoredValue | None) -> tuple[bytes, StoredValue | None]:
-        if held is None or not moments or not (moments[0] or held.expires_ms):
-            return _old(client, held), held
-        return bulk(held.value), _with_expiry(held, moments[0])
+    def step(stored: StoredValue | None) -> tuple[bytes, StoredValue | None]:
+        if stored is None or not timestamps or not (timestamps[0] or stored.expires_ms):
+            return _old(client, stored), stored
+        return bulk(stored.value), _with_expiry(stored, timestamps[0])
 
     return Steps([key_of(arguments[1])], step)
 
 
 # --- transactions ---
 
-# They take long, or are answered later, and a transaction runs in one go.
-NOT_INSIDE = frozenset(
+# These are slow or defer their reply, and a transaction runs without interruption.
+NOT_IN_MULTI = frozenset(
     {
         "wait",
         "waitaof",
@@ -594,11 +593,12 @@ NOT_INSIDE = frozenset(
     }
     | {"subscribe", "psubscribe", "unsubscribe", "punsubscribe"}
 )
-# What is done at once between MULTI and EXEC.
+# These run immediately between MULTI and EXEC.
 NOT_QUEUED = frozenset({"multi", "exec", "discard", "watch", "quit", "reset"})
 
 
-# MULTI, EXEC and DISCARD are for clients without a token too, or what follows a refused MULTI would run by itself.
+# MULTI, EXEC and DISCARD are allowed without authentication; otherwise the commands after a refused MULTI would run
+# outside a transaction.
 @command("multi", 1, PUBLIC)
 def multi(client: RespConnection, arguments: list[bytes]) -> bytes:
     """MULTI: queues the commands that come until EXEC."""
@@ -621,7 +621,7 @@ def execute(client: RespConnection, arguments: list[bytes]) -> None:
 
 @command("discard", 1, PUBLIC)
 def discard(client: RespConnection, arguments: list[bytes]) -> bytes:
-    """DISCARD: forgets what is queued and watched."""
+    """DISCARD: drops the queued commands and unwatches all keys."""
     if not client.transaction.begun:
         raise CommandError("ERR DISCARD without MULTI")
     client.discard()
@@ -633,18 +633,18 @@ def watch(client: RespConnection, arguments: list[bytes]) -> bytes:
     """WATCH key [key ...]: EXEC does nothing if one of these keys is written before."""
     if client.transaction.begun:
         raise CommandError("ERR WATCH inside MULTI is not allowed")
-    held_bytes = client.transaction.held_bytes
+    buffered_bytes = client.transaction.buffered_bytes
     try:
         for raw_key in arguments[1:]:
             client.transaction.watch(raw_key, client.view, client.server.settings.batch_limit_bytes)
     finally:
-        client.server.holds_more(client.transaction.held_bytes - held_bytes)
+        client.server.track_buffered(client.transaction.buffered_bytes - buffered_bytes)
     return OK
 
 
 @command("unwatch", 1, READ)
 def unwatch(client: RespConnection, arguments: list[bytes]) -> bytes:
-    """UNWATCH: forgets the watched keys."""
+    """UNWATCH: unwatches all keys."""
     client.discard()
     return OK
 
@@ -667,7 +667,7 @@ def waitaof(client: RespConnection, arguments: list[bytes]) -> None:
         raise CommandError(not_positive)
     if local and not on_disk:
         raise CommandError("ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.")
-    _wait(client, arguments, needed, lambda copies: array([integer(on_disk), integer(copies)]))
+    _wait(client, arguments, needed, lambda count: array([integer(on_disk), integer(count)]))
 
 
 def _wait(client: RespConnection, arguments: list[bytes], needed: int, reply: Callable[[int], bytes]) -> None:
@@ -684,56 +684,58 @@ def _wait(client: RespConnection, arguments: list[bytes], needed: int, reply: Ca
 
 @command("replconf", -1, READ)
 def replconf(client: RespConnection, arguments: list[bytes]) -> bytes:
-    """REPLCONF option value [option value ...]: what a server says of itself that copies this node."""
+    """REPLCONF option value [option value ...]: sets the options of a PSYNC replica."""
     if len(arguments) % 2 == 0:
         raise CommandError(SYNTAX_ERROR)
     for option, value in zip(arguments[1::2], arguments[2::2], strict=True):
         match word_of(option):
             case "ACK":
-                if client.outside_replica is not None:
-                    client.outside_replica.has_loaded.set()
+                if client.psync_replica is not None:
+                    client.psync_replica.has_loaded.set()
                 return b""
-            case "GETACK":  # Only a primary may ask; Redis sends anyone else no reply.
+            case "GETACK":  # Only a primary may send this; Redis replies to no one else.
                 return b""
             case "CAPA":
-                client.reads_to_mark |= word_of(value) == "EOF"
+                client.supports_eof |= word_of(value) == "EOF"
             case "RDB-ONLY":
                 client.rdb_only = bool(integer_between(value, 0, 1))
             case "RDB-FILTER-ONLY" if not value:
                 client.rdb_without_keys = True
             case "RDB-FILTER-ONLY":
-                raise CommandError(f"ERR Unsupported rdb-filter-only option: {_shown(value)}")
+                raise CommandError(f"ERR Unsupported rdb-filter-only option: {_printable(value)}")
             case "RDB-NO-COMPRESS" | "RDB-NO-CHECKSUM":  # The file never has either.
                 integer_between(value, 0, 1)
             case "LISTENING-PORT":
                 integer_of(value)
-            case "IP-ADDRESS" | "VERSION":  # These and the port describe the replica, and ask for nothing.
+            case "IP-ADDRESS" | "VERSION":  # These and the port describe the replica, and need no action.
                 pass
             case _:
-                raise CommandError(f"ERR Unrecognized REPLCONF option: {_shown(option)}")
+                raise CommandError(f"ERR Unrecognized REPLCONF option: {_printable(option)}")
     return OK
 
 
 @command("sync", 1, READ)
 @command("psync", 3, READ)
 def psync(client: RespConnection, arguments: list[bytes]) -> None:
-    """PSYNC replid offset, or SYNC: begins a copy of this node, as REPLICAOF on another server does."""
-    if not client.reads_to_mark:
-        raise CommandError("ERR only a server that has said REPLCONF CAPA EOF can copy this node")
-    if client.outside_replica is not None:
-        raise CommandError("ERR this connection copies the node already")
-    # After the word LOADING a server tries again by itself. Until then it keeps what it has.
+    """PSYNC replid offset, or SYNC: starts a full resynchronization, as REPLICAOF on another server does."""
+    if not client.supports_eof:
+        raise CommandError("ERR replication from this node requires REPLCONF CAPA EOF")
+    if client.psync_replica is not None:
+        raise CommandError("ERR this connection is already a replica")
+    # After a LOADING error the replica retries by itself, and keeps its data until then.
     if not client.node.replica.may_vote:
-        raise CommandError("LOADING this node has still to get its keys from the leader: try again later")
-    copies = [each.outside_replica for each in client.server.connections.values()]
-    if sum([copy is not None and copy.holds_table for copy in copies]) >= MOST_AT_ONCE:
-        raise CommandError(f"LOADING {MOST_AT_ONCE} other servers get all keys from this node now: try again later")
-    client.outside_replica = PsyncReplica(client, with_offset=len(arguments) == 3)
+        raise CommandError("LOADING this node has not caught up with the leader yet: try again later")
+    replicas = [each.psync_replica for each in client.server.connections.values()]
+    if sum([each is not None and each.holds_table for each in replicas]) >= MAX_FULL_SYNCS:
+        raise CommandError(
+            f"LOADING {MAX_FULL_SYNCS} other replicas are in a full sync with this node: try again later"
+        )
+    client.psync_replica = PsyncReplica(client, with_offset=len(arguments) == 3)
 
 
 @command("role", 1, READ)
 def role(client: RespConnection, arguments: list[bytes]) -> bytes:
-    """ROLE: whether this node leads, and who follows."""
+    """ROLE: the replication role of this node, with its leader or followers."""
     return info.role(client.node)
 
 
@@ -744,36 +746,36 @@ def sentinel_(client: RespConnection, arguments: list[bytes]) -> bytes | None:
     if word == "MYID" and not given:
         return text(client.node.replica.node_id)
     if word == "MASTERS" and not given:
-        return sentinel.ask(client, sentinel.masters)
+        return sentinel.query(client, sentinel.masters)
     if word == "HELP" and not given:
         return strings([COMMANDS[b"sentinel"].summary])
     if word not in sentinel.ABOUT_MASTER or len(given) != 1:
         raise CommandError(
-            f"ERR unknown subcommand or wrong number of arguments for '{_shown(arguments[1])}'. Try SENTINEL HELP."
+            f"ERR unknown subcommand or wrong number of arguments for '{_printable(arguments[1])}'. Try SENTINEL HELP."
         )
     if given[0] == sentinel.MASTER.encode():
-        return sentinel.ask(client, sentinel.ABOUT_MASTER[word])
+        return sentinel.query(client, sentinel.ABOUT_MASTER[word])
     if word == "GET-MASTER-ADDR-BY-NAME":
-        return NO_LIST[client.version]
+        return NO_LIST[client.protocol]
     raise CommandError(f"ERR No such master with that name: here it is {sentinel.MASTER}")
 
 
 @command("cluster", -2, READ)
 def cluster(client: RespConnection, arguments: list[bytes]) -> bytes:
-    """CLUSTER: refused, because the keys are not shared out among nodes."""
-    # In the words of Redis: clients of clusters look for them.
+    """CLUSTER: refused, because keys are not sharded."""
+    # Redis's exact text: cluster clients match on it.
     raise CommandError("ERR This instance has cluster support disabled")
 
 
 @command("readonly readwrite", 1, READ)
 def readonly(client: RespConnection, arguments: list[bytes]) -> bytes:
-    """READONLY, READWRITE: change nothing. Tools say so before they read from a replica."""
+    """READONLY, READWRITE: no-ops. Tools send them before they read from a replica."""
     return OK
 
 
 @command("subscribe psubscribe", -2, READ)
 def subscribe(client: RespConnection, arguments: list[bytes]) -> bytes:
-    """SUBSCRIBE channel [channel ...], PSUBSCRIBE pattern [pattern ...]: tells when the leader changes."""
+    """SUBSCRIBE channel [channel ...], PSUBSCRIBE pattern [pattern ...]: subscribes to Sentinel events."""
     return sentinel.subscribe(client, arguments[0].lower(), arguments[1:])
 
 
@@ -813,30 +815,30 @@ def select(client: RespConnection, arguments: list[bytes]) -> bytes:
 @command("quit", -1, PUBLIC)
 def quit_(client: RespConnection, arguments: list[bytes]) -> bytes:
     """QUIT: closes the connection."""
-    client.ending = True
+    client.closing = True
     return OK
 
 
 @command("reset", 1, PUBLIC)
 def reset(client: RespConnection, arguments: list[bytes]) -> bytes:
-    """RESET: begins the connection anew."""
+    """RESET: resets the connection's state."""
     client.reset()
     return b"+RESET\r\n"
 
 
 @command("auth", -2, PUBLIC)
 def auth(client: RespConnection, arguments: list[bytes]) -> bytes:
-    """AUTH [user] token: shows a token."""
+    """AUTH [user] token: authenticates the connection."""
     if len(arguments) > 3:
         raise CommandError(SYNTAX_ERROR)
-    client.show(arguments[1] if len(arguments) == 3 else None, arguments[-1])
+    client.authenticate(arguments[1] if len(arguments) == 3 else None, arguments[-1])
     return OK
 
 
 @command("hello", -1, PUBLIC)
 def hello(client: RespConnection, arguments: list[bytes]) -> bytes:
-    """HELLO [version [AUTH user token] [SETNAME name]]: chooses the version of the protocol."""
-    version, name = client.version, client.name
+    """HELLO [version [AUTH user token] [SETNAME name]]: selects the protocol version."""
+    version, name = client.protocol, client.name
     if len(arguments) > 1:
         version = integer_of(arguments[1], "ERR Protocol version is not an integer or out of range")
         if version not in (2, 3):
@@ -850,38 +852,38 @@ def hello(client: RespConnection, arguments: list[bytes]) -> bytes:
         elif word == "SETNAME" and options:
             name = _client_word(options.pop(0), "Client names")
         else:
-            raise CommandError(f"ERR Syntax error in HELLO option '{_shown(option)}'")
+            raise CommandError(f"ERR Syntax error in HELLO option '{_printable(option)}'")
     if credentials is not None:
-        client.show(*credentials)
+        client.authenticate(*credentials)
     if client.role == PUBLIC:
         raise CommandError(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH "
             "<user> <pass> option can be used to authenticate the client and select the RESP protocol version at the "
             "same time"
         )
-    client.version, client.name = version, name
-    facts = {
+    client.protocol, client.name = version, name
+    fields = {
         "server": text("redis"),
         "version": text(info.REDIS_VERSION),
         "proto": integer(version),
-        "id": integer(client.number),
+        "id": integer(client.id),
         "mode": text("standalone"),
         "role": text("master" if client.node.role == "leader" else "replica"),
         "modules": array([]),
     }
-    return mapping(version, facts)
+    return mapping(version, fields)
 
 
 @command("client|id", 2, READ)
 def client_id(client: RespConnection, arguments: list[bytes]) -> bytes:
-    """CLIENT ID: the number of this connection."""
-    return integer(client.number)
+    """CLIENT ID: the id of this connection."""
+    return integer(client.id)
 
 
 @command("client|info", 2, READ)
 def client_info(client: RespConnection, arguments: list[bytes]) -> bytes:
     """CLIENT INFO: describes this connection."""
-    return page(client.version, client.described())
+    return page(client.protocol, client.describe())
 
 
 # The flag in CLIENT LIST of each type of client. No connection is to a primary: nodes replicate on another port.
@@ -897,20 +899,20 @@ def client_list(client: RespConnection, arguments: list[bytes]) -> bytes:
         listed = list(connections.values())
     elif word == "TYPE" and len(given) == 1:
         if (flag := CLIENT_TYPES.get(word_of(given[0]))) is None:
-            raise CommandError(f"ERR Unknown client type '{_shown(given[0])}'")
+            raise CommandError(f"ERR Unknown client type '{_printable(given[0])}'")
         listed = [each for each in connections.values() if each.type_flag == flag]
     elif word == "ID" and given:
-        numbers = dict.fromkeys([integer_of(raw, "ERR Invalid client ID") for raw in given])
-        listed = [connections[number] for number in numbers if number in connections]
+        ids = dict.fromkeys([integer_of(raw, "ERR Invalid client ID") for raw in given])
+        listed = [connections[number] for number in ids if number in connections]
     else:
         raise CommandError(SYNTAX_ERROR)
-    return page(client.version, "".join([each.described() for each in listed]))
+    return page(client.protocol, "".join([each.describe() for each in listed]))
 
 
 @command("client|getname", 2, READ)
 def client_getname(client: RespConnection, arguments: list[bytes]) -> bytes:
     """CLIENT GETNAME: the name of this connection."""
-    return text(client.name) if client.name else NULLS[client.version]
+    return text(client.name) if client.name else NULLS[client.protocol]
 
 
 @command("client|setname", 3, READ)
@@ -925,23 +927,23 @@ def client_setinfo(client: RespConnection, arguments: list[bytes]) -> bytes:
     """CLIENT SETINFO LIB-NAME | LIB-VER text: names the client library."""
     option = word_of(arguments[2])
     if option not in client.library:
-        raise CommandError(f"ERR Unrecognized option '{_shown(arguments[2])}'")
-    client.library[option] = _client_word(arguments[3], _shown(arguments[2]))
+        raise CommandError(f"ERR Unrecognized option '{_printable(arguments[2])}'")
+    client.library[option] = _client_word(arguments[3], _printable(arguments[2]))
     return OK
 
 
 @command("client|no-evict client|no-touch", 3, READ)
 def client_no_evict(client: RespConnection, arguments: list[bytes]) -> bytes:
-    """CLIENT NO-EVICT | NO-TOUCH ON | OFF: change nothing, because there is no eviction policy."""
+    """CLIENT NO-EVICT | NO-TOUCH ON | OFF: no-ops, because there is no eviction policy."""
     options_of(arguments[2:], ("ON", "OFF"), ())
     return OK
 
 
 @command("client|reply", 3, READ)
 def client_reply(client: RespConnection, arguments: list[bytes]) -> bytes:
-    """CLIENT REPLY ON: changes nothing; OFF and SKIP are refused."""
+    """CLIENT REPLY ON: a no-op; OFF and SKIP are refused."""
     if "ON" not in dict(options_of(arguments[2:], ("ON", "OFF", "SKIP"), ())):
-        raise CommandError("ERR every command is answered here: CLIENT REPLY takes ON only")
+        raise CommandError("ERR replies cannot be turned off: CLIENT REPLY accepts only ON")
     return OK
 
 
@@ -957,20 +959,20 @@ def _client_word(raw: bytes, what: str) -> str:
 @command("info", -1, READ)
 def info_(client: RespConnection, arguments: list[bytes]) -> bytes:
     """INFO [section ...]: about the node."""
-    return page(client.version, info.sections(client.server, {word_of(raw).lower() for raw in arguments[1:]}))
+    return page(client.protocol, info.sections(client.server, {word_of(raw).lower() for raw in arguments[1:]}))
 
 
 @command("config|get", -3, READ)
 def config(client: RespConnection, arguments: list[bytes]) -> bytes:
-    """CONFIG GET pattern [pattern ...]: settings, as clients of Redis ask for them."""
+    """CONFIG GET pattern [pattern ...]: settings, under their Redis names."""
     if sum(map(len, arguments)) + len(arguments) > PATTERN_LIMIT_BYTES:
         raise CommandError(f"ERR the patterns have more than {PATTERN_LIMIT_BYTES} bytes")
     patterns = [Pattern(raw.lower()) for raw in arguments[2:]]
     known = info.redis_settings(client.server)
-    wanted = [name for name in known if any(pattern.fits(name.encode()) for pattern in patterns)]
-    # A setting that is asked for by name comes back in the client's spelling.
-    spellings = {_shown(raw.lower()): _shown(raw) for raw in arguments[2:]}
-    return mapping(client.version, {spellings.get(name, name): text(known[name]) for name in wanted})
+    wanted = [name for name in known if any(pattern.matches(name.encode()) for pattern in patterns)]
+    # A setting that is requested by name is returned in the client's spelling.
+    spellings = {_printable(raw.lower()): _printable(raw) for raw in arguments[2:]}
+    return mapping(client.protocol, {spellings.get(name, name): text(known[name]) for name in wanted})
 
 
 @command("time", 1, READ)
@@ -993,7 +995,7 @@ def _named(name: bytes) -> Command | None:
 def command_info(client: RespConnection, arguments: list[bytes]) -> bytes:
     """COMMAND [INFO [name ...]]: the arity, flags and key positions of commands."""
     wanted = map(_named, arguments[2:] or COMMANDS)
-    return array([NULLS[client.version] if known is None else _facts(client, known) for known in wanted])
+    return array([NULLS[client.protocol] if known is None else _command_entry(client, known) for known in wanted])
 
 
 @command("command|count", 2, READ)
@@ -1011,7 +1013,7 @@ def command_list(client: RespConnection, arguments: list[bytes]) -> bytes:
             return strings(names)
         case ["FILTERBY", "PATTERN", _]:
             pattern = Pattern(arguments[4].lower())
-            return strings([name for name in names if pattern.fits(name.encode())])
+            return strings([name for name in names if pattern.matches(name.encode())])
         case ["FILTERBY", "MODULE", _]:
             return array([])
     raise CommandError(SYNTAX_ERROR)
@@ -1036,36 +1038,36 @@ def command_docs(client: RespConnection, arguments: list[bytes]) -> bytes:
     """COMMAND DOCS [name ...]: a summary of each command."""
     constant = {"since": text("1.0.0"), "group": text("generic")}
     wanted = filter(None, map(_named, arguments[2:] or COMMANDS))
-    docs = {each.full_name: mapping(client.version, {"summary": text(each.summary), **constant}) for each in wanted}
-    return mapping(client.version, docs)
+    docs = {each.full_name: mapping(client.protocol, {"summary": text(each.summary), **constant}) for each in wanted}
+    return mapping(client.protocol, docs)
 
 
 # They read keys without naming any.
 _KEYSPACE_READS = frozenset({"keys", "scan", "dbsize", "randomkey"})
 
 
-def _facts(client: RespConnection, known: Command) -> bytes:
+def _command_entry(client: RespConnection, known: Command) -> bytes:
     """The entry of COMMAND INFO. Clients send a command to a replica if it is `readonly`."""
     flags, categories = [], []
     if known.role == WRITE:
         flags, categories = ["write"], ["@write"]
     elif known.name in _KEYSPACE_READS or (known.keys != NO_KEY and known.name != "watch"):
         flags, categories = ["readonly"], ["@read"]
-    if known.name not in NOT_INSIDE:
+    if known.name not in NOT_IN_MULTI:
         flags.append("fast")
     return array(
         [
             text(known.full_name),
             integer(known.arity),
-            statuses(client.version, flags),
+            statuses(client.protocol, flags),
             *map(integer, known.keys),
-            statuses(client.version, categories),
+            statuses(client.protocol, categories),
             array([]),
             array([]),
-            array([_facts(client, each) for each in SUBCOMMANDS.get(known.full_name, {}).values()]),
+            array([_command_entry(client, each) for each in SUBCOMMANDS.get(known.full_name, {}).values()]),
         ]
     )
 
 
-# What `find` may return without looking at a subcommand.
+# The commands without subcommands, for the fast path of `find`.
 FAST_COMMANDS = {word: known for word, known in COMMANDS.items() if known.name not in SUBCOMMANDS}

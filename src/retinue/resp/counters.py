@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 _ARITIES = {b"INCR": 2, b"incr": 2, b"INCRBY": 3, b"incrby": 3}
 _DIGITS = 18
-"""The sum of two numbers of this length fits into 64 bits."""
+"""The sum of two numbers of this length matches into 64 bits."""
 
 
 def _is_small(digits: bytes) -> bool:
@@ -52,7 +52,7 @@ class Increment(StepsCommand):
 
 
 def increment_of(connection: RespConnection, arguments: list[bytes]) -> Increment | None:
-    """The command, if this request from `lone_command` is fit for the fast path."""
+    """Build the command if this request from `lone_command` qualifies for the fast path."""
     if _ARITIES.get(arguments[0]) != len(arguments) or not arguments[1] or not arguments[1].isascii():
         return None
     if len(arguments) == 2:

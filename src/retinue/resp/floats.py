@@ -8,7 +8,7 @@ from decimal import Decimal, InvalidOperation, localcontext
 
 from retinue.resp.replies import CommandError
 
-# More than Redis keeps, so that whole numbers of 64 bits stay exact.
+# More than Redis keeps, so that 64-bit integers stay exact.
 FLOAT_DIGITS = 34
 
 # Numbers are stored without an exponent, so the range also bounds their length.

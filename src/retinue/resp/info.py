@@ -1,4 +1,4 @@
-"""What INFO, ROLE and CONFIG GET tell of a node, in the fields that tools for Redis look at."""
+"""Replies to INFO, ROLE and CONFIG GET, with the fields that Redis tools read."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ if TYPE_CHECKING:
     from retinue.node.node import Node
     from retinue.resp.server import RespServer
 
-# The Redis whose commands these are; clients choose by it what they ask for.
+# The Redis version that this node reports; clients choose their commands by it.
 REDIS_VERSION = "7.2.0"
 
-# What a take-over takes at most, where nodes are not missing. ioredis asks again after this time, and else after 1 s.
+# The longest that a take-over takes if no node is missing. ioredis retries after this time, by default after 1 s.
 TAKEOVER_S = 0.1
 
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
@@ -51,8 +51,8 @@ def role(node: Node) -> bytes:
     """The reply to ROLE."""
     replica = node.replica
     if replica.leadership is not None:
-        shown = [strings([host, str(port), str(offset)]) for host, port, offset, _ in _replicas(node)]
-        return array([text("master"), integer(replica.log.trusted), array(shown)])
+        followers = [strings([host, str(port), str(offset)]) for host, port, offset, _ in _replicas(node)]
+        return array([text("master"), integer(replica.log.trusted), array(followers)])
     host, port = leader_address(node) or ("", 0)
     state = "connect" if replica.leader is None else "connected" if replica.readiness.ready else "sync"
     return array([text("slave"), text(host), integer(port), text(state), integer(replica.log.trusted)])
@@ -82,7 +82,7 @@ def _clients(server: RespServer) -> Section:
         "maxclients": server.settings.max_connections,
         "pubsub_clients": sum([bool(client.subscriptions) for client in server.connections.values()]),
         "tracking_clients": 0,
-        "blocked_clients": sum([client.waiting is not None for client in server.connections.values()]),
+        "blocked_clients": sum([client.follower_wait is not None for client in server.connections.values()]),
     }
 
 
@@ -104,7 +104,7 @@ def _memory(server: RespServer) -> Section:
 
 
 def _knows_keys(server: RespServer) -> bool:
-    """Whether this node can show its keys: a new leader does not know at once what is committed."""
+    """Whether this node can serve reads: a new leader does not know immediately what is committed."""
     return server.node.replica.leadership is None or server.node.replica.serving
 
 
@@ -141,12 +141,12 @@ def _replication(server: RespServer) -> Section:
     node, replica = server.node, server.node.replica
     if replica.leadership is not None:
         replicas = _replicas(node)
-        shown: Section = {"role": "master", "connected_slaves": len(replicas)}
+        fields: Section = {"role": "master", "connected_slaves": len(replicas)}
         for number, (host, port, offset, state) in enumerate(replicas):
-            shown[f"slave{number}"] = f"ip={host},port={port},state={state},offset={offset},lag=0"
+            fields[f"slave{number}"] = f"ip={host},port={port},state={state},offset={offset},lag=0"
     else:
         host, port = leader_address(node) or ("", 0)
-        shown = {
+        fields = {
             "role": "slave",
             "master_host": host,
             "master_port": port,
@@ -156,7 +156,7 @@ def _replication(server: RespServer) -> Section:
             "slave_read_only": 1,
             "connected_slaves": 0,
         }
-    return shown | {
+    return fields | {
         "master_replid": replica.cluster_id,
         "master_repl_offset": replica.log.trusted,
         "retinue_node": node.name,
@@ -190,7 +190,7 @@ _SECTIONS: dict[str, Callable[[RespServer], Section]] = {
 
 
 def sections(server: RespServer, wanted: Collection[str]) -> str:
-    """The reply to INFO: the sections of these names, in small letters, or all."""
+    """The reply to INFO: the sections with these lower-case names, or all."""
     if not wanted or {"all", "default", "everything"} & set(wanted):
         wanted = [title.lower() for title in _SECTIONS]
     return "\r\n".join(
@@ -201,7 +201,7 @@ def sections(server: RespServer, wanted: Collection[str]) -> str:
 
 
 def redis_settings(server: RespServer) -> dict[str, str]:
-    """Settings of Redis, as they are here."""
+    """This node's settings under their Redis names."""
     settings = server.settings
     return {
         "appendfsync": {"FULL": "always", "NORMAL": "everysec", "OFF": "no"}[settings.synchronous],

@@ -1,4 +1,4 @@
-"""What the Redis door shows of the keys of a node, and how it finds them by a pattern."""
+"""The keyspace as Redis clients see it, glob patterns, and the jobs of KEYS and SCAN."""
 
 from __future__ import annotations
 
@@ -17,18 +17,18 @@ from retinue.settings import KEY_LIMIT_BYTES
 if TYPE_CHECKING:
     from retinue.node.node import Node
 
-Work = Generator[None, None, bytes]
-"""A command that takes long: it pauses where other clients may have their turn, and returns the reply."""
+Job = Generator[None, None, bytes]
+"""A long-running command: yields where other clients may run, and returns the reply."""
 
-KEYS_AT_ONCE = 1000
+KEYS_PER_SLICE = 1000
 SCAN_LIMIT_BYTES = 1 << 20
 
-# As long as the longest key. A longer pattern takes too long to compile while other clients wait.
+# As long as the longest key. Compiling a longer pattern would block other clients for too long.
 PATTERN_LIMIT_BYTES = KEY_LIMIT_BYTES
 
 
 def key_of(raw: bytes) -> str:
-    """A key as the node knows it. Raises `CommandError` for bytes that cannot be a key."""
+    """Decode a key. Raises `CommandError` for an invalid one."""
     try:
         if 0 < len(raw) <= KEY_LIMIT_BYTES:
             return raw.decode()
@@ -51,7 +51,7 @@ class View:
         return self.find(key_of(raw_key))
 
     def find(self, key: str) -> Row | None:
-        """The same for a key that is decoded."""
+        """Like `row`, for a decoded key."""
         return alive(self._replica, key, self._row(key))
 
     def _row(self, key: str) -> Row | None:
@@ -87,15 +87,15 @@ class View:
         """All keys with `prefix`, in pages; a key may come twice."""
         yield [key for key in self._untrusted() if key.startswith(prefix) and self._exists(key)]
         after: str | None = None
-        while page := list(islice(self._replica.log.rows.order.among(prefix, after), KEYS_AT_ONCE)):
+        while page := list(islice(self._replica.log.rows.order.among(prefix, after), KEYS_PER_SLICE)):
             after = page[-1]
             yield list(filter(self._exists, page))
 
     def page(self, cursor: int, count: int) -> tuple[int, list[str]]:
-        """The cursor to go on from (0 at the end), and about `count` keys from `cursor` on.
+        """Return the next cursor (0 at the end), and about `count` keys from `cursor` on.
 
-        A cursor is a place in an order of keys that is the same on every node and never changes. So it stays
-        valid while others scan, after a restart, and on another node.
+        A cursor is a position in a key order that is the same on every node and never changes. So it stays valid while
+        others scan, after a restart, and on another node.
         """
         untrusted = self._untrusted()
         following, found = self._replica.log.rows.order.scattered().page(cursor, count)
@@ -107,85 +107,86 @@ class View:
 
 # --- patterns ---
 
-# Stars, a question mark, bytes in brackets, or a byte that stands for itself.
-_PIECE = re.compile(rb"(\*+)|(\?)|\[(\^?)((?:(?:\\.|[^\]])(?:-.)?)*)\]?|\\?(.)", re.DOTALL)
+# One token of a pattern: stars, a question mark, a character class, or a literal byte.
+_TOKEN = re.compile(rb"(\*+)|(\?)|\[(\^?)((?:(?:\\.|[^\]])(?:-.)?)*)\]?|\\?(.)", re.DOTALL)
 _RANGE = re.compile(rb"\\?(.)(?:-(.))?", re.DOTALL)
-_PLAIN = re.compile(rb"[^*?\[\\]*")
+_LITERAL_PREFIX = re.compile(rb"[^*?\[\\]*")
 
 
 class Pattern:
-    """A pattern of keys as Redis has them: `*`, `?`, `[a-c]`, `[^a]`, and a backslash before a literal character.
+    """A Redis glob pattern: `*`, `?`, `[a-c]`, `[^a]`, and backslash escapes.
 
-    Every key that fits begins with `prefix`. Raises `CommandError` for a long pattern.
+    Raises `CommandError` for a pattern that is too long.
     """
 
     def __init__(self, pattern: bytes) -> None:
         if len(pattern) > PATTERN_LIMIT_BYTES:
             raise CommandError(f"ERR a pattern has at most {PATTERN_LIMIT_BYTES} bytes")
-        self.fits_all = pattern == b"*"
+        self.matches_all = pattern == b"*"
         self.size = max(len(pattern), 1)
-        self.prefix = _PLAIN.match(pattern)[0].decode("utf-8", "ignore")  # type: ignore[index]
-        pieces = [b""]
-        for stars, any_byte, negated, listed, literal in _PIECE.findall(pattern):
+        self.prefix = _LITERAL_PREFIX.match(pattern)[0].decode("utf-8", "ignore")  # type: ignore[index]
+        """Every matching key begins with this."""
+        segments = [b""]
+        for stars, any_byte, negated, listed, literal in _TOKEN.findall(pattern):
             if stars:
-                pieces.append(b"")
+                segments.append(b"")
             else:
-                pieces[-1] += b"." if any_byte else re.escape(literal) if literal else _one_of(listed, negated)
-        first, *others = pieces
-        # What stands between two stars belongs at the first place where it fits: an atomic group tries no other. So the
-        # time that a key takes is at most its own length times that of the pattern.
-        middle = b"".join([b"(?>.*?%b)" % piece for piece in others[:-1]])
-        last = b"".join([b".*%b" % piece for piece in others[-1:]])
+                segments[-1] += b"." if any_byte else re.escape(literal) if literal else _one_of(listed, negated)
+        first, *others = segments
+        # A segment between two stars binds to its first match: an atomic group does not backtrack. So matching takes at
+        # most the length of the key times that of the pattern.
+        middle = b"".join([b"(?>.*?%b)" % segment for segment in others[:-1]])
+        last = b"".join([b".*%b" % segment for segment in others[-1:]])
         self._regex = re.compile(first + middle + last, re.DOTALL)
 
-    def fits(self, key: bytes) -> bool:
-        """Whether the whole key is as the pattern says."""
+    def matches(self, key: bytes) -> bool:
+        """Whether the whole key matches."""
         return self._regex.fullmatch(key) is not None
 
     def among(self, keys: list[str]) -> Generator[None, None, list[str]]:
-        """The keys that fit. This pauses at least once, and more often for a long pattern."""
-        fitting: list[str] = []
-        at_once = KEYS_AT_ONCE if self.fits_all else max(KEYS_AT_ONCE // self.size, 1)
-        for start in range(0, len(keys) or 1, at_once):
-            part = keys[start : start + at_once]
-            fitting += part if self.fits_all else [key for key in part if self.fits(key.encode())]
+        """Return the matching keys. Yields at least once, and more often for a long pattern."""
+        matching: list[str] = []
+        per_slice = KEYS_PER_SLICE if self.matches_all else max(KEYS_PER_SLICE // self.size, 1)
+        for start in range(0, len(keys) or 1, per_slice):
+            part = keys[start : start + per_slice]
+            matching += part if self.matches_all else [key for key in part if self.matches(key.encode())]
             yield
-        return fitting
+        return matching
 
 
 def _one_of(listed: bytes, negated: bytes) -> bytes:
-    """A regular expression for the bytes in brackets; empty brackets fit no byte."""
+    """The regular expression of a character class; an empty class matches nothing."""
     if not listed:
         return b"." if negated else b"(?!)"
     ends = [(low, high or low) for low, high in _RANGE.findall(listed)]
     return b"[%b%b]" % (negated, b"".join([b"\\x%02x-\\x%02x" % (ord(min(each)), ord(max(each))) for each in ends]))
 
 
-# --- commands that take long ---
+# --- long-running commands ---
 
 
-def find_all(view: View, pattern: Pattern) -> Work:
+def find_all(view: View, pattern: Pattern) -> Job:
     """The reply to KEYS."""
     found: dict[str, None] = {}
     size_bytes = 0
     for page in view.pages(pattern.prefix):
-        fitting = yield from pattern.among(page)
-        found |= dict.fromkeys(fitting)
-        size_bytes += sum(map(len, fitting))
+        matching = yield from pattern.among(page)
+        found |= dict.fromkeys(matching)
+        size_bytes += sum(map(len, matching))
         if size_bytes > REPLY_LIMIT_BYTES:
             raise CommandError(f"ERR the keys have more than {REPLY_LIMIT_BYTES} bytes: use SCAN")
     return strings(found)
 
 
-def find_some(view: View, cursor: int, pattern: Pattern, count: int) -> Work:
-    """The reply to SCAN: the next cursor, and the keys that fit among the next `count`."""
-    fitting: list[str] = []
+def find_some(view: View, cursor: int, pattern: Pattern, count: int) -> Job:
+    """The reply to SCAN: the next cursor, and the keys that match among the next `count`."""
+    matching: list[str] = []
     size_bytes = 0
     while True:
-        cursor, found = view.page(cursor, min(count, KEYS_AT_ONCE))
+        cursor, found = view.page(cursor, min(count, KEYS_PER_SLICE))
         more = yield from pattern.among(found)
-        fitting += more
+        matching += more
         count -= len(found)
         size_bytes += sum(map(len, more))
         if not cursor or count <= 0 or size_bytes > SCAN_LIMIT_BYTES:
-            return array([text(str(cursor)), strings(fitting)])
+            return array([text(str(cursor)), strings(matching)])

@@ -1,9 +1,10 @@
-"""Servers of Redis or Valkey that copy this node: what it tells them after `REPLICAOF host port` there.
+"""PSYNC: send an RDB snapshot, then a command stream, to a Redis or Valkey replica.
 
-Such a server asks with `PSYNC`. It gets every key as a file in the format of Redis (RDB), says with `REPLCONF ACK` that
-it has read the file, and is then told each change as a command. It acknowledges nothing that counts for a quorum.
+After `REPLICAOF host port` the replica sends `PSYNC`. It gets all keys as an RDB file, confirms with `REPLCONF ACK`
+that it has loaded the file, and then gets each change as a command. Its acknowledgements count for no quorum.
 
-Any node can be copied, because only what is committed is told. After a broken connection the copy begins anew.
+Any node can be the source, because only committed changes are sent. There is no partial resynchronization: after a
+broken connection the replica starts over.
 """
 
 from __future__ import annotations
@@ -25,12 +26,12 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-PIECE_BYTES = 64 << 10
+CHUNK_BYTES = 64 << 10
 
-MOST_AT_ONCE = 4
-"""How many servers may get the keys at the same time: for each this node holds a copy of the table of keys."""
+MAX_FULL_SYNCS = 4
+"""The limit on concurrent full syncs: for each, this node holds a copy of the key table."""
 
-# Parts of the file. Version 9 of the format is that of Redis 5, which every later server reads.
+# Parts of the RDB file. Format version 9 is that of Redis 5, which every later server reads.
 _HEAD = b"REDIS0009"
 _EXPIRES_MS = b"\xfc"
 _STRING = b"\x00"
@@ -41,21 +42,23 @@ _FIRST_DATABASE = array([bulk(b"SELECT"), bulk(b"0")])
 
 
 class PsyncReplica:
-    """The server of Redis or Valkey behind a connection. `has_loaded` is set when it has read the file."""
+    """The replication stream to one Redis or Valkey replica."""
 
     def __init__(self, client: RespConnection, *, with_offset: bool) -> None:
         self._client = client
         self.has_loaded = asyncio.Event()
+        """Set when the replica has loaded the RDB file."""
         self.may_send = asyncio.Event()
+        """Cleared for backpressure, while the replica does not read."""
         self.may_send.set()
         replica_log = client.node.replica.log
-        # A copy of the table: what is written later does not change it.
+        # Copy the table, so that later writes do not change the snapshot.
         self._rows = Table({}) if client.rdb_without_keys else replica_log.rows.copy()
         self._version = replica_log.trusted
         if with_offset:
-            # A history of its own: no other server, and not this one later, can go on in the middle of it.
-            client.answer(b"+FULLRESYNC %b 0\r\n" % secrets.token_hex(20).encode())
-        self._telling = client.server.loop.create_task(self._tell())
+            # A random replication id, so that no partial resynchronization can ever continue from this stream.
+            client.send_reply(b"+FULLRESYNC %b 0\r\n" % secrets.token_hex(20).encode())
+        self._task = client.server.loop.create_task(self._replicate())
 
     @property
     def holds_table(self) -> bool:
@@ -63,50 +66,50 @@ class PsyncReplica:
         return bool(self._rows)
 
     def end(self) -> None:
-        """The connection is gone."""
-        self._telling.cancel()
+        """Stop sending: the connection is gone."""
+        self._task.cancel()
 
-    async def _tell(self) -> None:
+    async def _replicate(self) -> None:
         client = self._client
-        log.info("the server at %s copies this node: %d keys", client.address, len(self._rows))
+        log.info("PSYNC replica %s: full sync of %d keys started", client.address, len(self._rows))
         try:
-            await self._send_file()
+            await self._send_rdb()
             if not client.rdb_only:
                 await self.has_loaded.wait()
-                log.info("the server at %s has the keys, and is told all changes from now on", client.address)
+                log.info("PSYNC replica %s: snapshot loaded, streaming changes", client.address)
                 await self._send_changes()
         except RetinueError as error:
-            log.warning("the server at %s must copy this node anew: %s", client.address, error.detail)
+            log.warning("PSYNC replica %s needs a new full sync: %s", client.address, error.detail)
         except Exception:
-            log.exception("the server at %s cannot copy this node", client.address)
+            log.exception("PSYNC replica %s: replication failed", client.address)
         client.end()
 
-    async def _send_file(self) -> None:
-        mark = secrets.token_hex(20).encode()
-        await self._send(b"$EOF:%b\r\n%b" % (mark, _HEAD))
-        for piece in _in_pieces(self._rows):
-            await self._send(piece)
+    async def _send_rdb(self) -> None:
+        eof_marker = secrets.token_hex(20).encode()
+        await self._send(b"$EOF:%b\r\n%b" % (eof_marker, _HEAD))
+        for chunk in _rdb_chunks(self._rows):
+            await self._send(chunk)
         self._rows = Table({})
-        await self._send(_END + mark)
+        await self._send(_END + eof_marker)
 
     async def _send_changes(self) -> None:
         watches = self._client.node.watches
         since = await watches.begin(self._version)
         await self._send(_FIRST_DATABASE)
         with watches.watcher():
-            async for told in watches.follow("", since):
-                await self._send(b"".join([_command(key, row) for key, row in told.changes]) or _PING)
+            async for update in watches.follow("", since):
+                await self._send(b"".join([_command(key, row) for key, row in update.changes]) or _PING)
 
     async def _send(self, data: bytes) -> None:
-        """Send on when the server has read enough of what came before. Other clients have their turn in between."""
-        # At once: behind a reply that is still due, all of it would wait in memory.
+        """Send `data`, yield to other clients, and wait until the replica has read enough."""
+        # Bypass the slots: behind a pending reply, the whole stream would pile up in memory.
         self._client.write(data)
         await asyncio.sleep(0)
         await self.may_send.wait()
 
 
-def _in_pieces(rows: Table) -> Iterator[bytes]:
-    """The keys with their values as they stand in the file."""
+def _rdb_chunks(rows: Table) -> Iterator[bytes]:
+    """Encode the rows as chunks of the RDB file."""
     parts: list[bytes] = []
     size_bytes = 0
     for key, row in rows.items():
@@ -115,7 +118,7 @@ def _in_pieces(rows: Table) -> Iterator[bytes]:
             parts += (_EXPIRES_MS, row.expires_ms.to_bytes(8, "little"))
         parts += (_STRING, _length(raw_key), raw_key, _length(row.value), row.value)
         size_bytes += len(raw_key) + len(row.value) + 3
-        if size_bytes > PIECE_BYTES:
+        if size_bytes > CHUNK_BYTES:
             yield b"".join(parts)
             parts.clear()
             size_bytes = 0
@@ -133,7 +136,7 @@ def _length(raw: bytes) -> bytes:
 
 
 def _command(key: str, row: Row) -> bytes:
-    """The command that makes this row of a key."""
+    """The command that replicates this row."""
     if row.deleted:
         return array([bulk(b"DEL"), bulk(key.encode())])
     until = [bulk(b"PXAT"), bulk(b"%d" % row.expires_ms)] if row.expires_ms else []

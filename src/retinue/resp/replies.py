@@ -1,4 +1,4 @@
-"""Replies as bytes. `version` is the protocol of the connection, 2 or 3: they differ in nulls, maps, sets and texts."""
+"""Reply encoding. `protocol` is the RESP version, 2 or 3: they differ in nulls, maps, sets and verbatim strings."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ REPLY_LIMIT_BYTES = 64 << 20
 
 
 class CommandError(Exception):
-    """A command that is answered with an error: its code and its sentence, as Redis words it."""
+    """An error reply: its code and message, in Redis's wording."""
 
 
 def error(text: str) -> bytes:
@@ -33,61 +33,61 @@ _ONE_LINE = {ord("\r"): " ", ord("\n"): " "}
 
 
 def status(text: str) -> bytes:
-    """A word without quotes."""
+    """A simple string."""
     return b"+%b\r\n" % text.encode()
 
 
 def integer(number: int) -> bytes:
-    """A whole number."""
+    """An integer."""
     return b":%d\r\n" % number
 
 
 def bulk(value: bytes) -> bytes:
-    """A string of bytes."""
+    """A bulk string."""
     return b"$%d\r\n%b\r\n" % (len(value), value)
 
 
 def text(value: str) -> bytes:
-    """A string."""
+    """A bulk string in UTF-8."""
     return bulk(value.encode())
 
 
 def array(items: Sequence[bytes]) -> bytes:
-    """A list of replies."""
+    """An array of replies."""
     return b"*%d\r\n%b" % (len(items), b"".join(items))
 
 
-def push(version: int, items: Sequence[bytes]) -> bytes:
-    """What a subscriber is told; a list in version 2."""
-    return b"%b%d\r\n%b" % (b">" if version == 3 else b"*", len(items), b"".join(items))
+def push(protocol: int, items: Sequence[bytes]) -> bytes:
+    """A push message for a subscriber; an array in RESP2."""
+    return b"%b%d\r\n%b" % (b">" if protocol == 3 else b"*", len(items), b"".join(items))
 
 
 def strings(values: Iterable[str]) -> bytes:
-    """A list of strings."""
+    """An array of bulk strings."""
     return array([text(value) for value in values])
 
 
-def mapping(version: int, replies: Mapping[str, bytes]) -> bytes:
-    """A map of replies by name; a flat list in version 2."""
+def mapping(protocol: int, replies: Mapping[str, bytes]) -> bytes:
+    """A map of replies by name; a flat array in RESP2."""
     items = b"".join([text(name) + reply for name, reply in replies.items()])
-    return b"%%%d\r\n%b" % (len(replies), items) if version == 3 else b"*%d\r\n%b" % (2 * len(replies), items)
+    return b"%%%d\r\n%b" % (len(replies), items) if protocol == 3 else b"*%d\r\n%b" % (2 * len(replies), items)
 
 
-def statuses(version: int, words: Sequence[str]) -> bytes:
-    """A set of words; a list in version 2."""
-    return b"%b%d\r\n%b" % (b"~" if version == 3 else b"*", len(words), b"".join(map(status, words)))
+def statuses(protocol: int, words: Sequence[str]) -> bytes:
+    """A set of simple strings; an array in RESP2."""
+    return b"%b%d\r\n%b" % (b"~" if protocol == 3 else b"*", len(words), b"".join(map(status, words)))
 
 
-def page(version: int, value: str) -> bytes:
-    """A text for people to read."""
+def page(protocol: int, value: str) -> bytes:
+    """A verbatim string; a bulk string in RESP2."""
     raw = value.encode()
-    return b"=%d\r\ntxt:%b\r\n" % (len(raw) + 4, raw) if version == 3 else bulk(raw)
+    return b"=%d\r\ntxt:%b\r\n" % (len(raw) + 4, raw) if protocol == 3 else bulk(raw)
 
 
-# --- the outcomes of writes, in the words that Redis has for them ---
+# --- write outcomes as Redis errors ---
 
-LOADING = "LOADING This node is taking over the leadership: try again in a moment."
-UNKNOWN = "UNKNOWN The write quorum did not answer in time; the write may still take effect."
+LOADING = "LOADING This node is taking over the leadership: retry shortly."
+UNKNOWN = "UNKNOWN The write quorum did not acknowledge in time; the write may still take effect."
 LOST = "UNKNOWN This node has lost the leadership; the write may still take effect."
 CONTENDED = "BUSY Earlier writes were still pending at the deadline: nothing was written, try again."
 INTERNAL_ERROR = "ERR internal error, see the log of the node"
@@ -124,5 +124,5 @@ def refusal(node: Node, result: Result) -> bytes:
         return error(CONTENDED)
     if reason is Reason.INTERNAL_ERROR:
         return error(INTERNAL_ERROR)
-    told = write_error(result, "", None)
-    return error(f"{told.resp_code} {told.detail}")
+    failure = write_error(result, "", None)
+    return error(f"{failure.resp_code} {failure.detail}")

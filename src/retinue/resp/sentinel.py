@@ -1,9 +1,9 @@
-"""What clients of Redis ask a Sentinel: who leads, and who else is there.
+"""Redis Sentinel support: leader discovery and failover notifications.
 
-Each node answers on its Redis port. So clients with Sentinel support follow the leader without a change: the nodes are
-their sentinels, and the cluster is the master `mymaster`. They hear of a new leader by a message of `+switch-master`,
-and a node that no longer leads closes the connections of its clients, because some would not ask again otherwise.
-Replicas that come and go are announced by `+slave`, `+sdown` and `-sdown`.
+Each node serves the SENTINEL commands on its Redis port, so Sentinel-aware clients follow the leader unmodified: the
+nodes are their sentinels, and the cluster is the master `mymaster`. A new leader is announced by `+switch-master`, and
+a deposed leader closes its client connections, because some clients would not rediscover the leader otherwise. Changes
+of the replicas are announced by `+slave`, `+sdown` and `-sdown`.
 """
 
 from __future__ import annotations
@@ -34,27 +34,27 @@ if TYPE_CHECKING:
     from retinue.resp.server import RespServer
 
 ANNOUNCE_MS = 250.0
-"""How often subscribers hear of replicas that come and go."""
+"""How often changes of the replicas are published."""
 
 # The name in the sentinel.conf of Redis, and in the examples of most clients.
 MASTER = "mymaster"
 
-# How long a question about the leader waits while none is known. Clients pause longer before they ask again.
+# How long a query for the leader waits while none is known. Clients would back off for longer before a retry.
 HOLD_S = 0.4
 
 SUBSCRIPTIONS_LIMIT = 64
 
 Address = tuple[str, int]
-Answer = Callable[["RespConnection"], bytes]
+Handler = Callable[["RespConnection"], bytes]
 
 
-# --- questions ---
+# --- queries ---
 
 
 def address(client: RespConnection) -> bytes:
-    """Where the leader is."""
+    """The address of the leader."""
     found = leader_address(client.node)
-    return NO_LIST[client.version] if found is None else strings([found[0], str(found[1])])
+    return NO_LIST[client.protocol] if found is None else strings([found[0], str(found[1])])
 
 
 def master(client: RespConnection) -> bytes:
@@ -67,7 +67,7 @@ def master(client: RespConnection) -> bytes:
         "quorum": node.write_quorum,
         "config-epoch": node.replica.epoch,
     }
-    return _described(client, MASTER, found or ("", 0), "master,s_down,o_down" if found is None else "master", more)
+    return _describe(client, MASTER, found or ("", 0), "master,s_down,o_down" if found is None else "master", more)
 
 
 def masters(client: RespConnection) -> bytes:
@@ -76,15 +76,15 @@ def masters(client: RespConnection) -> bytes:
 
 
 def replicas(client: RespConnection) -> bytes:
-    """The followers that are fit for reads, in the fields of a Sentinel."""
+    """The followers that can serve reads, in the fields of a Sentinel."""
     found = _replicas(client.node).values()
-    return array([_described(client, "", each, "slave", {"master-link-status": "ok"}) for each in found])
+    return array([_describe(client, "", each, "slave", {"master-link-status": "ok"}) for each in found])
 
 
 def sentinels(client: RespConnection) -> bytes:
-    """The other nodes that are reached: each of them can be asked like this one."""
+    """The other reachable nodes: each of them is a sentinel too."""
     found = _others(client, client.node.name)
-    return array([_described(client, "", each, "sentinel", {}) for each in found])
+    return array([_describe(client, "", each, "sentinel", {}) for each in found])
 
 
 def check_quorum(client: RespConnection) -> bytes:
@@ -98,8 +98,8 @@ def check_quorum(client: RespConnection) -> bytes:
     return status(f"OK {count} usable Sentinels. Quorum and failover authorization can be reached")
 
 
-# What is asked about a master, by the subcommand.
-ABOUT_MASTER: dict[str, Answer] = {
+# The queries about a master, by subcommand.
+ABOUT_MASTER: dict[str, Handler] = {
     "GET-MASTER-ADDR-BY-NAME": address,
     "MASTER": master,
     "REPLICAS": replicas,
@@ -109,60 +109,60 @@ ABOUT_MASTER: dict[str, Answer] = {
 }
 
 
-def ask(client: RespConnection, answer: Answer) -> bytes | None:
-    """Answer at once; while no leader is known, questions for the leader wait for one."""
-    if answer in (address, master, masters) and leader_address(client.node) is None:
-        _Question(client, answer)
+def query(client: RespConnection, handler: Handler) -> bytes | None:
+    """Reply immediately; while no leader is known, a query for the leader waits for one."""
+    if handler in (address, master, masters) and leader_address(client.node) is None:
+        _PendingQuery(client, handler)
         return None
-    return answer(client)
+    return handler(client)
 
 
-class _Question:
-    """A question that is answered when a leader is known, or after `HOLD_S`."""
+class _PendingQuery:
+    """A query whose reply is deferred until a leader is known, or for `HOLD_S`."""
 
-    def __init__(self, client: RespConnection, answer: Answer) -> None:
+    def __init__(self, client: RespConnection, handler: Handler) -> None:
         self._client = client
-        self._answer = answer
-        self._slot = client.later()
+        self._handler = handler
+        self._slot = client.defer_reply()
         self._timer = client.server.loop.call_later(HOLD_S, self._end)
-        client.node.add_step_listener(self._look)
+        client.node.add_step_listener(self._poll)
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         if leader_address(self._client.node) is not None:
             self._end()
 
     def _end(self) -> None:
         if self._slot.reply is None:
             self._timer.cancel()
-            self._client.node.remove_step_listener(self._look)
-            self._slot.fill(self._answer(self._client))
+            self._client.node.remove_step_listener(self._poll)
+            self._slot.fill(self._handler(self._client))
 
 
 def _others(client: RespConnection, name: str | None) -> list[Address]:
-    """Where the members but the one of this name serve the Redis protocol."""
+    """The Redis addresses of all members except `name`."""
     return [found for member, found in client.node.redis_addresses().items() if member != name]
 
 
 def _replicas(node: Node) -> dict[str, Address]:
-    """Where the followers that answer and have caught up serve the Redis protocol, by name."""
+    """The Redis addresses of the followers that respond and have caught up, by name."""
     addresses, leader = node.redis_addresses(), node.replica.leader
     return {name: found for name, found in addresses.items() if name != leader and node.is_offered(name)}
 
 
-def _described(client: RespConnection, name: str, where: Address, flags: str, more: Mapping[str, object]) -> bytes:
+def _describe(client: RespConnection, name: str, where: Address, flags: str, more: Mapping[str, object]) -> bytes:
     host, port = where
-    facts = {"name": name or f"{host}:{port}", "ip": host, "port": port, "runid": "", "flags": flags, **more}
-    return mapping(client.version, {key: text(str(value)) for key, value in facts.items()})
+    fields = {"name": name or f"{host}:{port}", "ip": host, "port": port, "runid": "", "flags": flags, **more}
+    return mapping(client.protocol, {key: text(str(value)) for key, value in fields.items()})
 
 
-# --- a new leader, and replicas that come and go ---
+# --- failover and replica events ---
 
 
-class Succession:
-    """Tells the clients of this node when another node leads, at once, and when the replicas change."""
+class SentinelEvents:
+    """Notifies this node's clients of a new leader, immediately, and of changes of the replicas."""
 
     def __init__(self, server: RespServer) -> None:
-        self._door = server
+        self._server = server
         self._node = server.node
         self._has_led = False
         self._leader: str | None = None
@@ -171,14 +171,14 @@ class Succession:
         self._down: set[str] = set()
         self._checked_ms = 0.0
 
-    def look(self) -> None:
-        """Called after each step of the core."""
+    def poll(self) -> None:
+        """Publish what has changed. Called after each step of the core."""
         replica = self._node.replica
         if replica.leadership is not None and not replica.election.doubts_leader:
             self._has_led = True
         elif self._has_led and not replica.is_candidate:
             self._has_led = False
-            self._send_away()
+            self._disconnect_clients()
         if replica.leader not in (self._leader, None) and (new := leader_address(self._node)) is not None:
             if self._address is not None:
                 self._publish(b"+switch-master", " ".join(map(str, (MASTER, *self._address, *new))))
@@ -202,22 +202,22 @@ class Succession:
                 self._publish(b"-sdown" if name in self._down else b"+slave", _replica_event(where, master))
                 self._down.discard(name)
 
-    def _send_away(self) -> None:
-        """This node no longer leads, or cannot: close its connections, but for those that hear of the new leader."""
-        for connection in list(self._door.connections.values()):
+    def _disconnect_clients(self) -> None:
+        """Close all connections except those of subscribers: this node is no longer the leader, or cannot write."""
+        for connection in list(self._server.connections.values()):
             if not connection.subscriptions:
                 connection.end()
 
     def _publish(self, channel: bytes, message: str) -> None:
-        for connection in self._door.connections.values():
+        for connection in self._server.connections.values():
             for (kind, name), pattern in connection.subscriptions.items():
                 if kind == _MESSAGE and name == channel:
-                    told = [bulk(kind), bulk(channel), text(message)]
-                elif kind == _PATTERN_MESSAGE and pattern.fits(channel):
-                    told = [bulk(kind), bulk(name), bulk(channel), text(message)]
+                    items = [bulk(kind), bulk(channel), text(message)]
+                elif kind == _PATTERN_MESSAGE and pattern.matches(channel):
+                    items = [bulk(kind), bulk(name), bulk(channel), text(message)]
                 else:
                     continue
-                connection.answer(push(connection.version, told))
+                connection.send_reply(push(connection.protocol, items))
 
 
 def _replica_event(replica: Address, master: Address) -> str:
@@ -225,7 +225,7 @@ def _replica_event(replica: Address, master: Address) -> str:
     return f"slave {host}:{port} {host} {port} @ {MASTER} {master[0]} {master[1]}"
 
 
-# What is sent for a subscription to a channel, and for one to a pattern of channels.
+# The message kinds of channel and pattern subscriptions.
 _MESSAGE, _PATTERN_MESSAGE = b"message", b"pmessage"
 
 
@@ -234,14 +234,14 @@ def _kind(word: bytes) -> bytes:
 
 
 def subscribe(client: RespConnection, word: bytes, names: list[bytes]) -> bytes:
-    """Tell a client from now on what comes on these channels, or on channels that fit these patterns."""
+    """Subscribe a client to these channels or patterns."""
     known = client.subscriptions
     if len(known) + len(names) > SUBSCRIPTIONS_LIMIT:
         raise CommandError(f"ERR a client has at most {SUBSCRIPTIONS_LIMIT} subscriptions")
     replies = []
     for name in names:
         known[_kind(word), name] = Pattern(name)
-        replies.append(push(client.version, [bulk(word), bulk(name), integer(len(known))]))
+        replies.append(push(client.protocol, [bulk(word), bulk(name), integer(len(known))]))
     return b"".join(replies)
 
 
@@ -251,5 +251,5 @@ def unsubscribe(client: RespConnection, word: bytes, names: list[bytes]) -> byte
     replies = []
     for name in names or [name for kind, name in known if kind == _kind(word)]:
         known.pop((_kind(word), name), None)
-        replies.append(push(client.version, [bulk(word), bulk(name), integer(len(known))]))
-    return b"".join(replies) or push(client.version, [bulk(word), NULLS[client.version], integer(len(known))])
+        replies.append(push(client.protocol, [bulk(word), bulk(name), integer(len(known))]))
+    return b"".join(replies) or push(client.protocol, [bulk(word), NULLS[client.protocol], integer(len(known))])

@@ -1,4 +1,4 @@
-"""The place of a reply among the replies of its connection."""
+"""Reply slots, which keep a connection's replies in request order."""
 
 from __future__ import annotations
 
@@ -10,32 +10,33 @@ from retinue.resp.replies import OK, refusal
 if TYPE_CHECKING:
     from retinue.resp.connection import RespConnection
 
-# A member of an enumeration costs a lookup each time.
+# Each access to an enum member costs a lookup.
 _COMMITTED = Outcome.COMMITTED
 
 
 class Slot:
-    """The place of one reply in the order of a connection's replies; `reply` is `None` until it is known."""
+    """The position of one reply among a connection's replies."""
 
     __slots__ = ("connection", "reply")
 
     def __init__(self, connection: RespConnection, reply: bytes | None = None) -> None:
         self.connection = connection
         self.reply = reply
+        """`None` while the reply is pending."""
 
     def fill(self, reply: bytes, version: int = 0) -> None:
-        """The reply is known, and the version of what was written or found."""
+        """Set the reply, and record the version that the command wrote or read."""
         connection = self.connection
         self.reply = reply
-        if version > connection.written:
-            connection.written = version
-        connection.mark()
+        if version > connection.written_version:
+            connection.written_version = version
+        connection.schedule_flush()
 
     def settle(self, result: Result, reply: bytes = OK, count: int = 1) -> None:
-        """A write has ended: `reply` if it has committed, else its error. `count` commands share this slot."""
+        """Finish a write: with `reply` if it has committed, else with its error. `count` commands share this slot."""
         if result.outcome is not _COMMITTED:
             self.fill(refusal(self.connection.node, result) * count)
         elif self.connection.lone_slot is self:
-            self.connection.reply_at_once(reply, result.version)
+            self.connection.reply_now(reply, result.version)
         else:
             self.fill(reply * count, result.version)

@@ -14,7 +14,7 @@ from retinue.resp.keys import View, key_of
 from retinue.resp.parser import ARGUMENT_OVERHEAD_BYTES
 from retinue.resp.replies import NO_LIST, OK, REPLY_LIMIT_BYTES, CommandError, array, error
 from retinue.resp.slots import Slot
-from retinue.resp.writes import Changes, Steps, StoredValue, check_batch, content_for, held_in, sum_of
+from retinue.resp.writes import Changes, Steps, StoredValue, check_batch, content_for, stored_value_of, sum_of
 from retinue.tokens import Role
 
 if TYPE_CHECKING:
@@ -24,12 +24,14 @@ if TYPE_CHECKING:
 
 
 class Transaction:
-    """What a connection has watched and queued. `failed`: a command could not be queued, so none will run."""
+    """The watched keys and queued commands of one connection."""
 
     def __init__(self, node: Node) -> None:
         self.begun = False
+        """The client has sent MULTI."""
         self.failed = False
-        self.held_bytes = 0
+        """A command could not be queued, so none will run."""
+        self.buffered_bytes = 0
         self._node = node
         self._commands: list[tuple[Command, list[bytes]]] = []
         self._watched = WatchedKeys()
@@ -47,14 +49,14 @@ class Transaction:
             self._node.watch_key(self._watched, key, view.row(raw_key))
 
     def unwatch(self) -> None:
-        """The transaction is over."""
+        """Unwatch all keys."""
         self._node.unwatch_keys(self._watched)
 
     def _hold(self, arguments: list[bytes], limit_bytes: int) -> None:
         size_bytes = sum(map(len, arguments)) + ARGUMENT_OVERHEAD_BYTES * len(arguments)
-        if self.held_bytes + size_bytes > limit_bytes:
+        if self.buffered_bytes + size_bytes > limit_bytes:
             raise CommandError(f"ERR a transaction has at most {limit_bytes} bytes (batch_limit_bytes)")
-        self.held_bytes += size_bytes
+        self.buffered_bytes += size_bytes
 
     @property
     def queued(self) -> int:
@@ -81,16 +83,16 @@ class Transaction:
         view, client.view = client.view, draft
         try:
             if self._watched.is_broken(self._node.replica.epoch, draft.find):
-                return NO_LIST[client.version], ()
+                return NO_LIST[client.protocol], ()
             reply = self._run_commands(client, draft)
             if len(draft.changed) > 1:
-                size_bytes = sum([len(held.value) for held in draft.changed.values() if held is not None])
+                size_bytes = sum([len(stored.value) for stored in draft.changed.values() if stored is not None])
                 check_batch(client, len(draft.changed), size_bytes)
         except CommandError as failed:
             return error(str(failed)), ()
         finally:
             client.view = view
-        return reply, [(key, content_for(held)) for key, held in draft.changed.items()]
+        return reply, [(key, content_for(stored)) for key, stored in draft.changed.items()]
 
     def _run_commands(self, client: RespConnection, draft: _Draft) -> bytes:
         replies, size_bytes = [], 0
@@ -126,7 +128,7 @@ class ExecCommand(Slot):
 
 
 class _Draft(View):
-    """What the commands of a transaction see: its own changes over the state in which it runs."""
+    """The view inside a transaction: its own changes over the state in which it runs."""
 
     def __init__(self, node: Node, state: State | None) -> None:
         super().__init__(node)
@@ -143,21 +145,21 @@ class _Draft(View):
 
     def _row(self, key: str) -> Row | None:
         if key in self.changed:
-            held = self.changed[key]
-            return None if held is None else Row(0, 0, *held)
+            stored = self.changed[key]
+            return None if stored is None else Row(0, 0, *stored)
         return super()._row(key) if self._state is None else self._state.stored(key)
 
     def _untrusted(self) -> list[str]:
         return list({*super()._untrusted(), *self.changed, *(self._state.batch.contents if self._state else ())})
 
     def reply(self, client: RespConnection, command: Command, arguments: list[bytes]) -> bytes:
-        """Run a command; its reply."""
+        """Run a command and return its reply."""
         try:
             # The client's token may have lost the role since the command was queued.
             command.allow(client.role)
-            answer = command.run(client, arguments)
-            assert answer is not None, "a command that is answered later is not queued"
-            return answer if isinstance(answer, bytes) else self._write(answer)
+            result = command.run(client, arguments)
+            assert result is not None, "a command with a deferred reply is never queued"
+            return result if isinstance(result, bytes) else self._write(result)
         except CommandError as failed:
             return error(str(failed))
 
@@ -169,7 +171,7 @@ class _Draft(View):
             return OK
         replies = []
         for key in wanted.keys:
-            before = held_in(self.find(key))
+            before = stored_value_of(self.find(key))
             reply, after = wanted.step(before)
             if after is not before:
                 self.changed[key] = after

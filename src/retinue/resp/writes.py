@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class StoredValue(NamedTuple):
-    """What a key holds."""
+    """A key's value, with its encoding and expiry timestamp."""
 
     value: bytes
     encoding: int = Encoding.RAW
@@ -27,30 +27,30 @@ class StoredValue(NamedTuple):
 Changes = tuple[Change, ...]
 
 KeyStep = Callable[[StoredValue | None], tuple[bytes, StoredValue | None]]
-"""One command on one key: from what the key holds to the reply, and what the key holds then.
+"""One command on one key: maps the stored value to the reply and the new stored value.
 
-It returns the very same object where nothing is to be written, and has no other effect.
+It returns the identical object if nothing is to be written, and has no side effects.
 """
 
 
 class Steps(NamedTuple):
-    """The step of one command, for each of its keys. Where there are several, their replies are numbers to be added."""
+    """A read-modify-write command: one step, applied to each key. With several keys, the integer replies are summed."""
 
     keys: list[str]
     step: KeyStep
 
 
-def held_in(row: Row | None) -> StoredValue | None:
-    """What a row holds."""
+def stored_value_of(row: Row | None) -> StoredValue | None:
+    """The stored value of a row."""
     return None if row is None else StoredValue(row.value, row.encoding, row.expires_ms)
 
 
-def content_for(held: StoredValue | None) -> Content:
-    """The same as it stands in a batch."""
-    if held is None:
+def content_for(stored: StoredValue | None) -> Content:
+    """Convert a stored value to its form in a batch."""
+    if stored is None:
         return None
     # As text it would be copied twice, and JSON escapes could make it six times as long.
-    return RichValue("", *held) if len(held.value) >= LARGE_BYTES else content_of(*held)
+    return RichValue("", *stored) if len(stored.value) >= LARGE_BYTES else content_of(*stored)
 
 
 def sum_of(replies: Sequence[bytes]) -> bytes:
@@ -68,7 +68,7 @@ def check_batch(client: RespConnection, keys: int, size_bytes: int) -> None:
 
 
 class PutCommand(Slot):
-    """Stores values, whatever their keys hold."""
+    """A blind write: stores values regardless of the current ones."""
 
     __slots__ = ("_writes", "keys")
     reads = False
@@ -80,7 +80,7 @@ class PutCommand(Slot):
         self._writes = [(each.key, content_of(each.value, each.encoding, each.expires_ms)) for each in changes]
 
     def run(self, state: State) -> Writes:
-        """The values."""
+        """Return the values."""
         return self._writes
 
     def finish(self, result: Result) -> None:
@@ -106,12 +106,12 @@ class StepsCommand(Slot):
         """Run the step on each key."""
         if len(self.keys) == 1:
             key = self.keys[0]
-            before = held_in(state.get(key))
+            before = stored_value_of(state.get(key))
             self.commit_reply, after = self._step(before)
             return () if after is before else ((key, content_for(after)),)
         replies, writes = [], []
         for key in self.keys:
-            before = held_in(state.get(key))
+            before = stored_value_of(state.get(key))
             reply, after = self._step(before)
             replies.append(reply)
             if after is not before:

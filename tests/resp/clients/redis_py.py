@@ -1,14 +1,14 @@
 """An application with redis-py, in versions 5 to 8 of it, sync and asyncio: all that retinue shares with Valkey.
 
-It passes on a leader of retinue and on Valkey 9 or newer alike. `cluster` behind the port says that it is one node of
-several which share the keys. The names in braces keep those keys together that one command or transaction touches.
+It passes on a retinue leader and on Valkey 9 or newer alike. `cluster` after the port means that the server is a node
+of a sharded cluster. Hash tags keep the keys of one command or transaction in one slot.
 
-A program of its own, so that any interpreter with any redis-py can run it: nothing but redis-py is imported.
+A standalone program, so that any interpreter with any redis-py can run it: it imports nothing but redis-py.
 
     python tests/resp/clients/redis_py.py 6400
     python tests/resp/clients/redis_py.py 7001 cluster
 
-Prints one line with the version of redis-py for each way it was driven. Ends with a traceback if an answer is wrong.
+Prints one line with the redis-py version for each mode. Ends with a traceback if a reply is wrong.
 """
 
 from __future__ import annotations
@@ -27,20 +27,20 @@ PIPELINED = 100
 
 
 def equal(found: object, expected: object) -> None:
-    """Fail unless an answer is what it should be."""
+    """Fail unless a reply has the expected value and type."""
     if found != expected or type(found) is not type(expected):
         raise AssertionError(f"{found!r} instead of {expected!r}")
 
 
-def fails(call: Any, said: str) -> None:
-    """Fail unless a call is answered with this error."""
+def fails(call: Any, message: str) -> None:
+    """Fail unless a call raises this error."""
     try:
         found = call()
     except redis.ResponseError as error:
-        if said in str(error):
+        if message in str(error):
             return
         raise
-    raise AssertionError(f"{found!r} instead of the error {said!r}")
+    raise AssertionError(f"{found!r} instead of the error {message!r}")
 
 
 def strings(client: Any, key: str) -> None:
@@ -78,7 +78,7 @@ def strings(client: Any, key: str) -> None:
 
 
 def keys(client: Any, key: str) -> None:
-    """Commands on keys, and on when they end."""
+    """Commands on keys and TTLs."""
     equal(sorted(client.scan_iter(f"{key}:*")), [f"{key}:a", f"{key}:b"])
     equal(client.exists(f"{key}:a", f"{key}:c"), 1)
     equal(client.type(f"{key}:a"), "string")
@@ -125,25 +125,25 @@ def node(client: Any, key: str) -> None:
 
 
 def conversation(port: int, protocol: int) -> None:
-    """Commands that change what the connection is."""
+    """Commands that change the connection's state."""
     with redis.Redis(port=port, protocol=protocol, single_connection_client=True) as client:
         equal(client.execute_command("AUTH", "default", "any"), True)
         equal(client.execute_command("MULTI"), b"OK")
         equal(client.execute_command("DISCARD"), b"OK")
-        hearing = client.pubsub()
-        hearing.subscribe("news")
-        hearing.psubscribe("n*")
-        hearing.unsubscribe("news")
-        hearing.punsubscribe("n*")
-        heard = [hearing.get_message(timeout=10) for _ in range(4)]
-        equal([each and each["type"] for each in heard], ["subscribe", "psubscribe", "unsubscribe", "punsubscribe"])
-        hearing.close()
+        pubsub = client.pubsub()
+        pubsub.subscribe("news")
+        pubsub.psubscribe("n*")
+        pubsub.unsubscribe("news")
+        pubsub.punsubscribe("n*")
+        messages = [pubsub.get_message(timeout=10) for _ in range(4)]
+        equal([each and each["type"] for each in messages], ["subscribe", "psubscribe", "unsubscribe", "punsubscribe"])
+        pubsub.close()
         equal(client.execute_command("RESET") in ("RESET", b"RESET"), True)
         equal(client.execute_command("QUIT"), True)
 
 
 def errors(client: Any, key: str) -> None:
-    """What is refused."""
+    """Commands that are refused."""
     client.set(key, "x")
     fails(lambda: client.incr(key), "not an integer")
     fails(lambda: client.execute_command("SET", key, "x", "NX", "XX"), "syntax error")
@@ -152,7 +152,7 @@ def errors(client: Any, key: str) -> None:
 
 
 def fill(pipeline: Any, key: str) -> None:
-    """Put plain writes, changes and reads into a pipeline."""
+    """Put SETs, increments and reads into a pipeline."""
     for number in range(PIPELINED):
         pipeline.set(f"{key}:p", number)
         pipeline.incr(f"{key}:n")
@@ -160,12 +160,12 @@ def fill(pipeline: Any, key: str) -> None:
 
 
 def expected() -> list[Any]:
-    """What the pipeline of `fill` answers."""
+    """The replies to the pipeline of `fill`."""
     return [part for number in range(PIPELINED) for part in (True, number + 1, str(number))]
 
 
 def transactions(client: Any, key: str) -> None:
-    """Many commands at once, and all of them or none."""
+    """Pipelines and transactions."""
     with client.pipeline(transaction=False) as pipeline:
         fill(pipeline, key)
         equal(pipeline.execute(), expected())
@@ -173,7 +173,7 @@ def transactions(client: Any, key: str) -> None:
     # Without the option a pipeline is a transaction.
     with client.pipeline(transaction=True) as pipeline:
         fill(pipeline, key)
-        # The client of a cluster says "OK" where the other says True.
+        # The cluster client returns "OK" where the other returns True.
         equal([True if reply == "OK" else reply for reply in pipeline.execute()], expected())
     with client.pipeline(transaction=True) as pipeline:
         pipeline.watch(f"{key}:n")
@@ -231,7 +231,7 @@ async def drive_with_asyncio(port: int, protocol: int, *, is_cluster: bool) -> N
         except redis.ResponseError as error:
             equal("not an integer" in str(error), True)
         else:
-            raise AssertionError("a text was counted up")
+            raise AssertionError("a non-integer was incremented")
         equal(await client.delete(key, f"{key}:a", f"{key}:b", f"{key}:p", f"{key}:n"), 5)
 
 
