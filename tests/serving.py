@@ -1,4 +1,4 @@
-"""Real nodes with both their doors, in one event loop in a thread, and a client of one node."""
+"""Test harness: real nodes with HTTP and Redis servers in a background event loop, and a client of one node."""
 
 from __future__ import annotations
 
@@ -42,14 +42,14 @@ def ports_in_a_row(count: int) -> int:
 
 
 class Headers(dict[str, str]):
-    """The headers of an answer, by names in any case; `None` for a header that is not there."""
+    """Response headers with case-insensitive lookup; `None` for a missing header."""
 
     def __missing__(self, name: str) -> str | None:
         return self.get(name.lower())
 
 
 class Client(Connections):
-    """A client of one node, which keeps its connection open from request to request."""
+    """A keep-alive HTTP client of one node."""
 
     def __init__(self, port: int) -> None:
         super().__init__()
@@ -66,8 +66,8 @@ class Client(Connections):
         )
         return structs.replace(reply, headers=Headers(reply.headers))
 
-    def talk(self, data: bytes, *, until_closed: bool = True, timeout_s: float = WAIT_S) -> bytes:
-        """Send these bytes on a connection of their own; what came back until the node closed it."""
+    def send_raw(self, data: bytes, *, until_closed: bool = True, timeout_s: float = WAIT_S) -> bytes:
+        """Send raw bytes on a new connection, and return what arrives until the node closes it."""
         with socket.create_connection(("127.0.0.1", self.port), timeout=timeout_s) as raw:
             with contextlib.suppress(OSError):
                 raw.sendall(data)
@@ -75,22 +75,22 @@ class Client(Connections):
 
 
 def read_all(raw: socket.socket) -> bytes:
-    """What comes until the other end closes."""
-    pieces = []
+    """Read until the peer closes."""
+    chunks = []
     with contextlib.suppress(ConnectionResetError):
-        while piece := raw.recv(65_536):
-            pieces.append(piece)
-    return b"".join(pieces)
+        while chunk := raw.recv(65_536):
+            chunks.append(chunk)
+    return b"".join(chunks)
 
 
 def no_body() -> Any:
     raise AssertionError("no body is read here")
 
 
-def asked(
+def make_request(
     served: Served, *headers: tuple[str, str], method: str = "PUT", tail: str = "", query: str = ""
 ) -> NodeRequest:
-    """A request as a route of this node is given it."""
+    """Build a request as a handler of this node receives it."""
     scope = {
         "type": "http",
         "method": method,
@@ -120,7 +120,7 @@ class EventReader:
 
 @contextlib.contextmanager
 def event_stream(served: Served, path: str, headers: dict[str, str]) -> Iterator[EventReader]:
-    """The events at an address of this node."""
+    """Open the event stream at a path of this node."""
     connection = http.client.HTTPConnection("127.0.0.1", served.client.port, timeout=WAIT_S)
     connection.request("GET", path, headers=headers)
     response = connection.getresponse()
@@ -133,7 +133,7 @@ def event_stream(served: Served, path: str, headers: dict[str, str]) -> Iterator
 
 
 class Served:
-    """One running node with its doors."""
+    """One running node with its servers."""
 
     def __init__(self, server: NodeServer) -> None:
         self.server = server
@@ -206,7 +206,7 @@ def lone_leader(host: Host, **changes: Any) -> Served:
 
 
 class Cluster:
-    """A leader and two followers, two copies needed besides the leader's own unless told otherwise."""
+    """A leader and two followers; the write quorum is 2 by default."""
 
     def __init__(self, host: Host, **changes: Any) -> None:
         self.host = host
@@ -234,7 +234,7 @@ class Cluster:
 
 
 class Secured:
-    """A leader that asks for tokens, and the tokens by role; `peer` is the secret of the other nodes."""
+    """A leader that requires tokens, and the tokens by role; `peer` is the peer secret."""
 
     def __init__(self, served: Served, known: dict[str, str]) -> None:
         self.served = served

@@ -1,4 +1,4 @@
-"""The live page in a real browser: the one that is installed here. Nothing is downloaded."""
+"""Fixtures that open the live page in the installed browser. Nothing is downloaded."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ OpenPage = Callable[..., Reader]
 
 
 class _Files(http.server.SimpleHTTPRequestHandler):
-    """The files of the page as the dashboard serves them, and no cluster behind them."""
+    """Serves the page's files with the dashboard's headers, without a cluster."""
 
     def do_GET(self) -> None:
         if self.path == "/events":
@@ -37,12 +37,12 @@ class _Files(http.server.SimpleHTTPRequestHandler):
         super().end_headers()
 
     def log_message(self, format: str, *args: object) -> None:
-        """Say nothing."""
+        """Suppress the access log."""
 
 
 @pytest.fixture(scope="session")
 def files() -> Iterator[str]:
-    """The address of the page without a cluster: it simulates one."""
+    """The URL of the page without a cluster, where it simulates one."""
     server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), functools.partial(_Files, directory=str(PAGE)))
     thread = threading.Thread(target=server.serve_forever)
     thread.start()
@@ -54,11 +54,11 @@ def files() -> Iterator[str]:
 
 @pytest.fixture(scope="package")
 def browser() -> Iterator[Browser]:
-    """The browser. It ends with these tests: while it runs, no other test can have an event loop in this thread."""
+    """The browser. Package-scoped: while it runs, no other test can run an event loop in this thread."""
     found = next(filter(None, map(shutil.which, BROWSERS)), None)
     if found is None:
         pytest.skip("needs a browser (on Debian: apt install chromium)")
-    # The sandbox of Chromium does not work for root, as which containers run tests.
+    # Chromium's sandbox does not work as root, which is how containers run tests.
     arguments = ["--no-sandbox"] if os.geteuid() == 0 else []
     expect.set_options(timeout=WAIT_MS)
     with sync_playwright() as playwright:
@@ -70,13 +70,13 @@ def browser() -> Iterator[Browser]:
 @pytest.fixture
 def open_page(browser: Browser) -> Iterator[OpenPage]:
     """Opens pages that must write nothing to the console."""
-    said: list[str] = []
+    messages: list[str] = []
     pages: list[Page] = []
 
-    def opened(url: str, *, width: int = 1280, height: int = 720, **how: object) -> Reader:
-        page = browser.new_page(viewport={"width": width, "height": height}, **how)  # type: ignore[arg-type]
-        page.on("console", lambda message: said.append(message.text))
-        page.on("pageerror", lambda error: said.append(str(error)))
+    def opened(url: str, *, width: int = 1280, height: int = 720, **options: object) -> Reader:
+        page = browser.new_page(viewport={"width": width, "height": height}, **options)  # type: ignore[arg-type]
+        page.on("console", lambda message: messages.append(message.text))
+        page.on("pageerror", lambda error: messages.append(str(error)))
         pages.append(page)
         page.goto(url)
         return Reader(page)
@@ -84,4 +84,4 @@ def open_page(browser: Browser) -> Iterator[OpenPage]:
     yield opened
     for page in pages:
         page.close()
-    assert said == []
+    assert messages == []

@@ -1,4 +1,4 @@
-"""A person in front of the page: reads what the guide says, and presses what it offers."""
+"""Page object for the live page: reads the guide's text and presses its buttons."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ WAIT_MS = 20_000
 
 
 class Reader:
-    """Finds its way by the words on the page, as people do."""
+    """Locates elements by their visible text, as a user does."""
 
     def __init__(self, page: Page) -> None:
         self.page = page
 
     @property
     def text(self) -> str:
-        """What the guide says."""
+        """The guide's text."""
         return self.page.locator("#guide-text").inner_text()
 
     def reads(self, words: str | re.Pattern[str]) -> None:
-        """Wait until the guide says this."""
+        """Wait until the guide's text contains this."""
         expect(self.page.locator("#guide-text")).to_contain_text(words)
 
     def press(self, button: str) -> None:
@@ -37,7 +37,7 @@ class Reader:
         return int(self.page.locator(f"#{name}").inner_text().replace(",", ""))
 
     def median(self) -> int:
-        """The median that the guide tells."""
+        """The median in the guide's text."""
         found = re.search(r"It is (\d+) ms", self.text)
         assert found, self.text
         return int(found[1])

@@ -1,4 +1,4 @@
-"""The page as a node serves it: live on the leader, and with a way there on a follower."""
+"""The page as a node serves it: live on the leader, and with a link to the leader on a follower."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def test_the_leader_shows_itself(cluster: Cluster, open_page: OpenPage) -> None:
     assert leader("GET", "/config").json()["write_quorum"] == 1
 
 
-def test_near_and_far_followers_are_told_until_all_are_made_alike(cluster: Cluster, open_page: OpenPage) -> None:
+def test_per_link_delays_are_shown_until_the_slider_resets_them(cluster: Cluster, open_page: OpenPage) -> None:
     def config() -> Any:
         return cluster.leader("GET", "/config").json()
 
@@ -49,7 +49,7 @@ def test_near_and_far_followers_are_told_until_all_are_made_alike(cluster: Clust
     assert cluster.leader("PATCH", "/config", {"min_delay_ms": 0, "max_delay_ms": 0}).status == 200
 
 
-def test_a_follower_leads_to_the_leader(cluster: Cluster, browser: Browser) -> None:
+def test_a_follower_links_to_the_leader(cluster: Cluster, browser: Browser) -> None:
     page = browser.new_page()
     page.goto(cluster.followers[0].http.url)
     page.get_by_role("link", name="the leader's page").click()

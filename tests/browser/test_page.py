@@ -1,4 +1,4 @@
-"""What holds on every screen and for everybody: size, keyboard, motion, accessibility."""
+"""The page's layout, keyboard use, reduced motion, accessibility and drawing logic."""
 
 from __future__ import annotations
 
@@ -74,10 +74,10 @@ def test_works_by_keyboard_only(files: str, open_page: OpenPage) -> None:
 
 def test_without_motion_writes_appear_complete(files: str, open_page: OpenPage) -> None:
     reader = open_page(files, reduced_motion="reduce")
-    says = reader.page.locator("#client-says")
-    expect(says).not_to_be_empty()
+    label = reader.page.locator("#client-says")
+    expect(label).not_to_be_empty()
     for _ in range(10):
-        assert "waits" not in says.inner_text()
+        assert "waits" not in label.inner_text()
         reader.page.wait_for_timeout(100)
 
 
@@ -92,7 +92,7 @@ def test_axe_finds_nothing(files: str, open_page: OpenPage, scheme: str) -> None
         assert [(each["id"], each["nodes"][0]["html"]) for each in found["violations"]] == []
 
 
-def test_the_curve_of_a_fixed_delay_leaves_room_for_the_pile(files: str, open_page: OpenPage) -> None:
+def test_the_curve_of_a_fixed_delay_does_not_dwarf_the_histogram(files: str, open_page: OpenPage) -> None:
     highest = """async () => {
         const { Latencies } = await import("./latencies.js");
         const latencies = new Latencies();
@@ -105,7 +105,7 @@ def test_the_curve_of_a_fixed_delay_leaves_room_for_the_pile(files: str, open_pa
 
 
 @pytest.mark.parametrize("paused", [False, True])
-def test_a_page_that_left_out_frames_finds_the_answer_to_stop_at(files: str, open_page: OpenPage, paused: bool) -> None:
+def test_a_page_that_skipped_frames_still_pauses_at_the_response(files: str, open_page: OpenPage, paused: bool) -> None:
     stands_at = """async (paused) => {
         const [{ History }, { Moment }] = await Promise.all([import("./history.js"), import("./moment.js")]);
         const history = Object.assign(new History(), { ticks: [{ t: 1000 }] });
@@ -120,7 +120,7 @@ def test_a_page_that_left_out_frames_finds_the_answer_to_stop_at(files: str, ope
     assert open_page(files).page.evaluate(stands_at, paused) == 1150
 
 
-def test_the_picture_stays_under_the_brush_whatever_the_client_is_told(files: str, open_page: OpenPage) -> None:
+def test_the_canvas_does_not_move_when_the_client_text_changes(files: str, open_page: OpenPage) -> None:
     tops = """["waits, 1 ms", "cannot know if it was saved"].map((text) => {
         document.getElementById("client-says").textContent = text;
         return document.getElementById("leader-picture").getBoundingClientRect().top;
@@ -128,8 +128,8 @@ def test_the_picture_stays_under_the_brush_whatever_the_client_is_told(files: st
     assert len(set(open_page(files).page.evaluate(tops))) == 1
 
 
-def test_a_browser_that_hangs_carries_no_copy_across_the_ocean(files: str, open_page: OpenPage) -> None:
-    """The story "Fire" kills the leader after the answer, and before the far copies arrive after 800 ms."""
+def test_a_hung_browser_does_not_skip_ahead_to_far_replication(files: str, open_page: OpenPage) -> None:
+    """The story "Fire" kills the leader after the response, and before the far followers get the entry at 800 ms."""
     passed_ms = """async () => {
         const simulation = new (await import("./simulation.js")).Simulation();
         simulation.connect(() => {});
@@ -143,7 +143,7 @@ def test_a_browser_that_hangs_carries_no_copy_across_the_ocean(files: str, open_
     assert open_page(files).page.evaluate(passed_ms) < 800
 
 
-def test_copies_keep_their_order_when_the_leader_answers_later(files: str, open_page: OpenPage) -> None:
+def test_acknowledgements_keep_their_order_when_the_leader_responds_later(files: str, open_page: OpenPage) -> None:
     drawn = """async ([took, near]) => {
         const { copyAt } = await import("./lanes.js");
         const write = { acked: { a: 20, b: 10, c: 20, d: 50 }, k: 2, outcome: "committed", took };
@@ -160,8 +160,8 @@ def test_copies_keep_their_order_when_the_leader_answers_later(files: str, open_
     ]
 
 
-def test_the_end_of_the_axis_is_not_told_as_a_latency(files: str, open_page: OpenPage) -> None:
-    said = """async (slow) => {
+def test_the_end_of_the_axis_is_not_reported_as_a_latency(files: str, open_page: OpenPage) -> None:
+    script = """async (slow) => {
         const [{ Latencies }, { nearlyAll }] = await Promise.all([import("./latencies.js"), import("./pile.js")]);
         const latencies = new Latencies();
         const config = { write_quorum: 1, min_delay_ms: 0, max_delay_ms: 1000, links: {} };
@@ -170,5 +170,5 @@ def test_the_end_of_the_axis_is_not_told_as_a_latency(files: str, open_page: Ope
         return nearlyAll(latencies);
     }"""
     page = open_page(files).page
-    assert page.evaluate(said, 900) == "99 of 100 within 900 ms"
-    assert page.evaluate(said, 3000) == "1 of 100 over 1050 ms"
+    assert page.evaluate(script, 900) == "99 of 100 within 900 ms"
+    assert page.evaluate(script, 3000) == "1 of 100 over 1050 ms"

@@ -17,7 +17,7 @@ from tests.browser.reading import Reader
 
 @pytest.fixture(scope="module")
 def dashboard(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The address of a dashboard with six nodes."""
+    """The URL of a dashboard with six nodes."""
     with Cluster(tmp_path_factory.mktemp("cluster"), free_ports(6), {}) as cluster:
         yield process.start(cluster.data_dir).address
         assert process.stop(cluster.data_dir)
@@ -52,13 +52,13 @@ def test_one_is_nearly_always_early_and_one_late(reader: Reader) -> None:
     reader.press("Next")
 
     reader.reads("all five")
-    reader.page.locator("#pause").click()  # The pile that stands still is that of one of five.
+    reader.page.locator("#pause").click()  # The paused histogram is that of write quorum 1.
     reader.press("Show me")
     reader.reads("nearly always late")
     assert near(reader.median(), theory_ms=871, error_ms=10)
 
 
-def test_the_page_stands_still_when_a_client_was_answered(reader: Reader) -> None:
+def test_the_page_pauses_when_a_client_gets_its_response(reader: Reader) -> None:
     reader.begin("Who waits")
     reader.press("4")
     reader.reads("Right: Four.")
@@ -89,7 +89,7 @@ def test_a_fire_loses_a_write_that_one_follower_had_and_none_that_three_had(read
     reader.reads("One saved write is lost.")
     expect(reader.page.locator("#lost")).to_have_text("1")
     reader.press("Start the two again")
-    # A real node saves now and then which writes are committed: one killed right after the answer may not remember.
+    # A real node persists its commit point periodically: one killed right after the response may not have it.
     reader.reads(re.compile("still remember the lost write|gone for good"))
     reader.press("The same with three of five")
     reader.press("Write, then burn")
@@ -99,7 +99,7 @@ def test_a_fire_loses_a_write_that_one_follower_had_and_none_that_three_had(read
     reader.reads("Each write waits for the third of five.")
 
 
-def test_a_story_that_was_left_does_not_go_on_in_the_next(reader: Reader) -> None:
+def test_an_abandoned_story_does_not_continue_in_the_next(reader: Reader) -> None:
     reader.begin("Fire")
     reader.reads("Then the room burns")
     reader.page.evaluate("""async () => {
@@ -123,9 +123,9 @@ def test_latency_of_real_processes_follows_theory(reader: Reader) -> None:
     for quorum, theory_ms, error_ms in ((1, 129, 2), (2, 314, 3), (3, 500, 4), (4, 686, 3), (5, 871, 2)):
         reader.page.keyboard.press(str(quorum))
         reader.page.wait_for_timeout(62_000)
-        said = reader.page.locator("#race").get_attribute("aria-label") or ""
-        found = re.search(r"Of ([\d,]+) writes, half waited at most (\d+) ms; theory says (\d+)", said)
-        assert found, said
+        label = reader.page.locator("#race").get_attribute("aria-label") or ""
+        found = re.search(r"Of ([\d,]+) writes, half waited at most (\d+) ms; theory says (\d+)", label)
+        assert found, label
         print(f"quorum {quorum}: {found[0]}")
         assert int(found[1].replace(",", "")) > 5000
         assert int(found[3]) == theory_ms

@@ -1,4 +1,4 @@
-"""A dashboard beside real nodes. All tests share them, and leave them running and well."""
+"""Fixtures: a dashboard with real nodes. All tests share them, and must leave them healthy."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.waiting import wait_until
 
 
 class Live:
-    """A cluster, its dashboard, and a page that has the token."""
+    """A cluster, its dashboard, and an authenticated client."""
 
     def __init__(self, cluster: Cluster, record: process.Record) -> None:
         self.cluster = cluster
@@ -31,8 +31,8 @@ class Live:
     def watching(self) -> closing[Watching]:
         return closing(Watching(self.record.port, self.record.token))
 
-    def act(self, name: str, act: str, **body: object) -> dict[str, Any]:
-        return self("POST", f"/nodes/{name}/{act}", body).checked().told
+    def action(self, name: str, action: str, **body: object) -> dict[str, Any]:
+        return self("POST", f"/nodes/{name}/{action}", body).checked().json_object
 
     def writes(self) -> bool:
         return self("PUT", "/kv/canvas/0,0", {"value": 1}).status == 200
@@ -48,8 +48,8 @@ def live(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Live]:
 
 
 @pytest.fixture
-def mended(live: Live) -> Iterator[Live]:
-    """The same, for tests that break something: afterwards all nodes run again, and `leader` leads."""
+def healed(live: Live) -> Iterator[Live]:
+    """`live` for tests that inject faults: afterwards all nodes run again, and `leader` leads."""
     yield live
     live("PUT", "/load", {"writes_per_second": 0}).checked()
     cluster = live.cluster
@@ -59,4 +59,4 @@ def mended(live: Live) -> Iterator[Live]:
     cluster.start()
     for name in cluster.names:
         cluster.heal(name)
-    wait_until(lambda: cluster.leader() == "leader" and live.writes(), "all is well")
+    wait_until(lambda: cluster.leader() == "leader" and live.writes(), "the cluster is healthy")

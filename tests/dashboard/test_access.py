@@ -1,4 +1,4 @@
-"""Who gets an answer from the dashboard, and who a refusal."""
+"""Access control of the dashboard."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.dashboard.watching import Watching
 @pytest.mark.parametrize("method", ["GET", "POST"])
 @pytest.mark.parametrize("path", ["/", "/status", "/nodes/leader/kill"])
 def test_another_name_is_refused(live: Live, method: str, path: str) -> None:
-    """A page of evil.example whose name is made to point at 127.0.0.1 has this Host and is of the same origin."""
+    """DNS rebinding: a page of evil.example whose name resolves to 127.0.0.1 sends this Host and is same-origin."""
     port = live.record.port
     for host in (f"evil.example:{port}", "127.0.0.1", f"127.0.0.1:{port + 1}", f"127.0.0.1.evil.example:{port}"):
         assert live(method, path, Host=host, Origin=f"http://{host}").status == 421
@@ -41,35 +41,38 @@ def test_other_pages_change_and_read_nothing(live: Live, headers: dict[str, str]
     assert live.cluster.pid("leader") == pid
 
 
-def test_the_own_page_changes_things_with_its_token(live: Live) -> None:
+def test_the_dashboards_own_page_may_write_with_its_token(live: Live) -> None:
     own = {"Origin": f"http://localhost:{live.record.port}", "Sec_Fetch_Site": "same-origin"}
     assert live("PUT", "/load", {"writes_per_second": 0}, Host=f"localhost:{live.record.port}", **own).status == 200
     for token in ("", "Bearer", "Bearer x", f"Bearer {live.record.token}x", live.record.token):
         for method, path in (("POST", "/nodes/leader/kill"), ("PUT", "/load"), ("PATCH", "/config"), ("PUT", "/kv/a")):
-            answer = live(method, path, {}, Authorization=token)
-            assert (answer.status, "whole address" in answer.told["detail"]) == (401, True)
+            response = live(method, path, {}, Authorization=token)
+            assert (response.status, "whole address" in response.json_object["detail"]) == (401, True)
 
 
-def test_without_a_token_one_may_look(live: Live) -> None:
+def test_reads_need_no_token(live: Live) -> None:
     from_a_link = live.client("GET", "/", headers={"Sec-Fetch-Site": "cross-site"})
     assert (from_a_link.status, b"<title>retinue" in from_a_link.body) == (200, True)
     assert live.client("GET", "/../server.py").status == 404
     assert live.client("GET", "/status").status == 200
-    with closing(Watching(live.record.port)) as stranger, closing(Watching(live.record.port, live.record.token)) as own:
-        assert next(iter(stranger))["can"] == []
+    with (
+        closing(Watching(live.record.port)) as unauthenticated,
+        closing(Watching(live.record.port, live.record.token)) as own,
+    ):
+        assert next(iter(unauthenticated))["can"] == []
         assert set(next(iter(own))["can"]) == {"config", "write", "load", "processes", "promote"}
 
 
-def test_every_answer_forbids_frames_and_foreign_content(live: Live) -> None:
+def test_every_response_forbids_frames_and_foreign_content(live: Live) -> None:
     for path, status in (("/", 200), ("/app.js", 200), ("/status", 200), ("/nothing", 404), ("/nodes", 404)):
-        answer = live("GET", path)
-        assert answer.status == status
-        policy = answer.headers["content-security-policy"]
+        response = live("GET", path)
+        assert response.status == status
+        policy = response.headers["content-security-policy"]
         assert "default-src 'none'" in policy
         assert "frame-ancestors 'none'" in policy
         assert "unsafe" not in policy
-        assert answer.headers["x-content-type-options"] == "nosniff"
-        assert answer.headers["referrer-policy"] == "no-referrer"
+        assert response.headers["x-content-type-options"] == "nosniff"
+        assert response.headers["referrer-policy"] == "no-referrer"
     refusal = live("GET", "/status", Host="evil.example")
     assert "frame-ancestors 'none'" in refusal.headers["content-security-policy"]
 

@@ -1,4 +1,4 @@
-"""How many pages may watch, and what becomes of one that reads no more."""
+"""The dashboard's viewer limit, and viewers that stop reading."""
 
 from __future__ import annotations
 
@@ -13,21 +13,21 @@ from tests.waiting import wait_until
 
 def refused(live: Live) -> bool:
     with live.watching() as page:
-        return page.answer.status == 429
+        return page.response.status == 429
 
 
-def test_a_look_at_the_headers_takes_no_place(live: Live) -> None:
-    answer = live("HEAD", "/events")
-    assert (answer.status, answer.headers["content-type"]) == (200, "text/event-stream; charset=utf-8")
+def test_head_takes_no_viewer_slot(live: Live) -> None:
+    response = live("HEAD", "/events")
+    assert (response.status, response.headers["content-type"]) == (200, "text/event-stream; charset=utf-8")
 
 
-def test_a_page_that_reads_no_more_loses_its_place(live: Live) -> None:
+def test_a_page_that_stops_reading_loses_its_slot(live: Live) -> None:
     with ExitStack() as stack:
-        deaf = stack.enter_context(socket.socket())
-        deaf.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1024)
-        deaf.connect(("127.0.0.1", live.record.port))
-        deaf.sendall(b"GET /events HTTP/1.1\r\nHost: 127.0.0.1:%d\r\n\r\n" % live.record.port)
-        assert deaf.recv(12) == b"HTTP/1.1 200"
+        stalled = stack.enter_context(socket.socket())
+        stalled.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1024)
+        stalled.connect(("127.0.0.1", live.record.port))
+        stalled.sendall(b"GET /events HTTP/1.1\r\nHost: 127.0.0.1:%d\r\n\r\n" % live.record.port)
+        assert stalled.recv(12) == b"HTTP/1.1 200"
         pages = [stack.enter_context(live.watching()) for _ in range(VIEWERS - 1)]
         assert refused(live)
         for page in pages:
@@ -40,6 +40,6 @@ def test_a_page_that_reads_no_more_loses_its_place(live: Live) -> None:
             if not refused(live):
                 break
         else:
-            raise AssertionError("it kept its place")
+            raise AssertionError("it kept its slot")
         pages[0].until(lambda _: True)
-    wait_until(lambda: not refused(live), "pages that close give their places back")
+    wait_until(lambda: not refused(live), "closed pages release their slots")

@@ -1,4 +1,4 @@
-"""The dashboard as a process: where it listens, when it ends, and what it may do to which cluster."""
+"""The dashboard process: its port, its lifetime, and what it may do to which cluster."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
 from retinue.cluster.state import STATE_FILE
 from retinue.dashboard import process
-from retinue.dashboard.load import MOST_UNDER_WAY
+from retinue.dashboard.load import MAX_IN_FLIGHT
 from retinue.errors import ClusterError
 from tests.dashboard.conftest import Live
 from tests.dashboard.watching import Watching
@@ -33,7 +33,7 @@ from tests.waiting import wait_until
 
 @contextmanager
 def dashboard(*options: str, **environment: str) -> Iterator[tuple[int, str]]:
-    """One in the foreground, as a user starts it: its port and its token."""
+    """Run a dashboard in the foreground, as a user does, and yield its port and token."""
     command = [sys.executable, "-m", "retinue", "dashboard", *options]
     with subprocess.Popen(command, env=os.environ | environment, stdout=subprocess.PIPE, text=True) as running:
         try:
@@ -46,7 +46,7 @@ def dashboard(*options: str, **environment: str) -> Iterator[tuple[int, str]]:
 
 
 def start_apart(data_dir: Path) -> process.Record:
-    """One on a port of this test: the next dashboard of any other test takes a port near 7900 once it is free."""
+    """Start a dashboard on a private port: other tests' dashboards take any free port near 7900."""
     process.write(data_dir, process.Record(free_ports(1)[0], secrets.token_urlsafe()))
     return process.start(data_dir)
 
@@ -62,12 +62,12 @@ def test_a_second_start_finds_the_first(live: Live, capfd: pytest.CaptureFixture
     assert f"on port {live.record.port}: use that one" in capfd.readouterr().err
 
 
-def test_its_log_does_not_tell_its_token(live: Live) -> None:
+def test_its_log_does_not_contain_its_token(live: Live) -> None:
     assert live.record.token not in (live.cluster.data_dir / process.LOG_FILE).read_text()
 
 
-def test_a_program_that_took_its_port_learns_nothing_of_use(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
-    """Pages that are still open show that program the old token."""
+def test_the_token_changes_when_another_program_has_the_port(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    """Open pages send the old token to that program."""
     with Cluster(tmp_path, free_ports(1)) as cluster:
         before = start_apart(tmp_path)
         assert process.stop(tmp_path)
@@ -80,8 +80,8 @@ def test_a_program_that_took_its_port_learns_nothing_of_use(tmp_path: Path, capf
         assert capfd.readouterr().out == "Stopped the dashboard.\n"
 
 
-def test_where_nodes_ask_for_a_token_it_needs_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without it, the nodes tell nothing, and the page would stay empty."""
+def test_it_needs_a_token_if_the_nodes_require_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without it, the nodes refuse every poll, and the page would stay empty."""
     monkeypatch.delenv("RETINUE_TOKEN", raising=False)
     token = tokens.create(tmp_path / "tokens", "admin")
     with Cluster(tmp_path / "cluster", free_ports(1), {"token_file": str(tmp_path / "tokens")}) as cluster:
@@ -112,8 +112,8 @@ def test_it_outlives_errors(tmp_path: Path) -> None:
         wait_until(lambda: process.running(tmp_path) is None, "it ends with its cluster")
 
 
-def test_its_load_finds_files_to_open(tmp_path: Path) -> None:
-    """Each write under way has a connection, and a leader that hangs holds up hundreds of them."""
+def test_it_raises_the_open_file_limit_for_its_load(tmp_path: Path) -> None:
+    """Each write in flight uses a connection, and a hung leader blocks hundreds of them."""
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     with Cluster(tmp_path, free_ports(1)):
         resource.setrlimit(resource.RLIMIT_NOFILE, (256, limit[1]))
@@ -123,17 +123,17 @@ def test_its_load_finds_files_to_open(tmp_path: Path) -> None:
             resource.setrlimit(resource.RLIMIT_NOFILE, limit)
         allowed, _ = psutil.Process(started.pid).rlimit(psutil.RLIMIT_NOFILE)
         assert process.stop(tmp_path)
-    assert allowed > 2 * MOST_UNDER_WAY
+    assert allowed > 2 * MAX_IN_FLIGHT
 
 
-def test_a_cluster_elsewhere_is_only_watched(live: Live) -> None:
-    """With a token for the nodes it reads more than its visitors may, so they need its own token to read too."""
+def test_a_remote_cluster_allows_no_actions(live: Live) -> None:
+    """With a token for the nodes it can read more than its visitors may, so reads need the dashboard's token too."""
     urls = ",".join(live.cluster.url(name) for name in live.cluster.names)
     port = str(free_ports(1)[0])
     with dashboard("--url", urls, "--port", port, RETINUE_TOKEN="nodes take it") as (found, token):
         assert str(found) == port
-        with closing(Watching(found)) as stranger:
-            assert stranger.answer.status == 401
+        with closing(Watching(found)) as unauthenticated:
+            assert unauthenticated.response.status == 401
         with closing(Watching(found, token)) as page:
             hello = next(iter(page))
             assert set(hello["can"]) == {"write", "config", "load"}
@@ -174,7 +174,7 @@ def test_it_keeps_its_address_and_ends_with_its_cluster(
         wait_until(lambda: not processes.alive(found), "the dashboard has ended")
 
 
-def test_without_options_it_brings_a_cluster_that_ends_with_it(tmp_path: Path) -> None:
+def test_without_options_it_starts_a_temporary_cluster(tmp_path: Path) -> None:
     with dashboard(TMPDIR=str(tmp_path)) as (port, token), closing(Watching(port, token)) as page:
         tick = page.until(lambda tick: all(node["state"] == "up" for node in tick["nodes"]))
         pids = [node["pid"] for node in tick["nodes"]]
@@ -188,7 +188,7 @@ def test_without_options_it_brings_a_cluster_that_ends_with_it(tmp_path: Path) -
 
 
 @pytest.mark.parametrize(("number", "listens"), [(signal.SIGHUP, True), (signal.SIGTERM, False)])
-def test_a_new_cluster_ends_also_with_the_terminal_or_while_it_starts(
+def test_a_temporary_cluster_stops_on_sighup_or_a_signal_during_startup(
     tmp_path: Path, number: signal.Signals, listens: bool
 ) -> None:
     command = [sys.executable, "-m", "retinue", "dashboard"]
@@ -205,7 +205,7 @@ def test_a_new_cluster_ends_also_with_the_terminal_or_while_it_starts(
 
 
 @pytest.mark.parametrize(
-    ("options", "said"),
+    ("options", "message"),
     [
         (["--port", "0"], "--port=0 is not allowed"),
         (["--port", "TAKEN", "--url", "127.0.0.1:1"], "--port=TAKEN is in use"),
@@ -213,7 +213,9 @@ def test_a_new_cluster_ends_also_with_the_terminal_or_while_it_starts(
         (["--data-dir", "nowhere"], "No cluster runs in nowhere"),
     ],
 )
-def test_what_is_wrong_is_told(live: Live, options: list[str], said: str, capfd: pytest.CaptureFixture[str]) -> None:
+def test_bad_options_are_reported(
+    live: Live, options: list[str], message: str, capfd: pytest.CaptureFixture[str]
+) -> None:
     taken = str(live.record.port)
     assert cli.main(["dashboard", *(option.replace("TAKEN", taken) for option in options)]) in (1, 2)
-    assert said.replace("TAKEN", taken) in capfd.readouterr().err
+    assert message.replace("TAKEN", taken) in capfd.readouterr().err

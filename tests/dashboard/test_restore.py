@@ -1,4 +1,4 @@
-"""The write quorum and the simulated network, which pages change for as long as they are open."""
+"""Config restore: a page's changes to the write quorum and the simulated network last while it is open."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ STORY = {"write_quorum": 1, "max_delay_ms": 50, "links": {"follower1": {"min_ms"
 OTHER_STORY = {"write_quorum": 3, "max_delay_ms": 100}
 
 
-def rules(live: Live) -> dict[str, Any]:
-    """As the leader itself tells them."""
-    config = live.cluster.request("leader", "GET", "/config").told
+def current_config(live: Live) -> dict[str, Any]:
+    """The config as the leader reports it."""
+    config = live.cluster.request("leader", "GET", "/config").json_object
     return {name: config[name] for name in ("write_quorum", "min_delay_ms", "max_delay_ms", "links")}
 
 
@@ -33,9 +33,9 @@ def outlast_the_grace(page: Watching) -> None:
     page.until(lambda tick: tick["t"] > begun + 1000 * (GRACE_S + 2))
 
 
-def test_the_last_page_that_goes_leaves_the_rules_that_the_first_one_found(live: Live) -> None:
-    wait_until(lambda: rules(live)["write_quorum"] == 2, "earlier tests are over")
-    found = rules(live)
+def test_the_original_config_is_restored_after_the_last_page_closes(live: Live) -> None:
+    wait_until(lambda: current_config(live)["write_quorum"] == 2, "earlier tests are over")
+    original = current_config(live)
     with live.watching() as second:
         with live.watching():
             change(live, STORY)
@@ -43,69 +43,71 @@ def test_the_last_page_that_goes_leaves_the_rules_that_the_first_one_found(live:
         outlast_the_grace(second)
     with live.watching() as loaded_again:
         outlast_the_grace(loaded_again)
-        assert rules(live)["write_quorum"] == 3
-        assert "follower1" in rules(live)["links"]
-    wait_until(lambda: rules(live) == found, "nobody watches any more")
+        assert current_config(live)["write_quorum"] == 3
+        assert "follower1" in current_config(live)["links"]
+    wait_until(lambda: current_config(live) == original, "nobody watches any more")
 
 
-def test_a_link_gets_back_what_it_had_of_its_own_and_no_more(live: Live) -> None:
-    wait_until(lambda: rules(live)["write_quorum"] == 2, "earlier tests are over")
+def test_link_overrides_are_restored_exactly(live: Live) -> None:
+    wait_until(lambda: current_config(live)["write_quorum"] == 2, "earlier tests are over")
     live.cluster.request("leader", "PATCH", "/config", {"links": {"follower1": {"max_ms": 3}}}).checked()
-    found = rules(live)
+    original = current_config(live)
     with live.watching():
         change(live, STORY)
-        assert rules(live) != found
-    wait_until(lambda: rules(live) == found, "nobody watches any more")
+        assert current_config(live) != original
+    wait_until(lambda: current_config(live) == original, "nobody watches any more")
     live.cluster.request("leader", "PATCH", "/config", {"links": None}).checked()
 
 
-def test_a_page_that_was_hidden_finds_its_story_again(live: Live) -> None:
-    wait_until(lambda: rules(live)["write_quorum"] == 2, "earlier tests are over")
-    found = rules(live)
+def test_a_hidden_page_gets_its_config_back_on_resume(live: Live) -> None:
+    wait_until(lambda: current_config(live)["write_quorum"] == 2, "earlier tests are over")
+    original = current_config(live)
     with live.watching():
         change(live, STORY)
-        played = rules(live)
-    wait_until(lambda: rules(live) == found, "nobody watches any more")
+        played = current_config(live)
+    wait_until(lambda: current_config(live) == original, "nobody watches any more")
     with live.watching():
-        assert rules(live) == found, "a new page changes nothing"
+        assert current_config(live) == original, "a new page changes nothing"
     with closing(Watching(live.record.port, resumes=True)):
-        assert rules(live) == found, "nor does one without the token"
+        assert current_config(live) == original, "nor does one without the token"
     with closing(Watching(live.record.port, live.record.token, resumes=True)):
-        assert rules(live) == played
-    wait_until(lambda: rules(live) == found, "it has gone for good")
+        assert current_config(live) == played
+    wait_until(lambda: current_config(live) == original, "it has gone for good")
 
 
-def test_a_quorum_that_cannot_be_changed_now_is_restored_later(mended: Live) -> None:
-    """A change of the write quorum needs as many followers as the old one asks for."""
-    wait_until(lambda: rules(mended)["write_quorum"] == 2, "earlier tests are over")
-    found = rules(mended)
-    with mended.watching():
-        change(mended, OTHER_STORY)
-        mended.act("follower2", "kill")
-    wait_until(lambda: rules(mended) == found | {"write_quorum": 3}, "the network is restored")
-    mended.act("follower2", "start")
-    wait_until(lambda: rules(mended) == found, "the quorum is restored")
+def test_a_quorum_that_cannot_be_changed_now_is_restored_later(healed: Live) -> None:
+    """A change of the write quorum needs the old quorum."""
+    wait_until(lambda: current_config(healed)["write_quorum"] == 2, "earlier tests are over")
+    original = current_config(healed)
+    with healed.watching():
+        change(healed, OTHER_STORY)
+        healed.action("follower2", "kill")
+    wait_until(lambda: current_config(healed) == original | {"write_quorum": 3}, "the network is restored")
+    healed.action("follower2", "start")
+    wait_until(lambda: current_config(healed) == original, "the quorum is restored")
 
 
-def test_while_nobody_leads_the_rules_wait(mended: Live) -> None:
-    """A follower that is left tells the write quorum of its settings, not the one in force."""
-    wait_until(lambda: rules(mended)["write_quorum"] == 2, "earlier tests are over")
-    with mended.watching():
-        change(mended, {"write_quorum": 1})
+def test_the_restore_waits_for_a_leader(healed: Live) -> None:
+    """A remaining follower reports the write quorum of its settings, not the cluster's current one."""
+    wait_until(lambda: current_config(healed)["write_quorum"] == 2, "earlier tests are over")
+    with healed.watching():
+        change(healed, {"write_quorum": 1})
         for name in ("leader", "follower1", "follower2"):
-            mended.act(name, "kill")
-        refused = mended("PATCH", "/config", {"write_quorum": 3})
-        assert (refused.status, refused.told["outcome"]) == (503, "not_written")
-    time.sleep(GRACE_S + 2)  # until then it would have restored the rules
-    mended.cluster.start()
-    wait_until(lambda: mended.cluster.leader() == "leader" and rules(mended)["write_quorum"] == 2, "they are restored")
+            healed.action(name, "kill")
+        refused = healed("PATCH", "/config", {"write_quorum": 3})
+        assert (refused.status, refused.json_object["outcome"]) == (503, "not_written")
+    time.sleep(GRACE_S + 2)  # long enough for an attempt to restore
+    healed.cluster.start()
+    wait_until(
+        lambda: healed.cluster.leader() == "leader" and current_config(healed)["write_quorum"] == 2, "they are restored"
+    )
 
 
-def test_a_dashboard_that_is_stopped_restores_the_rules_first(live: Live) -> None:
-    wait_until(lambda: rules(live)["write_quorum"] == 2, "earlier tests are over")
-    found = rules(live)
+def test_a_dashboard_restores_the_config_before_it_stops(live: Live) -> None:
+    wait_until(lambda: current_config(live)["write_quorum"] == 2, "earlier tests are over")
+    original = current_config(live)
     urls = ",".join(live.cluster.url(name) for name in live.cluster.names)
     with dashboard("--url", urls, "--port", str(free_ports(1)[0])) as (port, token), closing(Client(port)) as client:
         client("PATCH", "/config", STORY, {"Authorization": f"Bearer {token}"}).checked()
-        assert rules(live) != found
-    assert rules(live) == found
+        assert current_config(live) != original
+    assert current_config(live) == original

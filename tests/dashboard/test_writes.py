@@ -1,4 +1,4 @@
-"""Writes through the dashboard: its own load, what is counted, and what is lost."""
+"""Writes through the dashboard: the load generator, outcome counts, and lost writes."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ def marked(bits: str) -> set[int]:
     return {number for number, bit in enumerate(f"{int(bits, 16):0128b}") if bit == "1"}
 
 
-def test_the_load_paints_a_picture_at_its_rate(mended: Live) -> None:
-    """A busy machine leaves writes out, or answers many at once. So: the rate at some time, and never more in all."""
+def test_the_load_paints_a_picture_at_its_rate(healed: Live) -> None:
+    """A busy machine skips writes or completes them in bursts: the rate must be reached once, and bound the mean."""
 
     def written(since: Event, tick: Event) -> int:
         return int(tick["tally"]["acknowledged"] - since["tally"]["acknowledged"])
@@ -43,9 +43,9 @@ def test_the_load_paints_a_picture_at_its_rate(mended: Live) -> None:
         return any(written(earlier, tick) > 50 and rate(earlier, tick) > 170 for earlier in ticks)
 
     ticks: list[Event] = []
-    with mended.watching() as page:
-        first = page.until(lambda tick: any(node["counts"] for node in tick["nodes"]))  # the leader tells
-        mended("PUT", "/load", {"writes_per_second": 200}).checked()
+    with healed.watching() as page:
+        first = page.until(lambda tick: any(node["counts"] for node in tick["nodes"]))  # the leader sends ticks
+        healed("PUT", "/load", {"writes_per_second": 200}).checked()
         page.until(lambda tick: [int(shade) for shade in tick["keys"]] in PICTURES)
         page.until(keeps_up)
         ended = page.until(lambda tick: written(first, tick) > 400)
@@ -58,13 +58,13 @@ def test_the_page_simulates_the_same_pictures() -> None:
     assert [[int(shade) for shade in re.sub(r"\s", "", text).replace(".", "0")] for text in drawn] == list(PICTURES)
 
 
-def test_events_have_the_shapes_that_nodes_tell(live: Live) -> None:
+def test_events_match_the_schemas_of_nodes(live: Live) -> None:
     with live.watching() as page:
         events = iter(page)
         hello = next(events)
         assert hello["page"] == f"http://127.0.0.1:{live.record.port}"
         assert set(hello["can"]) == {"write", "config", "load", "processes", "promote"}
-        page.until(lambda tick: any(node["counts"] for node in tick["nodes"]))  # the leader tells
+        page.until(lambda tick: any(node["counts"] for node in tick["nodes"]))  # the leader sends ticks
         assert live("PUT", "/kv/canvas/3,0?trace=1", {"value": 2}).status == 200
         written = page.until(lambda write: write["mine"] and write["outcome"] == "committed", "write")
         assert (written["key"], written["value"]) == ("canvas/3,0", 2)
@@ -73,48 +73,48 @@ def test_events_have_the_shapes_that_nodes_tell(live: Live) -> None:
 
 
 @in_loop
-async def test_writes_may_be_answered_while_a_new_leader_is_asked(live: Live) -> None:
-    with closing(Pools("")) as servers:
-        nodes = Nodes(servers, {"leader": live.cluster.url("leader")})
+async def test_writes_may_complete_while_a_new_leader_is_checked(live: Live) -> None:
+    with closing(Pools("")) as pools:
+        nodes = Nodes(pools, {"leader": live.cluster.url("leader")})
         while nodes.leader is None:
-            await nodes.look()
-        writes = Writes(servers, nodes)
+            await nodes.poll()
+        writes = Writes(pools, nodes)
         never_written = 10**9
         for key in ("canvas/0,0", "canvas/1,0"):
-            writes.saved(key, never_written)
-        asking = asyncio.create_task(writes.check(nodes.leader))
+            writes.record_acknowledged(key, never_written)
+        checking = asyncio.create_task(writes.check(nodes.leader))
         await asyncio.sleep(0)
-        writes.saved("canvas/1,0", never_written + 1)
-        writes.saved("canvas/2,0", never_written + 2)
-        await asking
-    assert (writes.lost, writes.holes) == (2, {"canvas/0,0"})
+        writes.record_acknowledged("canvas/1,0", never_written + 1)
+        writes.record_acknowledged("canvas/2,0", never_written + 2)
+        await checking
+    assert (writes.lost, writes.lost_keys) == (2, {"canvas/0,0"})
 
 
-def test_a_write_that_burns_with_its_only_copies_is_a_hole(mended: Live) -> None:
+def test_a_write_lost_with_its_only_replicas_is_reported(healed: Live) -> None:
     """The story "Fire": the write quorum is 1, and the one follower that is near dies with the leader."""
-    mended("PATCH", "/config", {"write_quorum": 1, "min_delay_ms": 800, "max_delay_ms": 1000}).checked()
-    mended("PATCH", "/config", {"links": {"follower1": {"min_ms": 0, "max_ms": 1}}}).checked()
+    healed("PATCH", "/config", {"write_quorum": 1, "min_delay_ms": 800, "max_delay_ms": 1000}).checked()
+    healed("PATCH", "/config", {"links": {"follower1": {"min_ms": 0, "max_ms": 1}}}).checked()
     key = "canvas/7,3"
-    with mended.watching() as page:
+    with healed.watching() as page:
         page.until(lambda tick: tick["config"]["write_quorum"] == 1)
-        assert mended("PUT", f"/kv/{key}", {"value": 3}).told["acks"] == 1
+        assert healed("PUT", f"/kv/{key}", {"value": 3}).json_object["acks"] == 1
         for name in ("leader", "follower1"):
-            mended.act(name, "kill")
-        refusal = mended("POST", "/nodes/follower3/promote")
+            healed.action(name, "kill")
+        refusal = healed("POST", "/nodes/follower3/promote")
         assert refusal.status >= 400
-        assert "accept" in refusal.told["detail"]
-        mended.act("follower3", "promote", accept_loss=True)
+        assert "accept" in refusal.json_object["detail"]
+        healed.action("follower3", "promote", accept_loss=True)
         tick = page.until(lambda tick: "lost" in tick and tick["leader"] == "follower3")
         assert (tick["tally"]["lost"], marked(tick["lost"])) == (1, {place(key)})
-        assert mended("PUT", f"/kv/{key}", {"value": 3}).status == 200
+        assert healed("PUT", f"/kv/{key}", {"value": 3}).status == 200
         assert page.until(lambda tick: "lost" not in tick)["tally"]["lost"] == 1
-        # Only now: the old leader may take the leadership back, and writes are refused in that moment.
-        mended.act("leader", "start")
-        mended.act("follower1", "start")
-        # The two remember a write that the others never had. Whoever is kept out for it copies everything anew.
+        # Start them last: the old leader may take the leadership back, and writes are refused meanwhile.
+        healed.action("leader", "start")
+        healed.action("follower1", "start")
+        # The two have a write that the others never had. Renew any node that is quarantined for it.
         settled = page.until(lambda tick: set(states(tick).values()) <= {"up", "quarantined"})
         for name in [name for name, state in states(settled).items() if state == "quarantined"]:
-            mended.act(name, "renew")
+            healed.action(name, "renew")
         page.until(lambda tick: set(states(tick).values()) == {"up"})
 
 

@@ -1,4 +1,4 @@
-"""A page that watches, as far as events go."""
+"""Client of the dashboard's event stream."""
 
 from __future__ import annotations
 
@@ -19,31 +19,31 @@ def states(tick: Event) -> dict[str, str]:
 
 
 class Watching:
-    """One page that watches: the events that it is told."""
+    """One viewer: an iterator over the events that it receives."""
 
     def __init__(self, port: int, token: str = "", *, resumes: bool = False) -> None:
         self.connection = HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)
         headers = {"Authorization": f"Bearer {token}"} if token else {}
         self.connection.request("GET", "/events?resumes" if resumes else "/events", headers=headers)
-        self.answer = self.connection.getresponse()
+        self.response = self.connection.getresponse()
 
     def close(self) -> None:
-        self.answer.close()
+        self.response.close()
         self.connection.close()
 
     def __iter__(self) -> Iterator[Event]:
         kind = ""
-        for line in self.answer:
+        for line in self.response:
             name, _, text = line.decode().rstrip("\n").partition(": ")
             if name == "event":
                 kind = text
             elif name == "data":
-                told = json.loads(text)
-                assert told["event"] == kind
-                yield told
+                event = json.loads(text)
+                assert event["event"] == kind
+                yield event
 
     def until(self, condition: Callable[[Event], object], kind: str = "tick") -> Event:
-        """The first event of this kind with which `condition` holds."""
+        """Return the first event of this kind that satisfies `condition`."""
         ends_s = time.monotonic() + PATIENCE_S
         for event in self:
             if event["event"] == kind and condition(event):

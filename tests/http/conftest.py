@@ -1,4 +1,4 @@
-"""Clusters for the tests of the HTTP door. The one of the session is shared, so tests use keys of their own."""
+"""Fixtures of the HTTP tests. The session's cluster is shared, so each test uses its own keys."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tokens and roles, the names of this node, and requests that foreign pages start."""
+"""Access control: tokens and roles, the Host check, and cross-origin requests."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from retinue.http.access import Guard
 from retinue.http.routes import ROUTES, HttpRoute
 from retinue.settings import Settings
 from retinue.tokens import Role
-from tests.serving import Secured, Served, asked
+from tests.serving import Secured, Served, make_request
 
 CALLERS = (None, "wrong", "read", "write", "admin", "peer")
 ALLOWED: dict[Role, set[str | None]] = {
@@ -29,35 +29,35 @@ ALLOWED: dict[Role, set[str | None]] = {
 @pytest.mark.parametrize("route", ROUTES, ids=lambda route: f"{route.method} {route.path}")
 def test_every_route_with_every_kind_of_token(secured: Secured, route: HttpRoute, caller: str | None) -> None:
     before = secured.served.last_version
-    address = route.path.replace("{key}", "matrix").replace("{version}", "1")
-    # A body that is refused as soon as it is looked at: nothing changes even where the caller may go on.
-    # The answer to a GET of these has no end.
+    path = route.path.replace("{key}", "matrix").replace("{version}", "1")
+    # The body fails validation, so nothing changes even for an authorized caller. A GET of a stream never ends, hence
+    # HEAD.
     method = "HEAD" if route.path in ("/watch", "/events") else route.method
-    answer = secured(caller, method, address, None if route.body is None else {"no such member": 1})
+    response = secured(caller, method, path, None if route.body is None else {"no such member": 1})
     if caller in ALLOWED[route.role]:
-        assert answer.status not in (401, 403) or (route.path, answer.status) == ("/replicate", 403)
+        assert response.status not in (401, 403) or (route.path, response.status) == ("/replicate", 403)
     elif caller in (None, "wrong", "peer") or route.role is Role.PEER:
-        assert (answer.status, answer.headers["WWW-Authenticate"]) == (401, 'Bearer realm="retinue"')
+        assert (response.status, response.headers["WWW-Authenticate"]) == (401, 'Bearer realm="retinue"')
     else:
-        assert answer.status == 403
+        assert response.status == 403
     assert secured.served.last_version == before
 
 
-def test_there_is_no_way_around(secured: Secured) -> None:
+def test_path_variants_do_not_bypass_authentication(secured: Secured) -> None:
     for path in ("/%6bv/a", "/kv", "/kv/a", "//kv/a", "/kv/../config", "/KV/a", "/kv/%2e%2e/health", "/health/../kv/a"):
         assert secured(None, "GET", path).status in (401, 404), path
     assert secured(None, "OPTIONS", "/kv/a").status == 204
     assert secured(None, "HEAD", "/kv/a").status == 401
 
 
-def test_tokens_do_not_appear_in_answers(secured: Secured) -> None:
+def test_tokens_do_not_appear_in_responses(secured: Secured) -> None:
     for path in ("/config", "/status", "/metrics", "/openapi.json"):
         text = secured("admin", "GET", path).body.decode()
         for role in ("read", "write", "admin", "peer"):
             assert secured.tokens[role] not in text
 
 
-def test_the_public_routes_are_these() -> None:
+def test_list_of_public_routes() -> None:
     public = {route.path for route in ROUTES if route.role is Role.PUBLIC}
     assert public == {"/", "/health", "/leader", "/livez", "/openapi.json", "/ping", "/readyz", "/replica"}
 
@@ -67,7 +67,7 @@ def test_unknown_tokens_are_refused(secured: Secured, header: str) -> None:
     assert secured.served("GET", "/kv", headers={"Authorization": header}).status == 401
 
 
-def test_a_bad_secret_stops_the_start(tmp_path: Path) -> None:
+def test_a_bad_peer_secret_fails_startup(tmp_path: Path) -> None:
     empty = tmp_path / "empty"
     empty.touch()
     for path in (empty, tmp_path / "missing"):
@@ -106,12 +106,12 @@ OTHER_NAMES = ["evil.example", "localhost.evil.example", "", "127.0.0.1.evil.exa
 def test_a_request_must_name_this_node(alone: Served) -> None:
     settings = Settings(allowed_hosts=("node.example",), advertise_url="http://db.example:9000")
     for host in (*OWN_NAMES, "node.example", "node.example.:80", "db.example:1234"):
-        Guard(settings).check_host(asked(alone, ("Host", host)))
+        Guard(settings).check_host(make_request(alone, ("Host", host)))
     for host in (*OTHER_NAMES, "\xff"):
         with pytest.raises(Misdirected):
-            Guard(settings).check_host(asked(alone, ("Host", host)))
+            Guard(settings).check_host(make_request(alone, ("Host", host)))
     with pytest.raises(BadRequest):
-        Guard(settings).check_host(asked(alone))
+        Guard(settings).check_host(make_request(alone))
 
 
 FOREIGN: list[dict[str, str]] = [
@@ -132,10 +132,10 @@ OWN: list[dict[str, str]] = [
 
 
 @pytest.mark.parametrize("method", ["PUT", "POST", "PATCH", "DELETE", "GET"])
-def test_foreign_pages_change_nothing(alone: Served, method: str) -> None:
+def test_cross_origin_writes_are_refused(alone: Served, method: str) -> None:
     guard = Guard(Settings())
     for headers in FOREIGN + OWN:
-        request = asked(alone, ("Host", "localhost:8000"), *headers.items(), method=method)
+        request = make_request(alone, ("Host", "localhost:8000"), *headers.items(), method=method)
         if method == "GET" or headers in OWN:
             guard.check_origin(request)
         else:

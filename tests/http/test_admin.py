@@ -1,4 +1,4 @@
-"""Health, status, settings in force, probes, metrics, promotion."""
+"""Admin routes: health, status, settings, probes, metrics, promotion."""
 
 from __future__ import annotations
 
@@ -17,36 +17,36 @@ def settings_in(description: Any) -> Any:
 
 
 def is_described(cluster: Cluster, patch: dict[str, object]) -> bool:
-    """Whether the leader's description allows this change."""
+    """Whether the leader's OpenAPI document allows this patch."""
     description = cluster.leader("GET", "/openapi.json").json()
     return Draft202012Validator(description | {"$ref": "#/components/schemas/ConfigPatch"}).is_valid(patch)
 
 
 def test_health(alone: Served) -> None:
-    answer = alone("GET", "/health")
-    assert answer.status == 200
-    assert answer.json().items() >= {"status": "healthy", "role": "leader", "node": "leader", "epoch": 1}.items()
+    response = alone("GET", "/health")
+    assert response.status == 200
+    assert response.json().items() >= {"status": "healthy", "role": "leader", "node": "leader", "epoch": 1}.items()
 
 
 @pytest.mark.parametrize("path", ["/health", "/livez", "/readyz", "/leader", "/ping", "/"])
-def test_what_a_leader_answers_to_probes(alone: Served, path: str) -> None:
+def test_probes_on_a_leader(alone: Served, path: str) -> None:
     assert alone("GET", path).status == 200
     assert alone("HEAD", path).status == 200
 
 
-def test_the_leader_is_no_replica(alone: Served) -> None:
-    answer = alone("GET", "/replica")
-    assert (answer.status, answer.headers["Retry-After"]) == (503, "1")
-    assert answer.json()["role"] == "leader"
+def test_the_replica_probe_fails_on_the_leader(alone: Served) -> None:
+    response = alone("GET", "/replica")
+    assert (response.status, response.headers["Retry-After"]) == (503, "1")
+    assert response.json()["role"] == "leader"
 
 
-def test_a_follower_answers_to_probes(cluster: Cluster) -> None:
+def test_probes_on_a_follower(cluster: Cluster) -> None:
     follower = cluster.followers[0]
     assert follower("GET", "/replica?max_lag_ms=10000").json()["role"] == "follower"
     assert follower("GET", "/replica?max_lag_ms=0").status == 503
-    answer = follower("GET", "/leader")
-    assert answer.status == 503
-    assert answer.json()["leader"] == cluster.leader.http.url
+    response = follower("GET", "/leader")
+    assert response.status == 503
+    assert response.json()["leader"] == cluster.leader.http.url
     assert follower("GET", "/ping").json() == {"role": "follower", "status": "ok"}
     assert follower("GET", "/readyz").json()["role"] == "follower"
 
@@ -112,10 +112,10 @@ def test_changing_the_network_and_the_quorum(own_cluster: Cluster) -> None:
 )
 def test_bad_settings_change_nothing(cluster: Cluster, patch: dict[str, object]) -> None:
     before = cluster.leader("GET", "/config").json()
-    answer = cluster.leader("PATCH", "/config", patch)
-    assert answer.status == 422
+    response = cluster.leader("PATCH", "/config", patch)
+    assert response.status == 422
     assert not is_described(cluster, patch)
-    assert answer.json()["detail"].endswith(".")
+    assert response.json()["detail"].endswith(".")
     assert cluster.leader("GET", "/config").json() == before
 
 
@@ -128,14 +128,12 @@ def test_bad_settings_change_nothing(cluster: Cluster, patch: dict[str, object])
     ],
     ids=repr,
 )
-def test_settings_that_exclude_each_other_change_nothing(
-    cluster: Cluster, patch: dict[str, object], both: tuple[str, str]
-) -> None:
+def test_conflicting_settings_change_nothing(cluster: Cluster, patch: dict[str, object], both: tuple[str, str]) -> None:
     before = cluster.leader("GET", "/config").json()
-    answer = cluster.leader("PATCH", "/config", patch)
-    assert (answer.status, answer.json()["outcome"]) == (409, "not_written")
+    response = cluster.leader("PATCH", "/config", patch)
+    assert (response.status, response.json()["outcome"]) == (409, "not_written")
     assert is_described(cluster, patch)
-    assert all(value in answer.json()["detail"] for value in both)
+    assert all(value in response.json()["detail"] for value in both)
     assert cluster.leader("GET", "/config").json() == before
 
 
@@ -145,7 +143,7 @@ def test_whole_numbers_may_be_written_with_a_fraction(alone: Served) -> None:
     assert alone("PATCH", "/config", {"seed": None}).json()["seed"] is None
 
 
-def test_curl_may_leave_its_content_type(alone: Served) -> None:
+def test_the_default_content_type_of_curl_is_accepted(alone: Served) -> None:
     form = {"Content-Type": "application/x-www-form-urlencoded"}
     assert alone("PATCH", "/config", b'{"loss": 0}', form).status == 200
     assert alone("PATCH", "/config", b'{"loss": 0}').status == 200
@@ -153,9 +151,9 @@ def test_curl_may_leave_its_content_type(alone: Served) -> None:
 
 def test_metrics(alone: Served) -> None:
     alone("GET", "/health")
-    answer = alone("GET", "/metrics")
-    assert answer.headers["Content-Type"] == "text/plain; version=0.0.4; charset=utf-8"
-    lines = answer.body.decode().splitlines()
+    response = alone("GET", "/metrics")
+    assert response.headers["Content-Type"] == "text/plain; version=0.0.4; charset=utf-8"
+    lines = response.body.decode().splitlines()
     assert any(
         line.startswith('retinue_http_requests_total{method="GET",route="/health",status="200"} ') for line in lines
     )
@@ -164,7 +162,7 @@ def test_metrics(alone: Served) -> None:
     assert "retinue_write_quorum 0.0" in lines
 
 
-def test_the_metrics_tell_how_long_requests_took() -> None:
+def test_metrics_record_request_durations() -> None:
     registry, requests = CollectorRegistry(), RequestMetrics()
     registry.register(requests)
     for status, duration_s in (200, 0.001), (200, 0.002), (404, 0.25), (200, 61.0):
@@ -188,9 +186,9 @@ def test_followers_are_in_the_metrics(cluster: Cluster) -> None:
 def test_promotion(own_cluster: Cluster) -> None:
     follower = own_cluster.followers[1]
     version = own_cluster.leader("PUT", "/kv/a?w=all", {"value": 1}).json()["version"]
-    answer = follower("POST", "/promote", {"accept_loss": False})
-    assert answer.status == 200
-    assert answer.json()["role"] == "leader"
+    response = follower("POST", "/promote", {"accept_loss": False})
+    assert response.status == 200
+    assert response.json()["role"] == "leader"
     assert follower("GET", "/leader").status == 200
     assert follower("GET", "/kv/a").json()["version"] == version
     assert follower("PUT", "/kv/a", {"value": 2}).json()["epoch"] > 1
@@ -202,11 +200,11 @@ def test_bad_promotions(cluster: Cluster, body: object) -> None:
     assert cluster.leader("GET", "/leader").status == 200
 
 
-def test_the_description_knows_the_node(cluster: Cluster, alone: Served) -> None:
-    answer = cluster.leader("GET", "/openapi.json")
-    assert answer.headers["Content-Type"] == "application/json"
-    assert answer.json()["openapi"] == "3.1.0"
-    allowed = settings_in(answer.json())
+def test_openapi_has_the_members_and_limits_of_the_node(cluster: Cluster, alone: Served) -> None:
+    response = cluster.leader("GET", "/openapi.json")
+    assert response.headers["Content-Type"] == "application/json"
+    assert response.json()["openapi"] == "3.1.0"
+    allowed = settings_in(response.json())
     assert allowed["write_quorum"]["maximum"] == 2
     assert [choice.get("properties", {}).keys() for choice in allowed["links"]["anyOf"]] == [
         {"follower1", "follower2"},
@@ -219,14 +217,14 @@ def test_the_description_knows_the_node(cluster: Cluster, alone: Served) -> None
     assert (allowed["write_quorum"]["maximum"], allowed["cut"]["maxItems"]) == (0, 0)
 
 
-def test_the_description_has_the_limit_of_batches(start_leader: StartLeader) -> None:
+def test_openapi_has_the_batch_limit(start_leader: StartLeader) -> None:
     served = start_leader(batch_limit=3)
     described = served("GET", "/openapi.json").json()["components"]["schemas"]["BatchBody"]
     assert described["properties"]["writes"]["maxItems"] == 3
 
 
-def test_the_description_names_members_to_readers_only(secured: Secured) -> None:
-    for role, told in ((None, False), ("wrong", False), ("read", True), ("admin", True)):
-        answer = secured(role, "GET", "/openapi.json")
-        assert answer.status == 200
-        assert ("maximum" in settings_in(answer.json())["write_quorum"]) is told
+def test_openapi_names_members_to_readers_only(secured: Secured) -> None:
+    for role, visible in ((None, False), ("wrong", False), ("read", True), ("admin", True)):
+        response = secured(role, "GET", "/openapi.json")
+        assert response.status == 200
+        assert ("maximum" in settings_in(response.json())["write_quorum"]) is visible

@@ -1,4 +1,4 @@
-"""Bad input: a sentence and a 4xx, never a 500, and nothing changes."""
+"""Bad input: a 4xx with an error message, never a 500, and no change of state."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from tests.serving import Client, Served
 
-# One body of each kind; tests/http/test_values.py has more of what is no JSON.
+# One body of each kind; tests/http/test_values.py has more invalid JSON.
 BAD_JSON = [
     b"",
     b"nonsense",
@@ -55,9 +55,9 @@ def test_bad_json(alone: Served, method: str, path: str, body: bytes) -> None:
     if body == b"{}" and path in ("/config", "/promote"):
         return  # This changes nothing, and is allowed.
     before, config = alone.last_version, alone("GET", "/config").json()
-    answer = alone(method, path, body, {"Content-Type": "application/json"})
-    assert answer.headers["Content-Type"] == "application/problem+json"
-    assert_refused(alone, before, answer.status, answer.body)
+    response = alone(method, path, body, {"Content-Type": "application/json"})
+    assert response.headers["Content-Type"] == "application/problem+json"
+    assert_refused(alone, before, response.status, response.body)
     assert alone("GET", "/config").json() == config
 
 
@@ -68,8 +68,8 @@ BAD_KEYS = ["", "%", "%2", "%zz", "a%2", "%u0041", "%ff", "%ed%a0%80", "%c0%80",
 @pytest.mark.parametrize("method", ["GET", "PUT", "DELETE", "HEAD"])
 def test_bad_keys(alone: Served, method: str, key: str) -> None:
     before = alone.last_version
-    answer = alone(method, f"/kv/{key}", {"value": 1} if method == "PUT" else None)
-    assert answer.status == 400
+    response = alone(method, f"/kv/{key}", {"value": 1} if method == "PUT" else None)
+    assert response.status == 400
     assert alone.last_version == before
 
 
@@ -88,13 +88,13 @@ BAD_QUERIES = {
 }
 
 
-@pytest.mark.parametrize(("method", "address"), BAD_QUERIES)
-def test_bad_queries(alone: Served, method: str, address: str) -> None:
+@pytest.mark.parametrize(("method", "path"), BAD_QUERIES)
+def test_bad_queries(alone: Served, method: str, path: str) -> None:
     before = alone.last_version
-    for name, texts in BAD_QUERIES[method, address].items():
+    for name, texts in BAD_QUERIES[method, path].items():
         for text in texts:
-            answer = alone(method, f"{address}?{name}={text}", {"value": 1} if method == "PUT" else None)
-            assert answer.status == 400, (name, text)
+            response = alone(method, f"{path}?{name}={text}", {"value": 1} if method == "PUT" else None)
+            assert response.status == 400, (name, text)
     assert alone.last_version == before
 
 
@@ -125,11 +125,11 @@ def test_admin_bodies_must_be_json(alone: Served, body: bytes, content_type: str
     assert alone("PATCH", "/config", body, {"Content-Type": content_type}).status == 415
 
 
-def test_unknown_addresses_and_methods(alone: Served) -> None:
+def test_unknown_paths_and_methods(alone: Served) -> None:
     for path in ("/nowhere", "/kvx", "/health/", "//kv", "/KV/a", "/%6bv/a", "/set/a"):
         assert alone("GET", path).status == 404, path
-    answer = alone("PATCH", "/kv/a")
-    assert (answer.status, answer.headers["Allow"]) == (405, "DELETE, GET, HEAD, OPTIONS, PUT")
+    response = alone("PATCH", "/kv/a")
+    assert (response.status, response.headers["Allow"]) == (405, "DELETE, GET, HEAD, OPTIONS, PUT")
     assert alone("TRACE", "/health").status == 405
     options = alone("OPTIONS", "/batch")
     assert (options.status, options.headers["Allow"], options.body) == (204, "OPTIONS, POST", b"")
@@ -155,12 +155,12 @@ def test_unknown_addresses_and_methods(alone: Served) -> None:
     ],
     ids=repr,
 )
-def test_what_is_no_http(alone: Served, data: bytes) -> None:
+def test_invalid_http(alone: Served, data: bytes) -> None:
     before = alone.last_version
-    answer = alone.client.talk(data)
-    assert answer.startswith(b"HTTP/1.1 400 Bad Request\r\n")
-    assert b"connection: close" in answer
-    assert_refused(alone, before, 400, answer.partition(b"\r\n\r\n")[2])
+    response = alone.client.send_raw(data)
+    assert response.startswith(b"HTTP/1.1 400 Bad Request\r\n")
+    assert b"connection: close" in response
+    assert_refused(alone, before, 400, response.partition(b"\r\n\r\n")[2])
 
 
 @pytest.mark.parametrize(
@@ -170,8 +170,8 @@ def test_what_is_no_http(alone: Served, data: bytes) -> None:
         b"GET /health HTTP/1.1\r\nHost: localhost\r\nHost: evil.example\r\n\r\n",
     ],
 )
-def test_the_host_header_is_there_once(alone: Served, head: bytes) -> None:
-    assert alone.client.talk(head, until_closed=False).startswith(b"HTTP/1.1 400 ")
+def test_exactly_one_host_header_is_required(alone: Served, head: bytes) -> None:
+    assert alone.client.send_raw(head, until_closed=False).startswith(b"HTTP/1.1 400 ")
 
 
 # `{}` changes no setting, and is allowed.
@@ -186,23 +186,23 @@ def test_any_bytes_as_a_body(alone: Served, body: bytes) -> None:
         ("PATCH", "/config"),
         ("POST", "/promote"),
     ):
-        answer = alone(method, path, body, {"Content-Type": "application/json"})
-        assert_refused(alone, before, answer.status, answer.body)
+        response = alone(method, path, body, {"Content-Type": "application/json"})
+        assert_refused(alone, before, response.status, response.body)
 
 
 @given(st.text(alphabet=st.characters(min_codepoint=0x21, max_codepoint=0x7E), max_size=60))
 @settings(max_examples=100, suppress_health_check=[HealthCheck.function_scoped_fixture], deadline=None)
-def test_any_address(alone: Served, address: str) -> None:
+def test_any_path(alone: Served, path: str) -> None:
     client = Client(alone.http.port)
-    answer = client("GET", "/" + address)
+    response = client("GET", "/" + path)
     client.close()
-    assert answer.status < 500
+    assert response.status < 500
 
 
 @given(st.binary(max_size=300))
 @settings(max_examples=60, suppress_health_check=[HealthCheck.function_scoped_fixture], deadline=None)
 def test_any_bytes_on_the_wire(alone: Served, data: bytes) -> None:
     before = alone.last_version
-    answer = alone.client.talk(data + b"\r\n\r\n\x00\r\n\r\n")
-    assert not answer or answer.startswith(b"HTTP/1.1 4")
+    response = alone.client.send_raw(data + b"\r\n\r\n\x00\r\n\r\n")
+    assert not response or response.startswith(b"HTTP/1.1 4")
     assert alone.last_version == before

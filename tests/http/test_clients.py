@@ -1,4 +1,4 @@
-"""Other people's programs: their requests as recorded, byte by byte as each sends them by default."""
+"""Third-party clients and proxies: replays of the exact bytes that each sends by default."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ READS = {
     "HAProxy": b"GET /kv/color HTTP/1.1\r\nhost: 127.0.0.1:8083\r\nuser-agent: curl/7.88.1\r\naccept: */*\r\n\r\n",
     "Envoy": ENVOY % (b"GET", b"", b""),
 }
-# What asks by itself, again and again: each wants a status from 200 to 399 of a leader that serves.
+# Health checks and scrapers: each expects a status from 200 to 399 from a healthy leader.
 PROBES = {
     "HAProxy httpchk": b"OPTIONS / HTTP/1.0\r\n\r\n",
     "HAProxy httpchk /leader": b"OPTIONS /leader HTTP/1.0\r\n\r\n",
@@ -102,40 +102,40 @@ PROBES = {
 
 @pytest.fixture(scope="module")
 def behind_proxies(host: Host) -> Iterator[Served]:
-    """A leader that knows the name which nginx and Envoy give to a group of servers."""
+    """A leader that allows the upstream name which nginx and Envoy send as Host."""
     served = lone_leader(host, allowed_hosts=("retinue",))
     yield served
     host.stop(served)
 
 
-def ask(served: Served, request: bytes, *, times: int = 1, pieces: int = 1) -> list[tuple[int, bytes]]:
-    """Status and body of the answers to `request`, sent several times on one connection, each time in pieces."""
-    answers = []
-    size = -(-len(request) // pieces)
+def exchange(served: Served, request: bytes, *, times: int = 1, chunks: int = 1) -> list[tuple[int, bytes]]:
+    """Send `request` `times` times on one connection, each in `chunks` parts. Return the statuses and bodies."""
+    responses = []
+    size = -(-len(request) // chunks)
     with socket.create_connection(("127.0.0.1", served.http.port), timeout=20) as raw:
         raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         for _ in range(times):
             for start in range(0, len(request), size):
                 raw.sendall(request[start : start + size])
-            with HTTPResponse(raw, method=request.partition(b" ")[0].decode()) as answer:
-                answer.begin()
-                answers.append((answer.status, answer.read()))
-    return answers
+            with HTTPResponse(raw, method=request.partition(b" ")[0].decode()) as response:
+                response.begin()
+                responses.append((response.status, response.read()))
+    return responses
 
 
 def requests_on_one_connection(request: bytes) -> int:
-    """Programs that do not end the connection with their request use it again."""
+    """Clients reuse the connection unless their request closes it."""
     return 1 if b"HTTP/1.0" in request or b"Connection: close" in request else 3
 
 
-@pytest.mark.parametrize("pieces", [1, 2, 1000], ids=["whole", "halves", "bytes"])
+@pytest.mark.parametrize("chunks", [1, 2, 1000], ids=["whole", "halves", "bytes"])
 @pytest.mark.parametrize("client", WRITES)
-def test_writes_arrive_whole(behind_proxies: Served, client: str, pieces: int) -> None:
+def test_writes_arrive_whole(behind_proxies: Served, client: str, chunks: int) -> None:
     behind_proxies("DELETE", "/kv/color")
     request = WRITES[client]
-    answers = ask(behind_proxies, request, times=requests_on_one_connection(request), pieces=pieces)
-    assert {status for status, _ in answers} == {200}
-    versions = [json.loads(body)["version"] for _, body in answers]
+    responses = exchange(behind_proxies, request, times=requests_on_one_connection(request), chunks=chunks)
+    assert {status for status, _ in responses} == {200}
+    versions = [json.loads(body)["version"] for _, body in responses]
     found = behind_proxies("GET", "/kv/color").json()
     assert (found["value"], found["version"]) == ("blue", versions[-1])
     assert versions == list(range(versions[0], versions[0] + len(versions)))
@@ -145,40 +145,40 @@ def test_writes_arrive_whole(behind_proxies: Served, client: str, pieces: int) -
 def test_reads(behind_proxies: Served, client: str) -> None:
     behind_proxies("PUT", "/kv/color", {"value": "blue"})
     request = READS[client]
-    for status, body in ask(behind_proxies, request, times=requests_on_one_connection(request)):
+    for status, body in exchange(behind_proxies, request, times=requests_on_one_connection(request)):
         assert (status, json.loads(body)["value"]) == (200, "blue")
 
 
 @pytest.mark.parametrize("client", PROBES)
 def test_probes(behind_proxies: Served, client: str) -> None:
     request = PROBES[client]
-    for status, _ in ask(behind_proxies, request, times=requests_on_one_connection(request)):
+    for status, _ in exchange(behind_proxies, request, times=requests_on_one_connection(request)):
         assert 200 <= status < 400
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_requests_of_all_sorts_one_behind_the_other(behind_proxies: Served, seed: int) -> None:
-    chance = random.Random(seed)
+def test_mixed_pipelined_requests(behind_proxies: Served, seed: int) -> None:
+    rng = random.Random(seed)
     behind_proxies("PUT", "/kv/color", {"value": "blue"})
     recorded = [request for request in [*WRITES.values(), *READS.values()] if requests_on_one_connection(request) > 1]
     numbered = [b"PUT /kv/%d HTTP/1.1\r\nHost: localhost\r\nContent-Length: 4\r\n\r\n\r\n\r\n" % n for n in range(60)]
-    requests = [chance.choice([chance.choice(recorded), own]) for own in numbered]
+    requests = [rng.choice([rng.choice(recorded), own]) for own in numbered]
     last = b"GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
     data = b"".join([*requests, last])
     with socket.create_connection(("127.0.0.1", behind_proxies.http.port), timeout=20) as raw:
         raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         while data:
-            size = chance.choice([1, 30, 500, len(data)])
+            size = rng.choice([1, 30, 500, len(data)])
             raw.sendall(data[:size])
             data = data[size:]
-        answers = read_all(raw)
-    assert answers.count(b"HTTP/1.1 200 OK") == len(requests) + 1
-    written = [int(key) for key in re.findall(rb'"key":"(\d+)","value":"\\r\\n\\r\\n"', answers)]
+        responses = read_all(raw)
+    assert responses.count(b"HTTP/1.1 200 OK") == len(requests) + 1
+    written = [int(key) for key in re.findall(rb'"key":"(\d+)","value":"\\r\\n\\r\\n"', responses)]
     assert written == [n for n, request in enumerate(requests) if request == numbered[n]]
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD", "OPTIONS"])
-def test_load_balancers_tell_the_nodes_apart_by_any_method(cluster: Cluster, method: str) -> None:
+def test_probes_distinguish_roles_with_any_method(cluster: Cluster, method: str) -> None:
     nodes = [cluster.leader, *cluster.followers]
     assert [node(method, "/leader").status for node in nodes] == [200, 503, 503]
     assert [node(method, "/replica").status for node in nodes] == [503, 200, 200]
@@ -186,24 +186,24 @@ def test_load_balancers_tell_the_nodes_apart_by_any_method(cluster: Cluster, met
     assert [node("GET", "/status").json()["node_type"] for node in nodes] == ["leader", "follower", "follower"]
 
 
-def test_load_balancers_get_an_answer_when_there_are_too_many_connections(host: Host) -> None:
+def test_probes_are_served_above_the_connection_limit(host: Host) -> None:
     served = lone_leader(host, max_connections=1)
     with socket.create_connection(("127.0.0.1", served.http.port)):
         wait_until(lambda: len(served.http.connections) == 2)
         for client in ("HAProxy httpchk", "HAProxy httpchk /leader", "HAProxy httpchk GET /leader"):
-            assert 200 <= ask(served, PROBES[client])[0][0] < 400, client
+            assert 200 <= exchange(served, PROBES[client])[0][0] < 400, client
     host.stop(served)
 
 
 @pytest.mark.parametrize("request_", [PROBES["Envoy"], READS["nginx"], WRITES["nginx"]], ids=["probe", "read", "write"])
-def test_a_name_that_a_proxy_gave_is_refused_with_the_setting_that_admits_it(alone: Served, request_: bytes) -> None:
-    [(status, body)] = ask(alone, request_)
+def test_an_unknown_proxy_host_is_refused_and_the_error_names_allowed_hosts(alone: Served, request_: bytes) -> None:
+    [(status, body)] = exchange(alone, request_)
     assert status == 421
     assert "retinue" in json.loads(body)["error"]
     assert "allowed_hosts" in json.loads(body)["error"]
 
 
-def test_versions_as_proxies_and_caches_name_them(alone: Served) -> None:
+def test_tag_lists_and_weak_tags_from_proxies(alone: Served) -> None:
     version = alone("PUT", "/kv/listed", {"value": 1}).json()["version"]
     stale = f'"{version + 7}", W/"{version + 8}"'
     for tags, status in ((stale, 412), ('"of-another-server"', 412), (f'{stale}, "{version}"', 200)):

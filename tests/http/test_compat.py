@@ -1,4 +1,4 @@
-"""The addresses that the five lab systems documented."""
+"""Compatibility routes: the APIs that the five lab systems documented."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ def test_set_get_delete(alone: Served) -> None:
     deleted = alone("DELETE", f"/delete/{key}").json()
     assert (deleted["status"], deleted["message"]) == ("deleted", "Delete successful")
     for method, path in (("GET", f"/get/{key}"), ("DELETE", f"/delete/{key}")):
-        answer = alone(method, path)
-        assert answer.status == 404
-        assert answer.json()["error"]
+        response = alone(method, path)
+        assert response.status == 404
+        assert response.json()["error"]
 
 
 def test_write_read_dump(alone: Served) -> None:
@@ -42,15 +42,15 @@ def test_write_read_dump(alone: Served) -> None:
 
 @pytest.mark.parametrize("path", ["/set", "/write"])
 @pytest.mark.parametrize("body", [{}, {"key": "a"}, {"value": 1}, {"key": "", "value": 1}, {"key": 5, "value": 1}, []])
-def test_missing_members_are_bad_requests(alone: Served, path: str, body: object) -> None:
+def test_missing_fields_are_bad_requests(alone: Served, path: str, body: object) -> None:
     before = alone.last_version
-    answer = alone("POST", path, body)
-    assert answer.status == 400
-    assert answer.json()["outcome"] == "not_written"
+    response = alone("POST", path, body)
+    assert response.status == 400
+    assert response.json()["outcome"] == "not_written"
     assert alone.last_version == before
 
 
-def test_other_members_and_types_are_tolerated(alone: Served) -> None:
+def test_unknown_fields_and_content_types_are_tolerated(alone: Served) -> None:
     key = fresh()
     for content_type in ("text/plain", "application/x-www-form-urlencoded", None):
         headers = {} if content_type is None else {"Content-Type": content_type}
@@ -59,7 +59,7 @@ def test_other_members_and_types_are_tolerated(alone: Served) -> None:
     assert alone("GET", f"/get/{key}").json()["value"] is None
 
 
-def test_keys_must_be_whole_characters(alone: Served) -> None:
+def test_keys_with_lone_surrogates_are_refused(alone: Served) -> None:
     assert alone("POST", "/set", b'{"key": "\\ud800", "value": 1}').status == 422
 
 
@@ -69,7 +69,7 @@ def test_reading_without_a_key(alone: Served) -> None:
     assert alone("GET", "/read?key=none-such").status == 404
 
 
-def test_followers_refuse_writes_in_every_dialect(cluster: Cluster) -> None:
+def test_followers_refuse_writes_on_every_route(cluster: Cluster) -> None:
     follower = cluster.followers[0]
     body = {"key": "a", "value": 1}
     for method, path, sent in (
@@ -81,14 +81,14 @@ def test_followers_refuse_writes_in_every_dialect(cluster: Cluster) -> None:
         ("POST", "/write", body),
         ("DELETE", "/delete/a", None),
     ):
-        answer = follower(method, path, sent)
-        assert answer.status == 403, (method, path)
-        problem = answer.json()
+        response = follower(method, path, sent)
+        assert response.status == 403, (method, path)
+        problem = response.json()
         assert problem["leader"] == cluster.leader.http.url
         assert (problem["outcome"], problem["acks"]) == ("not_written", 0)
 
 
-def test_every_node_serves_reads_in_every_dialect(cluster: Cluster) -> None:
+def test_every_node_serves_reads_on_every_route(cluster: Cluster) -> None:
     key = fresh()
     receipt = cluster.leader("POST", "/set", {"key": key, "value": 1}).json()
     for node in (cluster.leader, *cluster.followers):
@@ -115,8 +115,8 @@ def test_replicate_follows_the_rules_of_the_links(own_cluster: Cluster) -> None:
     assert (shown["value"], shown["version"], shown["committed"]) == ([1], version + 1, False)
 
 
-def test_what_came_by_replicate_is_no_copy_of_the_leaders_write(own_cluster: Cluster) -> None:
-    """The leader's entry takes a second to arrive; a caller puts something else under its version meanwhile."""
+def test_an_injected_entry_does_not_acknowledge_the_leaders_write(own_cluster: Cluster) -> None:
+    """The leader's entry takes a second to arrive; meanwhile a caller injects another value under its version."""
     leader, delay_ms = own_cluster.leader, 1000
     leader("PATCH", "/config", {"min_delay_ms": delay_ms, "max_delay_ms": delay_ms})
     version, epoch = leader.last_version + 1, leader.node.replica.epoch

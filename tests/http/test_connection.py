@@ -1,4 +1,4 @@
-"""Slow, huge and many clients, and connections that end in the middle."""
+"""Connection handling: timeouts, size and connection limits, pipelining, backpressure, disconnects."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from hypothesis import strategies as st
 
 from retinue.http import server
 from retinue.http.connection import HttpConnection
-from retinue.http.fast_path import plain_headers
+from retinue.http.fast_path import parse_headers
 from tests.serving import Cluster, Host, Served, StartLeader, lone_leader, read_all, wait_until
 
 HEAD = b"PUT /kv/limits HTTP/1.1\r\nHost: localhost\r\n"
@@ -34,12 +34,12 @@ def connected(served: Served) -> Iterator[socket.socket]:
         yield raw
 
 
-def status_of(answer: bytes) -> int:
-    return int(answer[9:12])
+def status_of(response: bytes) -> int:
+    return int(response[9:12])
 
 
 BODY = b"\r\nUpgrade: h2c\r\n\r\n"
-OFFER = b"Connection: Upgrade, HTTP2-Settings\r\nupgrade: h2c\r\nHTTP2-Settings: AAMAAABkAAQCAAAAAAIAAAAA\r\n"
+UPGRADE = b"Connection: Upgrade, HTTP2-Settings\r\nupgrade: h2c\r\nHTTP2-Settings: AAMAAABkAAQCAAAAAAIAAAAA\r\n"
 CHUNKED = b"Transfer-Encoding: chunked\r\n\r\n"
 
 # Requests, and the value that each of them stores.
@@ -47,18 +47,18 @@ REQUESTS = [
     (HEAD + b"Content-Type: a/b\r\n\r\n", b""),
     (b"\r\n\r\n" + HEAD + b"Content-Length: 1\r\n\r\na", b"a"),
     (HEAD + b"content-LENGTH:%b18 \r\n\r\n" % (b"0" * 5000) + BODY, BODY),
-    (HEAD + OFFER + b"Content-Length: 18\r\n\r\n" + BODY, BODY),
+    (HEAD + UPGRADE + b"Content-Length: 18\r\n\r\n" + BODY, BODY),
     (HEAD + CHUNKED + b"3\r\n\r\n0\r\n4\r\n\r\n\r\n\r\n0\r\n\r\n", b"\r\n0\r\n\r\n"),
-    (HEAD + OFFER + CHUNKED + b"12;x=y\r\n" + BODY + b"\r\n0\r\nIf-Match: *\r\n\r\n", BODY),
+    (HEAD + UPGRADE + CHUNKED + b"12;x=y\r\n" + BODY + b"\r\n0\r\nIf-Match: *\r\n\r\n", BODY),
 ]
 
 
-def values_stored(served: Served, host: Host, pieces: list[bytes]) -> list[bytes]:
-    """What the answers say was stored when a connection is given these pieces, one after the other."""
+def values_stored(served: Served, host: Host, chunks: list[bytes]) -> list[bytes]:
+    """Feed a connection these chunks in order, and return the values in the receipts."""
 
     async def give(connection: HttpConnection) -> None:
-        for piece in pieces:
-            connection.data_received(piece)
+        for chunk in chunks:
+            connection.data_received(chunk)
             await asyncio.sleep(0)
 
     with connected(served) as raw:
@@ -75,27 +75,27 @@ def test_requests_are_the_same_however_their_bytes_arrive(
     alone: Served, host: Host, requests: list[tuple[bytes, bytes]], sizes: list[int]
 ) -> None:
     data = b"".join(sent for sent, _ in requests)
-    pieces = []
+    chunks = []
     for size in sizes:
-        pieces.append(data[:size])
+        chunks.append(data[:size])
         data = data[size:]
-    assert values_stored(alone, host, [*pieces, data]) == [value for _, value in requests]
+    assert values_stored(alone, host, [*chunks, data]) == [value for _, value in requests]
 
 
 def test_requests_are_the_same_byte_by_byte(alone: Served, host: Host) -> None:
     data = b"".join(sent for sent, _ in REQUESTS)
-    pieces = [data[at : at + 1] for at in range(len(data))]
-    assert values_stored(alone, host, pieces) == [value for _, value in REQUESTS]
+    chunks = [data[at : at + 1] for at in range(len(data))]
+    assert values_stored(alone, host, chunks) == [value for _, value in REQUESTS]
 
 
-def test_a_client_that_has_sent_everything_still_gets_its_answers(cluster: Cluster) -> None:
+def test_a_half_closed_client_gets_its_responses(cluster: Cluster) -> None:
     with connected(cluster.leader) as raw:
         raw.sendall((HEAD + b"Content-Length: 1\r\n\r\na") * 5 + b"GET /li")
         raw.shutdown(socket.SHUT_WR)
         assert read_all(raw).count(b'"committed":true') == 5
 
 
-def test_a_client_that_ends_while_an_answer_leaves_gets_it(alone: Served) -> None:
+def test_eof_during_a_response_does_not_drop_it(alone: Served) -> None:
     for pause_s in (0.0, 0.0001, 0.0002, 0.0003, 0.0004) * 20:
         with connected(alone) as raw:
             raw.sendall(b"HEAD /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")
@@ -113,13 +113,13 @@ def test_a_client_that_ends_while_an_answer_leaves_gets_it(alone: Served) -> Non
         b"GET /kv/" + b"a" * 20_000 + b" HTTP/1.1\r\nHost: localhost\r\n\r\n",
         b"GET /kv/" + b"a" * 400_000,
     ],
-    ids=["one long header", "a header without an end", "many headers", "a long address", "an address without an end"],
+    ids=["one long header", "a header without an end", "many headers", "a long path", "a path without an end"],
 )
 def test_headers_have_a_limit(alone: Served, data: bytes) -> None:
-    answer = alone.client.talk(data)
-    assert status_of(answer) == 431
-    assert b"connection: close" in answer
-    assert b"x-content-type-options: nosniff" in answer
+    response = alone.client.send_raw(data)
+    assert status_of(response) == 431
+    assert b"connection: close" in response
+    assert b"x-content-type-options: nosniff" in response
 
 
 def test_headers_below_the_limit_pass(alone: Served) -> None:
@@ -134,17 +134,17 @@ def segments_received(raw: socket.socket) -> int:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="counts segments as Linux does")
-def test_the_answer_to_a_plain_request_leaves_in_one_packet(alone: Served) -> None:
+def test_a_fast_path_response_is_one_packet(alone: Served) -> None:
     with connected(alone) as raw:
         raw.sendall(b"GET /kv/absent HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
         assert read_all(raw).endswith(b"}\n")
         assert segments_received(raw) == 1
 
 
-def test_pipelined_requests_do_not_add_up(alone: Served) -> None:
+def test_pipelined_heads_do_not_count_towards_one_limit(alone: Served) -> None:
     request = GET + b"X-Pad: " + b"a" * 3000 + b"\r\n\r\n"
     last = GET + b"Connection: close\r\n\r\n"
-    assert alone.client.talk(request * 20 + last).count(b"HTTP/1.1 200 OK") == 21
+    assert alone.client.send_raw(request * 20 + last).count(b"HTTP/1.1 200 OK") == 21
 
 
 @pytest.mark.parametrize(
@@ -157,11 +157,11 @@ def test_pipelined_requests_do_not_add_up(alone: Served) -> None:
         HEAD + b"Transfer-Encoding: chunked\r\n\r\n",
     ],
 )
-def test_slow_requests_are_given_up(start_leader: StartLeader, sent: bytes) -> None:
+def test_slow_requests_time_out(start_leader: StartLeader, sent: bytes) -> None:
     served = start_leader(header_timeout_s=0.3, idle_timeout_s=0.5)
     started_s = time.monotonic()
-    answer = served.client.talk(sent)
-    assert status_of(answer) == 408
+    response = served.client.send_raw(sent)
+    assert status_of(response) == 408
     assert time.monotonic() - started_s > 0.29
 
 
@@ -178,7 +178,7 @@ def test_a_drip_of_headers_does_not_extend_the_deadline(start_leader: StartLeade
     pytest.fail("the deadline of 0.5 s has not ended the connection within 5 s")
 
 
-def test_quiet_connections_are_closed(start_leader: StartLeader) -> None:
+def test_idle_connections_are_closed(start_leader: StartLeader) -> None:
     served = start_leader(idle_timeout_s=0.3)
     with connected(served) as raw:
         assert read_all(raw) == b""
@@ -188,8 +188,8 @@ def test_quiet_connections_are_closed(start_leader: StartLeader) -> None:
     wait_until(lambda: not served.http.connections)
 
 
-class HurriedLoop(asyncio.SelectorEventLoop):
-    """An event loop whose time can be moved on."""
+class FastForwardLoop(asyncio.SelectorEventLoop):
+    """An event loop whose clock a test can advance."""
 
     ahead_s = 0.0
 
@@ -198,13 +198,13 @@ class HurriedLoop(asyncio.SelectorEventLoop):
 
     async def pass_time(self, seconds: float) -> None:
         self.ahead_s += seconds
-        # What has become due comes before this.
+        # Timers that are now due run first.
         await asyncio.sleep(0.01)
 
 
-def test_a_connection_may_rest_for_two_minutes_between_requests() -> None:
-    """Proxies keep connections for a minute. A node that closed first would make them answer 502 now and then."""
-    loop = HurriedLoop()
+def test_a_connection_may_idle_for_two_minutes_between_requests() -> None:
+    """Proxies keep connections for a minute. If the node closed first, they would return occasional 502s."""
+    loop = FastForwardLoop()
     with contextlib.closing(Host(loop)) as host:
         served = lone_leader(host)
         (kept,) = served.http.connections
@@ -251,11 +251,11 @@ def test_a_client_that_sends_too_much_can_read_why(alone: Served, ending: bytes)
             assert status_of(raw.recv(65_536)) == 200
 
 
-def test_what_follows_a_last_request_is_not_done(alone: Served) -> None:
+def test_requests_after_connection_close_are_ignored(alone: Served) -> None:
     before = alone.last_version
     body = b"a" * 2_000_000
     first = HEAD + b"Connection: close\r\nContent-Length: %d\r\n\r\n" % len(body)
-    alone.client.talk(first + body + HEAD + b"Content-Length: 1\r\n\r\na")
+    alone.client.send_raw(first + body + HEAD + b"Content-Length: 1\r\n\r\na")
     assert alone.last_version == before
 
 
@@ -267,7 +267,7 @@ def test_an_endless_body_ends_with_the_connection(alone: Served) -> None:
         pytest.fail("900 MB were taken")
 
 
-def test_expectations(alone: Served) -> None:
+def test_expect_100_continue(alone: Served) -> None:
     with connected(alone) as raw:
         raw.sendall(HEAD + b"Content-Length: 3\r\nExpect: 100-continue\r\n\r\n")
         assert raw.recv(65_536) == b"HTTP/1.1 100 Continue\r\n\r\n"
@@ -280,35 +280,35 @@ def test_expectations(alone: Served) -> None:
             raw.sendall(b"10000\r\n" + b"a" * 65_536 + b"\r\n")
         raw.sendall(b"0\r\n\r\n")
         assert status_of(raw.recv(65_536)) == 413
-    refused = alone.client.talk(HEAD + b"Content-Length: 999999999\r\nExpect: 100-continue\r\n\r\n")
+    refused = alone.client.send_raw(HEAD + b"Content-Length: 999999999\r\nExpect: 100-continue\r\n\r\n")
     assert status_of(refused) == 413
     assert b"connection: close" in refused
 
 
 @pytest.mark.parametrize("version", [b"1.0", b"1.1"])
-def test_an_offer_of_another_protocol_may_come_with_the_last_request(alone: Served, version: bytes) -> None:
+def test_an_upgrade_offer_may_come_with_connection_close(alone: Served, version: bytes) -> None:
     request = b"PUT /kv/limits HTTP/%b\r\nHost: localhost\r\nConnection: close, Upgrade\r\nUpgrade: h2c\r\n" % version
-    answer = alone.client.talk(request + b"Content-Length: 3\r\n\r\nabc" + GET + b"\r\n")
-    assert answer.count(b"HTTP/1.1 200 OK") == 1
-    assert b"connection: close" in answer
+    response = alone.client.send_raw(request + b"Content-Length: 3\r\n\r\nabc" + GET + b"\r\n")
+    assert response.count(b"HTTP/1.1 200 OK") == 1
+    assert b"connection: close" in response
 
 
-def test_this_node_is_no_proxy(alone: Served) -> None:
-    assert status_of(alone.client.talk(b"CONNECT localhost:80 HTTP/1.1\r\nHost: localhost:80\r\n\r\n")) == 400
+def test_connect_is_refused(alone: Served) -> None:
+    assert status_of(alone.client.send_raw(b"CONNECT localhost:80 HTTP/1.1\r\nHost: localhost:80\r\n\r\n")) == 400
 
 
-def test_what_follows_a_chunked_body_is_no_header(alone: Served) -> None:
+def test_trailers_are_not_headers(alone: Served) -> None:
     trailers = b"If-Match: *\r\nHost: evil.example\r\nIdempotency-Key: a b\r\nX-Long: %b\r\n\r\n"
     request = b"PUT /kv/trailers HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n"
     last = GET + b"Connection: close\r\n\r\n"
-    assert alone.client.talk(request + trailers % b"a" + last).count(b"HTTP/1.1 200 OK") == 2
+    assert alone.client.send_raw(request + trailers % b"a" + last).count(b"HTTP/1.1 200 OK") == 2
     assert alone("GET", "/kv/trailers").json()["value"] == "abc"
-    assert alone.client.talk(request + trailers % (b"a" * 17_000) + last).count(b"HTTP/1.1 200 OK") == 2
+    assert alone.client.send_raw(request + trailers % (b"a" * 17_000) + last).count(b"HTTP/1.1 200 OK") == 2
 
 
 def test_trailers_have_a_limit(alone: Served) -> None:
-    answer = alone.client.talk(HEAD + CHUNKED + b"1\r\na\r\n0\r\nX-Endless: " + b"a" * 2_000_000)
-    assert status_of(answer) == 431
+    response = alone.client.send_raw(HEAD + CHUNKED + b"1\r\na\r\n0\r\nX-Endless: " + b"a" * 2_000_000)
+    assert status_of(response) == 431
 
 
 def test_a_raw_hash_does_not_cut_a_key_short(alone: Served) -> None:
@@ -318,22 +318,22 @@ def test_a_raw_hash_does_not_cut_a_key_short(alone: Served) -> None:
     assert alone.last_version == before + 1
 
 
-def test_a_body_that_breaks_while_it_is_waited_for_is_no_fault_of_this_node(
-    alone: Served, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_an_invalid_chunk_logs_no_error(alone: Served, caplog: pytest.LogCaptureFixture) -> None:
     head = HEAD + b"Transfer-Encoding: chunked\r\nExpect: 100-continue\r\n\r\n"
-    answer = alone.client.talk(head + b"no chunk\r\n")
-    assert status_of(answer.removeprefix(b"HTTP/1.1 100 Continue\r\n\r\n")) == 400
+    response = alone.client.send_raw(head + b"no chunk\r\n")
+    assert status_of(response.removeprefix(b"HTTP/1.1 100 Continue\r\n\r\n")) == 400
     assert alone("GET", "/livez").status == 200
     assert caplog.records == []
 
 
-def test_an_absolute_address(alone: Served) -> None:
-    answer = alone.client.talk(b"GET http://localhost/livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
-    assert status_of(answer) == 200
+def test_an_absolute_url(alone: Served) -> None:
+    response = alone.client.send_raw(
+        b"GET http://localhost/livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
+    )
+    assert status_of(response) == 200
 
 
-def test_a_body_that_breaks_off_changes_nothing(alone: Served) -> None:
+def test_a_truncated_body_changes_nothing(alone: Served) -> None:
     before, held = alone.last_version, len(alone.http.connections)
     with connected(alone) as raw:
         raw.sendall(HEAD + b"Content-Length: 10\r\n\r\nabc")
@@ -352,9 +352,9 @@ def test_too_many_connections(start_leader: StartLeader) -> None:
         wait_until(lambda: len(served.http.connections) == 3)
         with connected(served) as raw:
             raw.sendall(HEAD + b"Content-Length: 1\r\n\r\na")
-            answer = read_all(raw)
-            assert status_of(answer) == 429
-            assert b"retry-after: 1" in answer
+            response = read_all(raw)
+            assert status_of(response) == 429
+            assert b"retry-after: 1" in response
         with connected(served) as raw:
             raw.sendall(GET + b"\r\n")
             assert status_of(read_all(raw)) == 200
@@ -364,7 +364,7 @@ def test_too_many_connections(start_leader: StartLeader) -> None:
     assert served("GET", "/health").status == 200
 
 
-def test_idle_connections_leave_room_for_health_checks(start_leader: StartLeader) -> None:
+def test_idle_reserve_connections_do_not_block_health_checks(start_leader: StartLeader) -> None:
     served = start_leader(max_connections=3, header_timeout_s=0.5)
     served.client.close()
     with contextlib.ExitStack() as stack:
@@ -380,8 +380,8 @@ def test_too_many_bytes_in_bodies(start_leader: StartLeader) -> None:
     with connected(served) as raw:
         raw.sendall(HEAD + b"Content-Length: 190000\r\n\r\n" + b"a" * 150_000)
         wait_until(lambda: served.http.app.held_bytes > 100_000)
-        answer = served("PUT", "/kv/a", b"a" * 100_000)
-        assert (answer.status, answer.headers["Retry-After"]) == (429, "1")
+        response = served("PUT", "/kv/a", b"a" * 100_000)
+        assert (response.status, response.headers["Retry-After"]) == (429, "1")
         assert served("GET", "/health").status == 200
         assert served("PUT", "/kv/a", b"a").status == 200
         raw.sendall(b"a" * 40_000)
@@ -410,7 +410,7 @@ class JumpingLoop(asyncio.SelectorEventLoop):
         return super().time() + self.ahead_s
 
     async def jump(self, seconds):
-        """Return when the timers have run that the jump makes due."""
+        """Advance the clock, and return after the timers that became due have run."""
         self.ahead_s += seconds
         await asyncio.sleep(0.001)
 
@@ -441,7 +441,7 @@ def test_a_client_that_reads_for_longer_than_the_limit_gets_everything():
     assert received.count(b"a") >= size
 
 
-def test_a_client_that_pipelines_and_does_not_read_is_dropped_without_a_fault(
+def test_a_client_that_pipelines_and_does_not_read_is_dropped_without_an_error_log(
     start_leader: StartLeader, caplog: pytest.LogCaptureFixture
 ) -> None:
     served = start_leader(idle_timeout_s=0.5)
@@ -455,8 +455,8 @@ def test_a_client_that_pipelines_and_does_not_read_is_dropped_without_a_fault(
     assert caplog.records == []
 
 
-def test_requests_behind_an_answer_that_nobody_reads_cost_little(host: Host, start_leader: StartLeader) -> None:
-    # More than the system itself holds between two sockets.
+def test_requests_behind_an_unread_response_use_little_memory(host: Host, start_leader: StartLeader) -> None:
+    # More than the kernel's socket buffers hold.
     size = 16_000_000
     served = start_leader(value_limit_bytes=size, max_pending_bytes=4 * size)
     served("PUT", "/kv/large", b"a" * size)
@@ -469,7 +469,7 @@ def test_requests_behind_an_answer_that_nobody_reads_cost_little(host: Host, sta
         tracemalloc.start()
         raw.sendall(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n" * 10_000)
         wait_until(lambda: connection.flow.read_paused)
-        # What came has been taken apart when the loop has time for this.
+        # Once the loop runs this, it has processed the input.
         host.run(asyncio.sleep(0))
         held_bytes, _ = tracemalloc.get_traced_memory()
         tracemalloc.stop()
@@ -483,9 +483,9 @@ def test_requests_behind_an_answer_that_nobody_reads_cost_little(host: Host, sta
         HEAD + b"%bContent-Length: 1\r\n\r\na",
         HEAD + b"%b" + CHUNKED + b"1\r\na\r\n0\r\n\r\n",
     ],
-    ids=["plain read", "plain write", "through uvicorn"],
+    ids=["fast path read", "fast path write", "through uvicorn"],
 )
-def test_a_long_pipeline_is_read_no_faster_than_it_is_answered(start_leader: StartLeader, sent: bytes) -> None:
+def test_a_long_pipeline_is_read_no_faster_than_it_is_served(start_leader: StartLeader, sent: bytes) -> None:
     served, count = start_leader(), 1000
     served("PUT", "/kv/limits", b"a")
     pipeline = sent % (b"X-Pad: " + b"a" * 1500 + b"\r\n") * count + b"\r\n" * 10_000_000
@@ -494,15 +494,15 @@ def test_a_long_pipeline_is_read_no_faster_than_it_is_answered(start_leader: Sta
         tracemalloc.start()
         try:
             pool.submit(raw.sendall, pipeline)
-            answers = read_all(raw)
+            responses = read_all(raw)
             _, most_bytes = tracemalloc.get_traced_memory()
         finally:
             tracemalloc.stop()
-    assert answers.count(b"HTTP/1.1 200 OK") == count + 1
+    assert responses.count(b"HTTP/1.1 200 OK") == count + 1
     assert most_bytes < len(pipeline) / 2
 
 
-def test_a_stop_does_not_wait_for_a_body_for_ever_and_is_no_fault(
+def test_stop_abandons_an_incomplete_body_without_an_error_log(
     host: Host, start_leader: StartLeader, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(server, "STOP_GRACE_S", 0.2)
@@ -515,8 +515,8 @@ def test_a_stop_does_not_wait_for_a_body_for_ever_and_is_no_fault(
     assert caplog.records == []
 
 
-def test_unread_answers_have_a_limit(start_leader: StartLeader) -> None:
-    # More than the system itself holds between two sockets.
+def test_unread_responses_have_a_limit(start_leader: StartLeader) -> None:
+    # More than the kernel's socket buffers hold.
     size = 16_000_000
     served = start_leader(value_limit_bytes=size, max_pending_bytes=4 * size)
     assert served("PUT", "/kv/large", b"a" * size).status == 200
@@ -552,14 +552,14 @@ def test_a_request_without_a_body_does_not_inherit_the_length_of_the_last_one(st
     served = start_leader(value_limit_bytes=1000)
     large = HEAD + b"Content-Length: 2000\r\n\r\n" + b"a" * 2000
     empty = b"PUT /kv/limits HTTP/1.0\r\nHost: localhost\r\nContent-Type: a/b\r\n\r\n"
-    assert re.findall(rb"HTTP/1.1 (\d+)", served.client.talk(large + empty)) == [b"413", b"200"]
+    assert re.findall(rb"HTTP/1.1 (\d+)", served.client.send_raw(large + empty)) == [b"413", b"200"]
 
 
-def test_long_heads_are_not_kept(alone: Served) -> None:
-    before = plain_headers.cache_info()
+def test_long_heads_are_not_cached(alone: Served) -> None:
+    before = parse_headers.cache_info()
     head = HEAD + b"a:\r\n" * 4000 + b"Content-Type: a/b\r\nConnection: close\r\n\r\n"
-    assert status_of(alone.client.talk(head)) == 200
-    assert plain_headers.cache_info() == before
+    assert status_of(alone.client.send_raw(head)) == 200
+    assert parse_headers.cache_info() == before
 
 
 def test_other_transfer_codings_are_refused(alone: Served) -> None:
@@ -571,17 +571,17 @@ def test_other_transfer_codings_are_refused(alone: Served) -> None:
 
 
 def test_clients_that_connect_together_are_served_together(alone: Served, host: Host) -> None:
-    async def turns_until_answered() -> int:
-        """Turns of the event loop from the moment at which all clients wait to the last answer."""
+    async def iterations_until_served() -> int:
+        """Count loop iterations from when all clients have sent a request until the last response."""
         with contextlib.ExitStack() as stack:
             waiting = {stack.enter_context(connected(alone)) for _ in range(100)}
             for client in waiting:
                 client.sendall(GET + b"\r\n")
-            turns = 0
+            iterations = 0
             while waiting:
                 await asyncio.sleep(0)
-                turns += 1
+                iterations += 1
                 waiting.difference_update(select.select(waiting, (), (), 0)[0])
-            return turns
+            return iterations
 
-    assert host.run(turns_until_answered()) < 50
+    assert host.run(iterations_until_served()) < 50

@@ -8,7 +8,7 @@ import pytest
 from starlette.responses import Response
 
 from retinue.http import HttpServer
-from retinue.http.fast_path import FIRST_LINE, FastPathError, plain_headers
+from retinue.http.fast_path import FIRST_LINE, FastPathError, parse_headers
 from retinue.http.routes import HttpRoute
 from retinue.settings import Settings
 from retinue.tokens import Role
@@ -30,8 +30,8 @@ from tests.serving import Client
         (b"Host : a\r\n", None),
     ],
 )
-def test_headers_that_ask_for_more_are_left_to_uvicorn(lines: bytes, kind: tuple[int, bool] | None) -> None:
-    found = plain_headers(lines + b"\r\n")
+def test_unusual_headers_are_left_to_uvicorn(lines: bytes, kind: tuple[int, bool] | None) -> None:
+    found = parse_headers(lines + b"\r\n")
     assert (None if found is None else (found.content_length, found.keep_alive)) == kind
 
 
@@ -47,7 +47,7 @@ def test_headers_that_ask_for_more_are_left_to_uvicorn(lines: bytes, kind: tuple
         (b"GET /kv/\xc3\xa4 HTTP/1.1", None),
     ],
 )
-def test_only_keys_are_read_and_written_so(line: bytes, parts: tuple[bytes | None, ...] | None) -> None:
+def test_only_get_and_put_of_a_key_take_the_fast_path(line: bytes, parts: tuple[bytes | None, ...] | None) -> None:
     found = FIRST_LINE.match(line + b"\r\n")
     assert (None if found is None else found.groups()) == parts
 

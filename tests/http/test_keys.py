@@ -38,21 +38,21 @@ def fresh() -> str:
 def test_a_write_and_a_read(alone: Served) -> None:
     key = fresh()
     before = alone.last_version
-    answer = alone("PUT", f"/kv/{key}", {"value": {"a": [1, None, "\u00e9"]}})
-    receipt = answer.json()
-    assert answer.status == 200
+    response = alone("PUT", f"/kv/{key}", {"value": {"a": [1, None, "\u00e9"]}})
+    receipt = response.json()
+    assert response.status == 200
     assert receipt.keys() == RECEIPT
     assert receipt["version"] == before + 1
     assert (receipt["status"], receipt["message"]) == ("success", "Write successful")
     assert (receipt["outcome"], receipt["committed"]) == ("committed", True)
     assert receipt["session"] == f"{receipt['epoch']}.{receipt['version']}"
-    assert answer.headers["ETag"] == f'"{receipt["version"]}"'
-    assert answer.headers["Server-Timing"].startswith("replication;dur=")
+    assert response.headers["ETag"] == f'"{receipt["version"]}"'
+    assert response.headers["Server-Timing"].startswith("replication;dur=")
 
     found = alone("GET", f"/kv/{key}")
     assert found.status == 200
     assert found.headers["Content-Type"] == "application/json"
-    assert found.headers["ETag"] == answer.headers["ETag"]
+    assert found.headers["ETag"] == response.headers["ETag"]
     assert found.headers["Retinue-Session"] == receipt["session"]
     assert found.json() == {
         "key": key,
@@ -64,17 +64,17 @@ def test_a_write_and_a_read(alone: Served) -> None:
     }
 
 
-def test_every_answer_forbids_guessing_and_keeping(alone: Served) -> None:
+def test_every_response_has_nosniff_and_no_store(alone: Served) -> None:
     for method, path in (("GET", "/kv/none"), ("GET", "/health"), ("GET", "/nowhere"), ("PATCH", "/kv/a")):
-        answer = alone(method, path)
-        assert answer.headers["X-Content-Type-Options"] == "nosniff"
-        assert answer.headers["Cache-Control"] == "no-store"
-        assert answer.headers["Server"] is None
+        response = alone(method, path)
+        assert response.headers["X-Content-Type-Options"] == "nosniff"
+        assert response.headers["Cache-Control"] == "no-store"
+        assert response.headers["Server"] is None
 
 
 @given(value=st.text(max_size=30) | st.integers() | st.lists(st.none() | st.booleans()))
 @settings(max_examples=30, suppress_health_check=[HealthCheck.function_scoped_fixture], deadline=None)
-def test_values_come_back(alone: Served, value: object) -> None:
+def test_values_round_trip(alone: Served, value: object) -> None:
     assert alone("PUT", "/kv/value", {"value": value}).status == 200
     assert alone("GET", "/kv/value").json()["value"] == value
 
@@ -82,14 +82,14 @@ def test_values_come_back(alone: Served, value: object) -> None:
 @given(key=st.text(min_size=1, max_size=60))
 @settings(max_examples=60, suppress_health_check=[HealthCheck.function_scoped_fixture], deadline=None)
 def test_any_text_is_a_key(alone: Served, key: str) -> None:
-    address = f"/kv/{quote(key, safe='')}"
-    assert alone("PUT", address, {"value": key}).json()["key"] == key
-    assert alone("GET", address).json()["value"] == key
-    assert alone("DELETE", address).status == 200
+    path = f"/kv/{quote(key, safe='')}"
+    assert alone("PUT", path, {"value": key}).json()["key"] == key
+    assert alone("GET", path).json()["value"] == key
+    assert alone("DELETE", path).status == 200
 
 
 @pytest.mark.parametrize(
-    ("address", "key"),
+    ("path", "key"),
     [
         ("a/b//c/", "a/b//c/"),
         ("..", ".."),
@@ -104,9 +104,9 @@ def test_any_text_is_a_key(alone: Served, key: str) -> None:
         ("%C3%A9" * 512, "\u00e9" * 512),
     ],
 )
-def test_keys_are_opaque(alone: Served, address: str, key: str) -> None:
-    assert alone("PUT", f"/kv/{address}", {"value": address}).json()["key"] == key
-    assert alone("GET", f"/kv/{address}").json()["value"] == address
+def test_keys_are_opaque(alone: Served, path: str, key: str) -> None:
+    assert alone("PUT", f"/kv/{path}", {"value": path}).json()["key"] == key
+    assert alone("GET", f"/kv/{path}").json()["value"] == path
 
 
 def test_raw_bytes(alone: Served) -> None:
@@ -132,16 +132,16 @@ def test_json_types(alone: Served, content_type: str) -> None:
     assert alone("PUT", "/kv/typed", b'{"value":7}', {"Content-Type": content_type}).json()["value"] == 7
 
 
-def test_an_empty_value_must_be_meant(alone: Served) -> None:
+def test_an_empty_value_needs_a_content_type(alone: Served) -> None:
     before = alone.last_version
     for body in (b"", None):
         assert alone("PUT", "/kv/empty", body).status == 400
     assert alone.last_version == before
 
 
-def test_sessions_that_no_version_has(alone: Served) -> None:
-    answer = alone("GET", f"/kv/a?min_version={alone.last_version + 1}")
-    assert answer.status == 409
+def test_a_session_token_beyond_the_log_is_a_conflict(alone: Served) -> None:
+    response = alone("GET", f"/kv/a?min_version={alone.last_version + 1}")
+    assert response.status == 409
 
 
 def test_deletes(alone: Served) -> None:
@@ -168,7 +168,7 @@ def test_head_is_get_without_a_body(alone: Served) -> None:
     assert alone("HEAD", "/kv/none-such").status == 404
 
 
-def test_versions_that_the_client_has_already(alone: Served) -> None:
+def test_if_none_match_on_reads(alone: Served) -> None:
     key = fresh()
     tag = alone("PUT", f"/kv/{key}", {"value": "x"}).headers["ETag"]
     unchanged = alone("GET", f"/kv/{key}", headers={"If-None-Match": tag})
@@ -177,31 +177,31 @@ def test_versions_that_the_client_has_already(alone: Served) -> None:
 
 
 def test_conditions(alone: Served) -> None:
-    address = f"/kv/{fresh()}"
-    first = alone("PUT", address, {"value": 1}, {"If-None-Match": "*"})
+    path = f"/kv/{fresh()}"
+    first = alone("PUT", path, {"value": 1}, {"If-None-Match": "*"})
     assert first.status == 200
     version = first.json()["version"]
-    again = alone("PUT", address, {"value": 2}, {"If-None-Match": "*"})
+    again = alone("PUT", path, {"value": 2}, {"If-None-Match": "*"})
     assert again.status == 412
     assert (again.json()["version"], again.json()["current"]) == (version, version)
     assert again.json()["outcome"] == "not_written"
-    assert alone("PUT", address, {"value": 2}, {"If-Match": f'"{version}"'}).status == 200
-    stale = alone("PUT", address, {"value": 3}, {"If-Match": f'"{version}"'})
+    assert alone("PUT", path, {"value": 2}, {"If-Match": f'"{version}"'}).status == 200
+    stale = alone("PUT", path, {"value": 3}, {"If-Match": f'"{version}"'})
     assert stale.status == 412
     assert stale.headers["ETag"] == f'"{version + 1}"'
-    assert alone("DELETE", address, headers={"If-Match": f'"{version}"'}).status == 412
-    assert alone("DELETE", address, headers={"If-Match": f'"{version + 1}"'}).status == 200
-    assert alone("PUT", address, {"value": 1}, {"If-Match": "*"}).status == 412
+    assert alone("DELETE", path, headers={"If-Match": f'"{version}"'}).status == 412
+    assert alone("DELETE", path, headers={"If-Match": f'"{version + 1}"'}).status == 200
+    assert alone("PUT", path, {"value": 1}, {"If-Match": "*"}).status == 412
 
 
 def test_retries(alone: Served) -> None:
-    address, request_id = f"/kv/{fresh()}", {"Idempotency-Key": uuid.uuid4().hex}
-    first = alone("PUT", address, {"value": 1}, request_id).json()
-    again = alone("PUT", address, {"value": 1}, request_id).json()
+    path, request_id = f"/kv/{fresh()}", {"Idempotency-Key": uuid.uuid4().hex}
+    first = alone("PUT", path, {"value": 1}, request_id).json()
+    again = alone("PUT", path, {"value": 1}, request_id).json()
     assert (again["version"], again["replayed"]) == (first["version"], True)
-    reused = alone("PUT", address, {"value": 2}, request_id)
+    reused = alone("PUT", path, {"value": 2}, request_id)
     assert (reused.status, reused.json()["outcome"]) == (422, "not_written")
-    assert alone("GET", address).json()["value"] == 1
+    assert alone("GET", path).json()["value"] == 1
 
 
 def test_lists(alone: Served) -> None:
@@ -218,14 +218,14 @@ def test_lists(alone: Served) -> None:
     assert alone("GET", f"/kv?prefix={prefix}none").json()["items"] == []
 
 
-def test_lines(alone: Served) -> None:
+def test_ndjson_lists(alone: Served) -> None:
     prefix = f"lines/{uuid.uuid4().hex}/"
     for start in range(0, 2400, 800):
         writes = [{"key": f"{prefix}{number:05}", "value": number} for number in range(start, start + 800)]
         assert alone("POST", "/batch", {"writes": writes}).status == 200
-    answer = alone("GET", f"/kv?prefix={prefix}", headers={"Accept": "application/x-ndjson"})
-    assert answer.headers["Content-Type"] == "application/x-ndjson"
-    assert [json.loads(line)["value"] for line in answer.body.splitlines()] == list(range(2400))
+    response = alone("GET", f"/kv?prefix={prefix}", headers={"Accept": "application/x-ndjson"})
+    assert response.headers["Content-Type"] == "application/x-ndjson"
+    assert [json.loads(line)["value"] for line in response.body.splitlines()] == list(range(2400))
     some = alone("GET", f"/kv?prefix={prefix}&limit=5", headers={"Accept": "application/x-ndjson"})
     assert len(some.body.splitlines()) == 5
 
@@ -246,8 +246,8 @@ def test_batches(alone: Served) -> None:
     assert alone("GET", f"/kv/{three}").status == 404
 
 
-def test_the_largest_batch_that_may_be_allowed_is_written_everywhere(host: Host) -> None:
-    """1024 is the most that the setting takes; one such batch once stopped every node."""
+def test_the_largest_allowed_batch_is_replicated(host: Host) -> None:
+    """1024 is the maximum of `batch_limit`; such a batch must not stop any node."""
     cluster = Cluster(host, batch_limit=1024)
     writes = [{"key": f"large{number}", "value": number} for number in range(1024)]
     assert cluster.leader("POST", "/batch", {"writes": writes}).status == 200
@@ -300,13 +300,13 @@ def test_the_last_write_of_a_key_in_a_batch_counts(alone: Served) -> None:
 )
 def test_bad_batches_write_nothing(alone: Served, document: object) -> None:
     before = alone.last_version
-    answer = alone("POST", "/batch", document)
-    assert answer.status in (400, 422)
-    assert answer.json()["outcome"] == "not_written"
+    response = alone("POST", "/batch", document)
+    assert response.status in (400, 422)
+    assert response.json()["outcome"] == "not_written"
     assert alone.last_version == before
 
 
-def test_what_became_of_a_version(alone: Served) -> None:
+def test_state_of_a_version(alone: Served) -> None:
     version = alone("PUT", f"/kv/{fresh()}", {"value": 1}).json()["version"]
     state = alone("GET", f"/writes/{version}").json()
     assert (state["version"], state["state"]) == (version, "committed")
@@ -316,26 +316,26 @@ def test_what_became_of_a_version(alone: Served) -> None:
         assert alone("GET", f"/writes/{bad}").status == 400
 
 
-def test_a_version_says_whose_it_is(alone: Served) -> None:
+def test_state_of_a_version_identifies_its_write(alone: Served) -> None:
     one, two, name = fresh(), fresh(), {"Idempotency-Key": fresh()}
     version = alone("PUT", f"/kv/{one}", {"value": 1}, name).json()["version"]
     batch = {"writes": [{"key": one, "value": 2}, {"key": two, "delete": True}]}
     assert alone("POST", "/batch", batch).json()["version"] == version + 1
-    told = [alone("GET", f"/writes/{number}").json() for number in (version, version + 1)]
-    assert [(state["kind"], state["keys"]) for state in told] == [("put", [one]), ("batch", [one, two])]
-    assert [state["idempotency_key"] for state in told] == [name["Idempotency-Key"], None]
+    states = [alone("GET", f"/writes/{number}").json() for number in (version, version + 1)]
+    assert [(state["kind"], state["keys"]) for state in states] == [("put", [one]), ("batch", [one, two])]
+    assert [state["idempotency_key"] for state in states] == [name["Idempotency-Key"], None]
 
 
-def test_conditions_that_mean_nothing_are_refused(alone: Served) -> None:
+def test_meaningless_conditions_are_refused(alone: Served) -> None:
     before = alone.last_version
     for headers in ({"If-Match": '"1"'}, {"If-Match": "*"}, {"If-None-Match": "*"}):
-        answer = alone("POST", "/batch", {"writes": [{"key": "a", "value": 1}]}, headers)
-        assert (answer.status, answer.json()["outcome"]) == (400, "not_written")
+        response = alone("POST", "/batch", {"writes": [{"key": "a", "value": 1}]}, headers)
+        assert (response.status, response.json()["outcome"]) == (400, "not_written")
     assert alone("DELETE", f"/kv/{fresh()}", headers={"If-None-Match": "*"}).status == 400
     assert alone.last_version == before
 
 
-def test_w_and_deadlines(alone: Served) -> None:
+def test_w_and_timeout_parameters(alone: Served) -> None:
     for query in ("w=0", "w=all", "w=majority", "timeout_ms=60000", "unknown=1"):
         assert alone("PUT", f"/kv/{fresh()}?{query}", {"value": 1}).json()["committed"] is True
     assert alone("PUT", f"/kv/{fresh()}?w=1", {"value": 1}).status == 400
@@ -356,15 +356,15 @@ def test_values_up_to_the_limit(start_leader: StartLeader) -> None:
     assert served("PUT", "/kv/a", b"x" * 1000).status == 200
     before = served.last_version
     for body in ({"value": "x" * 1001}, {"value": "\u00e9" * 501}, b"x" * 1001, {"value": [1] * 501}):
-        answer = served("PUT", "/kv/a", body)
-        assert (answer.status, answer.json()["outcome"]) == (413, "not_written")
+        response = served("PUT", "/kv/a", body)
+        assert (response.status, response.json()["outcome"]) == (413, "not_written")
     batch = {"writes": [{"key": "a", "value": "x" * 1001}]}
     assert served("POST", "/batch", batch).status == 413
     assert served("POST", "/set", {"key": "a", "value": "x" * 1001}).status == 413
     assert served.last_version == before
 
 
-def test_large_values_are_not_repeated(alone: Served) -> None:
+def test_large_values_are_not_echoed(alone: Served) -> None:
     receipt = alone("PUT", "/kv/large", {"value": "x" * 5000}).json()
     assert "value" not in receipt
     assert alone("GET", "/kv/large").json()["value"] == "x" * 5000
@@ -378,22 +378,22 @@ def test_pages_end_early_where_values_are_large(alone: Served) -> None:
     found: list[str] = []
     after, pages = "", 0
     while after is not None:
-        answer = alone("GET", f"/kv?prefix={prefix}&limit=1000&after={after}")
+        response = alone("GET", f"/kv?prefix={prefix}&limit=1000&after={after}")
         # Each byte of these values takes six in JSON.
-        assert len(answer.body) < 10_000_000
-        page = answer.json()
+        assert len(response.body) < 10_000_000
+        page = response.json()
         found += [item["key"] for item in page["items"]]
         after, pages = page["next"], pages + 1
     assert found == keys
     assert pages == 3
     for limit, count in (("", 9), ("&limit=7", 7)):
-        answer = alone("GET", f"/kv?prefix={prefix}{limit}", headers={"Accept": "application/x-ndjson"})
-        assert [json.loads(line)["key"] for line in answer.body.splitlines()] == keys[:count]
-    for address in ("/dump", "/data", "/all"):
-        answer = alone("GET", address)
-        assert answer.headers["Transfer-Encoding"] == "chunked"
-        document = answer.json()
+        response = alone("GET", f"/kv?prefix={prefix}{limit}", headers={"Accept": "application/x-ndjson"})
+        assert [json.loads(line)["key"] for line in response.body.splitlines()] == keys[:count]
+    for path in ("/dump", "/data", "/all"):
+        response = alone("GET", path)
+        assert response.headers["Transfer-Encoding"] == "chunked"
+        document = response.json()
         assert set(keys) <= document.get("data", document).keys()
-        assert alone("HEAD", address).status == 200
+        assert alone("HEAD", path).status == 200
     for key in keys:
         alone("DELETE", f"/kv/{key}")

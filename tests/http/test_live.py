@@ -1,4 +1,4 @@
-"""The events of the live page: the leader tells what happens to its writes, and followers say where to ask."""
+"""`GET /events`: the leader publishes ticks and traced writes, and followers refer to the leader."""
 
 from __future__ import annotations
 
@@ -23,18 +23,18 @@ from retinue.live.traces import MINE_PER_TICK
 from tests.serving import PEER_SECRET, Cluster, EventReader, Host, Secured, Served, StartLeader, event_stream
 from tests.waiting import wait_until
 
-WatchUpdate = TypeVar("Told", HelloEvent, TickEvent, WriteEvent, NoteEvent)
+Event = TypeVar("Event", HelloEvent, TickEvent, WriteEvent, NoteEvent)
 decode: Callable[[str], LiveEvent] = msgspec.json.Decoder(LiveEvent).decode
 
 
 class Viewer:
-    """A client that follows the events."""
+    """A client of the event stream."""
 
     def __init__(self, reader: EventReader) -> None:
         self.block = reader.block
 
-    def next(self, kind: type[WatchUpdate], when: Callable[[WatchUpdate], bool] = lambda _: True) -> WatchUpdate:
-        """The next event of this kind for which `when` is true; others are passed over."""
+    def next(self, kind: type[Event], when: Callable[[Event], bool] = lambda _: True) -> Event:
+        """Return the next event of this kind that satisfies `when`, skipping others."""
         while True:
             block = self.block()
             assert block, "the stream has ended"
@@ -53,13 +53,13 @@ class Viewer:
 
 @contextmanager
 def viewing(served: Served, **headers: str) -> Iterator[Viewer]:
-    """A viewer who has seen the first tick."""
+    """Open the event stream of a node."""
     with event_stream(served, "/events", headers) as reader:
         yield Viewer(reader)
 
 
 def paint(served: Served, key: str, value: object, query: str = "?trace=1") -> dict[str, Any]:
-    """Write a value; the receipt."""
+    """Write a value and return the receipt."""
     receipt: dict[str, Any] = served("PUT", f"/kv/{key}{query}", {"value": value}).json()
     return receipt
 
@@ -75,35 +75,35 @@ def slow(own_cluster: Cluster) -> Cluster:
     return own_cluster
 
 
-def test_a_write_is_followed_from_the_leader_to_all_followers(slow: Cluster) -> None:
+def test_a_write_is_traced_from_the_leader_to_all_followers(slow: Cluster) -> None:
     with viewing(slow.leader) as viewer:
         hello = viewer.next(HelloEvent)
         assert [member.name for member in hello.members] == ["leader", "follower1", "follower2"]
         assert (hello.url, set(hello.can)) == (f"http://127.0.0.1:{slow.leader.client.port}", {"write", "config"})
         receipt = paint(slow.leader, "canvas/3,1", 2)
-        sent, answered = (viewer.next(WriteEvent, lambda event: event.mine) for _ in range(2))
+        sent, completed = (viewer.next(WriteEvent, lambda event: event.mine) for _ in range(2))
     assert (sent.v, sent.key, sent.cell, sent.value, sent.k) == (receipt["version"], "canvas/3,1", 19, 2, 2)
     assert sent.drawn == pytest.approx(receipt["delays_ms"], abs=0.01)
     assert (sent.outcome, sent.acked, sent.took) == ("pending", {}, None)
-    assert (answered.outcome, answered.t) == ("committed", sent.t)
-    assert answered.acked.keys() == {"follower1", "follower2"}
-    for name, ms in answered.acked.items():
-        assert sent.drawn[name] <= ms <= (answered.took or 0)
+    assert (completed.outcome, completed.t) == ("committed", sent.t)
+    assert completed.acked.keys() == {"follower1", "follower2"}
+    for name, ms in completed.acked.items():
+        assert sent.drawn[name] <= ms <= (completed.took or 0)
 
 
-def test_a_write_is_told_again_when_the_last_follower_has_it(slow: Cluster) -> None:
+def test_a_write_is_published_again_when_the_last_follower_has_it(slow: Cluster) -> None:
     delays(slow.leader, links={"follower2": {"min_ms": 250, "max_ms": 250}}, write_quorum=1)
     with viewing(slow.leader) as viewer:
         paint(slow.leader, "canvas/0,0", 1)
-        told = [viewer.next(WriteEvent, lambda event: event.mine) for _ in range(3)]
-    assert [event.outcome for event in told] == ["pending", "committed", "committed"]
-    assert [len(event.acked) for event in told] == [0, 1, 2]
-    assert (told[1].took or 0) < 250 <= told[2].acked["follower2"]
+        events = [viewer.next(WriteEvent, lambda event: event.mine) for _ in range(3)]
+    assert [event.outcome for event in events] == ["pending", "committed", "committed"]
+    assert [len(event.acked) for event in events] == [0, 1, 2]
+    assert (events[1].took or 0) < 250 <= events[2].acked["follower2"]
 
 
 @pytest.mark.parametrize("quorum", [0, 1])
 def test_a_traced_write_is_an_entry_of_its_own(own_cluster: Cluster, quorum: int) -> None:
-    """Without a simulated network plain writes come together, and without a quorum the answer is immediate."""
+    """Without a simulated network puts are batched, and with write quorum 0 the result is immediate."""
     delays(own_cluster.leader, write_quorum=quorum)
     with viewing(own_cluster.leader) as viewer:
         viewer.next(TickEvent)
@@ -115,7 +115,7 @@ def test_a_traced_write_is_an_entry_of_its_own(own_cluster: Cluster, quorum: int
             assert (event.v, event.key, event.k) == (version, f"plain/{number}", quorum)
 
 
-def test_a_write_that_was_answered_early_is_not_told_as_committed(slow: Cluster) -> None:
+def test_an_accepted_write_is_not_published_as_committed(slow: Cluster) -> None:
     with viewing(slow.leader) as viewer:
         assert slow.leader("PUT", "/kv/k?w=0&trace=1", {"value": 1}).json()["outcome"] == "accepted"
         event = viewer.next(WriteEvent, lambda event: event.outcome != "pending")
@@ -125,12 +125,12 @@ def test_a_write_that_was_answered_early_is_not_told_as_committed(slow: Cluster)
         assert viewer.next(TickEvent).tally.acknowledged == 0
 
 
-def test_writes_over_the_redis_protocol_are_told(alone: Served) -> None:
+def test_writes_over_the_redis_protocol_are_traced(alone: Served) -> None:
     with viewing(alone) as viewer, socket.create_connection(("127.0.0.1", alone.resp.port)) as redis:
         viewer.next(TickEvent)
-        redis.sendall(b"SET told 1\r\n")
+        redis.sendall(b"SET traced 1\r\n")
         assert redis.recv(100) == b"+OK\r\n"
-        event = viewer.next(WriteEvent, lambda event: event.key == "told" and event.outcome == "committed")
+        event = viewer.next(WriteEvent, lambda event: event.key == "traced" and event.outcome == "committed")
         assert not event.mine
 
 
@@ -169,7 +169,7 @@ def test_without_a_canvas_the_keys_written_last_are_shown(own_cluster: Cluster) 
         assert event.cell == tick.keys.index("1")
 
 
-def test_latencies_count_again_when_the_old_rules_no_longer_show(slow: Cluster) -> None:
+def test_latencies_are_ignored_while_a_config_change_settles(slow: Cluster) -> None:
     leader = slow.leader
     with viewing(leader) as viewer:
         first = viewer.next(TickEvent)
@@ -187,7 +187,7 @@ def test_latencies_count_again_when_the_old_rules_no_longer_show(slow: Cluster) 
             tick = viewer.next(TickEvent)
 
 
-def test_what_clients_were_told_is_counted(own_cluster: Cluster) -> None:
+def test_write_outcomes_are_counted(own_cluster: Cluster) -> None:
     leader = own_cluster.leader
     with viewing(leader) as viewer:
         delays(leader, min_delay_ms=300, max_delay_ms=300)
@@ -202,7 +202,7 @@ def test_what_clients_were_told_is_counted(own_cluster: Cluster) -> None:
         assert tick.tally.acknowledged == 0
 
 
-def test_only_the_leader_tells_events(own_cluster: Cluster) -> None:
+def test_only_the_leader_publishes_events(own_cluster: Cluster) -> None:
     follower = own_cluster.followers[0]
     refused = follower("GET", "/events")
     assert (refused.status, refused.json()["type"]) == (403, "urn:retinue:not-leader")
@@ -216,7 +216,7 @@ def test_only_the_leader_tells_events(own_cluster: Cluster) -> None:
         assert viewer.next(TickEvent).leader == follower.node.name
 
 
-def test_every_event_is_as_described(alone: Served) -> None:
+def test_every_event_matches_its_openapi_schema(alone: Served) -> None:
     document = json.loads(describe(ROUTES))
     content = document["paths"]["/events"]["get"]["responses"]["200"]["content"]
     schema = Draft202012Validator(document | content["text/event-stream"]["schema"])
@@ -232,22 +232,22 @@ def test_every_event_is_as_described(alone: Served) -> None:
 
 def test_a_viewer_that_does_not_read_is_dropped(start_leader: StartLeader) -> None:
     leader = start_leader()
-    with socket.socket() as deaf, viewing(leader) as viewer:
-        deaf.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1024)
-        deaf.connect(("127.0.0.1", leader.client.port))
-        deaf.sendall(b"GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n")
+    with socket.socket() as stalled, viewing(leader) as viewer:
+        stalled.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1024)
+        stalled.connect(("127.0.0.1", leader.client.port))
+        stalled.sendall(b"GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n")
         wait_until(lambda: len(leader.http.app.feed._viewers) == 2)
-        told_bytes = 0
-        while len(leader.http.app.feed._viewers) == 2 and told_bytes < 20 * UNREAD_LIMIT_BYTES:
+        sent_bytes = 0
+        while len(leader.http.app.feed._viewers) == 2 and sent_bytes < 20 * UNREAD_LIMIT_BYTES:
             for _ in range(MINE_PER_TICK):
                 paint(leader, "x" * 1000, 1)
-                told_bytes += 1000
+                sent_bytes += 1000
             viewer.next(TickEvent)
         assert len(leader.http.app.feed._viewers) == 1
         viewer.next(TickEvent)
 
 
-def test_there_are_only_so_many_viewers(start_leader: StartLeader) -> None:
+def test_viewers_are_limited(start_leader: StartLeader) -> None:
     leader = start_leader()
     with ExitStack() as stack:
         for _ in range(VIEWERS):
@@ -258,8 +258,8 @@ def test_there_are_only_so_many_viewers(start_leader: StartLeader) -> None:
         viewer.next(TickEvent)
 
 
-def test_another_web_page_takes_no_place_of_a_viewer(alone: Served) -> None:
-    """`fetch` with `no-cors` may send this request from any page, and keep the answer open without reading it."""
+def test_a_cross_site_page_cannot_occupy_a_viewer_slot(alone: Served) -> None:
+    """Any page can send this with `fetch` and `no-cors`, and keep the response open without reading it."""
     assert alone("GET", "/events", headers={"Sec-Fetch-Site": "cross-site"}).status == 403
 
 
@@ -272,7 +272,7 @@ def test_a_node_that_stops_ends_its_events(host: Host, start_leader: StartLeader
         assert leader("GET", "/events").status == 503
 
 
-def test_a_client_is_told_what_it_may_do(secured: Secured, start_leader: StartLeader, tmp_path: Path) -> None:
+def test_hello_lists_the_permissions_of_the_client(secured: Secured, start_leader: StartLeader, tmp_path: Path) -> None:
     assert secured(None, "GET", "/events").status == 401
     for role, can in {"read": [], "write": ["write"], "admin": ["write", "config"]}.items():
         with viewing(secured.served, Authorization=f"Bearer {secured.tokens[role]}") as viewer:
@@ -287,7 +287,7 @@ def test_a_client_is_told_what_it_may_do(secured: Secured, start_leader: StartLe
         assert viewer.last()["status"] == 401
 
 
-def test_browsers_get_the_page_and_programs_a_list(secured: Secured) -> None:
+def test_browsers_get_the_page_and_other_clients_the_index(secured: Secured) -> None:
     browser = {"Accept": "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8"}
     page = secured.served("GET", "/", headers=browser)
     assert (page.status, page.headers["content-type"]) == (200, "text/html; charset=utf-8")

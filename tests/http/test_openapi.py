@@ -1,4 +1,4 @@
-"""The OpenAPI description: valid, complete, and made from what is served."""
+"""The OpenAPI document: valid, complete, and generated from the route table."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What clients are told when followers are missing, slow, or away."""
+"""Write outcomes when followers are slow, stopped or partitioned."""
 
 from __future__ import annotations
 
@@ -30,55 +30,55 @@ def test_fewer_acknowledgements_than_the_quorum(own_cluster: Cluster) -> None:
     wait_until(lambda: leader("GET", f"/writes/{version}").json()["state"] == "committed")
 
 
-def test_too_few_followers_are_known_at_once(own_cluster: Cluster) -> None:
+def test_too_few_followers_fail_a_write_at_once(own_cluster: Cluster) -> None:
     leader = own_cluster.leader
     own_cluster.host.stop(own_cluster.followers[0])
     wait_until(lambda: leader("PUT", "/kv/a?timeout_ms=1000", {"value": 1}).status == 503)
     before = leader.last_version
     started_s = time.monotonic()
-    answer = leader("PUT", "/kv/a", {"value": 1})
+    response = leader("PUT", "/kv/a", {"value": 1})
     assert time.monotonic() - started_s < 1
-    assert answer.status == 503
-    problem = answer.json()
+    assert response.status == 503
+    problem = response.json()
     assert (problem["outcome"], problem["required_quorum"], problem["key"]) == ("not_written", 2, "a")
     assert problem["missing"] == ["follower1"]
     assert "1 of 2" in problem["error"]
     assert "follower1" in problem["error"]
-    assert answer.headers["Retry-After"] == "1"
+    assert response.headers["Retry-After"] == "1"
     assert leader.last_version == before
     assert leader("GET", "/health").status == 200
 
 
-def test_refusals_name_the_quorum_in_force(cluster: Cluster) -> None:
+def test_refusals_report_the_current_quorum(cluster: Cluster) -> None:
     leader, follower = cluster.leader, cluster.followers[0]
     leader("PUT", "/kv/refused", {"value": 1})
-    answers = [
+    responses = [
         follower("PUT", "/kv/refused", {"value": 2}),
         leader("DELETE", "/kv/never-there"),
         leader("PUT", "/kv/refused", {"value": 2}, {"If-None-Match": "*"}),
     ]
-    assert [answer.status for answer in answers] == [403, 404, 412]
-    assert [(answer.json()["acks"], answer.json()["required_quorum"]) for answer in answers] == [(0, 2)] * 3
+    assert [response.status for response in responses] == [403, 404, 412]
+    assert [(response.json()["acks"], response.json()["required_quorum"]) for response in responses] == [(0, 2)] * 3
 
 
 def test_a_stream_that_a_follower_cannot_serve_is_refused(cluster: Cluster) -> None:
-    answer = cluster.followers[0]("GET", "/kv?read=committed", headers={"Accept": "application/x-ndjson"})
-    assert (answer.status, answer.json()["leader"]) == (403, cluster.leader.node.leader_url())
+    response = cluster.followers[0]("GET", "/kv?read=committed", headers={"Accept": "application/x-ndjson"})
+    assert (response.status, response.json()["leader"]) == (403, cluster.leader.node.leader_url())
 
 
-def test_a_deadline_that_passes_leaves_the_outcome_unknown(own_cluster: Cluster) -> None:
+def test_a_timeout_leaves_the_outcome_unknown(own_cluster: Cluster) -> None:
     leader = own_cluster.leader
     assert leader("PATCH", "/config", {"min_delay_ms": 400, "max_delay_ms": 400}).status == 200
-    answer = leader("PUT", "/kv/late?timeout_ms=50", {"value": 1})
-    assert answer.status == 504
-    problem = answer.json()
+    response = leader("PUT", "/kv/late?timeout_ms=50", {"value": 1})
+    assert response.status == 504
+    problem = response.json()
     assert (problem["outcome"], problem["required_quorum"]) == ("unknown", 2)
     version = problem["version"]
     wait_until(lambda: leader("GET", f"/writes/{version}").json()["state"] == "committed")
     assert leader("GET", "/kv/late").json()["version"] == version
 
 
-def test_a_write_goes_on_when_its_client_leaves(own_cluster: Cluster) -> None:
+def test_a_write_completes_after_its_client_disconnects(own_cluster: Cluster) -> None:
     leader = own_cluster.leader
     assert leader("PATCH", "/config", {"min_delay_ms": 200, "max_delay_ms": 200}).status == 200
     before = leader.last_version
@@ -89,23 +89,23 @@ def test_a_write_goes_on_when_its_client_leaves(own_cluster: Cluster) -> None:
     wait_until(lambda: leader("GET", "/kv/left").status == 200)
 
 
-def test_a_stop_lets_writes_under_way_finish(own_cluster: Cluster) -> None:
+def test_stop_lets_writes_in_flight_finish(own_cluster: Cluster) -> None:
     leader = own_cluster.leader
     assert leader("PATCH", "/config", {"min_delay_ms": 300, "max_delay_ms": 300}).status == 200
     before = leader.last_version
-    answers: list[Reply] = []
+    responses: list[Reply] = []
     client = Client(leader.http.port)
-    writing = threading.Thread(target=lambda: answers.append(client("PUT", "/kv/stop", {"value": 1})))
+    writing = threading.Thread(target=lambda: responses.append(client("PUT", "/kv/stop", {"value": 1})))
     writing.start()
     wait_until(lambda: leader.last_version > before)
     own_cluster.host.run(leader.http.stop())
     writing.join()
-    assert [answer.status for answer in answers] == [200]
-    assert answers[0].headers["Connection"] == "close"
+    assert [response.status for response in responses] == [200]
+    assert responses[0].headers["Connection"] == "close"
     client.close()
 
 
-def test_a_change_that_another_one_has_made_impossible_says_what_is_in_force(own_cluster: Cluster) -> None:
+def test_a_conflicting_concurrent_patch_reports_what_was_applied(own_cluster: Cluster) -> None:
     leader = own_cluster.leader
     followers = [served.node.name for served in own_cluster.followers]
     assert leader("PATCH", "/config", {"max_delay_ms": 100, "cut": followers}).status == 200

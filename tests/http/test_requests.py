@@ -1,4 +1,4 @@
-"""Addresses, parameters and headers of a request: strict, and decoded exactly once."""
+"""Request parsing: paths, parameters and headers are validated strictly and decoded exactly once."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from retinue.errors import BadRequest
 from retinue.http.etags import matches
 from retinue.http.keys import acknowledgements
 from retinue.http.schemas import ListQuery, ReadQuery, ReplicaQuery, WriteQuery
-from tests.serving import Served, asked
+from tests.serving import Served, make_request
 
 
 @given(st.dictionaries(st.sampled_from(["prefix", "after"]), st.text()))
-def test_parameters_are_decoded_as_forms_write_them(alone: Served, values: dict[str, str]) -> None:
-    assert asked(alone, query=urlencode(values)).query(ListQuery) == values
+def test_parameters_are_form_decoded(alone: Served, values: dict[str, str]) -> None:
+    assert make_request(alone, query=urlencode(values)).query(ListQuery) == values
 
 
 @pytest.mark.parametrize(
-    ("shape", "query", "found"),
+    ("schema", "query", "found"),
     [
         (WriteQuery, "", {}),
         (WriteQuery, "x=1&x=2&w=1&=&&y", {"w": 1}),
@@ -35,15 +35,15 @@ def test_parameters_are_decoded_as_forms_write_them(alone: Served, values: dict[
         (ReplicaQuery, "max_lag_ms=0", {"max_lag_ms": 0}),
     ],
 )
-def test_queries(alone: Served, shape: type[msgspec.Struct], query: str, found: dict[str, object]) -> None:
-    assert asked(alone, query=query).query(shape) == found
+def test_queries(alone: Served, schema: type[msgspec.Struct], query: str, found: dict[str, object]) -> None:
+    assert make_request(alone, query=query).query(schema) == found
 
 
 @given(st.binary(max_size=30), st.sampled_from([WriteQuery, ReadQuery, ListQuery]))
-def test_any_query_is_read_or_refused(alone: Served, raw: bytes, shape: type[msgspec.Struct]) -> None:
-    for name in shape.__struct_fields__:
+def test_any_query_is_read_or_refused(alone: Served, raw: bytes, schema: type[msgspec.Struct]) -> None:
+    for name in schema.__struct_fields__:
         with contextlib.suppress(BadRequest):
-            asked(alone, query=f"{name}={raw.decode('latin-1')}").query(shape)
+            make_request(alone, query=f"{name}={raw.decode('latin-1')}").query(schema)
 
 
 @pytest.mark.parametrize(("followers", "majority"), [(0, 0), (1, 1), (2, 1), (3, 2), (4, 2), (5, 3), (6, 3)])
@@ -68,7 +68,7 @@ def test_a_majority_of_all_nodes_counts_the_leader(followers: int, majority: int
     ],
 )
 def test_conditions(alone: Served, headers: tuple[tuple[str, str], ...], condition: Condition | None) -> None:
-    assert asked(alone, *headers).condition() == condition
+    assert make_request(alone, *headers).condition() == condition
 
 
 @pytest.mark.parametrize(
@@ -81,7 +81,7 @@ def test_conditions(alone: Served, headers: tuple[tuple[str, str], ...], conditi
 )
 def test_bad_conditions_are_refused(alone: Served, headers: list[tuple[str, str]]) -> None:
     with pytest.raises(BadRequest):
-        asked(alone, *headers).condition()
+        make_request(alone, *headers).condition()
 
 
 def test_known_versions() -> None:
@@ -90,18 +90,18 @@ def test_known_versions() -> None:
 
 
 def test_request_ids(alone: Served) -> None:
-    assert asked(alone).request_id() == ""
-    assert asked(alone, ("Idempotency-Key", "a-1")).request_id() == "a-1"
+    assert make_request(alone).request_id() == ""
+    assert make_request(alone, ("Idempotency-Key", "a-1")).request_id() == "a-1"
     for text in ("", "a b", "x" * 256, "\u00e9", "a\t"):
         with pytest.raises(BadRequest):
-            asked(alone, ("Idempotency-Key", text)).request_id()
+            make_request(alone, ("Idempotency-Key", text)).request_id()
 
 
 def test_headers_that_must_be_unique(alone: Served) -> None:
-    asked(alone, ("Accept", "a"), ("Accept", "b")).check_headers()
+    make_request(alone, ("Accept", "a"), ("Accept", "b")).check_headers()
     for name in ("Host", "Authorization", "Idempotency-Key", "If-Match", "Content-Type", "Origin"):
         with pytest.raises(BadRequest):
-            asked(alone, (name, "a"), (name, "a")).check_headers()
+            make_request(alone, (name, "a"), (name, "a")).check_headers()
 
 
 @pytest.mark.parametrize(
@@ -118,4 +118,4 @@ def test_headers_that_must_be_unique(alone: Served) -> None:
     ],
 )
 def test_accept(alone: Served, accept: str, preferred: bool) -> None:
-    assert asked(alone, ("Accept", accept)).prefers("application/octet-stream") is preferred
+    assert make_request(alone, ("Accept", accept)).prefers("application/octet-stream") is preferred

@@ -29,10 +29,10 @@ from retinue.tokens import Role
 from tests.serving import Client, Host, Served
 
 
-def test_the_members_of_every_problem() -> None:
-    answer = problem(BadRequest("Send less."))
-    assert (answer.status_code, answer.media_type) == (400, "application/problem+json")
-    assert json.loads(bytes(answer.body)) == {
+def test_fields_of_every_problem() -> None:
+    response = problem(BadRequest("Send less."))
+    assert (response.status_code, response.media_type) == (400, "application/problem+json")
+    assert json.loads(bytes(response.body)) == {
         "type": "urn:retinue:bad-request",
         "title": "Bad request",
         "status": 400,
@@ -54,10 +54,10 @@ def test_the_members_of_every_problem() -> None:
         (RetinueError("x"), {"outcome": "unknown", "status": 500}),
     ],
 )
-def test_a_failed_write_says_what_is_known(error: RetinueError, expected: dict[str, object]) -> None:
-    members = json.loads(bytes(problem(error, {"key": "color", "required_quorum": 3}).body))
-    assert members.items() >= ({"key": "color"} | expected).items()
-    assert members.keys() >= {"outcome", "version", "acks", "required_quorum"}
+def test_a_failed_write_reports_its_outcome(error: RetinueError, expected: dict[str, object]) -> None:
+    fields = json.loads(bytes(problem(error, {"key": "color", "required_quorum": 3}).body))
+    assert fields.items() >= ({"key": "color"} | expected).items()
+    assert fields.keys() >= {"outcome", "version", "acks", "required_quorum"}
 
 
 @pytest.mark.parametrize(
@@ -75,21 +75,21 @@ def test_headers(error: RetinueError, name: str, value: str) -> None:
     assert problem(error).headers[name] == value
 
 
-def test_a_fault_is_told_without_its_details(host: Host, alone: Served, caplog: pytest.LogCaptureFixture) -> None:
+def test_an_internal_error_hides_its_details(host: Host, alone: Served, caplog: pytest.LogCaptureFixture) -> None:
     async def fail(request: NodeRequest) -> Response:
         request.key_in_path()
         raise RuntimeError("a fault with a secret in it")
 
-    door = HttpServer(alone.node, Settings(port=0), (*ROUTES, HttpRoute("PUT", "/broken/{key}", Role.WRITE, fail)))
-    host.run(door.start())
-    client = Client(door.port)
-    answer = client("PUT", "/broken/a", {"value": 1})
+    server = HttpServer(alone.node, Settings(port=0), (*ROUTES, HttpRoute("PUT", "/broken/{key}", Role.WRITE, fail)))
+    host.run(server.start())
+    client = Client(server.port)
+    response = client("PUT", "/broken/a", {"value": 1})
     client.close()
-    host.run(door.stop())
-    told = answer.json()
-    assert (answer.status, told["outcome"], told["key"], told["version"]) == (500, "unknown", "a", None)
-    assert b"secret" not in answer.body
+    host.run(server.stop())
+    fields = response.json()
+    assert (response.status, fields["outcome"], fields["key"], fields["version"]) == (500, "unknown", "a", None)
+    assert b"secret" not in response.body
     assert "a fault with a secret in it" in caplog.text
-    metrics = generate_latest(door.registry).decode()
+    metrics = generate_latest(server.registry).decode()
     assert 'retinue_http_requests_total{method="PUT",route="/broken/{key}",status="500"} 1.0' in metrics
     assert "retinue_http_requests_in_flight 0.0" in metrics

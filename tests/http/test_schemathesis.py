@@ -1,11 +1,12 @@
-"""schemathesis against real nodes: what is described is what is served. All its checks run as they are by default.
+"""Schemathesis against real nodes, with all its default checks: the API matches the OpenAPI document.
 
-`GET /watch` and `GET /events` are left out, because their answers have no end; test_watch.py and test_live.py check
-them against their descriptions.
-Two probes are left out, each where it answers 503 by design: `GET /replica` on a leader, `GET /leader` on a follower.
-A read waits for the state that a session token stands for, so the token is one that the node has given. Whatever waits
-for another node has, in a cluster, values that can be waited for: a deadline or a lag that the nodes cannot keep is a
-503 or 504 by design, too. A lone leader waits for nobody, so there they are as they come.
+`GET /watch` and `GET /events` are excluded, because their responses never end; test_watch.py and test_live.py check
+them against their schemas. Each of two probes is excluded where it returns 503 by design: `GET /replica` on a leader,
+`GET /leader` on a follower.
+
+A read waits for the version in its session token, so the token is one that the node has issued. In a cluster, timeouts
+and lag limits are fixed at generous values, because limits that the nodes cannot meet are a 503 or 504 by design. A
+single leader waits for no other node, so there they are generated freely.
 """
 
 from __future__ import annotations
@@ -47,10 +48,10 @@ LONG = [
 only_long = pytest.mark.parametrize("effort", LONG, ids=" ".join)
 
 
-def find(served: Served, config: str, directory: Path, effort: tuple[str, ...], leader: str = "") -> None:
-    """Run schemathesis against a node; fails with what it tells if it finds anything."""
+def fuzz(served: Served, config: str, directory: Path, effort: tuple[str, ...], leader: str = "") -> None:
+    """Run schemathesis against a node, and fail with its output if it finds anything."""
     path = directory / "schemathesis.toml"
-    path.write_text(config + "".join(WITHOUT.format(operation=f"GET {address}") for address in ENDLESS))
+    path.write_text(config + "".join(WITHOUT.format(operation=f"GET {path}") for path in ENDLESS))
     command = [str(Path(sys.executable).with_name("st")), f"--config-file={path}", "run", "--checks=all", "--no-color"]
     found = subprocess.run(
         [*command, *effort, f"{served.http.url}/openapi.json"],
@@ -64,11 +65,11 @@ def find(served: Served, config: str, directory: Path, effort: tuple[str, ...], 
     assert served("GET", "/health").status == 200
 
 
-def find_in(cluster: Cluster, served: Served, probe: str, directory: Path, effort: tuple[str, ...]) -> None:
-    """The same in a cluster, which afterwards takes a write that all its nodes have."""
+def fuzz_cluster(cluster: Cluster, served: Served, probe: str, directory: Path, effort: tuple[str, ...]) -> None:
+    """Run schemathesis against a cluster member, then check that a write still reaches all nodes."""
     session = cluster.leader("PUT", "/kv/first?w=all", {"value": 1}).json()["session"]
     config = IN_A_CLUSTER.format(hooks=HOOKS, session=session) + WITHOUT.format(operation=probe)
-    find(served, config, directory, effort, cluster.leader.http.url)
+    fuzz(served, config, directory, effort, cluster.leader.http.url)
     last = cluster.leader("PUT", "/kv/last?w=all", {"value": 2}).json()["session"]
     shown = [node("GET", f"/kv/last?min_version={last}").json() for node in (cluster.leader, *cluster.followers)]
     assert [found["value"] for found in shown] == [2, 2, 2]
@@ -78,16 +79,16 @@ def find_in(cluster: Cluster, served: Served, probe: str, directory: Path, effor
 def test_nothing_is_found_at_a_lone_leader(start_leader: StartLeader, tmp_path: Path, effort: tuple[str, ...]) -> None:
     leader = start_leader()
     session = leader("PUT", "/kv/first", {"value": 1}).json()["session"]
-    find(leader, ALONE.format(session=session) + WITHOUT.format(operation="GET /replica"), tmp_path, effort)
+    fuzz(leader, ALONE.format(session=session) + WITHOUT.format(operation="GET /replica"), tmp_path, effort)
 
 
 @only_long
 def test_nothing_is_found_at_the_leader_of_a_cluster(
     own_cluster: Cluster, tmp_path: Path, effort: tuple[str, ...]
 ) -> None:
-    find_in(own_cluster, own_cluster.leader, "GET /replica", tmp_path, effort)
+    fuzz_cluster(own_cluster, own_cluster.leader, "GET /replica", tmp_path, effort)
 
 
 @only_long
 def test_nothing_is_found_at_a_follower(own_cluster: Cluster, tmp_path: Path, effort: tuple[str, ...]) -> None:
-    find_in(own_cluster, own_cluster.followers[0], "GET /leader", tmp_path, effort)
+    fuzz_cluster(own_cluster, own_cluster.followers[0], "GET /leader", tmp_path, effort)

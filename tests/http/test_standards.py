@@ -1,4 +1,4 @@
-"""What RFC 9110, the draft on Idempotency-Key and Prometheus's conventions ask for."""
+"""Conformance to RFC 9110, the Idempotency-Key draft and Prometheus conventions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Strict JSON, and values between JSON and what is stored."""
+"""Strict JSON parsing, and conversion between JSON values and stored bytes."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def nested(levels: int) -> object:
 
 
 def round_trip(body: bytes) -> object:
-    """What a client gets back for a body that it stored."""
+    """The value that a client reads back after storing this body."""
     document = parse_json(body)
     assert isinstance(document, dict)
     value, encoding = json_from_stored(*stored_from_json(document["value"]))
@@ -66,7 +66,7 @@ def test_other_values_are_stored_as_compact_text() -> None:
     assert stored_from_json({"a": [1, None, "\u00e9"]}) == ('{"a":[1,null,"\u00e9"]}'.encode(), Encoding.JSON)
 
 
-def test_bytes_that_are_no_text_are_shown_as_base64_and_taken_back() -> None:
+def test_binary_values_round_trip_as_base64() -> None:
     shown, encoding = json_from_stored(b"\xff\x00", Encoding.RAW)
     assert (shown, encoding) == ("/wA=", "base64")
     assert stored_from_json(shown, encoding) == (b"\xff\x00", Encoding.RAW)
@@ -121,7 +121,7 @@ def test_bad_base64_is_refused(value: object, name: str) -> None:
         b"\x00",
     ],
 )
-def test_what_is_no_json_is_a_bad_request(body: bytes) -> None:
+def test_invalid_json_is_a_bad_request(body: bytes) -> None:
     with pytest.raises(BadRequest) as caught:
         parse_json(body)
     assert caught.value.status == 400
@@ -146,7 +146,7 @@ def test_ambiguous_json_is_not_allowed(body: bytes) -> None:
 @pytest.mark.parametrize(
     "body", [b'"\\ud800"', b'["\\udfff"]', b'{"\\ud800":1}', b"1e999", b"[-1e400]", json.dumps(nested(33)).encode()]
 )
-def test_values_that_cannot_come_back_are_not_allowed(body: bytes) -> None:
+def test_values_that_cannot_round_trip_are_refused(body: bytes) -> None:
     with pytest.raises(InvalidValue):
         stored_from_json(parse_json(body))
 
@@ -161,7 +161,7 @@ def test_the_depth_limit_is_the_last_depth_allowed() -> None:
 
 
 @given(st.binary(max_size=60) | st.text(alphabet='{}[]",:0123eE+-.\\u \ntruefalsn\u00e9', max_size=40).map(str.encode))
-def test_any_bytes_are_either_a_value_that_comes_back_or_a_refusal(body: bytes) -> None:
+def test_any_bytes_either_round_trip_or_are_refused(body: bytes) -> None:
     try:
         stored, encoding = stored_from_json(parse_json(body))
     except BadRequest:
@@ -173,7 +173,7 @@ def test_any_bytes_are_either_a_value_that_comes_back_or_a_refusal(body: bytes) 
 
 
 @given(st.binary())
-def test_any_stored_bytes_can_be_shown(value: bytes) -> None:
+def test_any_stored_bytes_round_trip_through_json(value: bytes) -> None:
     shown, encoding = json_from_stored(value, Encoding.RAW)
     name = None if encoding is msgspec.UNSET else encoding
     assert stored_from_json(msgspec.json.decode(encode_json(shown)), name) == (value, Encoding.RAW)

@@ -105,7 +105,7 @@ def test_the_tag_of_an_uncommitted_write_holds_once_it_commits(cluster: Cluster)
         assert client.put("early", 4, if_version=client.put("early", 3, w=0).version).committed
 
 
-def test_a_follower_accepts_the_tag_of_a_commit_that_it_has_not_heard_of(cluster):
+def test_a_follower_accepts_the_tag_of_a_commit_that_it_does_not_know_of_yet(cluster):
     leader, follower = cluster.leader, cluster.followers[0]
     for number in range(10):
         written = leader("PUT", "/kv/fresh?w=all", {"value": number})

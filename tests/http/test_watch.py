@@ -1,4 +1,4 @@
-"""Watches: every committed change once and in order, on any node, and a plain answer where that is not possible."""
+"""Watches: every committed change once and in order, on any node, or else a clear error."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ from tests.waiting import wait_until
 
 
 class Watcher:
-    """A client that follows changes."""
+    """A client of a watch."""
 
     def __init__(self, reader: EventReader) -> None:
         self.block = reader.block
 
-    def told(self, count: int) -> list[tuple[str, str, Any, str | None]]:
-        """The next events: name, key, value and id. Blocks without an event are passed over."""
+    def events(self, count: int) -> list[tuple[str, str, Any, str | None]]:
+        """Read the next events as (name, key, value, id), skipping bookmarks."""
         found: list[tuple[str, str, Any, str | None]] = []
         while len(found) < count:
             block = self.block()
@@ -47,7 +47,7 @@ class Watcher:
 
 @contextmanager
 def watching(served: Served, query: str = "", **headers: str) -> Iterator[Watcher]:
-    """A watcher of this node, which has begun."""
+    """Open a watch on this node, and consume its first bookmark."""
     given = {name.replace("_", "-"): text for name, text in headers.items()}
     with event_stream(served, f"/watch{query}", given) as reader:
         assert reader.block().keys() == {"id"}
@@ -55,7 +55,7 @@ def watching(served: Served, query: str = "", **headers: str) -> Iterator[Watche
 
 
 def put(served: Served, key: str, value: object) -> int:
-    """Write a value; its version."""
+    """Write a value and return its version."""
     version: int = served("PUT", f"/kv/{key}", {"value": value}).json()["version"]
     return version
 
@@ -67,24 +67,24 @@ def test_changes_come_in_order_from_now_on(alone: Served) -> None:
         put(alone, "elsewhere", 1)
         second = alone("PUT", "/kv/watch/raw", b"\xff\x00").json()["version"]
         third = alone("DELETE", "/kv/watch/a").json()["version"]
-        assert watcher.told(3) == [
+        assert watcher.events(3) == [
             ("put", "watch/a", {"b": [1, "\n\u2028"]}, str(first)),
             ("put", "watch/raw", "/wA=", str(second)),
             ("delete", "watch/a", None, str(third)),
         ]
 
 
-def test_the_data_of_an_event_is_as_described(alone: Served) -> None:
+def test_event_data_matches_its_openapi_schema(alone: Served) -> None:
     document = json.loads(describe(ROUTES))
     content = document["paths"]["/watch"]["get"]["responses"]["200"]["content"]
     schema = Draft202012Validator(document | content["text/event-stream"]["schema"])
     with watching(alone, "?prefix=described") as watcher:
         receipt = alone("PUT", "/kv/described", b"\xff").json()
         alone("DELETE", "/kv/described")
-        told = [json.loads(watcher.block()["data"]) for _ in range(2)]
-    assert all(schema.is_valid(data) for data in told)
+        events = [json.loads(watcher.block()["data"]) for _ in range(2)]
+    assert all(schema.is_valid(data) for data in events)
     common = {"key": "described", "epoch": receipt["epoch"]}
-    assert told == [
+    assert events == [
         common | {"version": receipt["version"], "value": "/w==", "encoding": "base64"},
         common | {"version": receipt["version"] + 1},
     ]
@@ -94,8 +94,8 @@ def test_a_batch_has_its_id_at_its_last_event(alone: Served) -> None:
     with watching(alone, "?prefix=batch/") as watcher:
         writes = [{"key": f"batch/{number}", "value": number} for number in range(3)]
         version = alone("POST", "/batch", {"writes": [*writes, {"key": "unwatched", "value": 1}]}).json()["version"]
-        told = watcher.told(3)
-    assert [(key, version) for _, key, _, version in told] == [
+        events = watcher.events(3)
+    assert [(key, version) for _, key, _, version in events] == [
         ("batch/0", None),
         ("batch/1", None),
         ("batch/2", str(version)),
@@ -109,28 +109,28 @@ def test_several_changes_of_a_key_in_one_version_have_one_id() -> None:
     assert [json.loads(block.partition(b"data: ")[2])["value"] for block in blocks] == ["a", "b", "c"]
 
 
-def test_a_watcher_goes_on_where_it_was(alone: Served) -> None:
+def test_a_watch_resumes_after_a_version(alone: Served) -> None:
     versions = [put(alone, "again", number) for number in range(4)]
     expected = [("put", "again", number, str(versions[number])) for number in range(4)]
     with watching(alone, f"?prefix=again&since={versions[0] - 1}") as watcher:
-        assert watcher.told(4) == expected
-    # The header is newer than the address, which a browser sends again as it was.
+        assert watcher.events(4) == expected
+    # The header overrides the URL, which a browser resends unchanged.
     with watching(alone, f"?prefix=again&since={versions[0] - 1}", Last_Event_ID=str(versions[1])) as watcher:
-        assert watcher.told(2) == expected[2:]
+        assert watcher.events(2) == expected[2:]
 
 
-def test_every_node_tells_the_same(cluster: Cluster) -> None:
+def test_every_node_sends_the_same_changes(cluster: Cluster) -> None:
     begin = put(cluster.leader, "same/0", 0)
     query = f"?prefix=same/&since={begin}"
     with watching(cluster.leader, query) as one, watching(cluster.followers[0], query) as other:
         for number in range(50):
             put(cluster.leader, f"same/{number % 7}", number)
-        assert one.told(50) == other.told(50)
+        assert one.events(50) == other.events(50)
     # A follower that does not have this version yet waits for it.
     last = put(cluster.leader, "same/last", 1)
     with watching(cluster.followers[1], f"?prefix=same/&since={last}") as watcher:
         following = put(cluster.leader, "same/last", 2)
-        assert watcher.told(1) == [("put", "same/last", 2, str(following))]
+        assert watcher.events(1) == [("put", "same/last", 2, str(following))]
 
 
 def test_a_slow_watcher_reads_the_log(start_leader: StartLeader, tmp_path: Path) -> None:
@@ -139,13 +139,13 @@ def test_a_slow_watcher_reads_the_log(start_leader: StartLeader, tmp_path: Path)
     with watching(leader) as watcher:
         versions = [put(leader, "large", "x" * 500_000 + str(number)) for number in range(count)]
         assert leader.node.watches._recent_bytes <= RECENT_BYTES
-        told = watcher.told(count)
-    assert [(value[500_000:], int(version or 0)) for _, _, value, version in told] == [
+        events = watcher.events(count)
+    assert [(value[500_000:], int(version or 0)) for _, _, value, version in events] == [
         (str(number), version) for number, version in enumerate(versions)
     ]
 
 
-def test_a_watcher_that_does_not_read_ends_when_the_log_has_moved_on(start_leader: StartLeader) -> None:
+def test_a_watcher_that_does_not_read_ends_when_the_log_is_compacted(start_leader: StartLeader) -> None:
     leader = start_leader(log_retention=5)
     with watching(leader) as watcher:
         for number in range(200):
@@ -160,7 +160,7 @@ def test_a_watcher_that_does_not_read_ends_when_the_log_has_moved_on(start_leade
         assert watcher.block() == {}
 
 
-def test_a_copy_of_the_state_ends_the_watches_of_a_follower(host: Host) -> None:
+def test_a_snapshot_ends_the_watches_of_a_follower(host: Host) -> None:
     cluster = Cluster(host, log_retention=5, write_quorum=1)
     leader, follower = cluster.leader, cluster.followers[0]
     begin = put(leader, "k", 0)
@@ -174,12 +174,12 @@ def test_a_copy_of_the_state_ends_the_watches_of_a_follower(host: Host) -> None:
         assert (block["event"], json.loads(block["data"])["status"]) == ("error", 410)
     with watching(follower, f"?since={last}") as watcher:
         put(leader, "k", "after")
-        assert watcher.told(1)[0][2] == "after"
+        assert watcher.events(1)[0][2] == "after"
     cluster.stop()
 
 
-def test_a_change_is_told_when_it_is_durable(start_leader: StartLeader, tmp_path: Path) -> None:
-    """Without a write quorum a leader trusts a write before its disk has it. The disk waits for a shell here."""
+def test_a_change_is_sent_once_it_is_durable(start_leader: StartLeader, tmp_path: Path) -> None:
+    """With write quorum 0 a leader trusts a write before it is on disk. Here an SQLite lock blocks the disk."""
     leader = start_leader(memory=False, data_dir=tmp_path, write_timeout_ms=200)
     with closing(sqlite3.connect(tmp_path / "retinue.db", isolation_level=None)) as shell, ThreadPoolExecutor() as pool:
         shell.execute("BEGIN IMMEDIATE")
@@ -188,24 +188,26 @@ def test_a_change_is_told_when_it_is_durable(start_leader: StartLeader, tmp_path
         shell.execute("ROLLBACK")
         first.result()
         with watching(leader) as watcher:
-            shell.execute("BEGIN IMMEDIATE")  # From now on the node commits in a thread, and its event loop goes on.
+            shell.execute(
+                "BEGIN IMMEDIATE"
+            )  # From now on the node commits in a thread, so its event loop keeps running.
             assert leader("PUT", "/kv/slow", {"value": 2}).status == 504
-            told = pool.submit(watcher.told, 1)
+            events = pool.submit(watcher.events, 1)
             time.sleep(0.2)
-            assert not told.done()
+            assert not events.done()
             shell.execute("ROLLBACK")
-            assert told.result()[0][:3] == ("put", "slow", 2)
+            assert events.result()[0][:3] == ("put", "slow", 2)
 
 
-def test_what_the_log_no_longer_has_is_gone(start_leader: StartLeader) -> None:
+def test_a_watch_from_a_compacted_version_is_410(start_leader: StartLeader) -> None:
     leader = start_leader(log_retention=5)
     for number in range(30):
         put(leader, "k", number)
     wait_until(lambda: leader("GET", "/status").json()["floor"] > 10)
-    answer = leader("GET", "/watch?since=3")
-    assert (answer.status, answer.json()["type"]) == (410, "urn:retinue:compacted")
-    assert "list the keys again" in answer.json()["detail"]
-    assert answer.json()["floor"] >= 10
+    response = leader("GET", "/watch?since=3")
+    assert (response.status, response.json()["type"]) == (410, "urn:retinue:compacted")
+    assert "list the keys again" in response.json()["detail"]
+    assert response.json()["floor"] >= 10
     version = leader("GET", "/kv").json()["version"]
     with watching(leader, f"?since={version}"):
         pass
@@ -224,22 +226,22 @@ def test_what_the_log_no_longer_has_is_gone(start_leader: StartLeader) -> None:
         ("?since=9000000000", {}, 409),
     ],
 )
-def test_what_cannot_be_watched(alone: Served, query: str, headers: dict[str, str], status: int) -> None:
-    answer = alone("GET", f"/watch{query}", headers=headers)
-    assert (answer.status, answer.headers["content-type"]) == (status, "application/problem+json")
+def test_invalid_watch_requests(alone: Served, query: str, headers: dict[str, str], status: int) -> None:
+    response = alone("GET", f"/watch{query}", headers=headers)
+    assert (response.status, response.headers["content-type"]) == (status, "application/problem+json")
 
 
-def test_a_follower_says_when_a_version_does_not_come(host: Host) -> None:
+def test_a_follower_times_out_waiting_for_a_version(host: Host) -> None:
     follower = host.start(Settings(role="follower", port=free_ports(1)[0], memory=True, write_timeout_ms=100))
     refused = follower("GET", "/watch?since=7")
     assert (refused.status, "version 7" in refused.json()["detail"]) == (503, True)
     host.stop(follower)
 
 
-def test_other_ways_to_ask(alone: Served) -> None:
+def test_head_and_http_1_0(alone: Served) -> None:
     head = alone("HEAD", "/watch")
     assert (head.status, head.body) == (200, b"")
-    assert b"HTTP/1.1 400" in alone.client.talk(b"GET /watch HTTP/1.0\r\n\r\n")
+    assert b"HTTP/1.1 400" in alone.client.send_raw(b"GET /watch HTTP/1.0\r\n\r\n")
 
 
 def test_watchers_are_counted_and_limited(start_leader: StartLeader, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -253,10 +255,10 @@ def test_watchers_are_counted_and_limited(start_leader: StartLeader, monkeypatch
     wait_until(lambda: leader("GET", "/status").json()["watchers"] == 0)
     with watching(leader) as watcher:
         put(leader, "k", 2)
-        assert watcher.told(1)[0][:3] == ("put", "k", 2)
+        assert watcher.events(1)[0][:3] == ("put", "k", 2)
 
 
-def test_no_deadline_ends_a_watch(start_leader: StartLeader) -> None:
+def test_timeouts_do_not_end_a_watch(start_leader: StartLeader) -> None:
     leader = start_leader(idle_timeout_s=0.3, header_timeout_s=0.3)
     with watching(leader, "?prefix=quiet") as watcher:
         last = put(leader, "other", 1)
@@ -266,7 +268,7 @@ def test_no_deadline_ends_a_watch(start_leader: StartLeader) -> None:
             assert bookmark.keys() == {"id"}
         assert bookmark == {"id": str(last)}
         put(leader, "quiet", 1)
-        assert watcher.told(1)[0][:3] == ("put", "quiet", 1)
+        assert watcher.events(1)[0][:3] == ("put", "quiet", 1)
 
 
 def test_a_node_that_stops_ends_its_watches_at_once(host: Host, start_leader: StartLeader) -> None:
@@ -305,7 +307,7 @@ def test_a_revoked_token_ends_its_watches(start_leader: StartLeader, tmp_path: P
         assert watcher.block() == {}
 
 
-def test_a_client_that_hangs_up_early_leaves_nothing(start_leader: StartLeader) -> None:
+def test_an_early_disconnect_leaks_no_watcher(start_leader: StartLeader) -> None:
     leader = start_leader()
     for _ in range(20):
         with socket.create_connection(("127.0.0.1", leader.client.port)) as raw:

@@ -1,9 +1,9 @@
-"""The live page's own server: it outlives the nodes that it shows.
+"""Dashboard: a separate server for the live page, which outlives the nodes that it shows.
 
-A page must not go with the leader that it kills. So the page, its events and its buttons come from a process beside the
-nodes. `process.py` runs it and finds it again, `app.py` is the table of what it answers, and `access.py` says to whom.
+The page must survive the leader that it kills, so its files, events and actions are served by a separate process.
+`process.py` starts and finds that process, `app.py` has its routes, and `access.py` its access control.
 
-`nodes.py` knows where the nodes are and how they are; `actions.py` acts on those of this machine. `writes.py` sends
-requests to the leader and remembers what was saved, and `load.py` writes by itself. `events.py` tells the leader's
-events to the pages that watch, and `ticks.py` adds what only this server knows.
+`nodes.py` polls the nodes' state; `actions.py` injects faults into local nodes. `writes.py` forwards requests to the
+leader and tracks acknowledged writes, and `load.py` generates load. `events.py` relays the leader's events to the
+viewers, and `ticks.py` adds what only the dashboard knows.
 """

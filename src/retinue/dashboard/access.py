@@ -1,8 +1,8 @@
-"""Who may ask the dashboard for what.
+"""Access control of the dashboard: Host check, origin check and token.
 
-It listens on loopback, where every program and every web page of this machine can send it requests. So it answers only
-under its own name (DNS rebinding), gives data to no page of another origin, and changes nothing without the token that
-is printed with its address.
+It listens on loopback, where every program and web page of this machine can send it requests. So it responds only under
+its own name (DNS rebinding), serves no data to pages of another origin, and changes nothing without the token in its
+printed URL.
 """
 
 from __future__ import annotations
@@ -22,27 +22,28 @@ if TYPE_CHECKING:
 READING = frozenset(("GET", "HEAD"))
 
 HEADERS = {**PAGE_HEADERS, "x-content-type-options": "nosniff", "cache-control": "no-store"}
-"""What every answer carries."""
+"""Headers of every response."""
 
 
 class Guard:
-    """Checks each request before `app` sees it, and tells `app` as `has_token` whether it shows the token.
+    """ASGI middleware that checks each request, and sets `scope["has_token"]` if it is authenticated.
 
-    `port` is where browsers find this server. `data`: the first parts of the addresses that are no files of the page.
-    `closed`: reading needs the token too, because this server reads what the nodes tell only to holders of a token.
+    `port` is the port that browsers connect to.
     """
 
     def __init__(self, app: ASGIApp, *, port: int, token: str, data: frozenset[str], closed: bool) -> None:
         self._app = app
         self._hosts = {f"127.0.0.1:{port}".encode(), f"localhost:{port}".encode()}
-        self._proof = f"Bearer {token}".encode()
+        self._authorization = f"Bearer {token}".encode()
         self._data = data
+        """First path segments of the API routes; all other paths are static files."""
         self._closed = closed
+        """Reads need the token too, because the nodes require a token for the data that this server relays."""
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answer one request, or refuse it."""
+        """Pass a request on, or refuse it."""
         headers = dict(scope["headers"])
-        scope["has_token"] = hmac.compare_digest(headers.get(b"authorization", b""), self._proof)
+        scope["has_token"] = hmac.compare_digest(headers.get(b"authorization", b""), self._authorization)
         try:
             self._check(scope, headers)
         except (Misdirected, Forbidden, Unauthorized) as refusal:
@@ -54,14 +55,16 @@ class Guard:
         reads = scope["method"] in READING
         host = headers.get(b"host", b"").lower()
         if host not in self._hosts:
-            raise Misdirected("The Host header does not name this page: open the address that `retinue nodes` prints.")
+            raise Misdirected(
+                "The Host header does not name the dashboard: open the address that `retinue nodes` prints."
+            )
         if reads and scope["path"].split("/")[1] not in self._data:
             return  # Links from other pages may lead to this one.
         if headers.get(b"origin", b"http://" + host).lower() != b"http://" + host:
-            raise Forbidden("The request comes from a page of another origin: use the dashboard's own page.")
+            raise Forbidden("Cross-origin request refused: use the dashboard's own page.")
         if headers.get(b"sec-fetch-site", b"same-origin") not in (b"same-origin", b"none"):
-            raise Forbidden("The request comes from another site: use the dashboard's own page.")
+            raise Forbidden("Cross-site request refused: use the dashboard's own page.")
         if not scope["has_token"] and (self._closed or not reads):
             raise Unauthorized(
-                "This needs the dashboard's token: open the page with the whole address that was printed."
+                "The dashboard's token is required: open the page with the whole address that was printed."
             )

@@ -1,6 +1,6 @@
-"""What may be done to the nodes of this machine.
+"""Actions on local nodes: fault injection, restart and promotion.
 
-Acts take names of members. `Cluster` finds the process, and checks its start time before it sends a signal.
+Actions take member names. `Cluster` finds the process, and checks its start time before it sends a signal.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ def _promote(cluster: Cluster, name: str, body: Mapping[str, Any]) -> Response:
     return cluster.request(name, "POST", path, accept, timeout_s=10 + PROMOTE_MS / 1000).checked()
 
 
-ACTS: dict[str, Callable[[Cluster, str, Mapping[str, Any]], object]] = {
+ACTIONS: dict[str, Callable[[Cluster, str, Mapping[str, Any]], object]] = {
     "kill": lambda cluster, name, _: cluster.kill(name),
     "pause": lambda cluster, name, _: cluster.pause(name),
     "resume": lambda cluster, name, _: cluster.resume(name),
@@ -44,18 +44,20 @@ DONE = {
     "heal": "is connected again",
     "promote": "was promoted",
 }
-"""What is said of the node after each act."""
+"""The text of the note that follows each action."""
 
 
-async def perform(cluster: Cluster, name: str, act: str, body: Mapping[str, Any]) -> dict[str, Any]:
-    """Do it, and return what the node answered if it was asked.
+async def perform(cluster: Cluster, name: str, action: str, body: Mapping[str, Any]) -> dict[str, Any]:
+    """Perform an action. Return the fields of the node's response, if the action sent it a request.
 
-    Raises `NotFound`, `Conflict` for an act that its process does not allow, and the errors of the node.
+    Raises `NotFound`, `Conflict` if the state of the process does not allow the action, and the node's errors.
     """
-    if act not in ACTS or name not in cluster.names:
-        raise NotFound(f"There is no {name}/{act}: nodes are {', '.join(cluster.names)}, acts {', '.join(ACTS)}.")
+    if action not in ACTIONS or name not in cluster.names:
+        raise NotFound(
+            f"There is no {name}/{action}: nodes are {', '.join(cluster.names)}; actions are {', '.join(ACTIONS)}."
+        )
     try:
-        done = await asyncio.to_thread(ACTS[act], cluster, name, body)
+        done = await asyncio.to_thread(ACTIONS[action], cluster, name, body)
     except ClusterError as error:
         raise Conflict(error.detail) from None
-    return done.told if isinstance(done, Response) else {}
+    return done.json_object if isinstance(done, Response) else {}

@@ -1,4 +1,4 @@
-"""What the dashboard answers: the page, its events, acts on nodes, the load, and requests to the leader."""
+"""Routes of the dashboard: the page, its events, node actions, load control, and a proxy to the leader."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from starlette.staticfiles import StaticFiles
 
 from retinue.dashboard import actions
 from retinue.dashboard.access import Guard
-from retinue.dashboard.load import MOST_A_SECOND
+from retinue.dashboard.load import MAX_RATE
 from retinue.errors import BadRequest, Forbidden, InvalidValue, MethodNotAllowed, NotFound, RetinueError, TooLarge
 from retinue.http.responses import EVENTS, JsonResponse, problem
 from retinue.live.assets import PAGE
@@ -33,22 +33,23 @@ if TYPE_CHECKING:
 BODY_LIMIT_BYTES = 1 << 20
 
 FORWARDED = ("content-type", "if-match", "if-none-match", "idempotency-key")
-"""Headers that the leader is sent too."""
+"""Request headers that are forwarded to the leader."""
 
 
 @dataclass(frozen=True)
 class Dashboard:
-    """All that the routes need. `cluster`: whose processes may be acted on, if any may."""
+    """The dashboard's route handlers and their dependencies."""
 
     nodes: Nodes
     writes: Writes
     load: Load
-    rules: ConfigRestorer
+    restorer: ConfigRestorer
     events: Events
     cluster: Cluster | None
+    """The processes that actions apply to; `None` if actions are not allowed."""
 
     def app(self, *, port: int, token: str, closed: bool) -> Starlette:
-        """The application; see `Guard` for the arguments."""
+        """Build the ASGI application; see `Guard` for the arguments."""
         forwarded = {
             "/kv": ["GET"],
             "/kv/{key:path}": ["GET", "PUT", "DELETE"],
@@ -59,43 +60,41 @@ class Dashboard:
         routes = [
             Route("/events", self._watch),
             Route("/load", self._change_load, methods=["PUT"]),
-            Route("/nodes/{name}/{act}", self._act, methods=["POST"]),
+            Route("/nodes/{name}/{action}", self._perform_action, methods=["POST"]),
             *(Route(path, self._forward, methods=methods) for path, methods in forwarded.items()),
         ]
         data = frozenset(route.path.split("/")[1] for route in routes)
         return Starlette(
             routes=[*routes, Mount("/", StaticFiles(directory=PAGE, html=True))],
             middleware=[Middleware(Guard, port=port, token=token, data=data, closed=closed)],
-            exception_handlers={RetinueError: _told, HTTPException: _refused},
+            exception_handlers={RetinueError: _handle_error, HTTPException: _handle_http_exception},
         )
 
     async def _watch(self, request: Request) -> Response:
         if request.method == "HEAD":
             return Response(media_type=EVENTS)
-        may_act = request.scope["has_token"]
-        if may_act and "resumes" in request.query_params:
-            await self.rules.resume()
-        return self.events.stream(may_act=may_act)
+        authenticated = request.scope["has_token"]
+        if authenticated and "resumes" in request.query_params:
+            await self.restorer.resume()
+        return self.events.stream(authenticated=authenticated)
 
     async def _change_load(self, request: Request) -> Response:
         rate = (await _document(request)).get("writes_per_second")
-        if isinstance(rate, bool) or not isinstance(rate, int | float) or not 0 <= rate <= MOST_A_SECOND:
-            raise InvalidValue(f"writes_per_second must be a number from 0 to {MOST_A_SECOND}.")
+        if isinstance(rate, bool) or not isinstance(rate, int | float) or not 0 <= rate <= MAX_RATE:
+            raise InvalidValue(f"writes_per_second must be a number from 0 to {MAX_RATE}.")
         self.load.rate = rate
         return JsonResponse({"writes_per_second": rate})
 
-    async def _act(self, request: Request) -> Response:
+    async def _perform_action(self, request: Request) -> Response:
         if self.cluster is None:
-            raise Forbidden(
-                "This dashboard only watches the nodes: start it with --data-dir and --allow-faults to act on them."
-            )
-        name, act = request.path_params["name"], request.path_params["act"]
+            raise Forbidden("This dashboard cannot control the nodes: start it with --data-dir and --allow-faults.")
+        name, action = request.path_params["name"], request.path_params["action"]
         body = await _document(request)
-        self.events.acting(name)
-        told = await actions.perform(self.cluster, name, act, body)
-        await self.nodes.look()
-        self.events.acted(name, actions.DONE[act])
-        return JsonResponse({"node": name, "pid": self.cluster.pid(name)} | told)
+        self.events.action_started(name)
+        fields = await actions.perform(self.cluster, name, action, body)
+        await self.nodes.poll()
+        self.events.action_done(name, actions.DONE[action])
+        return JsonResponse({"node": name, "pid": self.cluster.pid(name)} | fields)
 
     async def _forward(self, request: Request) -> Response:
         raw: bytes = request.scope["raw_path"]
@@ -104,24 +103,24 @@ class Dashboard:
         headers = {name: request.headers[name] for name in FORWARDED if name in request.headers}
         body = await _body(request) if request.method in ("PUT", "PATCH") else None
         if request.method == "PATCH":
-            answer = await self.rules.change(body, headers)
+            response = await self.restorer.change(body, headers)
         else:
-            answer = await self.writes.send(request.method, path, body, headers)
-        kept = {name: answer.headers[name] for name in ("etag", "retry-after") if name in answer.headers}
-        return Response(answer.body, answer.status, kept, answer.headers.get("content-type"))
+            response = await self.writes.send(request.method, path, body, headers)
+        kept = {name: response.headers[name] for name in ("etag", "retry-after") if name in response.headers}
+        return Response(response.body, response.status, kept, response.headers.get("content-type"))
 
 
-async def _told(_request: Request, error: Exception) -> Response:
+async def _handle_error(_request: Request, error: Exception) -> Response:
     assert isinstance(error, RetinueError)
     return problem(error)
 
 
-async def _refused(request: Request, error: Exception) -> Response:
-    """What Starlette refuses by itself: an address or a method that does not exist."""
+async def _handle_http_exception(request: Request, error: Exception) -> Response:
+    """Convert Starlette's own 404 and 405 to problem responses."""
     assert isinstance(error, HTTPException)
     if error.status_code == MethodNotAllowed.status:
-        return problem(MethodNotAllowed(f"{request.method} is not possible here."))
-    return problem(NotFound("Nothing is at this address."))
+        return problem(MethodNotAllowed(f"{request.method} is not allowed here."))
+    return problem(NotFound("No such path."))
 
 
 async def _body(request: Request) -> bytes:
@@ -129,7 +128,7 @@ async def _body(request: Request) -> bytes:
     async for part in request.stream():
         body += part
         if len(body) > BODY_LIMIT_BYTES:
-            raise TooLarge(f"The body is larger than {BODY_LIMIT_BYTES} bytes: send it to the leader itself.")
+            raise TooLarge(f"The body is larger than {BODY_LIMIT_BYTES} bytes: send it directly to the leader.")
     return body
 
 

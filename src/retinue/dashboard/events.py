@@ -1,6 +1,6 @@
-"""The events of the page: those of the leader, completed by `ticks.py`, for all pages that watch.
+"""Event relay: broadcasts the leader's events, completed by `ticks.py`, to all viewers.
 
-While no node leads, or the leader hangs, this server makes the ticks itself.
+While there is no leader, or the leader hangs, the dashboard generates the ticks itself.
 """
 
 from __future__ import annotations
@@ -30,61 +30,61 @@ if TYPE_CHECKING:
     from retinue.dashboard.writes import Writes
 
 SILENCE_S = 0.25
-"""After so long without a tick of the leader, this server makes the ticks itself."""
+"""After this time without a tick from the leader, the dashboard generates the ticks itself."""
 
-GONE_S = 2.0
-"""After so long without an event, the leader is asked again whether it leads."""
+STREAM_TIMEOUT_S = 2.0
+"""After this time without an event, the stream is closed and the nodes are polled for the leader."""
 
-NOTICED_MS = 10_000.0
-"""The leader notices within this time what was done to a node."""
+DETECTION_MS = 10_000.0
+"""The leader detects an action on a node within this time."""
 
 _decode = msgspec.json.Decoder(LiveEvent).decode
 
 
 class Events:
-    """Follows the leader while there are viewers.
-
-    `can`: what the page may do beside what the leader allows. `_viewers`: all pages, and whether each may act at all.
-    """
+    """Subscribes to the leader's events while there are viewers, and relays them."""
 
     def __init__(
-        self, servers: Pools, nodes: Nodes, writes: Writes, ticks: Ticks, *, page: str, can: Sequence[Ability]
+        self, pools: Pools, nodes: Nodes, writes: Writes, ticks: Ticks, *, page: str, can: Sequence[Ability]
     ) -> None:
-        self._servers = servers
+        self._pools = pools
         self._nodes = nodes
         self._writes = writes
         self._ticks = ticks
         self._page = page
         self._can = can
+        """Abilities that the dashboard adds to those that the leader grants."""
         self._hello: HelloEvent | None = None
         self._viewers: dict[Viewer, bool] = {}
+        """All viewers, and whether each is authenticated and so may make changes."""
         self._ticked_s = 0.0
-        self._acted_ms: dict[str, float] = {}
+        self._last_action_ms: dict[str, float] = {}
+        """Timestamp of the last action on each node."""
 
     @property
     def watched(self) -> bool:
         """Whether there are viewers."""
         return bool(self._viewers)
 
-    def stream(self, *, may_act: bool) -> StreamingResponse:
-        """The answer to one more page. Raises `Overloaded`."""
+    def stream(self, *, authenticated: bool) -> StreamingResponse:
+        """Open an event stream for a new viewer. Raises `Overloaded`."""
         if len(self._viewers) >= VIEWERS:
-            raise Overloaded(f"{VIEWERS} pages watch already: close one.")
-        self._nodes.hurry()
-        # Only the leader knows what its clients may do. It is asked now, and greets the page.
-        greets = self._hello is not None or self._nodes.leader is None
-        return _Stream(self._viewers, may_act, encoded(self._greeting(may_act)) if greets else b"")
+            raise Overloaded(f"Too many viewers (limit {VIEWERS}): close a page.")
+        self._nodes.poll_soon()
+        # Only the leader knows its clients' permissions. Until its hello event has arrived, the viewer gets none.
+        has_hello = self._hello is not None or self._nodes.leader is None
+        return _Stream(self._viewers, authenticated, encoded(self._hello_event(authenticated)) if has_hello else b"")
 
-    def acting(self, name: str) -> None:
-        """Something is about to be done to a node, and will be told by `acted`."""
-        self._acted_ms[name] = now_ms()
+    def action_started(self, name: str) -> None:
+        """Record that an action on a node begins; `action_done` publishes it."""
+        self._last_action_ms[name] = now_ms()
 
-    def acted(self, name: str, what: str) -> None:
-        """Tell what was done to a node."""
-        self._tell(NoteEvent(now_ms(), f"{name} {what}"))
+    def action_done(self, name: str, what: str) -> None:
+        """Publish a note about a completed action."""
+        self._publish(NoteEvent(now_ms(), f"{name} {what}"))
 
     async def run(self) -> None:
-        """Tell until this is cancelled."""
+        """Relay events until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._follow_leaders())
             group.create_task(self._fill_gaps())
@@ -101,118 +101,118 @@ class Events:
                 await self._writes.check(leader)
                 with suppress(NotSent, ResponseLost, TimeoutError):
                     await self._follow(leader)
-                self._nodes.hurry()
+                self._nodes.poll_soon()
             await asyncio.sleep(TICK_S)
 
     async def _follow(self, leader: Node) -> None:
-        """Tell what this leader tells, until it does not lead any more or nobody watches."""
-        stream, parser = AsyncEventStream(self._servers), EventParser()
+        """Relay this leader's events until it loses leadership or no viewer is left."""
+        stream, parser = AsyncEventStream(self._pools), EventParser()
         request = Request(
             address=parse_address(leader.url),
             method="GET",
             path="/events",
             body=None,
             headers={"Accept": EVENTS},
-            timeout_s=GONE_S,
+            timeout_s=STREAM_TIMEOUT_S,
         )
         try:
-            answer = await stream.send(request)
-            if not answer.is_stream and answer.told.get("type") != NotLeader.problem_type():
-                await self._go_on_without_leader()
-            while answer.is_stream and self.watched and self._nodes.leader is leader:
-                async with asyncio.timeout(GONE_S):
-                    piece = await stream.read()
-                if not piece:
+            response = await stream.send(request)
+            if not response.is_stream and response.json_object.get("type") != NotLeader.problem_type():
+                await self._continue_without_events()
+            while response.is_stream and self.watched and self._nodes.leader is leader:
+                async with asyncio.timeout(STREAM_TIMEOUT_S):
+                    chunk = await stream.read()
+                if not chunk:
                     return
-                for fields in parser.feed(piece):
+                for fields in parser.feed(chunk):
                     if fields.get(b"event") != b"error":
-                        self._hear(_decode(fields[b"data"]))
+                        self._on_event(_decode(fields[b"data"]))
         finally:
             stream.close()
 
-    async def _go_on_without_leader(self) -> None:
-        """The leader tells nothing: it has enough viewers, or wants a token."""
+    async def _continue_without_events(self) -> None:
+        """Continue without events from the leader: it has too many viewers, or requires a token."""
         if self._hello is None:
-            self._hello = self._greeting()
-            self._greet()
-        await asyncio.sleep(GONE_S)
+            self._hello = self._hello_event()
+            self._send_hello()
+        await asyncio.sleep(STREAM_TIMEOUT_S)
 
-    def _hear(self, event: LiveEvent) -> None:
-        """One event of the leader."""
+    def _on_event(self, event: LiveEvent) -> None:
+        """Handle one event from the leader."""
         if isinstance(event, HelloEvent):
             before, self._hello = self._hello, msgspec.structs.replace(event, t=0)
             if before == self._hello:
-                return  # All who watch were greeted so.
-            self._greet()
+                return  # All viewers already have this hello event.
+            self._send_hello()
             return
         if isinstance(event, TickEvent):
             event = self._ticks.completed(event)
             self._ticked_s = asyncio.get_running_loop().time()
         elif isinstance(event, WriteEvent) and event.outcome == "committed":
-            self._writes.saved(event.key, event.v)
-        elif isinstance(event, NoteEvent) and self._is_known(event):
+            self._writes.record_acknowledged(event.key, event.v)
+        elif isinstance(event, NoteEvent) and self._is_duplicate(event):
             return
-        self._tell(event)
+        self._publish(event)
 
-    def _is_known(self, note: NoteEvent) -> bool:
-        """Whether the leader only notices what was done to a node here, as in "follower1 down"."""
-        return note.t < self._acted_ms.get(note.text.partition(" ")[0], 0) + NOTICED_MS
+    def _is_duplicate(self, note: NoteEvent) -> bool:
+        """Whether the leader's note only repeats an action of the dashboard, as in "follower1 down"."""
+        return note.t < self._last_action_ms.get(note.text.partition(" ")[0], 0) + DETECTION_MS
 
     async def _fill_gaps(self) -> None:
         while True:
             silent = asyncio.get_running_loop().time() > self._ticked_s + SILENCE_S
-            greeted = self._hello is not None or self._nodes.leader is None
-            if self.watched and silent and greeted and (tick := self._ticks.alone()) is not None:
-                self._tell(tick)
+            has_hello = self._hello is not None or self._nodes.leader is None
+            if self.watched and silent and has_hello and (tick := self._ticks.without_leader()) is not None:
+                self._publish(tick)
             await asyncio.sleep(TICK_S)
 
-    def _greet(self) -> None:
-        for viewer, may_act in self._viewers.items():
-            viewer.tell(encoded(self._greeting(may_act)))
+    def _send_hello(self) -> None:
+        for viewer, authenticated in self._viewers.items():
+            viewer.send(encoded(self._hello_event(authenticated)))
 
-    def _greeting(self, may_act: bool = True) -> HelloEvent:
-        """The first event of a stream, and of each new leader."""
+    def _hello_event(self, authenticated: bool = True) -> HelloEvent:
+        """Build the hello event, which starts each stream and announces each new leader."""
         hello = self._hello
         if hello is None:
             members = [MemberAddress(node.name, node.url) for node in self._nodes]
             may: list[Ability] = ["write", "config"] if self._nodes.are_local else []
             hello = HelloEvent(0, "cluster", members[0].url, "", members, may)
-        can = [*dict.fromkeys([*hello.can, *self._can])] if may_act else []
+        can = [*dict.fromkeys([*hello.can, *self._can])] if authenticated else []
         return msgspec.structs.replace(hello, t=now_ms(), page=self._page, can=can)
 
-    def _tell(self, event: LiveEvent) -> None:
-        piece = encoded(event)
+    def _publish(self, event: LiveEvent) -> None:
+        chunk = encoded(event)
         for viewer in self._viewers:
-            viewer.tell(piece)
+            viewer.send(chunk)
 
 
 class _Stream(StreamingResponse):
-    """The answer to one page, which is among `viewers` as long as it is sent."""
+    """The event stream of one viewer, which is registered in `viewers` while the stream is open."""
 
-    def __init__(self, viewers: dict[Viewer, bool], may_act: bool, first: bytes) -> None:
+    def __init__(self, viewers: dict[Viewer, bool], authenticated: bool, first: bytes) -> None:
         self._viewer = Viewer(self._drop)
-        self._may_act = may_act
+        self._authenticated = authenticated
         self._viewers = viewers
         self._sending: asyncio.Task[None] | None = None
-        super().__init__(self._pieces(first), media_type=EVENTS)
+        super().__init__(self._chunks(first), media_type=EVENTS)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Send events until the page or this server hangs up."""
+        """Send events until either side disconnects."""
         self._sending = asyncio.create_task(super().__call__(scope, receive, send))
-        self._viewers[self._viewer] = self._may_act
+        self._viewers[self._viewer] = self._authenticated
         try:
             await asyncio.wait([self._sending])
         finally:
             del self._viewers[self._viewer]
             self._drop()
 
-    async def _pieces(self, first: bytes) -> AsyncGenerator[bytes, None]:
+    async def _chunks(self, first: bytes) -> AsyncGenerator[bytes, None]:
         if first:
             yield first
-        async for piece in self._viewer.pieces():
-            yield piece
+        async for chunk in self._viewer.chunks():
+            yield chunk
 
     def _drop(self) -> None:
-        """End the answer, also in the middle of a piece that its page does not read."""
+        """Abort the response, even if it is blocked on a chunk that the client does not read."""
         if self._sending is not None:
             self._sending.cancel()

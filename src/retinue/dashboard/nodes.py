@@ -1,4 +1,4 @@
-"""The nodes that the dashboard shows: where they are, whether their processes run, and what they say when asked."""
+"""Node polling: the URL, process state, status and settings of each node that the dashboard shows."""
 
 from __future__ import annotations
 
@@ -14,44 +14,42 @@ from retinue.cluster.local import Cluster
 from retinue.errors import RetinueError
 from retinue.live.events import State
 
-LOOK_S, IDLE_LOOK_S = 0.5, 3.0
-"""How often each node is asked while the page is open, and while it is not."""
+POLL_S, IDLE_POLL_S = 0.5, 3.0
+"""Poll interval while the page is open, and while it is not."""
 
-ANSWER_S = 1.0
+POLL_TIMEOUT_S = 1.0
 
 
 @dataclass
 class Node:
-    """One node.
-
-    `status` and `config` are what it answered last; empty if it did not. `refusal`: why, in its own words. `pid` and
-    `paused` are known on this machine only.
-    """
+    """The last polled state of one node."""
 
     name: str
     url: str
     status: Mapping[str, Any] = field(default_factory=dict)
+    """The last response to `GET /status`; empty if the poll failed."""
     config: Mapping[str, Any] = field(default_factory=dict)
+    """The last response to `GET /config`; empty if the poll failed."""
     refusal: str = ""
+    """The node's error message, if it refused the poll."""
     pid: int | None = None
+    """Known only for local nodes, like `paused`."""
     paused: bool = False
 
     @property
     def leads(self) -> bool:
-        """Whether it says that it leads."""
+        """Whether the node reports that it is the leader."""
         return self.status.get("role") == "leader"
 
 
 class Nodes:
-    """All nodes of a cluster, by name. `watch` asks them again and again, `look` at once.
+    """All nodes of a cluster, by name. `watch` polls them periodically, `poll` once."""
 
-    `cluster`: their processes, if they run on this machine.
-    """
-
-    def __init__(self, servers: Pools, urls: Mapping[str, str], cluster: Cluster | None = None) -> None:
+    def __init__(self, pools: Pools, urls: Mapping[str, str], cluster: Cluster | None = None) -> None:
         self.are_local = cluster is not None
-        self._servers = servers
+        self._pools = pools
         self._cluster = cluster
+        """The nodes' processes, if they run on this machine."""
         self._by_name = {name: Node(name, url) for name, url in urls.items()}
         self._wake = {name: asyncio.Event() for name in urls}
 
@@ -60,23 +58,23 @@ class Nodes:
 
     @property
     def leader(self) -> Node | None:
-        """The node that leads. An old leader that was cut off may still say so: the highest epoch counts."""
+        """The leader. A partitioned old leader may still claim the role, so the highest epoch wins."""
         leading = [node for node in self if node.leads]
         return max(leading, key=lambda node: int(node.status["epoch"]), default=None)
 
     @property
     def any(self) -> Node | None:
-        """A node that answers."""
+        """Any node that responds."""
         return next((node for node in self if node.status), None)
 
     @property
     def why_nobody_leads(self) -> str | None:
-        """What the nodes say of it; `None` if they say nothing."""
+        """The reason that a node reports for having no leader; `None` if none does."""
         reasons = (node.refusal or node.status.get("no_leader") for node in self)
         return next((str(reason) for reason in reasons if reason), None)
 
     def state(self, node: Node) -> State:
-        """The state of a node, as the page names it, and as far as it can be told without the leader."""
+        """The state of a node, as far as it is known without the leader."""
         if self._cluster is not None and node.pid is None:
             return "down"
         if node.paused:
@@ -89,17 +87,17 @@ class Nodes:
         return "cut" if others and len(node.config.get("cut", ())) == others else "up"
 
     async def watch(self, watched: Callable[[], bool]) -> None:
-        """Ask all nodes until this is cancelled; a silent node holds up no other."""
+        """Poll all nodes until cancelled; an unresponsive node does not delay the others."""
         async with asyncio.TaskGroup() as group:
             for node in self:
                 group.create_task(self._watch(node, watched))
 
-    async def look(self) -> None:
-        """Ask all nodes now."""
-        await asyncio.gather(*(self._ask(node) for node in self))
+    async def poll(self) -> None:
+        """Poll all nodes now."""
+        await asyncio.gather(*(self._poll_node(node) for node in self))
 
-    def hurry(self) -> None:
-        """Something has happened: let `watch` ask at once."""
+    def poll_soon(self) -> None:
+        """Make `watch` poll without waiting for its interval."""
         for event in self._wake.values():
             event.set()
 
@@ -107,21 +105,21 @@ class Nodes:
         wake = self._wake[node.name]
         while True:
             wake.clear()
-            await self._ask(node)
+            await self._poll_node(node)
             with suppress(TimeoutError):
-                async with asyncio.timeout(LOOK_S if watched() else IDLE_LOOK_S):
+                async with asyncio.timeout(POLL_S if watched() else IDLE_POLL_S):
                     await wake.wait()
 
-    async def _ask(self, node: Node) -> None:
+    async def _poll_node(self, node: Node) -> None:
         if self._cluster is not None:
             node.pid, node.paused = self._cluster.pid(node.name), self._cluster.paused(node.name)
             if node.pid is None or node.paused:
                 node.status, node.config, node.refusal = {}, {}, ""
                 return
-        pool = self._servers.at(node.url)
+        pool = self._pools.at(node.url)
         try:
-            status = (await pool.ask("GET", "/status", timeout_s=ANSWER_S)).checked().told
-            config = (await pool.ask("GET", "/config", timeout_s=ANSWER_S)).checked().told
+            status = (await pool.request("GET", "/status", timeout_s=POLL_TIMEOUT_S)).checked().json_object
+            config = (await pool.request("GET", "/config", timeout_s=POLL_TIMEOUT_S)).checked().json_object
         except (NotSent, ResponseLost):
             node.status, node.config, node.refusal = {}, {}, ""
         except RetinueError as error:

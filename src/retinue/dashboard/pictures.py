@@ -1,4 +1,4 @@
-"""What the load paints: a digit is the shade of a key, a dot the shade 0. The page's simulation paints the same."""
+"""Pictures that the load generator paints: a digit is a key's shade, a dot is 0. `pictures.js` has the same."""
 
 _DRAWN = (
     """

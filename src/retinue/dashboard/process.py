@@ -1,7 +1,7 @@
-"""The dashboard of a local cluster as a process: started beside the nodes, found again, and stopped with them.
+"""Dashboard process of a local cluster: start, find and stop it.
 
-Its record lies beside that of the nodes. It keeps the port and the token from one start to the next, so that a page
-that is open goes on.
+Its record file is next to that of the nodes. It keeps the port and the token across restarts, so that an open page
+reconnects.
 """
 
 from __future__ import annotations
@@ -26,25 +26,24 @@ _FILE_MODE = 0o600
 
 
 class Record(msgspec.Struct, frozen=True):
-    """Where a dashboard listens, its token, and its process (`pid` 0: none), see `processes.find`.
-
-    `allow_faults`: its page may act on the nodes.
-    """
+    """The contents of `RECORD_FILE`: how to reach a dashboard and find its process."""
 
     port: int
     token: str
     pid: int = 0
+    """0 if there is no process. With `started_s` it identifies the process; see `processes.find`."""
     started_s: float = 0.0
     allow_faults: bool = False
+    """The page may perform actions on the nodes."""
 
     @property
     def address(self) -> str:
-        """What to open in a browser. The token is in the fragment, which browsers send nowhere."""
+        """The URL to open. The token is in the fragment, which browsers do not send."""
         return f"http://127.0.0.1:{self.port}/#token={self.token}"
 
 
 def read(data_dir: Path) -> Record | None:
-    """The record in this directory; `None` if there is none that can be read."""
+    """Read the record in this directory; `None` if it is missing or unreadable."""
     try:
         return msgspec.json.decode((data_dir / RECORD_FILE).read_bytes(), type=Record)
     except (OSError, msgspec.MsgspecError):
@@ -52,7 +51,7 @@ def read(data_dir: Path) -> Record | None:
 
 
 def write(data_dir: Path, record: Record) -> None:
-    """Replace the record in one step. Raises `ClusterError`."""
+    """Replace the record atomically. Raises `ClusterError`."""
     new = data_dir / f"{RECORD_FILE}.new"
     try:
         new.touch(_FILE_MODE)
@@ -72,7 +71,7 @@ def running(data_dir: Path) -> Record | None:
 
 
 def start(data_dir: Path) -> Record:
-    """Start a dashboard that may act on the nodes, unless one runs. Raises `ClusterError`."""
+    """Start a dashboard with `--allow-faults`, unless one is running. Raises `ClusterError`."""
     if (found := running(data_dir)) is not None:
         return found
     command = [*processes.RETINUE, "dashboard", "--data-dir", str(data_dir), "--allow-faults"]
@@ -92,7 +91,7 @@ def start(data_dir: Path) -> Record:
 
 
 def stop(data_dir: Path) -> bool:
-    """Stop the dashboard, and say whether one ran."""
+    """Stop the dashboard. Return whether one was running."""
     record = running(data_dir)
     process = processes.find(record.pid, record.started_s) if record is not None else None
     if process is None:

@@ -1,7 +1,7 @@
-"""The write quorum and the simulated network, which pages change, and which are restored when the last page has gone.
+"""Config restore: undo the pages' changes to the write quorum and the simulated network after the last one closes.
 
-Any page may go in the middle of a story, and several may play at once. So the rules that the first of them found are
-kept here, and not in the pages.
+A page may close in the middle of a story, and several may be open at once. So the original config is kept here, not in
+the pages.
 """
 
 from __future__ import annotations
@@ -17,70 +17,72 @@ from retinue.errors import NoLeader, RetinueError
 from retinue.live.events import Rules
 
 GRACE_S = 4.0
-"""A page that is loaded again is away for so long at most."""
+"""The longest time that a page reload may take."""
 
-LOOK_S = 0.5
+POLL_S = 0.5
 CONFIG = "/config"
 QUORUM = "write_quorum"
 
 
 class ConfigRestorer:
-    """Restores the rules. `_found`: as they were before the pages changed them. `_left`: as the pages left them."""
+    """Forwards config changes from pages, and restores the original config when no page is open."""
 
     def __init__(self, writes: Writes) -> None:
         self._writes = writes
-        self._found: Mapping[str, Any] | None = None
-        self._left: Mapping[str, Any] | None = None
-        self._turn = asyncio.Lock()
+        self._original: Mapping[str, Any] | None = None
+        """The config before the pages changed it; `None` if there is nothing to restore."""
+        self._last_set: Mapping[str, Any] | None = None
+        """The config that the pages had set when it was restored, for `resume`."""
+        self._lock = asyncio.Lock()
 
     async def change(self, patch: bytes | None, headers: Mapping[str, str]) -> Response:
-        """The leader's answer to a change by a page. Raises what `Writes.send` raises."""
-        async with self._turn:
-            self._found = self._found or await self._read()
-            self._left = None
+        """Forward a page's change, and return the leader's response. Raises what `Writes.send` raises."""
+        async with self._lock:
+            self._original = self._original or await self._read()
+            self._last_set = None
             return await self._writes.send("PATCH", CONFIG, patch, headers)
 
     async def run(self, watched: Callable[[], bool]) -> None:
-        """Restore the rules whenever nobody has `watched` for a while, until this is cancelled."""
-        alone_s = 0.0
+        """Until cancelled, restore the config whenever there has been no viewer for `GRACE_S`."""
+        idle_s = 0.0
         while True:
-            await asyncio.sleep(LOOK_S)
-            alone_s = 0 if watched() else alone_s + LOOK_S
-            if alone_s > GRACE_S:
-                with suppress(RetinueError):  # Without a leader or a quorum, it is tried again.
+            await asyncio.sleep(POLL_S)
+            idle_s = 0 if watched() else idle_s + POLL_S
+            if idle_s > GRACE_S:
+                with suppress(RetinueError):  # Without a leader or a quorum, retry later.
                     await self.restore()
 
     async def restore(self) -> None:
-        """Restore the rules, if pages have changed them. Raises `RetinueError`."""
-        async with self._turn:
-            if self._found is not None:
-                self._left = self._left or await self._read()
-                await self._write(self._found)
-                self._found = None
+        """Restore the config, if pages have changed it. Raises `RetinueError`."""
+        async with self._lock:
+            if self._original is not None:
+                self._last_set = self._last_set or await self._read()
+                await self._write(self._original)
+                self._original = None
 
     async def resume(self) -> None:
-        """A page that was hidden is back in its story: let the rules be as it left them, unless others play now."""
-        async with self._turn:
-            if self._left is not None:
+        """Reapply the config of a hidden page that resumes its story, unless another page has changed it since."""
+        async with self._lock:
+            if self._last_set is not None:
                 with suppress(RetinueError):
-                    self._found = self._found or await self._read()
-                    await self._write(self._left)
-                    self._left = None
+                    self._original = self._original or await self._read()
+                    await self._write(self._last_set)
+                    self._last_set = None
 
     async def _read(self) -> Mapping[str, Any]:
-        """The rules in force, which only the leader knows. A change of nothing goes to no other node."""
-        config = (await self._writes.send("PATCH", CONFIG, {})).checked().told
+        """Read the current config, which only the leader knows. An empty patch is not sent on to other nodes."""
+        config = (await self._writes.send("PATCH", CONFIG, {})).checked().json_object
         if config["role"] != "leader":
-            raise NoLeader("Another node leads by now: try again in a moment.")
+            raise NoLeader("The leader has changed: retry shortly.")
         return {name: config[name] for name in Rules.__struct_fields__}
 
-    async def _write(self, rules: Mapping[str, Any]) -> None:
-        now = await self._read()
-        different = {name for name in rules if rules[name] != now[name]}
-        if "links" in different:  # A change would add to what single links have of their own.
+    async def _write(self, config: Mapping[str, Any]) -> None:
+        current = await self._read()
+        different = {name for name in config if config[name] != current[name]}
+        if "links" in different:  # A patch would be merged into the per-link overrides: clear them first.
             (await self._writes.send("PATCH", CONFIG, {"links": None})).checked()
-        # A change of the quorum needs as many followers as the old one asks for, and a change of the network none.
+        # Network first: changing it needs no followers, while changing the write quorum needs the old quorum.
         for names in (different - {QUORUM}, different & {QUORUM}):
             if names:
-                patch = {name: rules[name] for name in names}
+                patch = {name: config[name] for name in names}
                 (await self._writes.send("PATCH", CONFIG, patch)).checked()

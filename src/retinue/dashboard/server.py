@@ -1,4 +1,4 @@
-"""The dashboard's server: one event loop with the page, the load, and what follows the nodes."""
+"""Dashboard server: one event loop for the page, the load generator and node polling."""
 
 from __future__ import annotations
 
@@ -38,23 +38,23 @@ PORT = 7900
 NEXT_PORTS = 20
 CHECK_S = 0.5
 STOP_GRACE_S = 2
-AGAIN_S = 2
+RESTART_DELAY_S = 2
 
 
 @dataclass(frozen=True)
 class Plan:
-    """What to show, and where.
-
-    `urls`: the nodes by name. `cluster`: the same nodes as processes of this machine. `allow_faults`: the page may act
-    on them. `port`: the one to listen on; `None` for 7900, or the next free one. `published_port`: this server runs in
-    a container, which browsers reach at this port of 127.0.0.1.
-    """
+    """Options of a dashboard server."""
 
     urls: Mapping[str, str]
+    """The nodes' URLs by name."""
     cluster: Cluster | None = None
+    """The nodes' processes, if they run on this machine."""
     allow_faults: bool = False
+    """The page may perform actions on the nodes."""
     port: int | None = None
+    """The port to listen on; `None` for 7900 or the next free one."""
     published_port: int | None = None
+    """If the server runs in a container: the port on 127.0.0.1 at which browsers reach it."""
 
 
 class _Server(uvicorn.Server):
@@ -65,34 +65,34 @@ class _Server(uvicorn.Server):
         yield
 
 
-def run(plan: Plan, tell: Callable[[str], None]) -> None:
-    """Serve until a signal ends it, or the cluster is stopped. `tell` gets the address to open.
+def run(plan: Plan, announce: Callable[[str], None]) -> None:
+    """Serve until a signal arrives or the cluster stops. `announce` is called with the URL to open.
 
-    Raises `SettingsError` for a port that is taken.
+    Raises `SettingsError` if the port is in use.
     """
     processes.allow_connections()
-    kept = process.read(plan.cluster.data_dir) if plan.cluster is not None else None
-    listener = _listen(plan, kept)
+    previous = process.read(plan.cluster.data_dir) if plan.cluster is not None else None
+    listener = _listen(plan, previous)
     port = plan.published_port or listener.getsockname()[1]
-    # Pages that are still open show the old token to whatever program has the old port now.
-    token = kept.token if kept is not None and kept.port == port else secrets.token_urlsafe()
+    # Open pages send the old token to whatever program has the old port now.
+    token = previous.token if previous is not None and previous.port == port else secrets.token_urlsafe()
     own = psutil.Process()
     record = Record(port, token, own.pid, processes.started_s(own), plan.allow_faults)
     with listener, asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         if plan.cluster is not None:
             process.write(plan.cluster.data_dir, record)
-        tell(record.address)
+        announce(record.address)
         runner.run(_serve(plan, record, listener))
 
 
-def _listen(plan: Plan, kept: Record | None) -> socket.socket:
-    """A socket at the port that was asked for; else where the page was before, or at the first free port from 7900."""
+def _listen(plan: Plan, previous: Record | None) -> socket.socket:
+    """Listen on the requested port; by default on the previous one, or the first free port from 7900."""
     if plan.published_port is not None:
         return socket.create_server(("0.0.0.0", plan.port or PORT))  # noqa: S104 - published on loopback
     if plan.port is not None:
         ports = [plan.port]
     else:
-        ports = [*([kept.port] if kept is not None else []), *range(PORT, PORT + NEXT_PORTS), 0]
+        ports = [*([previous.port] if previous is not None else []), *range(PORT, PORT + NEXT_PORTS), 0]
     for port in ports:
         with suppress(OSError):
             return socket.create_server(("127.0.0.1", port))
@@ -101,17 +101,17 @@ def _listen(plan: Plan, kept: Record | None) -> socket.socket:
 
 async def _serve(plan: Plan, record: Record, listener: socket.socket) -> None:
     token = tokens.from_environment()
-    servers = Pools(token)
-    nodes = Nodes(servers, plan.urls, plan.cluster)
-    await nodes.look()
-    writes = Writes(servers, nodes)
+    pools = Pools(token)
+    nodes = Nodes(pools, plan.urls, plan.cluster)
+    await nodes.poll()
+    writes = Writes(pools, nodes)
     load = Load(writes)
-    rules = ConfigRestorer(writes)
-    acts = plan.cluster if plan.allow_faults else None
-    can: list[Ability] = ["load"] if acts is None else ["load", "processes", "promote"]
+    restorer = ConfigRestorer(writes)
+    controlled = plan.cluster if plan.allow_faults else None
+    can: list[Ability] = ["load"] if controlled is None else ["load", "processes", "promote"]
     page = record.address.partition("/#")[0]
-    events = Events(servers, nodes, writes, Ticks(nodes, writes, load), page=page, can=can)
-    app = Dashboard(nodes, writes, load, rules, events, acts).app(
+    events = Events(pools, nodes, writes, Ticks(nodes, writes, load), page=page, can=can)
+    app = Dashboard(nodes, writes, load, restorer, events, controlled).app(
         port=record.port, token=record.token, closed=bool(token)
     )
     server = _Server(
@@ -140,41 +140,41 @@ async def _serve(plan: Plan, record: Record, listener: socket.socket) -> None:
         return events.watched
 
     async with asyncio.TaskGroup() as group:
-        loops = [lambda: nodes.watch(watched), lambda: load.run(watched), lambda: rules.run(watched), events.run]
+        loops = [lambda: nodes.watch(watched), lambda: load.run(watched), lambda: restorer.run(watched), events.run]
         if (cluster := plan.cluster) is not None:
-            loops.append(lambda: _end_with(cluster, record, stop))
-        tasks = [group.create_task(_keep_going(loop)) for loop in loops]
+            loops.append(lambda: _stop_with_cluster(cluster, record, stop))
+        tasks = [group.create_task(_supervise(loop)) for loop in loops]
         await server.serve([listener])
         for task in tasks:
             task.cancel()
-    await _restore(rules)
-    servers.close()
+    await _restore(restorer)
+    pools.close()
 
 
-async def _restore(rules: ConfigRestorer) -> None:
-    """Restore the rules before this server ends, though pages may still be open."""
+async def _restore(restorer: ConfigRestorer) -> None:
+    """Restore the config before the server exits, even if pages are still open."""
     try:
         async with asyncio.timeout(STOP_GRACE_S):
-            await rules.restore()
+            await restorer.restore()
     except (RetinueError, TimeoutError) as error:
-        why = str(error) or "the leader does not answer."
-        log.warning("The write quorum and the simulated network stay as the page has set them: %s", why)
+        why = str(error) or "the leader does not respond."
+        log.warning("Could not restore the write quorum and the simulated network that the page changed: %s", why)
 
 
-async def _keep_going(loop: Callable[[], Awaitable[None]]) -> None:
-    """Run a loop to its end, and again after an error: the page must outlive whatever goes wrong with the nodes."""
+async def _supervise(loop: Callable[[], Awaitable[None]]) -> None:
+    """Run a background loop, and restart it after an error: the page must outlive any failure of the nodes."""
     while True:
         try:
             return await loop()
         except Exception:
-            log.exception("The dashboard goes on after an error.")
-            await asyncio.sleep(AGAIN_S)
+            log.exception("A background task of the dashboard failed; restarting it.")
+            await asyncio.sleep(RESTART_DELAY_S)
 
 
-async def _end_with(cluster: Cluster, record: Record, stop: Callable[[], None]) -> None:
-    """Stop when the cluster was stopped, or when another dashboard has taken its place.
+async def _stop_with_cluster(cluster: Cluster, record: Record, stop: Callable[[], None]) -> None:
+    """Stop when the cluster has stopped, or another dashboard has replaced this one.
 
-    Two looks in a row must say so, because a node that is renewed may be the only one for a moment.
+    Two consecutive polls must agree, because the only running node may be briefly down while it is renewed.
     """
     over = 0
     while over < 2:

@@ -1,6 +1,6 @@
-"""One moment of the cluster, ten times a second: what the leader tells of it, and what only the dashboard knows.
+"""Ticks of the dashboard: the leader's cluster state, ten times a second, plus what only the dashboard knows.
 
-The leader sees who acknowledges. The dashboard sees processes, its own load, and writes that were lost with a leader.
+The leader sees acknowledgements. The dashboard sees processes, its own load, and writes that were lost with a leader.
 """
 
 from __future__ import annotations
@@ -22,16 +22,16 @@ if TYPE_CHECKING:
     from retinue.dashboard.nodes import Node, Nodes
     from retinue.dashboard.writes import Writes
 
-NOTHING = "0" * (CELLS // 4)
+NO_KEYS = "0" * (CELLS // 4)
 
 
 def now_ms() -> float:
-    """The moment as events tell it, in ms since 1970."""
+    """The current timestamp for events, in ms since 1970."""
     return round(time.time() * 1000, 2)
 
 
 class Ticks:
-    """Completes the ticks of the leaders, one after another, and goes on without one."""
+    """Completes the ticks of successive leaders, and generates ticks while there is none."""
 
     def __init__(self, nodes: Nodes, writes: Writes, load: Load) -> None:
         self._nodes = nodes
@@ -42,29 +42,29 @@ class Ticks:
         self._before = Counter[str]()
 
     def completed(self, tick: TickEvent) -> TickEvent:
-        """A tick of the leader, with what it cannot know."""
+        """Add the dashboard's own data to a tick from the leader."""
         self._count(tick)
         self._last = tick
         seen = {node.name: node for node in tick.nodes}
-        return self._whole(tick, [self._node(node, seen.get(node.name)) for node in self._nodes])
+        return self._merged(tick, [self._node(node, seen.get(node.name)) for node in self._nodes])
 
     def _count(self, tick: TickEvent) -> None:
-        """Add what clients were told since the last tick. A leader begins to count, from 0, with the first viewer."""
+        """Add the write outcomes since the last tick. A leader counts from 0, starting with its first viewer."""
         now = Counter(msgspec.to_builtins(tick.tally))
-        goes_on = self._last is not None and self._last.epoch == tick.epoch and now >= self._before
-        self._counted += now - self._before if goes_on else now
+        continues = self._last is not None and self._last.epoch == tick.epoch and now >= self._before
+        self._counted += now - self._before if continues else now
         self._before = now
 
-    def alone(self) -> TickEvent | None:
-        """The last tick again, as of now and without a leader. `None` while no node has said anything."""
+    def without_leader(self) -> TickEvent | None:
+        """Repeat the last tick with the current time and node states. `None` until a node has responded."""
         last = self._last or self._first()
         if last is None:
             return None
-        unheard = msgspec.structs.replace(last, t=now_ms(), took=Latencies(0, []))
-        return self._whole(unheard, [self._node(node, None) for node in self._nodes])
+        repeated = msgspec.structs.replace(last, t=now_ms(), took=Latencies(0, []))
+        return self._merged(repeated, [self._node(node, None) for node in self._nodes])
 
     def _first(self) -> TickEvent | None:
-        """What is shown before any leader has told anything: the rules, and no keys."""
+        """The tick to show before any leader has sent one: the config, and no keys."""
         config = next((node.config for node in self._nodes if node.config), None)
         if config is None:
             return None
@@ -78,31 +78,31 @@ class Ticks:
             took=Latencies(0, []),
             since=now_ms(),
             keys="0" * CELLS,
-            holds={node.name: NOTHING for node in self._nodes},
-            pending=NOTHING,
+            holds={node.name: NO_KEYS for node in self._nodes},
+            pending=NO_KEYS,
         )
 
-    def _whole(self, tick: TickEvent, nodes: list[NodeState]) -> TickEvent:
+    def _merged(self, tick: TickEvent, nodes: list[NodeState]) -> TickEvent:
         writes = self._writes
         own = Counter(refused=writes.refused, unknown=writes.unknown, lost=writes.lost)
         return msgspec.structs.replace(
             tick,
             nodes=nodes,
             tally=Tally(**(self._counted + own)),
-            lost=_bits(writes.holes) if writes.holes else UNSET,
+            lost=_bits(writes.lost_keys) if writes.lost_keys else UNSET,
             load=self._load.rate,
         )
 
     def _node(self, node: Node, seen: NodeState | None) -> NodeState:
-        """A node as this server sees it, and where that says nothing special, as the leader does (`seen`)."""
+        """A node's state as the dashboard sees it; if that is "up", as the leader sees it (`seen`)."""
         state = self._nodes.state(node)
         if state == "up" and seen is not None:
-            # Where it answers here and not to the leader, its link is not there yet.
+            # If it responds to the dashboard but not to the leader, its link is not up yet.
             state = seen.state if seen.state in ("up", "cut", "quarantined") else "starting"
         return NodeState(node.name, state, state == "up" and seen is not None and seen.counts, node.pid)
 
 
 def _bits(keys: Container[str]) -> str:
-    """One bit a key of the picture, as hexadecimal digits."""
+    """One bit per canvas key, as hexadecimal digits."""
     number = int("".join("1" if key in keys else "0" for key in PAINTED), 2)
     return f"{number:0{CELLS // 4}x}"

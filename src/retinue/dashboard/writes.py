@@ -1,10 +1,10 @@
-"""Requests on their way to the leader, and what becomes of the writes among them.
+"""Proxy to the leader, with accounting of write outcomes and detection of lost writes.
 
-A leader counts what it tells its clients. What no leader can count is counted here: a write that reached nobody is
-refused, and one whose answer was lost with the leader is unknown.
+A leader counts the outcomes that it returns. The rest are counted here: a write that reached no leader is refused, and
+one whose response was lost with the leader is unknown.
 
-What was acknowledged must be there under every later leader. So the newest acknowledged version of each key of the
-picture is remembered, and each new leader is asked for it before the next write goes there.
+An acknowledged write must exist under every later leader. So the newest acknowledged version of each canvas key is
+recorded, and checked on each new leader before the next write is sent to it.
 """
 
 from __future__ import annotations
@@ -26,29 +26,29 @@ WRITING = frozenset(("PUT", "DELETE"))
 
 
 class Writes:
-    """Sends requests to the leader.
+    """Sends requests to the leader, and counts the write outcomes that no leader can count."""
 
-    `refused` and `unknown` count the writes that no leader has counted, `lost` those that were acknowledged and are not
-    there any more. `holes` has the keys whose newest acknowledged value is lost.
-    """
-
-    def __init__(self, servers: Pools, nodes: Nodes) -> None:
+    def __init__(self, pools: Pools, nodes: Nodes) -> None:
         self.refused = 0
+        """Writes that reached no leader."""
         self.unknown = 0
+        """Writes whose response was lost."""
         self.lost = 0
-        self.holes: set[str] = set()
-        self._servers = servers
+        """Acknowledged writes that a later leader does not have."""
+        self.lost_keys: set[str] = set()
+        """Keys whose newest acknowledged value is lost."""
+        self._pools = pools
         self._nodes = nodes
-        self._saved: dict[str, int] = {}
+        self._acknowledged: dict[str, int] = {}
         self._epoch = 0
         self._checking = asyncio.Lock()
-        self._under_way = Counter[str]()
+        self._in_flight = Counter[str]()
 
     @property
-    def under_way(self) -> int:
-        """How many requests the present leader has not answered yet."""
+    def in_flight(self) -> int:
+        """The number of requests in flight to the current leader."""
         leader = self._nodes.leader
-        return 0 if leader is None else self._under_way[leader.name]
+        return 0 if leader is None else self._in_flight[leader.name]
 
     async def send(
         self,
@@ -58,63 +58,65 @@ class Writes:
         headers: Mapping[str, str] | None = None,
         timeout_s: float = TIMEOUT_S,
     ) -> Response:
-        """The leader's answer to a request, whatever its status. While nobody leads, another node answers reads.
+        """Send a request to the leader and return the response, whatever its status.
 
-        Raises `NoLeader`, `Unreachable`, `QuorumTimeout`.
+        Without a leader, reads go to another node. Raises `NoLeader`, `Unreachable`, `QuorumTimeout`.
         """
         writes = method in WRITING
         node = self._nodes.leader or (self._nodes.any if method in READING else None)
         if node is None:
             self.refused += writes
-            raise NoLeader(self._nodes.why_nobody_leads or "Nobody leads at present: try again in a moment.")
+            raise NoLeader(self._nodes.why_nobody_leads or "There is no leader: retry shortly.")
         if writes:
             await self.check(node)
-        self._under_way[node.name] += 1
+        self._in_flight[node.name] += 1
         try:
-            response = await self._servers.at(node.url).ask(method, path, body, headers, timeout_s)
+            response = await self._pools.at(node.url).request(method, path, body, headers, timeout_s)
         except (NotSent, ResponseLost) as failure:
-            self._nodes.hurry()
+            self._nodes.poll_soon()
             self.refused += writes and isinstance(failure, NotSent)
             self.unknown += writes and isinstance(failure, ResponseLost)
             raise explained(failure, node.url, method) from None
         finally:
-            self._under_way[node.name] -= 1
+            self._in_flight[node.name] -= 1
         if writes:
-            self._note(response.told)
+            self._record_outcome(response.json_object)
         return response
 
-    def saved(self, key: str, version: int) -> None:
-        """A client was told that this version of a key is saved."""
-        if key in PAINTED and version > self._saved.get(key, 0):
-            self._saved[key] = version
-            self.holes.discard(key)
+    def record_acknowledged(self, key: str, version: int) -> None:
+        """Record that this version of a key was acknowledged to a client."""
+        if key in PAINTED and version > self._acknowledged.get(key, 0):
+            self._acknowledged[key] = version
+            self.lost_keys.discard(key)
 
     async def check(self, leader: Node) -> None:
-        """Ask a new leader for every write that is remembered, and forget those that it does not have."""
+        """Check every recorded write on a new leader, and count those that it lacks as lost."""
         async with self._checking:
             status = leader.status
             if status.get("epoch") == self._epoch or not status.get("serving"):
                 return
-            asked = dict(self._saved)  # Writes that are under way are answered meanwhile.
+            recorded = dict(self._acknowledged)  # Writes in flight complete meanwhile.
             try:
-                lost = [key for key, version in asked.items() if not await self._has(leader, key, version)]
+                lost = [key for key, version in recorded.items() if not await self._has(leader, key, version)]
             except (NotSent, ResponseLost):
-                return  # The next leader is asked.
+                return  # Check on the next leader.
             self._epoch = status["epoch"]
             self.lost += len(lost)
             for key in lost:
-                if self._saved[key] == asked[key]:
-                    self.holes.add(key)
-                    del self._saved[key]
+                if self._acknowledged[key] == recorded[key]:
+                    self.lost_keys.add(key)
+                    del self._acknowledged[key]
 
     async def _has(self, leader: Node, key: str, version: int) -> bool:
-        """Whether this version is still the write of this key. History that is compacted was final long ago."""
-        answer = await self._servers.at(leader.url).ask("GET", f"/writes/{version}", timeout_s=TIMEOUT_S)
-        return answer.status != 404 and (answer.told.get("kind") is None or key in answer.told["keys"])
+        """Whether this version is still a write of this key. Compacted history is final, so it counts."""
+        response = await self._pools.at(leader.url).request("GET", f"/writes/{version}", timeout_s=TIMEOUT_S)
+        return response.status != 404 and (
+            response.json_object.get("kind") is None or key in response.json_object["keys"]
+        )
 
-    def _note(self, told: Mapping[str, Any]) -> None:
-        if told.get("type") == NotLeader.problem_type():
+    def _record_outcome(self, fields: Mapping[str, Any]) -> None:
+        if fields.get("type") == NotLeader.problem_type():
             self.refused += 1
-            self._nodes.hurry()
-        elif told.get("committed") and "key" in told:
-            self.saved(told["key"], told["version"])
+            self._nodes.poll_soon()
+        elif fields.get("committed") and "key" in fields:
+            self.record_acknowledged(fields["key"], fields["version"])

@@ -1,8 +1,8 @@
-"""The HTTP door: the canonical routes, the dialects of the lab systems, and what keeps bad clients harmless.
+"""HTTP server: REST routes, compatibility routes, connection limits.
 
-`routes.py` is the table of what is served: `keys.py`, `admin.py` and `compat.py` answer it, `schemas.py` says what they
-take and send, and `openapi.py` describes it. `app.py` leads a request to its route, past the checks of `access.py`.
-`connection.py` is uvicorn's protocol with limits.
+`routes.py` is the route table. `keys.py`, `watch.py`, `admin.py` and `compat.py` have the handlers, `schemas.py` their
+request and response schemas, and `openapi.py` generates the OpenAPI document. `app.py` routes a request after the
+checks of `access.py`. `connection.py` is uvicorn's protocol with limits; `fast_path.py` bypasses uvicorn.
 """
 
 from retinue.http.server import HttpServer

@@ -1,7 +1,7 @@
-"""Who may do what: tokens and roles, the names a request may call this node, and requests that a foreign page started.
+"""Access control: authentication by bearer token, roles, Host check (DNS rebinding) and origin check (CSRF).
 
-The table of routes is the rule: an `HttpRoute` cannot be made without the role that it needs, and an address without
-a route is not served. The checks below deny what they do not know.
+The route table is the policy: every `HttpRoute` must name its role, and a path without a route is not served. The
+checks deny by default.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _LOOPBACK_NAMES = frozenset(("localhost", "ip6-localhost", "localhost.localdomai
 
 
 class Guard:
-    """Checks a request before its handler sees it."""
+    """Access checks that run before a request's handler."""
 
     def __init__(self, settings: Settings) -> None:
         self._tokens = TokenFile(settings.token_file) if settings.token_file is not None else None
@@ -38,7 +38,7 @@ class Guard:
 
         Any IP address is accepted, because such an attack needs a name.
         """
-        raw = request.given.get(b"host")
+        raw = request.headers.get(b"host")
         if raw is None:
             if request.scope["http_version"] == "1.0":
                 return
@@ -46,54 +46,54 @@ class Guard:
         name = _host_name(raw)
         if name not in self._names and not is_ip_address(name):
             raise Misdirected(
-                f"The Host header names {name[:64]!r}, which is no name of this node. Use its address; where a proxy "
-                "sends this name, add it to the setting allowed_hosts of every node."
+                f"Host {name[:64]!r} is not a name of this node. Use the node's address; if a proxy "
+                "sends this name, add it to allowed_hosts on every node."
             )
 
     def check_origin(self, request: NodeRequest) -> None:
-        """Refuse a change that comes from a web page of another origin."""
+        """Refuse a state-changing request from a web page of another origin."""
         if request.method in _STATE_CHANGING:
-            self.refuse_other_pages(request)
+            self.refuse_cross_origin(request)
 
-    def refuse_other_pages(self, request: NodeRequest) -> None:
-        """Refuse whatever a web page of another origin has sent."""
-        origin = request.given.get(b"origin")
-        if origin is not None and origin.lower().partition(b"://")[2] != (request.given.get(b"host") or b"").lower():
-            raise Forbidden("The request comes from a page of another origin: use this node's own page, or no browser.")
-        if request.given.get(b"sec-fetch-site") in (b"cross-site", b"same-site"):
-            raise Forbidden("The request comes from another site: use this node's own page, or no browser.")
+    def refuse_cross_origin(self, request: NodeRequest) -> None:
+        """Refuse any request from a web page of another origin."""
+        origin = request.headers.get(b"origin")
+        if origin is not None and origin.lower().partition(b"://")[2] != (request.headers.get(b"host") or b"").lower():
+            raise Forbidden("Cross-origin request refused: use this node's own page, or a non-browser client.")
+        if request.headers.get(b"sec-fetch-site") in (b"cross-site", b"same-site"):
+            raise Forbidden("Cross-site request refused: use this node's own page, or a non-browser client.")
 
     def check_role(self, needed: Role, request: NodeRequest) -> None:
-        """Refuse a request whose token does not allow what `needed` does; raises `Unauthorized` or `Forbidden`."""
+        """Authenticate the request and require the role `needed`. Raises `Unauthorized` or `Forbidden`."""
         if (self._tokens is None and self._peer_secret is None) or needed is Role.PUBLIC:
             return
         if needed is Role.PEER and self._peer_secret is not None:
             if not hmac.compare_digest(_bearer_token(request), self._peer_secret):
-                raise Unauthorized("This is for the other nodes: send `Authorization: Bearer <peer secret>`.")
+                raise Unauthorized("This route is for cluster members: send `Authorization: Bearer <peer secret>`.")
         elif self._tokens is not None:
             token = _bearer_token(request)
             role = self._tokens.role_of(token) if token else None
             if role is None:
                 raise Unauthorized(
-                    "This needs a token: send `Authorization: Bearer <token>` with a token of this node."
+                    "A valid token is required: send `Authorization: Bearer <token>` with a token of this node."
                 )
-            # Where there is no peer secret, an administrator may do what the other nodes may.
+            # Without a peer secret, an admin token grants the peer role.
             needed = min(needed, Role.ADMIN)
             if role < needed:
-                wanted, shown = needed.name.lower(), role.name.lower()
-                raise Forbidden(f"This needs a token with the role {wanted}, and yours has {shown}.")
+                required, actual = needed.name.lower(), role.name.lower()
+                raise Forbidden(f"A token with the role {required} is required; this one has the role {actual}.")
 
     def check_fault_injection(self) -> None:
         """Refuse changes of the simulated network if other machines could make them without a token."""
         if self._tokens is None and not self._loopback:
             raise Forbidden(
-                "Changing the simulated network needs an admin token on this node, which listens beyond loopback."
+                "Changing the simulated network needs an admin token, because this node listens beyond loopback."
             )
 
 
 def _bearer_token(request: NodeRequest) -> bytes:
-    """The token that a request shows; empty for none."""
-    scheme, _, token = request.given.get(b"authorization", b"").partition(b" ")
+    """The request's bearer token; empty if it has none."""
+    scheme, _, token = request.headers.get(b"authorization", b"").partition(b" ")
     return token.strip() if scheme.lower() == b"bearer" else b""
 
 

@@ -1,4 +1,4 @@
-"""The routes about the node itself: health, status, settings, probes for load balancers, metrics, promotion."""
+"""Admin routes: health, status, settings, load balancer probes, metrics, promotion."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from retinue.errors import Forbidden, NotServing, Unauthorized, UnsupportedMedia
 from retinue.http.live import page_file
 from retinue.http.openapi import describe
 from retinue.http.responses import JsonResponse
-from retinue.http.schemas import ConfigPatch, PromoteQuery, Promotion, ReplicaQuery, shaped
+from retinue.http.schemas import ConfigPatch, PromoteQuery, Promotion, ReplicaQuery, validate
 from retinue.http.values import without_fraction
 from retinue.node import status as node_status
 from retinue.tokens import Role
@@ -23,7 +23,7 @@ BODY_LIMIT_BYTES = 65_536
 
 
 async def index(request: NodeRequest) -> Response:
-    """Where to find what. Browsers get the live page."""
+    """Index of the API. Browsers get the live page."""
     if request.prefers("text/html"):
         return await page_file(request)
     return JsonResponse(
@@ -46,27 +46,27 @@ async def index(request: NodeRequest) -> Response:
 
 
 async def health(request: NodeRequest) -> Response:
-    """Whether this node serves, and why not."""
+    """Health check: 200 if this node is serving, otherwise an error with the reason."""
     return JsonResponse(node_status.health(request.node))
 
 
 async def live(request: NodeRequest) -> Response:
-    """The process runs and answers."""
+    """Liveness probe: the process is running and responds."""
     return JsonResponse({"status": "alive", "node": request.node.name})
 
 
 async def ready(request: NodeRequest) -> Response:
-    """This node can serve reads: it is healthy and has caught up."""
+    """Readiness probe: this node is healthy, has caught up and can serve reads."""
     node_status.check_ready(request.node)
     return JsonResponse({"status": "ready", "node": request.node.name, "role": request.node.role})
 
 
 async def leader(request: NodeRequest) -> Response:
-    """200 on the node that takes writes, 503 elsewhere."""
+    """Leader probe: 200 on the node that accepts writes, 503 elsewhere."""
     node = request.node
     if node.role != "leader" or not node.replica.serving or node.leader_url() is None:
         raise NotServing(
-            "This node does not take writes at present: the member leader says who does, where that is known.",
+            "This node does not accept writes. The field `leader` has the leader's URL, if known.",
             leader=node.leader_url(),
             role=node.role,
         )
@@ -75,32 +75,32 @@ async def leader(request: NodeRequest) -> Response:
 
 
 async def replica(request: NodeRequest) -> Response:
-    """200 on a follower that has caught up and lags at most `max_lag_ms`, 503 elsewhere."""
+    """Replica probe: 200 on a follower that has caught up and lags at most `max_lag_ms`, 503 elsewhere."""
     limit_ms = request.query(ReplicaQuery).get("max_lag_ms")
     node = request.node
     node_status.check_ready(node)
     lag = node_status.lag(node)
     if node.role != "follower":
-        raise NotServing("This node is no follower: ask another one.", role=node.role)
+        raise NotServing("This node is not a follower: use another node.", role=node.role)
     if limit_ms is not None and lag["ms"] > limit_ms:
         raise NotServing(
-            f"This follower is more than {limit_ms:g} ms behind the leader: ask another one.", role=node.role, lag=lag
+            f"This follower lags the leader by more than {limit_ms:g} ms: use another node.", role=node.role, lag=lag
         )
     return JsonResponse({"role": "follower", "node": node.name, "lag": lag})
 
 
 async def ping(request: NodeRequest) -> Response:
-    """The role of this node, as one of the labs asked for it."""
+    """Get the role of this node (compatibility route)."""
     return JsonResponse({"role": request.node.role, "status": "ok"})
 
 
 async def status(request: NodeRequest) -> Response:
-    """The cluster as this node sees it."""
+    """Get the cluster's status as this node sees it."""
     return JsonResponse(node_status.cluster_status(request.node))
 
 
 async def config(request: NodeRequest) -> Response:
-    """The settings in force."""
+    """Get the current settings."""
     return JsonResponse(request.node.config() | {"port": request.app.port})
 
 
@@ -108,37 +108,37 @@ async def change_config(request: NodeRequest) -> Response:
     """Change the write quorum or the simulated network."""
     document = await _read_document(request)
     without_fraction(document, "write_quorum", "seed")
-    patch = shaped(document, ConfigPatch)
+    patch = validate(document, ConfigPatch)
     if document.keys() - {"write_quorum"}:
         request.app.guard.check_fault_injection()
     return JsonResponse(await request.node.configure(patch, patch.write_quorum) | {"port": request.app.port})
 
 
 async def promote(request: NodeRequest) -> Response:
-    """Make this node the leader."""
+    """Promote this node to leader."""
     query = request.query(PromoteQuery)
-    accept_loss = shaped(await _read_document(request), Promotion).accept_loss
+    accept_loss = validate(await _read_document(request), Promotion).accept_loss
     return JsonResponse(await request.node.promote(accept_loss, query.get("timeout_ms")))
 
 
 async def _read_document(request: NodeRequest) -> dict[str, object]:
-    """A small JSON object. A body without a `Content-Type` counts as JSON, and so does one from `curl -d`."""
-    declared = request.given.get(b"content-type")
+    """Read a small JSON object. A body without `Content-Type` counts as JSON, as does one from `curl -d`."""
+    declared = request.headers.get(b"content-type")
     if declared is not None and not request.is_json() and b"x-www-form-urlencoded" not in declared.lower():
         raise UnsupportedMediaType("The body must be JSON: send Content-Type: application/json.")
     return await request.read_object(BODY_LIMIT_BYTES)
 
 
 async def metrics(request: NodeRequest) -> Response:
-    """Counters, gauges and histograms in the Prometheus text form."""
+    """Get counters, gauges and histograms in the Prometheus text format."""
     return Response(generate_latest(request.app.registry), media_type=CONTENT_TYPE_PLAIN_0_0_4)
 
 
 async def description(request: NodeRequest) -> Response:
-    """This description, with what this node and its cluster allow."""
+    """Get this OpenAPI document, with the limits of this node and its cluster."""
     app, peers = request.app, None
     try:
-        # The description is public. Only clients that may read are told who the members are.
+        # The document is public, but member names need the read role.
         app.guard.check_role(Role.READ, request)
         peers = tuple(name for name in app.node.replica.members if name != app.node.name)
     except (Unauthorized, Forbidden):

@@ -1,6 +1,6 @@
-"""The application: it finds the route of a request, checks who asks, and lets the handler of the route answer.
+"""ASGI application: routing, access checks, error responses and request metrics.
 
-Every request goes this way, so none can reach a handler past the checks.
+Every request passes through it, also on the fast path, so no handler can be reached without the checks.
 """
 
 from __future__ import annotations
@@ -38,15 +38,14 @@ log = logging.getLogger(__name__)
 DISCARD_LIMIT_BYTES = 64 << 20
 UNROUTED = ("unrouted", "unrouted")
 
-# A member of an enumeration costs a lookup each time.
+# Looking up an enum member on every request is slow.
 _PUBLIC = Role.PUBLIC
 
 
 class HttpApp:
-    """The HTTP door of one node as an ASGI application, and what all its requests share.
+    """The ASGI application of one node, with the state that its requests share.
 
-    `held_bytes` is what the bodies of all requests take. Raises `SettingsError` for a token file or peer secret that
-    cannot be used.
+    Raises `SettingsError` for an unusable token file or peer secret.
     """
 
     def __init__(self, node: Node, settings: Settings, routes: tuple[HttpRoute, ...]) -> None:
@@ -58,14 +57,15 @@ class HttpApp:
         self.guard = Guard(settings)
         self.limits = ConnectionLimits(settings)
         self.held_bytes = 0
+        """Memory that all requests buffer; limited by `max_pending_bytes`."""
         self._cluster_header: tuple[tuple[bytes, bytes], ...] = ()
-        self._methods = _by_address((*routes, *PAGE_ROUTES))
+        self._methods = _index_routes((*routes, *PAGE_ROUTES))
         self.registry = node_registry(node)
         self._metrics = RequestMetrics()
         self.registry.register(self._metrics)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answer a request that uvicorn has parsed."""
+        """Serve a request that uvicorn has parsed."""
         request = NodeRequest(scope, receive, self)
 
         async def deliver(response: Response) -> None:
@@ -74,28 +74,28 @@ class HttpApp:
         await self.serve(request, deliver)
 
     async def serve(self, request: NodeRequest, deliver: Callable[[Response], Awaitable[None]]) -> None:
-        """Answer one request, and see it to its end. `deliver` sends the answer."""
-        began_s, status = time.perf_counter(), 0
+        """Serve one request to completion. `deliver` sends the response."""
+        started_s, status = time.perf_counter(), 0
         self._metrics.in_flight += 1
         try:
             response = await self._respond(request)
-            if request.method == "OPTIONS" and request.address in self._methods:
-                response.headers["allow"] = ", ".join(self._allowed(request.address))
+            if request.method == "OPTIONS" and request.path_prefix in self._methods:
+                response.headers["allow"] = ", ".join(self._allowed(request.path_prefix))
             status = response.status_code
             await deliver(response)
         except asyncio.CancelledError:
             request.connection.transport.close()
         except Exception:
-            log.exception("the answer to %s broke off", request.method)
+            log.exception("failed to send the response to a %s request", request.method)
         finally:
             self._metrics.in_flight -= 1
             request.release()
             path, method = UNROUTED if request.route is None else (request.route.path, request.route.method)
-            self._metrics.count(path, method, status, time.perf_counter() - began_s)
-            request.connection.answered()
+            self._metrics.count(path, method, status, time.perf_counter() - started_s)
+            request.connection.request_done()
 
     async def _send(self, request: NodeRequest, receive: Receive, send: Send, message: Message) -> None:
-        """Give uvicorn a part of the answer. Before the last one, read what is left of the body."""
+        """Pass a part of the response to uvicorn. Before the last part, drain the request body."""
         connection = request.connection
         if connection.is_closing:
             return
@@ -109,24 +109,22 @@ class HttpApp:
         await send(message)
 
     async def _respond(self, request: NodeRequest) -> Response:
-        """The answer of the handler, or the error that has prevented one."""
+        """Return the handler's response, or an error response."""
         replica, route = self.node.replica, None
         try:
             route = self._admit(request)
             if route is None:
                 return Response(status_code=204)
-            if b"retinue-cluster" in request.given and route.role is not _PUBLIC:
-                check_cluster(replica, request.given[b"retinue-cluster"].decode("latin-1").strip())
+            if b"retinue-cluster" in request.headers and route.role is not _PUBLIC:
+                check_cluster(replica, request.headers[b"retinue-cluster"].decode("latin-1").strip())
             response = await route.handler(request)
         except RetinueError as error:
-            response = _told(request, error)
+            response = _error_response(request, error)
         except Exception as error:
             path = "" if request.route is None else request.route.path
             log.error("%s %s failed", request.method, path, exc_info=explained(error))
-            sentence = (
-                "This node failed while it answered, its log says why: ask again, writes with an Idempotency-Key."
-            )
-            response = _told(request, RetinueError(sentence))
+            detail = "Internal error; see the node's log. Retry; send writes with an Idempotency-Key."
+            response = _error_response(request, RetinueError(detail))
         if route is not None and route.role is not _PUBLIC:
             if not self._cluster_header and replica.cluster_id:
                 self._cluster_header = ((b"retinue-cluster", replica.cluster_id.encode()),)
@@ -134,29 +132,29 @@ class HttpApp:
         return response
 
     def _admit(self, request: NodeRequest) -> HttpRoute | None:
-        """The route of a request that may have an answer; `None` if it only asks for the methods of an address."""
-        methods = self._methods.get(request.address)
+        """Route and check a request. Return `None` for an `OPTIONS` request that has no handler."""
+        methods = self._methods.get(request.path_prefix)
         if methods is None:
-            raise NotFound("Nothing is at this address: /openapi.json lists what there is.")
+            raise NotFound("No such path: /openapi.json lists the routes.")
         route = request.route = methods.get(request.method)
         request.check_headers()
         self.guard.check_host(request)
         if request.connection.in_reserve and (route is None or not route.probe):
-            raise Overloaded("This node has as many connections as it may: close some, or try again in a moment.")
+            raise Overloaded("Too many connections (max_connections): close some, or retry shortly.")
         if route is not None:
             self.guard.check_origin(request)
             self.guard.check_role(route.role, request)
         elif request.method != "OPTIONS":
-            allowed = self._allowed(request.address)
-            raise MethodNotAllowed(f"{request.method} is not possible here: use {', '.join(allowed)}.", allow=allowed)
+            allowed = self._allowed(request.path_prefix)
+            raise MethodNotAllowed(f"{request.method} is not allowed here: use {', '.join(allowed)}.", allow=allowed)
         return route
 
-    def _allowed(self, address: str) -> list[str]:
-        """The methods that an address takes."""
-        return sorted({*self._methods[address], "OPTIONS"})
+    def _allowed(self, prefix: str) -> list[str]:
+        """The methods that a path allows."""
+        return sorted({*self._methods[prefix], "OPTIONS"})
 
     async def _discard_body(self, connection: HttpConnection, receive: Receive) -> None:
-        """Read what is left of a body whose request is answered: a client that is busy sending reads no answer."""
+        """Drain the rest of a request body: a client that is still sending does not read the response."""
         left = DISCARD_LIMIT_BYTES
         try:
             async with asyncio.timeout(self.limits.idle_timeout_s):
@@ -168,21 +166,21 @@ class HttpApp:
             connection.transport.close()
 
 
-def _by_address(routes: tuple[HttpRoute, ...]) -> dict[str, dict[str, HttpRoute]]:
-    """The routes by address, as `NodeRequest.address` has it, and by method."""
-    found: dict[str, dict[str, HttpRoute]] = {}
+def _index_routes(routes: tuple[HttpRoute, ...]) -> dict[str, dict[str, HttpRoute]]:
+    """Index the routes by `NodeRequest.path_prefix` and method."""
+    index: dict[str, dict[str, HttpRoute]] = {}
     for route in routes:
-        methods = found.setdefault(route.path.partition("{")[0], {})
+        methods = index.setdefault(route.path.partition("{")[0], {})
         methods[route.method] = route
         if route.method == "GET":
             methods["HEAD"] = route
         if route.probe:
             methods["OPTIONS"] = route
-    return found
+    return index
 
 
-def _told(request: NodeRequest, error: RetinueError) -> Response:
-    """The answer that tells an error; for a write it says whether anything was written."""
+def _error_response(request: NodeRequest, error: RetinueError) -> Response:
+    """Build an error response; for a write it includes whether anything was written."""
     if request.route is None or not request.route.writes:
         return problem(error)
     write: dict[str, object] = {"required_quorum": request.node.write_quorum}
@@ -190,12 +188,11 @@ def _told(request: NodeRequest, error: RetinueError) -> Response:
 
 
 def _ends_connection(request: NodeRequest) -> bool:
-    """Whether the connection closes after this answer, even if a part of the body has not arrived.
+    """Whether the connection closes after this response, even if a part of the body has not arrived.
 
-    A client that sent `Expect: 100-continue` may send its body after an error or leave it out, so the next bytes are
-    ambiguous.
+    A client that sent `Expect: 100-continue` may send or omit its body after an error, so the next bytes are ambiguous.
     """
     connection = request.connection
-    if connection.in_reserve or connection.broken is not None:
+    if connection.in_reserve or connection.body_error is not None:
         return True
-    return connection.in_body and not request.reads_body and b"expect" in request.given
+    return connection.in_body and not request.reads_body and b"expect" in request.headers

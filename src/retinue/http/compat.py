@@ -1,7 +1,7 @@
-"""The addresses of the five lab systems, in terms of the canonical operations.
+"""Compatibility routes: the APIs of the five lab systems, mapped to the canonical operations.
 
-Each answer has the members that its lab documented and the canonical ones. Unlike the canonical routes, these ignore
-the `Content-Type` of a JSON body and members that they do not know, and answer 400 if a body does not fit.
+Each response has the fields that its lab documented, plus the canonical ones. Unlike the canonical routes, these ignore
+unknown fields and the `Content-Type` of a JSON body, and return 400 for a body that violates the schema.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from starlette.responses import Response
 
 from retinue.core.entries import Change, Encoding, Kind
 from retinue.errors import BadRequest
-from retinue.http.keys import found_answer, read_one, write_one
+from retinue.http.keys import read_one, read_response, write_one
 from retinue.http.responses import JsonResponse, encode_json, streamed
-from retinue.http.schemas import KeyAndValue, KeyQuery, ReadQuery, ReplicatedEntry, RowAnswer, shaped
+from retinue.http.schemas import KeyAndValue, KeyQuery, ReadQuery, ReplicatedEntry, RowAnswer, validate
 from retinue.http.values import json_from_stored, without_fraction
 from retinue.node.node import next_page
 
@@ -25,73 +25,73 @@ if TYPE_CHECKING:
     from retinue.core.entries import Row
     from retinue.http.requests import NodeRequest
 
-ROWS_PER_PIECE = 500
+ROWS_PER_CHUNK = 500
 
 
 async def write_from_body(request: NodeRequest) -> Response:
-    """Store a value (lab dialect)."""
-    body = shaped(await request.read_object_with_value(), KeyAndValue, BadRequest)
+    """Store a value (compatibility route)."""
+    body = validate(await request.read_object_with_value(), KeyAndValue, BadRequest)
     return await write_one(request, Change(Kind.PUT, request.take_key(body.key), *request.stored(body)))
 
 
 async def delete_from_path(request: NodeRequest) -> Response:
-    """Remove a key (lab dialect)."""
+    """Delete a key (compatibility route)."""
     return await write_one(request, Change(Kind.DELETE, request.key_in_path()), "deleted")
 
 
 async def read_from_path(request: NodeRequest) -> Response:
-    """Read a value (lab dialect)."""
-    return found_answer(await read_one(request, request.key_in_path(), ReadQuery), "success")
+    """Read a value (compatibility route)."""
+    return read_response(await read_one(request, request.key_in_path(), ReadQuery), "success")
 
 
 async def read_from_query(request: NodeRequest) -> Response:
-    """Read a value (lab dialect)."""
+    """Read a value (compatibility route)."""
     key = request.query(KeyQuery).get("key")
     if key is None:
         raise BadRequest("The parameter key is missing: name the key, as in ?key=color.")
-    return found_answer(await read_one(request, request.take_key(key), KeyQuery), "success")
+    return read_response(await read_one(request, request.take_key(key), KeyQuery), "success")
 
 
-async def show_all(request: NodeRequest) -> Response:
-    """All keys and the role of this node (lab dialect)."""
+async def get_all(request: NodeRequest) -> Response:
+    """Get all keys and the role of this node (compatibility route)."""
     return await _all_rows(request, b'{"role":' + encode_json(request.node.role) + b',"data":{', b"}}")
 
 
-async def show_dump(request: NodeRequest) -> Response:
-    """All keys (lab dialect)."""
+async def get_dump(request: NodeRequest) -> Response:
+    """Get all keys (compatibility route)."""
     return await _all_rows(request, b"{", b"}")
 
 
 async def _all_rows(request: NodeRequest, opening: bytes, closing: bytes) -> Response:
     rows = request.node.dump()
-    return await streamed(request, _pieces(opening, rows, closing), "application/json")
+    return await streamed(request, _chunks(opening, rows, closing), "application/json")
 
 
-async def _pieces(opening: bytes, rows: Iterator[tuple[str, Row]], closing: bytes) -> AsyncGenerator[bytes, None]:
-    """All rows as they were when the answer began, encoded as they are sent."""
-    before = opening
-    while page := next_page(rows, ROWS_PER_PIECE):
-        yield before + encode_json({key: _shown(row) for key, row in page})[1:-1]
-        before = b","
-        # Let other requests have their turn, even if this client reads fast.
+async def _chunks(opening: bytes, rows: Iterator[tuple[str, Row]], closing: bytes) -> AsyncGenerator[bytes, None]:
+    """Encode the rows in chunks, as they were when the response began."""
+    separator = opening
+    while page := next_page(rows, ROWS_PER_CHUNK):
+        yield separator + encode_json({key: _encode_row(row) for key, row in page})[1:-1]
+        separator = b","
+        # Yield to other requests, even if this client reads fast.
         await asyncio.sleep(0)
-    yield (b"" if before == b"," else before) + closing
+    yield (b"" if separator == b"," else separator) + closing
 
 
-def _shown(row: Row) -> RowAnswer:
+def _encode_row(row: Row) -> RowAnswer:
     value, encoding = json_from_stored(row.value, row.encoding)
     return RowAnswer(value, row.version, encoding)
 
 
 async def replicate(request: NodeRequest) -> Response:
-    """Accept one replicated entry (lab dialect). It is provisional until the leader sends its own."""
+    """Accept one replicated entry (compatibility route). It is provisional until the leader sends its own."""
     document = await request.read_object_with_value()
     without_fraction(document, "version")
-    entry = shaped(document, ReplicatedEntry, BadRequest)
+    entry = validate(document, ReplicatedEntry, BadRequest)
     key = request.take_key(entry.key)
     value, encoding = b"", Encoding.RAW
     if not entry.delete:
         if entry.value is UNSET:
-            raise BadRequest('The member value is missing: send it, or "delete": true.')
+            raise BadRequest('The field value is missing: send it, or "delete": true.')
         value, encoding = request.stored(entry)
     return JsonResponse(await request.node.replicate(key, value, encoding, entry.version, delete=entry.delete))

@@ -1,4 +1,4 @@
-"""Entity tags. A tag names one value, so a value that is not known to be committed cannot use its version alone.
+"""Entity tags (ETags). A tag identifies one value, so an uncommitted value cannot use its version alone.
 
 A committed version is final, and its tag is `"42"`. An uncommitted write can be lost in a take-over, and the next
 leader then assigns its version again. Its tag `"42-3"` adds the epoch, in which each version is proposed only once.
@@ -34,6 +34,6 @@ def parse_tags(header: bytes) -> list[tuple[int, int | None]]:
 
 
 def matches(header: bytes, version: int, epoch: int, *, committed: bool) -> bool:
-    """Whether an `If-Match` or `If-None-Match` header names this value."""
+    """Whether an `If-Match` or `If-None-Match` header matches this value."""
     tags = parse_tags(header)
     return header.strip() == b"*" or (version, epoch) in tags or (committed and (version, None) in tags)

@@ -23,44 +23,44 @@ from typing import Any, NamedTuple
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 
 LENGTH_DIGITS = 5
-"""A longer body takes so much time that the way does not matter."""
+"""Maximum digits of `Content-Length`. A longer body takes so much time that the fast path gains nothing."""
 
 HEAD_BYTES = 2048
-"""A longer head is left to uvicorn: `plain_headers` keeps what it has parsed, which may be thirty times as large."""
+"""A longer head is left to uvicorn: `parse_headers` caches its result, which may be thirty times as large."""
 
 FIRST_LINE = re.compile(rb"(GET|PUT) (/kv/[!$->@-~]+)(?:\?([!$-~]*))? HTTP/1\.1\r\n")
 
 
-class PlainHeaders(NamedTuple):
-    """The headers of a plain request, and what they say about its body and about the next request."""
+class FastPathHeaders(NamedTuple):
+    """The parsed headers of a request on the fast path."""
 
-    given: list[tuple[bytes, bytes]]
+    pairs: list[tuple[bytes, bytes]]
     content_length: int
     keep_alive: bool
 
 
 @lru_cache(256)
-def plain_headers(lines: bytes) -> PlainHeaders | None:
-    """What these lines say; `None` if uvicorn must take the request. Clients repeat their headers, so some are kept."""
-    found = _Found()
+def parse_headers(lines: bytes) -> FastPathHeaders | None:
+    """Parse header lines; `None` if the request must go through uvicorn. Cached: clients repeat their headers."""
+    collector = _HeaderCollector()
     try:
-        HttpRequestParser(found).feed_data(b"PUT / HTTP/1.1\r\n" + lines)
+        HttpRequestParser(collector).feed_data(b"PUT / HTTP/1.1\r\n" + lines)
     except (HttpParserError, HttpParserUpgrade):
         return None
-    given = dict(found.headers)
-    length, connection = given.get(b"content-length", b"0"), given.get(b"connection", b"keep-alive").lower()
+    by_name = dict(collector.headers)
+    length, connection = by_name.get(b"content-length", b"0"), by_name.get(b"connection", b"keep-alive").lower()
     if (
         connection not in (b"keep-alive", b"close")
         or len(length) > LENGTH_DIGITS
-        or b"expect" in given
-        or b"transfer-encoding" in given
+        or b"expect" in by_name
+        or b"transfer-encoding" in by_name
     ):
         return None
-    return PlainHeaders(found.headers, int(length), connection == b"keep-alive")
+    return FastPathHeaders(collector.headers, int(length), connection == b"keep-alive")
 
 
-class _Found:
-    """What the parser tells."""
+class _HeaderCollector:
+    """httptools callbacks that collect headers."""
 
     def __init__(self) -> None:
         self.headers: list[tuple[bytes, bytes]] = []
@@ -69,8 +69,8 @@ class _Found:
         self.headers.append((name.lower(), value))
 
 
-class PlainCycle:
-    """A plain request under way, as far as uvicorn asks for it."""
+class FastPathCycle:
+    """Stand-in for uvicorn's request cycle while a request on the fast path is in flight."""
 
     more_body = disconnected = response_complete = False
     message_event = asyncio.Event()
@@ -87,7 +87,7 @@ class FastPathError(RuntimeError):
 
 
 def explained(error: Exception) -> Exception:
-    """A handler's exception as it is logged: asyncio's complaint about a missing task becomes a `FastPathError`."""
+    """Return the exception to log: asyncio's error about a missing task becomes a `FastPathError`."""
     if type(error) is not RuntimeError or "task" not in str(error) or asyncio.current_task() is not None:
         return error
     explanation = FastPathError()
@@ -99,7 +99,7 @@ def run(work: Coroutine[asyncio.Future[Any] | None, None, None], _: object = Non
     """Run `work` until it awaits a future, and resume it when that is done. This costs half as much as a task."""
     try:
         awaited = work.send(None)
-        while awaited is None:  # A bare yield, which asks a task to reschedule itself.
+        while awaited is None:  # A bare yield, which only a task can reschedule.
             awaited = work.throw(FastPathError())
     except StopIteration:
         return

@@ -1,6 +1,6 @@
-"""The routes of keys: write, read, delete, list, batch, and the state of a version.
+"""Key routes: put, get, delete, list, batch, and the state of a version.
 
-The lab dialects use `write_one` and `read_one` too.
+The compatibility routes use `write_one` and `read_one` too.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from retinue.http.schemas import (
     ValueBody,
     Version,
     WriteQuery,
-    shaped,
+    validate,
 )
 from retinue.http.values import json_from_stored
 
@@ -44,10 +44,10 @@ if TYPE_CHECKING:
 
 PAGE_DEFAULT = 100
 
-# A member of an enumeration costs a lookup each time.
+# Looking up an enum member on every request is slow.
 _PUT, _DELETE, _COMMITTED = Kind.PUT, Kind.DELETE, Outcome.COMMITTED
 
-# A receipt repeats the value up to this size.
+# A receipt echoes the value up to this size.
 ECHO_LIMIT_BYTES = 4096
 
 _VARY = (b"vary", b"accept")
@@ -57,48 +57,48 @@ async def put_key(request: NodeRequest) -> Response:
     """Store a value."""
     # On the fast path this runs without a task: see the rules in `fast_path.py`.
     key = request.key_in_path()
-    if b"content-range" in request.given:
+    if b"content-range" in request.headers:
         raise BadRequest("A PUT replaces the whole value: send all of it, without Content-Range.")
     return await write_one(request, Change(_PUT, key, *await _value_of_put(request)))
 
 
 async def delete_key(request: NodeRequest) -> Response:
-    """Remove a key that is there."""
+    """Delete an existing key."""
     return await write_one(request, Change(Kind.DELETE, request.key_in_path()))
 
 
 async def get_key(request: NodeRequest) -> Response:
-    """Read a value, as JSON or as its bytes."""
+    """Read a value, as JSON or as raw bytes."""
     # On the fast path this runs without a task: see the rules in `fast_path.py`.
     found = await read_one(request, request.key_in_path(), ReadQuery)
-    if b"if-match" in request.given and not _is_named(request, found, b"if-match"):
+    if b"if-match" in request.headers and not _matches_header(request, found, b"if-match"):
         is_uncertain = not found.session and found.role != "leader"
-        if is_uncertain and (found.row.version, None) in parse_tags(request.given[b"if-match"]):
+        if is_uncertain and (found.row.version, None) in parse_tags(request.headers[b"if-match"]):
             # The tag is of a committed version, and this follower does not know yet whether its row is that one.
             found = await request.node.read(found.key, "local", session=(0, found.row.version))
-        if not _is_named(request, found, b"if-match"):
-            raise _changed(found)
-    if b"if-none-match" in request.given and _is_named(request, found, b"if-none-match"):
-        response = Response(None, 304, _found_headers(found))
-    elif b"accept" in request.given and request.prefers(BYTES):
-        response = Response(found.row.value, 200, _found_headers(found), BYTES)
+        if not _matches_header(request, found, b"if-match"):
+            raise _condition_failed(found)
+    if b"if-none-match" in request.headers and _matches_header(request, found, b"if-none-match"):
+        response = Response(None, 304, _read_headers(found))
+    elif b"accept" in request.headers and request.prefers(BYTES):
+        response = Response(found.row.value, 200, _read_headers(found), BYTES)
     else:
-        response = found_answer(found)
+        response = read_response(found)
     response.raw_headers.append(_VARY)
     return response
 
 
-def _is_named(request: NodeRequest, found: ReadResponse, header: bytes) -> bool:
-    """Whether a header names the value. A session read shows no uncommitted value but the write of its token."""
+def _matches_header(request: NodeRequest, found: ReadResponse, header: bytes) -> bool:
+    """Whether a conditional header matches. A session read returns no uncommitted value but its token's write."""
     is_certain = bool(found.session) or "min_version" in request.query(ReadQuery)
-    return matches(request.given[header], found.row.version, found.row.epoch, committed=is_certain)
+    return matches(request.headers[header], found.row.version, found.row.epoch, committed=is_certain)
 
 
-def _changed(found: ReadResponse) -> ConditionFailed:
-    """The error of a read whose `If-Match` names another value. It reports the version only if that is committed."""
+def _condition_failed(found: ReadResponse) -> ConditionFailed:
+    """The error for a read whose `If-Match` fails. It reports the version only if that is committed."""
     committed = {"current": found.row.version, "session": found.session} if found.session else {}
     return ConditionFailed(
-        f"Key {found.key!r} has another value here than If-Match names: read it without that header.",
+        f"If-Match does not match the value of key {found.key!r} on this node: read it without that header.",
         key=found.key,
         **committed,
     )
@@ -107,29 +107,29 @@ def _changed(found: ReadResponse) -> ConditionFailed:
 async def write_one(
     request: NodeRequest, change: Change, deleted_status: Literal["success", "deleted"] = "success"
 ) -> Response:
-    """Write one change and answer with its receipt. `deleted_status` is the `status` of a delete."""
+    """Write one change and return its receipt. `deleted_status` is the `status` field for a delete."""
     condition = request.condition()
     deletes = change.kind == _DELETE
     if condition is not None and condition.absent and deletes:
-        raise BadRequest("A delete needs a value to remove: leave out If-None-Match.")
+        raise BadRequest("A delete cannot require that the key is absent: omit If-None-Match.")
     try:
         receipt = await _write(request, (change,), condition=condition)
     except KeyNotFound as error:
         if deletes:
             raise
         # For a PUT with `If-Match: *` an absent key is a failed condition (412), not a missing resource (404).
-        raise ConditionFailed("The key has no value: If-Match: * does not hold.", current=0, **error.fields) from None
-    answer = _receipt_answer(receipt, "Delete" if deletes else "Write")
-    answer.key = change.key
+        raise ConditionFailed("If-Match: * failed: the key does not exist.", current=0, **error.fields) from None
+    body = _receipt_body(receipt, "Delete" if deletes else "Write")
+    body.key = change.key
     if deletes:
-        answer.status = deleted_status
+        body.status = deleted_status
     elif len(change.value) <= ECHO_LIMIT_BYTES:
-        answer.value, answer.encoding = json_from_stored(change.value, change.encoding)
-    return _told(answer)
+        body.value, body.encoding = json_from_stored(change.value, change.encoding)
+    return _receipt_response(body)
 
 
-def _write(request: NodeRequest, changes: tuple[Change, ...], **how: Any) -> Awaitable[Receipt]:
-    """Write what the query and the headers ask for."""
+def _write(request: NodeRequest, changes: tuple[Change, ...], **options: Any) -> Awaitable[Receipt]:
+    """Submit a write with the options from the query and the headers."""
     query, node, acks = request.query(WriteQuery), request.node, None
     if "w" in query:
         followers = len(node.members) - 1
@@ -142,28 +142,28 @@ def _write(request: NodeRequest, changes: tuple[Change, ...], **how: Any) -> Awa
         acks=acks,
         timeout_ms=query.get("timeout_ms"),
         traced=query.get("trace") == 1,
-        **how,
+        **options,
     )
 
 
 def acknowledgements(w: int | str, followers: int) -> int:
-    """How many followers must have a write before it is answered.
+    """How many followers must acknowledge a write before the response.
 
-    `majority` is a majority of all nodes: the leader counts as one of them, so it takes half of the nodes besides.
+    `majority` is a majority of all nodes, of which the leader is one.
     """
     if isinstance(w, str):
         return followers if w == "all" else (followers + 1) // 2
     return w
 
 
-def _receipt_answer(receipt: Receipt, what: str) -> ReceiptAnswer:
+def _receipt_body(receipt: Receipt, operation: str) -> ReceiptAnswer:
     result = receipt.result
     committed = result.outcome is _COMMITTED
     needed = result.acked_by[: result.required]
-    # By position, because keyword arguments would double the time that this takes.
-    answer = ReceiptAnswer(
+    # Positional, because keyword arguments would take twice as long.
+    body = ReceiptAnswer(
         "success",
-        f"{what} successful" if committed else f"{what} accepted, not committed yet",
+        f"{operation} successful" if committed else f"{operation} accepted, not committed yet",
         "committed" if committed else "accepted",
         committed,
         result.version,
@@ -177,26 +177,26 @@ def _receipt_answer(receipt: Receipt, what: str) -> ReceiptAnswer:
         _to_microsecond(receipt.total_time_ms),
     )
     if receipt.delays_ms is not None:
-        answer.delays_ms = receipt.delays_ms
+        body.delays_ms = receipt.delays_ms
     if result.replayed:
-        answer.replayed = True
-    return answer
+        body.replayed = True
+    return body
 
 
 def _to_microsecond(ms: float) -> float:
-    """A duration, rounded for the answer. `round` takes four times as long."""
+    """Round a duration to microseconds. `round` takes four times as long."""
     return int(ms * 1000 + 0.5) / 1000
 
 
-def _told(receipt: ReceiptAnswer) -> Response:
+def _receipt_response(receipt: ReceiptAnswer) -> Response:
     timing = f"replication;dur={receipt.replication_time_ms:.3f}, total;dur={receipt.total_time_ms:.3f}"
     tag = entity_tag(receipt.version) if receipt.committed else provisional_tag(receipt.version, receipt.epoch)
     return JsonResponse(receipt, headers={"etag": tag, "server-timing": timing})
 
 
-async def read_one(request: NodeRequest, key: str, shape: type[ReadQuery]) -> ReadResponse:
-    """The key at the read level and session that the query asks for; raises `KeyNotFound` and `NotLeader`."""
-    node, query = request.node, request.query(shape)
+async def read_one(request: NodeRequest, key: str, schema: type[ReadQuery]) -> ReadResponse:
+    """Read a key at the read level and session of the query. Raises `KeyNotFound` and `NotLeader`."""
+    node, query = request.node, request.query(schema)
     session = _session(query["min_version"]) if "min_version" in query else None
     return await node.read(key, query.get("read"), session=session, timeout_ms=query.get("timeout_ms"))
 
@@ -207,24 +207,24 @@ def _session(token: str) -> tuple[int, int]:
     return int(epoch or 0), int(version)
 
 
-def found_answer(found: ReadResponse, status: Literal["success"] | msgspec.UnsetType = UNSET) -> Response:
-    """The answer to a read, as JSON."""
+def read_response(found: ReadResponse, status: Literal["success"] | msgspec.UnsetType = UNSET) -> Response:
+    """Build the JSON response to a read."""
     value, encoding = json_from_stored(found.row.value, found.row.encoding)
-    shown = FoundAnswer(
+    body = FoundAnswer(
         found.key, value, found.row.version, found.node, found.role, bool(found.session), encoding, status
     )
-    return JsonResponse(shown, headers=_found_headers(found))
+    return JsonResponse(body, headers=_read_headers(found))
 
 
-def _found_headers(found: ReadResponse) -> dict[str, str]:
-    """The version of what was read, and the token of a client that has seen it."""
+def _read_headers(found: ReadResponse) -> dict[str, str]:
+    """The `ETag` of a value that was read and, if it is committed, the session token."""
     if found.session:
         return {"etag": entity_tag(found.row.version), "retinue-session": found.session}
     return {"etag": provisional_tag(found.row.version, found.row.epoch)}
 
 
 async def list_keys(request: NodeRequest) -> Response:
-    """List keys and values in the order of their keys: a page, or all of them as lines of JSON."""
+    """List keys and values in key order: one page, or all of them as newline-delimited JSON."""
     query = request.query(ListQuery)
     scan, prefix, limit, level = request.node.scan, query.get("prefix", ""), query.get("limit"), query.get("read")
     if "min_version" in query:
@@ -232,7 +232,7 @@ async def list_keys(request: NodeRequest) -> Response:
             request.node.check_committed_list()
         await request.node.wait_until_trusted(_session(query["min_version"])[1])
     if request.prefers(LINES):
-        # Read the first page now, because a stream that has begun cannot be refused any more.
+        # Read the first page now: once the stream has started, it cannot return an error status.
         first = scan(prefix, query.get("after"), limit or PAGE_LIMIT, level)
         response = await streamed(request, _lines(request, first, prefix, limit, level), LINES)
     else:
@@ -250,7 +250,7 @@ def _item(key: str, row: Row) -> ItemAnswer:
 async def _lines(
     request: NodeRequest, page: Page, prefix: str, limit: int | None, level: str | None
 ) -> AsyncGenerator[bytes, None]:
-    """One item a line, `page` and what follows. Each page is a state that existed; writes may come between two."""
+    """Stream one item per line, from `page` on. Each page is consistent; writes may happen between pages."""
     while True:
         if page.items:
             yield b"\n".join(encode_json(_item(key, row)) for key, row in page.items) + b"\n"
@@ -258,25 +258,27 @@ async def _lines(
             limit -= len(page.items)
         if page.next is None or limit == 0:
             return
-        # Let other requests have their turn, even if this client reads fast.
+        # Yield to other requests, even if this client reads fast.
         await asyncio.sleep(0)
         page = request.node.scan(prefix, page.next, limit or PAGE_LIMIT, level)
 
 
 async def batch(request: NodeRequest) -> Response:
-    """Write several keys as one, all or nothing."""
+    """Write several keys atomically."""
     if request.condition() is not None:
-        raise BadRequest("A batch takes no condition: leave out If-Match and If-None-Match, or write the keys singly.")
+        raise BadRequest(
+            "A batch cannot be conditional: omit If-Match and If-None-Match, or write the keys one by one."
+        )
     settings = request.settings
-    writes = shaped(await request.read_object(settings.batch_limit_bytes), BatchBody).writes
+    writes = validate(await request.read_object(settings.batch_limit_bytes), BatchBody).writes
     if not 1 <= len(writes) <= settings.batch_limit:
         raise InvalidValue(f"A batch must have 1 to {settings.batch_limit} writes: split it.")
-    # Of several writes of one key the last one counts, and only that one is written.
+    # Only the last write of each key is applied.
     changes = {item.key: _change(request, item) for item in writes}
     receipt = await _write(request, tuple(changes.values()), batch=True)
-    answer = _receipt_answer(receipt, "Batch")
-    answer.first_version, answer.writes = answer.version, len(changes)
-    return _told(answer)
+    body = _receipt_body(receipt, "Batch")
+    body.first_version, body.writes = body.version, len(changes)
+    return _receipt_response(body)
 
 
 def _change(request: NodeRequest, item: BatchItem) -> Change:
@@ -289,19 +291,19 @@ def _change(request: NodeRequest, item: BatchItem) -> Change:
 
 
 async def write_state(request: NodeRequest) -> Response:
-    """What became of a version; for clients whose write had an unknown outcome."""
+    """Get the state of a version, to resolve a write whose outcome was unknown."""
     try:
         version = msgspec.convert(request.tail, Version, strict=False)
     except msgspec.ValidationError:
-        raise BadRequest("The version must be a whole number from 1 to 2^63 - 1, as in /writes/42.") from None
+        raise BadRequest("The version must be an integer from 1 to 2^63 - 1, as in /writes/42.") from None
     return JsonResponse(request.node.write_state(version))
 
 
 async def _value_of_put(request: NodeRequest) -> tuple[bytes, Encoding]:
-    """The value of a `PUT`: the member `value` of a JSON body, or the bytes of a body of any other type."""
+    """The value of a `PUT`: the field `value` of a JSON body, or the raw bytes of a body of any other type."""
     if request.is_json():
-        return request.stored(shaped(await request.read_object_with_value(), ValueBody))
+        return request.stored(validate(await request.read_object_with_value(), ValueBody))
     raw = await request.read_body(request.settings.value_limit_bytes)
-    if not raw and b"content-type" not in request.given:
-        raise BadRequest("There is no body: send the value, an empty one with a Content-Type.")
+    if not raw and b"content-type" not in request.headers:
+        raise BadRequest("The request has no body: send the value. An empty value needs a Content-Type.")
     return raw, Encoding.RAW

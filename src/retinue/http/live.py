@@ -1,4 +1,4 @@
-"""The live page: its files, and the events that it shows. `retinue.live.events` has their shapes."""
+"""Routes of the live page: static files and the event stream. `retinue.live.events` has the event schemas."""
 
 from __future__ import annotations
 
@@ -20,34 +20,34 @@ if TYPE_CHECKING:
 
 
 async def page_file(request: NodeRequest) -> Response:
-    """A file of the live page; `/` is `index.html`."""
-    file = PAGE / (request.address[1:] or "index.html")
+    """Serve a static file of the live page; `/` is `index.html`."""
+    file = PAGE / (request.path_prefix[1:] or "index.html")
     return Response(file.read_bytes(), headers=PAGE_HEADERS, media_type=mimetypes.guess_type(file.name)[0])
 
 
 async def events(request: NodeRequest) -> Response:
-    """Follow what the cluster does, as server-sent events; only on the leader."""
-    # A page cannot read the events of another origin, but it could take all the places of viewers.
-    request.app.guard.refuse_other_pages(request)
+    """Stream the cluster's activity as server-sent events; leader only."""
+    # A page cannot read events of another origin, but it could occupy all viewer slots.
+    request.app.guard.refuse_cross_origin(request)
     feed = request.app.feed
-    feed.refuse()
+    feed.check_can_subscribe()
     viewer = Viewer(request.connection.transport.abort)
-    return EventStream(request, _events(request, viewer), feed.watched_by(viewer))
+    return EventStream(request, _events(request, viewer), feed.subscribe(viewer))
 
 
 async def _events(request: NodeRequest, viewer: Viewer) -> AsyncGenerator[bytes, None]:
-    """What the viewer is told, until this node stops or no longer leads, or the token is revoked."""
+    """Stream events until this node stops or loses leadership, or the token is revoked."""
     yield encoded(request.app.feed.hello(_abilities(request)))
     try:
-        async for piece in viewer.pieces():
+        async for chunk in viewer.chunks():
             request.app.guard.check_role(Role.READ, request)
-            yield piece
+            yield chunk
     except RetinueError as error:
         yield error_event(error)
 
 
 def _abilities(request: NodeRequest) -> list[Ability]:
-    """What this client may do on this node."""
+    """The client's permissions on this node."""
     guard = request.app.guard
     can: list[Ability] = []
     try:

@@ -1,4 +1,4 @@
-"""What `GET /metrics` shows: the state of the node as gauges, and the requests to its HTTP door."""
+"""Prometheus metrics for `GET /metrics`: gauges of the node's state, and HTTP request counts and durations."""
 
 from __future__ import annotations
 
@@ -18,60 +18,60 @@ from retinue.node.status import cluster_status, lag
 if TYPE_CHECKING:
     from retinue.node.node import Node
 
-# From a tenth of a millisecond (a write on one machine) to the longest deadline that a request may ask for.
+# From a tenth of a millisecond (a write on one machine) to the longest request timeout.
 DURATION_BUCKETS_S = (1e-4, 2.5e-4, 5e-4, 1e-3, 2.5e-3, 5e-3, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 60)
 
-_OWN = {
+_NODE = {
     "epoch": "Epoch that this node has promised",
-    "trusted": "Highest version up to which everything here is committed",
-    "last_version": "Highest version here",
+    "trusted": "Highest version up to which everything on this node is committed",
+    "last_version": "Highest version on this node",
     "commit": "Highest committed version that this node knows of",
-    "floor": "Version up to which superseded history may be gone",
-    "keys": "Keys here",
-    "pending_writes": "Writes that wait for their quorum",
-    "watchers": "Clients that watch keys here",
+    "floor": "Version up to which superseded history may be compacted",
+    "keys": "Keys on this node",
+    "pending_writes": "Writes waiting for their quorum",
+    "watchers": "Open watches on this node",
     "write_quorum": "Followers that must acknowledge a write",
-    "leader_changes": "Leaders that this node has followed, one after another, itself included",
-    "serving": "1 on the node that takes writes",
+    "leader_changes": "Successive leaders that this node has followed, itself included",
+    "serving": "1 on the node that accepts writes",
     "quarantined": "1 on a node whose history differs from the leader's",
     "disk_low": "1 while writes are refused because the disk is nearly full",
 }
 _FOLLOWER = {
     "contiguous": "Version up to which a follower holds everything, as the leader knows it",
-    "lag_versions": "Versions that a follower lags",
-    "lag_ms": "Milliseconds that a follower lags",
-    "ack_ms": "Milliseconds that a follower takes to acknowledge, a running mean",
+    "lag_versions": "Replication lag of a follower in versions",
+    "lag_ms": "Replication lag of a follower in milliseconds",
+    "ack_ms": "Running mean of a follower's acknowledgement time in milliseconds",
 }
 # Prometheus convention is base units. These repeat fields in milliseconds under the name and help text given here.
 _FOLLOWER_SECONDS = {
-    "lag_ms": ("lag_seconds", "Seconds that a follower lags"),
-    "ack_ms": ("ack_seconds", "Seconds that a follower takes to acknowledge, a running mean"),
+    "lag_ms": ("lag_seconds", "Replication lag of a follower in seconds"),
+    "ack_ms": ("ack_seconds", "Running mean of a follower's acknowledgement time in seconds"),
 }
 
 
 class NodeGauges(Collector):
-    """The state of a node, read when the metrics are."""
+    """Collector that reads the node's state on each scrape."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
 
     def collect(self) -> Iterator[Metric]:
-        """One gauge for each figure, with a label where it is about a follower."""
+        """Yield one gauge per figure; those of followers have a `follower` label."""
         status = cluster_status(self._node)
-        for name, meaning in _OWN.items():
+        for name, help_text in _NODE.items():
             value = status.get(name)
             if isinstance(value, int | float):
-                yield GaugeMetricFamily(f"retinue_{name}", meaning, value)
-        yield CounterMetricFamily("retinue_leader_changes_seen", _OWN["leader_changes"], self._node.leaders.changes)
+                yield GaugeMetricFamily(f"retinue_{name}", help_text, value)
+        yield CounterMetricFamily("retinue_leader_changes_seen", _NODE["leader_changes"], self._node.leaders.changes)
         behind = lag(self._node)
         for unit, amount in (behind | {"seconds": behind["ms"] / 1000}).items():
             yield GaugeMetricFamily(f"retinue_lag_{unit}", f"How far this node is behind the leader, in {unit}", amount)
         followers = status["followers"]
         assert isinstance(followers, list)
-        for field, meaning in _FOLLOWER.items():
-            yield _follower_gauge(field, meaning, followers, field)
-        for field, (name, meaning) in _FOLLOWER_SECONDS.items():
-            yield _follower_gauge(name, meaning, followers, field, divisor=1000)
+        for field, help_text in _FOLLOWER.items():
+            yield _follower_gauge(field, help_text, followers, field)
+        for field, (name, help_text) in _FOLLOWER_SECONDS.items():
+            yield _follower_gauge(name, help_text, followers, field, divisor=1000)
         state = GaugeMetricFamily(
             "retinue_follower_state",
             "The state of a follower as the leader sees it, always 1",
@@ -83,16 +83,18 @@ class NodeGauges(Collector):
         yield from self._leadership()
 
     def _leadership(self) -> Iterator[Metric]:
-        """Who leads, since when and why; or which members an election lacks."""
+        """Yield the leader's name, age and reason, or the members that an election lacks."""
         leaders, replica = self._node.leaders, self._node.replica
         age = GaugeMetricFamily(
-            "retinue_leader_age_seconds", "How long this node has heard its leader", labels=["leader", "reason"]
+            "retinue_leader_age_seconds",
+            "Seconds for which this node has known its current leader",
+            labels=["leader", "reason"],
         )
         if leaders.leader is not None:
             age.add_metric([leaders.leader, replica.led_by], time.monotonic() - leaders.since_s)
         yield age
         missing = GaugeMetricFamily(
-            "retinue_member_missing", "1 for a member that cannot be reached while nobody leads", labels=["member"]
+            "retinue_member_missing", "1 for a member that is unreachable while there is no leader", labels=["member"]
         )
         if leaders.why_nobody_leads():
             for name in replica.election.absent:
@@ -100,8 +102,8 @@ class NodeGauges(Collector):
         yield missing
 
 
-def _follower_gauge(name: str, meaning: str, followers: list[dict[str, Any]], field: str, divisor: int = 1) -> Metric:
-    gauge = GaugeMetricFamily(f"retinue_follower_{name}", meaning, labels=["follower"])
+def _follower_gauge(name: str, help_text: str, followers: list[dict[str, Any]], field: str, divisor: int = 1) -> Metric:
+    gauge = GaugeMetricFamily(f"retinue_follower_{name}", help_text, labels=["follower"])
     for follower in followers:
         if isinstance(follower.get(field), int | float):
             gauge.add_metric([follower["name"]], follower[field] / divisor)
@@ -109,34 +111,34 @@ def _follower_gauge(name: str, meaning: str, followers: list[dict[str, Any]], fi
 
 
 class RequestMetrics(Collector):
-    """What the HTTP door counts: the requests of each route, and how long they took."""
+    """Collector of HTTP request counts and durations by route."""
 
     def __init__(self) -> None:
         self.in_flight = 0
-        self._answered = defaultdict[tuple[str, str, int], int](int)
+        self._completed = defaultdict[tuple[str, str, int], int](int)
         self._in_buckets = defaultdict[tuple[str, str], list[int]](lambda: [0] * (len(DURATION_BUCKETS_S) + 1))
         self._sums_s = defaultdict[tuple[str, str], float](float)
 
     def count(self, path: str, method: str, status: int, duration_s: float) -> None:
-        """Count a request that is answered."""
-        self._answered[path, method, status] += 1
+        """Count a completed request."""
+        self._completed[path, method, status] += 1
         self._in_buckets[path, method][bisect_left(DURATION_BUCKETS_S, duration_s)] += 1
         self._sums_s[path, method] += duration_s
 
     def collect(self) -> Iterator[Metric]:
-        """Both counts, and the requests that are being answered."""
-        yield GaugeMetricFamily("retinue_http_requests_in_flight", "HTTP requests being answered", self.in_flight)
-        answered = CounterMetricFamily(
+        """Yield requests in flight, request counts and the duration histogram."""
+        yield GaugeMetricFamily("retinue_http_requests_in_flight", "HTTP requests in flight", self.in_flight)
+        completed = CounterMetricFamily(
             "retinue_http_requests",
-            "HTTP requests answered, by route, method and status",
+            "HTTP requests completed, by route, method and status",
             labels=["route", "method", "status"],
         )
-        for (path, method, status), count in self._answered.items():
-            answered.add_metric([path, method, str(status)], count)
-        yield answered
+        for (path, method, status), count in self._completed.items():
+            completed.add_metric([path, method, str(status)], count)
+        yield completed
         durations = HistogramMetricFamily(
             "retinue_http_request_duration_seconds",
-            "From the headers of a request to its answer, by route",
+            "Time from a request's headers to its response, by route",
             labels=["route", "method"],
         )
         limits = [*map(str, map(float, DURATION_BUCKETS_S)), "+Inf"]
@@ -146,7 +148,7 @@ class RequestMetrics(Collector):
 
 
 def node_registry(node: Node) -> CollectorRegistry:
-    """The metrics of one node; its doors register theirs."""
+    """Create the metrics registry of one node; its servers register their own collectors."""
     disable_created_metrics()  # type: ignore[no-untyped-call]
     registry = CollectorRegistry()
     registry.register(NodeGauges(node))

@@ -1,7 +1,7 @@
-"""The OpenAPI 3.1 description, made from the table of routes and the shapes that it names.
+"""OpenAPI 3.1 document, generated from the route table and its schemas.
 
-What no schema can say stands in the text: a key's length counts bytes of UTF-8, `If-Match`, `If-None-Match` and
-`Idempotency-Key` are taken by every write, and a condition that fails is 412.
+Rules that a schema cannot express are in the text: a key's length counts UTF-8 bytes, every write accepts `If-Match`,
+`If-None-Match` and `Idempotency-Key`, and a failed condition is 412.
 """
 
 from __future__ import annotations
@@ -28,39 +28,39 @@ _ABOUT = f"""A key-value store that one leader replicates to its followers.
 
 Keys are 1 to {KEY_LIMIT_BYTES} bytes of UTF-8, percent-decoded once and otherwise opaque. Values are any JSON value
 up to {DEPTH_LIMIT} levels deep, or bytes.
-Only the leader takes writes; a follower answers 403 with its address in `leader`.
-This document has the members and limits of the node that serves it, as far as the caller may read them.
-Every write takes `If-Match: "<version>"`, `If-None-Match: *` (412 with the current version where they do not hold) and
-`Idempotency-Key` (a retry is answered with the first result; another request under the same key is 422).
+Only the leader accepts writes; a follower returns 403 with the leader's URL in the field `leader`.
+This document has the cluster members and limits of the node that serves it, as far as the caller may read them.
+Every write accepts `If-Match: "<version>"`, `If-None-Match: *` (412 with the current version if the condition fails)
+and `Idempotency-Key` (a retry returns the first result; a different request with the same key is 422).
 The `ETag` of a value that is not known to be committed is `"<version>-<epoch>"`: use that tag, not the version alone.
 Operations that may need a token return the cluster's id in the header `Retinue-Cluster`. A request with that header is
 refused with 409 by a node of another cluster.
 """
 
-_MEANINGS = {
-    304: "The client has this version already",
-    400: "The request cannot be understood",
-    401: "A token is needed",
+_STATUS_DESCRIPTIONS = {
+    304: "Not modified: the client has this version",
+    400: "Malformed request",
+    401: "A valid token is required",
     403: "Not allowed, or not possible on this node",
-    404: "Not there",
-    408: "The request did not arrive in time",
-    409: "The request does not fit the present state",
-    410: "Changes that were asked for are no longer in the log",
-    412: "The condition does not hold; nothing was written",
+    404: "Not found",
+    408: "Timed out waiting for the request",
+    409: "The request conflicts with the current state",
+    410: "The requested changes are no longer in the log",
+    412: "The condition failed; nothing was written",
     413: "Too large; nothing was written",
-    415: "A body of this type is not taken",
+    415: "Unsupported media type or encoding",
     421: "The Host header does not name this node",
-    422: "A value is not allowed; nothing was written",
+    422: "Invalid value; nothing was written",
     429: "Overloaded; nothing was written",
     431: "Headers too large",
-    500: "A fault of this node",
-    503: "Not possible now; nothing was written",
-    504: "The deadline passed; what the write became is not known yet",
+    500: "Internal error",
+    503: "Temporarily unavailable; nothing was written",
+    504: "Timed out; the outcome of the write is not known yet",
 }
 _ERRORS_ANYWHERE = (400, 421, 429, 431, 500, 503)
 _ERRORS_UNLESS_PUBLIC = (401, 403, 409)
 
-# With a receipt a client can ask for the state of the write, and read the value on any node.
+# With a receipt a client can query the state of the write, and read the value on any node.
 _LINKS: Document = {
     "outcome": {"operationId": "get_writes_version", "parameters": {"version": "$response.body#/version"}},
     "read": {
@@ -72,12 +72,17 @@ _LINKS: Document = {
 
 @lru_cache(maxsize=4)
 def describe(routes: tuple[HttpRoute, ...], peers: tuple[str, ...] | None = None, batch_limit: int = 1000) -> bytes:
-    """The description as JSON. `peers` are the other members; `None` leaves them out."""
-    shapes = {shape for route in routes for shape in (route.query, route.body, route.answer) if shape is not None}
-    ordered = [ProblemBody, *sorted(shapes - {ProblemBody}, key=repr)]
+    """Return the OpenAPI document as JSON. `peers` are the other members; `None` omits them."""
+    schema_types = {
+        schema_type
+        for route in routes
+        for schema_type in (route.query, route.body, route.response)
+        if schema_type is not None
+    }
+    ordered = [ProblemBody, *sorted(schema_types - {ProblemBody}, key=repr)]
     found, components = msgspec.json.schema_components(ordered, ref_template="#/components/schemas/{name}")
     schemas: dict[object, Document] = dict(zip(ordered, found, strict=True))
-    _tell_limits(components, peers, batch_limit)
+    _add_limits(components, peers, batch_limit)
     paths: dict[str, Document] = {}
     for route in routes:
         operations = paths.setdefault(route.path, {})
@@ -85,11 +90,11 @@ def describe(routes: tuple[HttpRoute, ...], peers: tuple[str, ...] | None = None
         if route.path == "/kv/{key}" and route.method == "GET":
             head = operations["head"] = _operation(route, schemas, components) | {"operationId": "head_kv_key"}
             head["responses"] = {
-                status: {"description": answer["description"]} for status, answer in head["responses"].items()
+                status: {"description": response["description"]} for status, response in head["responses"].items()
             }
-    for shape in shapes:
-        if isinstance(shape, type) and shape.__name__.endswith("Query"):
-            components.pop(shape.__name__)
+    for schema_type in schema_types:
+        if isinstance(schema_type, type) and schema_type.__name__.endswith("Query"):
+            components.pop(schema_type.__name__)
     return encode_json(
         {
             "openapi": "3.1.0",
@@ -101,7 +106,7 @@ def describe(routes: tuple[HttpRoute, ...], peers: tuple[str, ...] | None = None
                     "token": {
                         "type": "http",
                         "scheme": "bearer",
-                        "description": "Needed where the node has a token file.",
+                        "description": "Required if the node has a token file.",
                     }
                 },
             },
@@ -109,7 +114,7 @@ def describe(routes: tuple[HttpRoute, ...], peers: tuple[str, ...] | None = None
     )
 
 
-def _tell_limits(components: Document, peers: tuple[str, ...] | None, batch_limit: int) -> None:
+def _add_limits(components: Document, peers: tuple[str, ...] | None, batch_limit: int) -> None:
     """Put the limits and members of one node into the schemas."""
     components["BatchBody"]["properties"]["writes"]["maxItems"] = batch_limit
     if peers is None:
@@ -118,7 +123,7 @@ def _tell_limits(components: Document, peers: tuple[str, ...] | None, batch_limi
     patch["write_quorum"]["maximum"] = len(peers)
     links = next(choice for choice in patch["links"]["anyOf"] if choice["type"] == "object")
     links |= {"properties": dict.fromkeys(peers, links["additionalProperties"]), "additionalProperties": False}
-    # An enumeration of nothing is no schema for some tools, so a node without links takes an empty list.
+    # Some tools reject an empty enum, so a node without links allows only an empty list.
     patch["cut"] |= {"items": {"type": "string", "enum": list(peers)}} if peers else {"maxItems": 0}
     for choice in components["WriteQuery"]["properties"]["w"]["anyOf"]:
         if choice.get("type") == "integer":
@@ -140,7 +145,7 @@ def _operation(route: HttpRoute, schemas: dict[object, Document], components: Do
             content[BYTES] = {"schema": {}}
         operation["requestBody"] = {"required": True, "content": content}
     if route.role is not Role.PUBLIC:
-        # A node without a token file asks for none, hence the empty alternative.
+        # A node without a token file requires no token, hence the empty alternative.
         operation["security"] = [{}, {"token": []}]
     return operation
 
@@ -152,30 +157,30 @@ def _parameters(route: HttpRoute, components: Document) -> list[Document]:
         schema = {"type": "string", "minLength": 1} if name == "key" else msgspec.json.schema(Version)
         parameters.append({"name": name, "in": "path", "required": True, "schema": schema})
     if route.query is not None:
-        shape = components[route.query.__name__]
-        for name, schema in shape["properties"].items():
-            parameters.append({"name": name, "in": "query", "required": name in shape["required"], "schema": schema})
+        query = components[route.query.__name__]
+        for name, schema in query["properties"].items():
+            parameters.append({"name": name, "in": "query", "required": name in query["required"], "schema": schema})
     return parameters
 
 
 def _responses(route: HttpRoute, schemas: dict[object, Document]) -> Document:
-    media_type = {str: "text/plain", ChangeAnswer: EVENTS, LiveEvent: EVENTS}.get(route.answer, "application/json")
-    content = {media_type: {"schema": schemas[route.answer]}}
-    success: Document = {"description": "Done" if route.method != "GET" else "As asked", "content": content}
+    media_type = {str: "text/plain", ChangeAnswer: EVENTS, LiveEvent: EVENTS}.get(route.response, "application/json")
+    content = {media_type: {"schema": schemas[route.response]}}
+    success: Document = {"description": "Done" if route.method != "GET" else "OK", "content": content}
     statuses = {*_ERRORS_ANYWHERE, *route.errors}
     if route.path == "/kv/{key}" and route.method == "GET":
         content[BYTES] = {"schema": {}}
         statuses.add(304)
-    if route.answer is PageAnswer:
+    if route.response is PageAnswer:
         content[LINES] = {"schema": {"type": "string"}}
-    if route.answer is ReceiptAnswer:
-        # A batch has several keys, which its receipt does not repeat.
+    if route.response is ReceiptAnswer:
+        # A batch has several keys, which its receipt does not echo.
         success["links"] = {name: link for name, link in _LINKS.items() if name == "outcome" or route.path != "/batch"}
     if route.role is not Role.PUBLIC:
         statuses.update(_ERRORS_UNLESS_PUBLIC)
     problem = {"application/problem+json": {"schema": schemas[ProblemBody]}}
     errors = {
-        str(status): {"description": _MEANINGS[status]} | ({} if status == 304 else {"content": problem})
+        str(status): {"description": _STATUS_DESCRIPTIONS[status]} | ({} if status == 304 else {"content": problem})
         for status in sorted(statuses)
     }
     return {"200": success, **errors}

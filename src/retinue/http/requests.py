@@ -1,7 +1,7 @@
-"""One request as the handlers see it: its key, its headers, its query and its body.
+"""Request parsing: the key, headers, query and body that handlers see.
 
-Everything is checked strictly: headers that must be unique, percent-encoding, which is decoded exactly once, and UTF-8.
-`BadRequest` says what to send instead.
+Validation is strict: headers that must be unique, percent-encoding (decoded exactly once) and UTF-8. Each `BadRequest`
+explains what to send instead.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from retinue.http.routes import HttpRoute
     from retinue.http.schemas import BatchItem, KeyAndValue, ReplicatedEntry, ValueBody
 
-# JSON may spell one byte of a value with six characters (\u0041), and a body carries a key and names beside it.
+# JSON may escape one byte of a value as six characters (\u0041), and a body also has a key and field names.
 ESCAPE_FACTOR = 6
 ENVELOPE_BYTES = 8192
 
@@ -39,7 +39,7 @@ _JSON = re.compile(rb"application/(.+\+)?json")
 _REQUEST_ID = re.compile(rb"[\x21-\x7e]{1,255}")
 _QUOTED_STRING = re.compile(r'"((?:[^"\\]|\\["\\])+)"')
 
-# If one of these came twice, a proxy and this node could each use a different copy.
+# If one of these came twice, a proxy and this node could each use a different value.
 _SINGLE_HEADERS = frozenset(
     b"host origin authorization content-type content-length content-encoding idempotency-key if-match "
     b"sec-fetch-site retinue-cluster".split()
@@ -47,11 +47,7 @@ _SINGLE_HEADERS = frozenset(
 
 
 class NodeRequest:
-    """A request to one node. `given` has its headers by their names in lower case.
-
-    `address` ends with the second slash, if there is one. `tail` is what follows it, as it was sent: of `/kv/a%2Fb`
-    they are `/kv/` and `a%2Fb`. `body` is the body, or what ASGI calls for its parts.
-    """
+    """An HTTP request to one node. `body` is the complete body (fast path) or ASGI's `receive`."""
 
     def __init__(self, scope: Scope, body: Receive | bytes, app: HttpApp) -> None:
         self.scope = scope
@@ -61,9 +57,12 @@ class NodeRequest:
         self.node = app.node
         self.settings = app.settings
         path: str = scope["raw_path"].decode("ascii")
-        self.address = path[: path.find("/", 1) + 1] or path
-        self.tail = path[len(self.address) :]
-        self.given: dict[bytes, bytes] = dict(scope["headers"])
+        self.path_prefix = path[: path.find("/", 1) + 1] or path
+        """The path up to and including its second slash, if it has one: `/kv/` of `/kv/a%2Fb`."""
+        self.tail = path[len(self.path_prefix) :]
+        """The rest of the path, not decoded: `a%2Fb`."""
+        self.headers: dict[bytes, bytes] = dict(scope["headers"])
+        """Headers by lower-case name."""
         self.connection: HttpConnection = scope["state"]["connection"]
         self.route: HttpRoute | None = None
         self.key: str | None = None
@@ -71,50 +70,50 @@ class NodeRequest:
         self._held_bytes = 0
 
     def check_headers(self) -> None:
-        """Refuse a second copy of a header that must be unique."""
-        if len(self.scope["headers"]) > len(self.given):
+        """Refuse a duplicate of a header that must be unique."""
+        if len(self.scope["headers"]) > len(self.headers):
             names = [name for name, _ in self.scope["headers"]]
             for name in _SINGLE_HEADERS:
                 if names.count(name) > 1:
-                    raise BadRequest(f"The header {name.decode()} is there twice: send it once.")
+                    raise BadRequest(f"Duplicate header {name.decode()}: send it once.")
 
     def key_in_path(self) -> str:
-        """The key that the address names: everything after the route, percent-decoded once."""
+        """The key in the path: everything after the route's prefix, percent-decoded once."""
         return self.take_key(_decoded(self.tail.encode("ascii"), "key") if "%" in self.tail else self.tail)
 
     def take_key(self, key: object) -> str:
-        """`key`, if it is valid. Error answers name it from now on."""
+        """Validate `key`, and record it for error responses."""
         self.key = checked_key(key)
         return self.key
 
-    def query(self, shape: type[msgspec.Struct]) -> dict[str, Any]:
-        """The parameters that `shape` knows and the client has given; others are ignored."""
+    def query(self, schema: type[msgspec.Struct]) -> dict[str, Any]:
+        """Parse the query parameters that `schema` declares; others are ignored."""
         raw: bytes = self.scope["query_string"]
         if not raw:
             return {}
         found: dict[str, str] = {}
         for part in raw.split(b"&"):
-            name, _, value = (_decoded(piece.replace(b"+", b" "), "query") for piece in part.partition(b"="))
-            if name in shape.__struct_fields__:
+            name, _, value = (_decoded(raw_part.replace(b"+", b" "), "query") for raw_part in part.partition(b"="))
+            if name in schema.__struct_fields__:
                 if name in found:
-                    raise BadRequest(f"The parameter {name} is there twice: give it once.")
+                    raise BadRequest(f"Duplicate parameter {name}: send it once.")
                 found[name] = value
         try:
-            given: dict[str, Any] = msgspec.to_builtins(msgspec.convert(found, shape, strict=False))
+            parameters: dict[str, Any] = msgspec.to_builtins(msgspec.convert(found, schema, strict=False))
         except msgspec.ValidationError as error:
-            raise BadRequest(f"The query does not fit ({error}): correct it, /openapi.json describes it.") from None
-        return given
+            raise BadRequest(f"Invalid query ({error}): see /openapi.json.") from None
+        return parameters
 
     async def read_body(self, limit_bytes: int) -> bytes:
-        """The whole body, at most `limit_bytes` long. It counts against the budget of the door until the answer.
+        """Read the whole body, at most `limit_bytes`. It counts against `max_pending_bytes` until the response.
 
-        Raises `TooLarge`, `Overloaded`, `UnsupportedMediaType` for a coding, `RequestTimeout`, and `BadRequest` for a
-        body that the client broke off.
+        Raises `TooLarge`, `Overloaded`, `UnsupportedMediaType` for a content or transfer coding, `RequestTimeout`, and
+        `BadRequest` if the client disconnects.
         """
-        if self.given.get(b"content-encoding", b"identity").lower() not in (b"identity", b""):
-            raise UnsupportedMediaType("Compressed bodies are not taken: send the body without Content-Encoding.")
-        if self.given.get(b"transfer-encoding", b"chunked").strip().lower() != b"chunked":
-            raise UnsupportedMediaType("The body may be chunked and nothing else: send it without other codings.")
+        if self.headers.get(b"content-encoding", b"identity").lower() not in (b"identity", b""):
+            raise UnsupportedMediaType("Compressed bodies are not supported: omit Content-Encoding.")
+        if self.headers.get(b"transfer-encoding", b"chunked").strip().lower() != b"chunked":
+            raise UnsupportedMediaType("Unsupported Transfer-Encoding: only chunked is accepted.")
         if (self.connection.content_length or 0) > limit_bytes:
             raise _too_long(limit_bytes)
         if isinstance(self._body, bytes):
@@ -124,7 +123,7 @@ class NodeRequest:
             async with asyncio.timeout(self.settings.idle_timeout_s):
                 return await self._receive_body(self._body, limit_bytes)
         except TimeoutError:
-            raise RequestTimeout("The body did not arrive in time: send it without pauses.") from None
+            raise RequestTimeout("Timed out waiting for the request body: send it without pauses.") from None
 
     async def _receive_body(self, receive: Receive, limit_bytes: int) -> bytes:
         self.reads_body = more = True
@@ -133,8 +132,8 @@ class NodeRequest:
             message = await receive()
             if message["type"] == "http.disconnect":
                 raise BadRequest("The connection ended before the whole body had arrived: send it again.")
-            if self.connection.broken is not None:
-                raise self.connection.broken
+            if self.connection.body_error is not None:
+                raise self.connection.body_error
             part, more = message["body"], message["more_body"]
             self.hold(len(part))
             parts.append(part)
@@ -150,7 +149,7 @@ class NodeRequest:
         return document
 
     async def read_object_with_value(self) -> dict[str, object]:
-        """The body as a JSON object with a value, which may be as large as the node allows."""
+        """Read the body as a JSON object that contains a value of up to `value_limit_bytes`."""
         limit_bytes = self.settings.value_limit_bytes
         body = await self.read_body(limit_bytes * ESCAPE_FACTOR + ENVELOPE_BYTES)
         # Too long even if each backslash begins an escape of six characters: do not parse it.
@@ -162,34 +161,32 @@ class NodeRequest:
         return document
 
     def stored(self, body: ValueBody | KeyAndValue | BatchItem | ReplicatedEntry) -> tuple[bytes, Encoding]:
-        """What is stored for the value in a body. Raises `InvalidValue` and `TooLarge`."""
+        """Convert the value in a body to its stored form. Raises `InvalidValue` and `TooLarge`."""
         value, encoding = stored_from_json(body.value, body.encoding)
         if len(value) > self.settings.value_limit_bytes:
             raise _value_too_large(self.settings.value_limit_bytes)
         return value, encoding
 
     def hold(self, count: int) -> None:
-        """Keep `count` bytes more in memory until the answer; raises `Overloaded` where that is too much."""
+        """Account for `count` more buffered bytes until the response. Raises `Overloaded` above the limit."""
         app = self.app
         if app.held_bytes + count > self.settings.max_pending_bytes:
-            raise Overloaded(
-                "All requests together hold as many bytes as they may on this node: try again in a moment."
-            )
+            raise Overloaded("Request buffers are full (max_pending_bytes): retry shortly.")
         app.held_bytes += count
         self._held_bytes += count
 
     def release(self) -> None:
-        """The request has been answered: its body counts no longer."""
+        """Release the request's buffered bytes after the response."""
         self.app.held_bytes -= self._held_bytes
         self._held_bytes = 0
 
     def is_json(self) -> bool:
         """Whether the body is declared as JSON. Raises `UnsupportedMediaType` for JSON that is not in UTF-8."""
-        return _is_json(self.given.get(b"content-type", b""))
+        return _is_json(self.headers.get(b"content-type", b""))
 
     def condition(self) -> Condition | None:
-        """What `If-Match` and `If-None-Match` ask of the key before a write."""
-        must_match, must_not_match = self.given.get(b"if-match"), self.given.get(b"if-none-match")
+        """The write condition from `If-Match` or `If-None-Match`."""
+        must_match, must_not_match = self.headers.get(b"if-match"), self.headers.get(b"if-none-match")
         if must_not_match is not None:
             if must_match is not None:
                 raise BadRequest("If-Match and If-None-Match exclude each other: send one of them.")
@@ -216,25 +213,25 @@ class NodeRequest:
 
         `"abc"` and `abc` are one key. It is stored as it was first sent, so nodes of any release recognize a retry.
         """
-        header = self.given.get(b"idempotency-key")
+        header = self.headers.get(b"idempotency-key")
         if header is None:
             return ""
         if not _REQUEST_ID.fullmatch(header):
             raise BadRequest("Idempotency-Key must be 1 to 255 visible ASCII characters, without spaces.")
-        given, log = header.decode("ascii"), self.node.replica.log
-        other = _other_spelling(given)
-        return other if log.request(other) is not None and log.request(given) is None else given
+        sent, log = header.decode("ascii"), self.node.replica.log
+        other = _other_spelling(sent)
+        return other if log.request(other) is not None and log.request(sent) is None else sent
 
     def prefers(self, media_type: str) -> bool:
         """Whether the `Accept` header prefers `media_type` to JSON: by weight, and if both weigh the same, by order."""
-        accept = self.given.get(b"accept", b"").decode("latin-1").lower()
+        accept = self.headers.get(b"accept", b"").decode("latin-1").lower()
         if media_type not in accept:
             return False
         weights: dict[str, float] = {}
         for item in accept.split(","):
             name, *parameters = (part.strip() for part in item.split(";"))
-            given = [parameter[2:] for parameter in parameters if parameter.startswith("q=")]
-            weights.setdefault(name, _weight(given[-1]) if given else 1.0)
+            q_values = [parameter[2:] for parameter in parameters if parameter.startswith("q=")]
+            weights.setdefault(name, _weight(q_values[-1]) if q_values else 1.0)
         own, json = weights.get(media_type, 0.0), weights.get("application/json", 0.0)
         names = list(weights)
         return own > json or (own == json > 0 and names.index(media_type) < names.index("application/json"))
@@ -248,7 +245,7 @@ def _is_json(content_type: bytes) -> bool:
     for parameter in parameters:
         name, _, charset = parameter.strip().partition(b"=")
         if name == b"charset" and charset.strip(b'"') not in (b"utf-8", b"utf8", b"us-ascii"):
-            raise UnsupportedMediaType("JSON is taken in UTF-8 only: send it as UTF-8.")
+            raise UnsupportedMediaType("Unsupported charset: send JSON as UTF-8.")
     return True
 
 
@@ -257,7 +254,7 @@ def _value_too_large(limit_bytes: int) -> TooLarge:
 
 
 def _too_long(limit_bytes: int) -> TooLarge:
-    return TooLarge(f"The body is larger than {limit_bytes} bytes, the limit here: send less.")
+    return TooLarge(f"The body is larger than the limit of {limit_bytes} bytes: send less.")
 
 
 def _weight(text: str) -> float:
@@ -267,7 +264,7 @@ def _weight(text: str) -> float:
 def _decoded(raw: bytes, what: str) -> str:
     """`raw` percent-decoded once, as UTF-8."""
     if _BAD_PERCENT.search(raw):
-        raise BadRequest("The address has a percent sign without two hexadecimal digits: write %25 for a percent sign.")
+        raise BadRequest("The URL has a percent sign without two hexadecimal digits: write %25 for a percent sign.")
     try:
         return unquote_to_bytes(raw).decode()
     except UnicodeDecodeError:
@@ -275,13 +272,13 @@ def _decoded(raw: bytes, what: str) -> str:
 
 
 def checked_key(key: object) -> str:
-    """`key` if it may be a key: a string of 1 to `KEY_LIMIT_BYTES` bytes of UTF-8."""
+    """Return `key` if it is valid: a string of 1 to `KEY_LIMIT_BYTES` bytes of UTF-8."""
     if not isinstance(key, str):
         raise BadRequest("The key must be a string.")
     try:
         size_bytes = len(key.encode())
     except UnicodeEncodeError:
-        raise InvalidValue("The key has half of a surrogate pair: send whole characters.") from None
+        raise InvalidValue("The key contains a lone surrogate: send valid Unicode.") from None
     if not 1 <= size_bytes <= KEY_LIMIT_BYTES:
         raise BadRequest(f"The key has {size_bytes} bytes: use one of 1 to {KEY_LIMIT_BYTES} bytes.")
     return key

@@ -1,7 +1,7 @@
-"""What is sent back: JSON, bytes, streams, and errors as `application/problem+json`.
+"""Responses: JSON, bytes, streams, and errors as `application/problem+json`.
 
-The sentence of an error stands twice, as `detail` (RFC 9457) and as `error` (where the labs' clients look for it). The
-answer to a failed write always says whether anything was written: `outcome`, `version`, `acks`, `required_quorum`.
+An error's message appears twice, as `detail` (RFC 9457) and as `error` (which the labs' clients read). The response to
+a failed write always reports whether anything was written: `outcome`, `version`, `acks`, `required_quorum`.
 """
 
 from __future__ import annotations
@@ -37,25 +37,25 @@ encode_json = msgspec.json.Encoder().encode
 
 
 class JsonResponse(Response):
-    """`content` as JSON, with a newline at the end for terminals."""
+    """A JSON response, with a trailing newline for terminals."""
 
     media_type = "application/json"
 
     def render(self, content: object) -> bytes:
-        """The bytes of the body."""
+        """Encode the body."""
         return encode_json(content) + b"\n"
 
     def init_headers(self, headers: Mapping[str, str] | None = None) -> None:
-        """The headers as they are sent."""
-        given = () if headers is None else headers.items()
-        self.raw_headers = [(name.encode(), value.encode()) for name, value in given]
+        """Encode the headers."""
+        pairs = () if headers is None else headers.items()
+        self.raw_headers = [(name.encode(), value.encode()) for name, value in pairs]
         self.raw_headers += ((b"content-length", b"%d" % len(self.body)), (b"content-type", self.media_type.encode()))
 
 
 class EventStream(StreamingResponse):
-    """Server-sent events. `during` is entered as long as they are sent.
+    """A stream of server-sent events. The context manager `during` is held while it is sent.
 
-    Raises `BadRequest` for HTTP/1.0, which has no chunks. A `HEAD` gets the headers only.
+    Raises `BadRequest` for HTTP/1.0, which has no chunked encoding. A `HEAD` gets only the headers.
     """
 
     def __init__(
@@ -63,13 +63,13 @@ class EventStream(StreamingResponse):
     ) -> None:
         if request.scope["http_version"] == "1.0":
             raise BadRequest("Events need HTTP/1.1: for nginx, set proxy_http_version 1.1.")
-        # nginx would collect events before it passes them on.
+        # nginx would otherwise buffer the events.
         super().__init__(events, headers={"x-accel-buffering": "no"}, media_type=EVENTS)
         self._during = during
         self._connection = request.connection
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Send them."""
+        """Send the stream."""
         if scope["method"] == "HEAD":
             await Response(None, 200, self.headers)(scope, receive, send)
             return
@@ -78,39 +78,39 @@ class EventStream(StreamingResponse):
 
 
 def error_event(error: RetinueError) -> bytes:
-    """The last event of a stream that cannot go on."""
+    """Encode the error event that ends a stream."""
     return b"event: error\ndata: %b\n\n" % encode_json(error.problem())
 
 
 class ProblemResponse(JsonResponse):
-    """An error."""
+    """An error response (RFC 9457)."""
 
     media_type = "application/problem+json"
 
 
-async def streamed(request: NodeRequest, pieces: AsyncIterator[bytes], media_type: str) -> Response:
-    """An answer that is made while it is sent.
+async def streamed(request: NodeRequest, chunks: AsyncIterator[bytes], media_type: str) -> Response:
+    """Build a streaming response.
 
-    HTTP/1.0 has no chunks, so there the whole answer is made first. It counts among the bytes that requests hold.
+    HTTP/1.0 has no chunked encoding, so there the whole body is buffered and counts against `max_pending_bytes`.
     """
     if request.scope["http_version"] != "1.0":
-        return StreamingResponse(pieces, media_type=media_type)
-    whole = []
-    async for piece in pieces:
-        request.hold(len(piece))
-        whole.append(piece)
-    return Response(b"".join(whole), media_type=media_type)
+        return StreamingResponse(chunks, media_type=media_type)
+    buffered = []
+    async for chunk in chunks:
+        request.hold(len(chunk))
+        buffered.append(chunk)
+    return Response(b"".join(buffered), media_type=media_type)
 
 
 def problem(error: RetinueError, write: Mapping[str, object] | None = None) -> Response:
-    """The answer that tells `error`. `write` is what is known of the write that failed, where the request was one."""
-    members = error.problem()
+    """Build the response for `error`. If the request was a write, `write` has the fields known about it."""
+    fields = error.problem()
     if write is not None:
         version = error.fields.get("current") if isinstance(error, ConditionFailed) else None
         outcome = UNKNOWN if error.status == 500 else NOT_WRITTEN
         for name, value in {"outcome": outcome, "version": version, "acks": 0, **write}.items():
-            members.setdefault(name, value)
-    return ProblemResponse(members, error.status, _headers(error))
+            fields.setdefault(name, value)
+    return ProblemResponse(fields, error.status, _headers(error))
 
 
 def _headers(error: RetinueError) -> dict[str, str]:

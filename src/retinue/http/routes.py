@@ -1,10 +1,9 @@
-"""The table of routes: method, address, the role that it needs, and the shapes of query, body and answer.
+"""Route table: method, path, required role, and the schemas of query, body and response.
 
-Requests are routed by it, access is decided by it, and the OpenAPI description is made from it. `{key}` stands for the
-rest of the address.
+It drives routing, access control and the OpenAPI document. `{key}` matches the rest of the path.
 
-To add a route: write its handler in `keys.py`, `watch.py`, `admin.py` or `compat.py`, the shapes of its query, body and
-answer in `schemas.py`, and its row here. Then describe it in docs/http.md and test it in tests/http.
+To add a route: write its handler in `keys.py`, `watch.py`, `admin.py` or `compat.py`, its schemas in `schemas.py`, and
+its row here. Then describe it in docs/http.md and test it in tests/http.
 """
 
 from __future__ import annotations
@@ -53,26 +52,26 @@ Handler = Callable[["NodeRequest"], Awaitable["Response"]]
 
 @dataclass(frozen=True, slots=True, eq=False)
 class HttpRoute:
-    """One method of one address.
-
-    `query`, `body` and `answer` are shapes; `errors` the statuses beyond those that any route may answer with. `probe`
-    marks those that load balancers ask: they answer `OPTIONS` as they answer `GET`, and they are served on the
-    connections kept in reserve when there are too many.
-    """
+    """One method of one path."""
 
     method: str
     path: str
     role: Role
     handler: Handler
-    answer: Any = dict[str, Any]
+    response: Any = dict[str, Any]
+    """Schema of the successful response."""
     query: type[msgspec.Struct] | None = None
+    """Schema of the query parameters."""
     body: Any = None
+    """Schema of the request body."""
     errors: tuple[int, ...] = ()
+    """Error statuses beyond those that any route may return."""
     probe: bool = False
+    """A load balancer probe: it handles `OPTIONS` like `GET`, and is served on reserve connections too."""
 
     @property
     def writes(self) -> bool:
-        """Whether a failure must say if anything was written."""
+        """Whether an error response must report if anything was written."""
         return self.role in (Role.WRITE, Role.PEER)
 
 
@@ -86,8 +85,8 @@ def _write(method: str, path: str, handler: Handler, body: Any = None) -> HttpRo
     return HttpRoute(method, path, Role.WRITE, handler, ReceiptAnswer, WriteQuery, body, errors)
 
 
-def _read(path: str, handler: Handler, answer: Any = dict[str, Any], **more: Any) -> HttpRoute:
-    return HttpRoute("GET", path, Role.READ, handler, answer, **more)
+def _read(path: str, handler: Handler, response: Any = dict[str, Any], **more: Any) -> HttpRoute:
+    return HttpRoute("GET", path, Role.READ, handler, response, **more)
 
 
 def _probe(path: str, handler: Handler, query: type[msgspec.Struct] | None = None) -> HttpRoute:
@@ -130,11 +129,11 @@ ROUTES: tuple[HttpRoute, ...] = (
     _write("POST", "/set", compat.write_from_body, Annotated[KeyAndValue, IS_VALUE]),
     _read("/get/{key}", compat.read_from_path, FoundAnswer, query=ReadQuery, errors=_READ_ERRORS),
     _write("DELETE", "/delete/{key}", compat.delete_from_path),
-    _read("/all", compat.show_all, RoleAndData),
+    _read("/all", compat.get_all, RoleAndData),
     _write("POST", "/write", compat.write_from_body, Annotated[KeyAndValue, IS_VALUE]),
     _read("/read", compat.read_from_query, FoundAnswer, query=KeyQuery, errors=_READ_ERRORS),
-    _read("/dump", compat.show_dump, dict[str, RowAnswer]),
-    _read("/data", compat.show_dump, dict[str, RowAnswer]),
+    _read("/dump", compat.get_dump, dict[str, RowAnswer]),
+    _read("/data", compat.get_dump, dict[str, RowAnswer]),
     HttpRoute(
         "POST",
         "/replicate",

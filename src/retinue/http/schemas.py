@@ -1,4 +1,7 @@
-"""The shapes of queries, bodies and answers. Each is defined once, to check, to encode and to describe it."""
+"""Schemas of queries, request bodies and responses. One definition validates, encodes and documents each.
+
+Class names and docstrings are published in `/openapi.json`.
+"""
 
 from __future__ import annotations
 
@@ -11,21 +14,21 @@ from retinue.errors import BadRequest, InvalidValue
 from retinue.links.network import NetworkPatch
 from retinue.settings import TIMEOUT_LEAST_MS, TIMEOUT_LIMIT_MS
 
-Shape = TypeVar("Shape")
+T = TypeVar("T")
 
 PAGE_LIMIT = 1000
 
 _BASE64 = {"type": "string", "pattern": "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?$"}
-_PLAIN_VALUE = {"required": ["value"], "properties": {"encoding": {"type": "null"}}}
+_JSON_VALUE = {"required": ["value"], "properties": {"encoding": {"type": "null"}}}
 _BYTES_VALUE = {"required": ["value", "encoding"], "properties": {"value": _BASE64, "encoding": {"const": "base64"}}}
-_PUT = {"anyOf": [_PLAIN_VALUE, _BYTES_VALUE], "properties": {"delete": {"const": False}}}
+_PUT = {"anyOf": [_JSON_VALUE, _BYTES_VALUE], "properties": {"delete": {"const": False}}}
 _DELETE = {"required": ["delete"], "properties": {"delete": {"const": True}, "value": False, "encoding": False}}
 
-IS_VALUE = Meta(extra_json_schema={"anyOf": [_PLAIN_VALUE, _BYTES_VALUE]})
+IS_VALUE = Meta(extra_json_schema={"anyOf": [_JSON_VALUE, _BYTES_VALUE]})
 IS_PUT_OR_DELETE = Meta(extra_json_schema={"anyOf": [_PUT, _DELETE]})
 
-Maybe: TypeAlias = Shape | UnsetType
-"""What may be left out. Unlike `None` this is never `null`."""
+Maybe: TypeAlias = T | UnsetType
+"""An optional field. Unlike `None`, it is never `null`."""
 
 Count = Annotated[int, Meta(ge=0)]
 Key = Annotated[str, Meta(min_length=1)]
@@ -39,25 +42,25 @@ Encoding = Literal["base64"] | None
 # --- queries ---
 
 Timeout = Annotated[
-    float, Meta(ge=TIMEOUT_LEAST_MS, le=TIMEOUT_LIMIT_MS, description="The deadline of this request in milliseconds.")
+    float, Meta(ge=TIMEOUT_LEAST_MS, le=TIMEOUT_LIMIT_MS, description="The request timeout in milliseconds.")
 ]
 Acknowledgements = Annotated[
     Count | Literal["majority", "all"],
-    Meta(description="Followers that must have the write before the answer: a number, `majority` or `all`."),
+    Meta(description="Followers that must acknowledge the write first: a number, `majority` or `all`."),
 ]
 ReadLevel = Annotated[
     Literal["committed", "strong", "local"],
-    Meta(description="What the read may return; by default `committed` on the leader and `local` on followers."),
+    Meta(description="The read level; by default `committed` on the leader and `local` on followers."),
 ]
 ListLevel = Annotated[
     Literal["committed", "local"],
-    Meta(description="`committed` asks for the leader's list; every list shows the keys as they were at one moment."),
+    Meta(description="`committed` requires the leader's list. Every page is a consistent snapshot."),
 ]
 Session = Annotated[
     str,
     Meta(
         pattern=r"^([0-9]{1,18}\.)?[0-9]{1,18}$",
-        description="The newest session token that was answered: wait for it, and show nothing older.",
+        description="The newest session token received: the node waits for it, and returns nothing older.",
     ),
 ]
 ClusterId = Annotated[
@@ -66,15 +69,15 @@ ClusterId = Annotated[
 
 
 class WriteQuery(msgspec.Struct):
-    """How a write is answered."""
+    """Options of a write."""
 
     w: Maybe[Acknowledgements] = UNSET
     timeout_ms: Maybe[Timeout] = UNSET
-    trace: Maybe[Annotated[Literal[0, 1], Meta(description="1: follow this write on the live page.")]] = UNSET
+    trace: Maybe[Annotated[Literal[0, 1], Meta(description="1: trace this write on the live page.")]] = UNSET
 
 
 class ReadQuery(msgspec.Struct):
-    """What a read may return."""
+    """Options of a read."""
 
     read: Maybe[ReadLevel] = UNSET
     min_version: Maybe[Session] = UNSET
@@ -88,7 +91,7 @@ class KeyQuery(ReadQuery, kw_only=True):
 
 
 class ListQuery(msgspec.Struct):
-    """Which keys a list shows. It begins above the key `after`, which is `next` of the page before."""
+    """Options of a list. It starts after the key `after`, which is `next` of the previous page."""
 
     prefix: Maybe[str] = UNSET
     after: Maybe[str] = UNSET
@@ -98,7 +101,7 @@ class ListQuery(msgspec.Struct):
 
 
 class WatchQuery(msgspec.Struct):
-    """Which changes are told."""
+    """Options of a watch."""
 
     prefix: Maybe[str] = UNSET
     since: Maybe[Since] = UNSET
@@ -106,13 +109,13 @@ class WatchQuery(msgspec.Struct):
 
 
 class ReplicaQuery(msgspec.Struct):
-    """How far a follower may lag."""
+    """The replication lag that the replica probe accepts."""
 
     max_lag_ms: Maybe[Annotated[float, Meta(ge=0, le=1e15)]] = UNSET
 
 
 class PromoteQuery(msgspec.Struct):
-    """How long a promotion may take."""
+    """The timeout of a promotion."""
 
     timeout_ms: Maybe[Timeout] = UNSET
 
@@ -128,7 +131,7 @@ class ValueBody(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class KeyAndValue(msgspec.Struct):
-    """A key and its value, as the labs send them; other members are ignored."""
+    """A key and its value, for the compatibility routes; unknown fields are ignored."""
 
     key: Key
     value: Any
@@ -145,13 +148,13 @@ class BatchItem(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class BatchBody(msgspec.Struct, forbid_unknown_fields=True):
-    """Several writes, applied in this order: of several writes of one key the last one counts."""
+    """Writes that are applied atomically and in order: the last write of a key wins."""
 
     writes: Annotated[list[Annotated[BatchItem, IS_PUT_OR_DELETE]], Meta(min_length=1)]
 
 
 class ReplicatedEntry(msgspec.Struct):
-    """One entry for a follower, as the labs send it."""
+    """One entry for a follower, for the compatibility route."""
 
     key: Key
     version: Version
@@ -162,29 +165,29 @@ class ReplicatedEntry(msgspec.Struct):
 
 
 class ConfigPatch(NetworkPatch):
-    """Settings to change; a smallest delay above the largest one in force is 409."""
+    """Settings to change. A minimum delay above the current maximum is 409."""
 
     write_quorum: Maybe[Annotated[int, Meta(ge=0, description="At most the number of followers.")]] = UNSET
 
 
 class Promotion(msgspec.Struct, forbid_unknown_fields=True):
-    """Whether nodes and disks that do not answer are gone for good."""
+    """Options of a promotion. `accept_loss` declares unreachable nodes and their disks permanently lost."""
 
     accept_loss: bool = False
 
 
-# --- answers ---
+# --- responses ---
 
 
 class AckedBy(msgspec.Struct):
-    """Who acknowledged, and how long after the version was assigned."""
+    """A follower's acknowledgement, and its time since the version was assigned."""
 
     node: str
     ms: Duration
 
 
 class ReceiptAnswer(msgspec.Struct):
-    """What became of a write. A batch has `first_version` and `writes` in place of key and value."""
+    """The receipt of a write. A batch has `first_version` and `writes` instead of `key` and `value`."""
 
     status: Literal["success", "deleted"]
     message: str
@@ -217,7 +220,7 @@ class RowAnswer(msgspec.Struct):
 
 
 class ItemAnswer(msgspec.Struct):
-    """A key of a list."""
+    """One item of a list."""
 
     key: Key
     value: Any
@@ -226,7 +229,7 @@ class ItemAnswer(msgspec.Struct):
 
 
 class FoundAnswer(msgspec.Struct):
-    """A key, and which node showed it."""
+    """The result of a read, and the node that served it."""
 
     key: Key
     value: Any
@@ -239,7 +242,7 @@ class FoundAnswer(msgspec.Struct):
 
 
 class PageAnswer(msgspec.Struct):
-    """A page of keys as they were at `version`; `next` is where the following page begins."""
+    """A page of keys as of `version`. Pass `next` as `after` to get the following page."""
 
     items: list[ItemAnswer]
     next: str | None
@@ -247,7 +250,7 @@ class PageAnswer(msgspec.Struct):
 
 
 class ChangeAnswer(msgspec.Struct):
-    """The data of an event: what a version did to a key. A deleted key has no value."""
+    """The data of a watch event: one change of a key. A deleted key has no value."""
 
     key: Key
     version: Count
@@ -257,14 +260,14 @@ class ChangeAnswer(msgspec.Struct):
 
 
 class RoleAndData(msgspec.Struct):
-    """All keys, and the role of the node that shows them."""
+    """All keys, and the role of the node that served them."""
 
     role: str
     data: dict[str, RowAnswer]
 
 
 class VersionAnswer(msgspec.Struct):
-    """The state of a version, and the write that has it."""
+    """The state of a version, and the write that it was assigned to."""
 
     version: Count
     state: Literal["committed", "pending", "unknown"]
@@ -277,7 +280,7 @@ class VersionAnswer(msgspec.Struct):
 
 
 class ProblemBody(msgspec.Struct):
-    """An error; those of writes say whether anything was written."""
+    """An error (RFC 9457). For a write, `outcome` reports whether anything was written."""
 
     type: str
     title: str
@@ -298,11 +301,11 @@ class ProblemBody(msgspec.Struct):
     last_version: Maybe[Count] = UNSET
 
 
-def shaped(document: object, shape: type[Shape], refusal: type[BadRequest] = InvalidValue) -> Shape:
-    """`document` as `shape`; raises `refusal` where it does not fit."""
+def validate(document: object, schema: type[T], error_type: type[BadRequest] = InvalidValue) -> T:
+    """Convert `document` to `schema`. Raises `error_type` if it does not match."""
     try:
-        return msgspec.convert(document, shape)
+        return msgspec.convert(document, schema)
     except (msgspec.ValidationError, UnicodeEncodeError) as error:
-        # The message quotes the names of members, which may be long and need not be valid UTF-8.
+        # The message quotes field names, which may be long and need not be valid UTF-8.
         why = str(error).encode("utf-8", "replace").decode()[:200]
-        raise refusal(f"The body does not fit ({why}): correct it, /openapi.json describes it.") from None
+        raise error_type(f"Invalid body ({why}): see /openapi.json.") from None

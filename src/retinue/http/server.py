@@ -1,4 +1,4 @@
-"""The HTTP door of a node: listening sockets, and uvicorn behind them."""
+"""HTTP server of a node: listening sockets, accept loop and uvicorn."""
 
 from __future__ import annotations
 
@@ -30,10 +30,10 @@ _ADDRESS_NOT_HERE = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
 
 
 class _Server(uvicorn.Server):
-    """uvicorn's server, without its signal handlers, and with an accept loop of its own.
+    """uvicorn's server, without its signal handlers and with its own accept loop.
 
-    uvloop accepts one connection in each turn of the event loop. On a busy node a turn can take 100 ms, so the last of
-    300 clients that connect together would wait for half a minute. This server accepts all waiting clients at once.
+    uvloop accepts one connection per loop iteration. On a busy node an iteration can take 100 ms, so the last of 300
+    simultaneous clients would wait half a minute. This server accepts all pending connections at once.
     """
 
     _listeners: Sequence[socket.socket] = ()
@@ -44,14 +44,14 @@ class _Server(uvicorn.Server):
 
     async def startup(self, sockets: list[socket.socket] | None = None) -> None:
         await super().startup(sockets)
-        # uvloop watches each file descriptor only once, hence the copies.
+        # uvloop watches each file descriptor only once, hence the duplicates.
         self._listeners = [listener.dup() for listener in sockets or ()]
         for listener in self._listeners:
             asyncio.get_running_loop().add_reader(listener, self._accept_all, listener)
 
     def _accept_all(self, listener: socket.socket) -> None:
         loop = asyncio.get_running_loop()
-        # If no file can be opened, uvloop's own accept refuses the clients.
+        # If file descriptors run out, uvloop's own accept rejects the clients.
         with contextlib.suppress(OSError):
             while True:
                 client, _ = listener.accept()
@@ -74,9 +74,9 @@ class _Server(uvicorn.Server):
 
 
 class HttpServer:
-    """Listens for clients of `node`, in the event loop that the node lives in.
+    """The HTTP server of `node`. It runs in the node's event loop.
 
-    Raises `SettingsError` for a token file or peer secret that cannot be used.
+    Raises `SettingsError` for an unusable token file or peer secret.
     """
 
     def __init__(self, node: Node, settings: Settings, routes: tuple[HttpRoute, ...] = ROUTES) -> None:
@@ -91,13 +91,13 @@ class HttpServer:
                 http=HttpConnection,
                 ws="none",
                 lifespan="off",
-                # The application logs its own faults.
+                # The application logs its own errors.
                 log_config=None,
                 log_level="critical",
                 access_log=False,
                 proxy_headers=False,
                 server_header=False,
-                # Browsers must not take a value for a web page, and proxies must not cache it.
+                # Browsers must not sniff a value as HTML, and proxies must not cache it.
                 headers=[("x-content-type-options", "nosniff"), ("cache-control", "no-store")],
                 timeout_keep_alive=settings.idle_timeout_s,  # type: ignore[arg-type]  # uvicorn takes fractions too
                 timeout_graceful_shutdown=STOP_GRACE_S,
@@ -106,17 +106,17 @@ class HttpServer:
 
     @property
     def port(self) -> int:
-        """Where it listens; the real port once `start` is done."""
+        """The listening port; port 0 is resolved by `start`."""
         return self.app.port
 
     @property
     def url(self) -> str:
-        """Where this door is reached from this machine."""
+        """The server's URL, as seen from this machine."""
         return f"http://{join_address(self._host, self.port)}"
 
     @property
     def connections(self) -> set[HttpConnection]:
-        """The connections that are open."""
+        """The open connections."""
         return self.app.limits.open
 
     async def start(self) -> None:
@@ -136,7 +136,7 @@ class HttpServer:
 
 
 def _listen(host: str, port: int) -> list[socket.socket]:
-    """A socket for each address that `host` stands for and this machine has, all with the same port."""
+    """Open a listening socket for each local address that `host` resolves to, all on the same port."""
     try:
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     except OSError as error:
@@ -144,7 +144,7 @@ def _listen(host: str, port: int) -> list[socket.socket]:
     listeners: list[socket.socket] = []
     failed: OSError | None = None
     for family, *_, address in found:
-        # With port 0 the first socket takes a free one, and the others follow it.
+        # With port 0 the first socket picks a free port, and the others use the same.
         wanted_port = listeners[0].getsockname()[1] if listeners else port
         try:
             wanted = (address[0], wanted_port, *address[2:])

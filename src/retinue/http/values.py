@@ -1,7 +1,7 @@
-"""Strict JSON, and values between JSON and the bytes that are stored.
+"""Strict JSON parsing, and conversion between JSON values and stored bytes.
 
-These are refused: text that is not UTF-8, JSON that two parsers may read differently (a key twice in one object, NaN,
-numbers beyond a double, lone surrogates, a byte order mark), and nesting deeper than `DEPTH_LIMIT`.
+Rejected: text that is not UTF-8, JSON that two parsers may read differently (duplicate keys, NaN, numbers beyond a
+double, lone surrogates, a byte order mark), and nesting deeper than `DEPTH_LIMIT`.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from retinue.errors import BadRequest, InvalidValue
 DEPTH_LIMIT = 32
 _SPACES = " \t\n\r"
 
-# A member of an enumeration costs a lookup each time.
+# Looking up an enum member on every request is slow.
 _RAW, _JSON = Encoding.RAW, Encoding.JSON
 
 
 def parse_json(body: bytes) -> object:
-    """The document, read strictly; raises `BadRequest` for what is not JSON, `InvalidValue` for what is not unique."""
+    """Parse JSON strictly. Raises `BadRequest` for invalid JSON, `InvalidValue` for ambiguous JSON."""
     try:
         text = body.decode()
     except UnicodeDecodeError:
@@ -31,7 +31,7 @@ def parse_json(body: bytes) -> object:
     if text.startswith("\ufeff"):
         raise BadRequest("The body starts with a byte order mark: send JSON without one.")
     try:
-        # The same as `decode`, which looks for spaces with regular expressions.
+        # Equivalent to `decode`, without its regular expressions for whitespace.
         text = text.rstrip(_SPACES)
         document, end = _decoder.raw_decode(text, len(text) - len(text.lstrip(_SPACES)))
         if end < len(text):
@@ -50,10 +50,10 @@ def _refuse_constant(name: str) -> NoReturn:
 
 
 def _unique(pairs: list[tuple[str, object]]) -> dict[str, object]:
-    members = dict(pairs)
-    if len(members) != len(pairs):
-        raise InvalidValue("A JSON object in the body has a key twice: use each key once.")
-    return members
+    fields = dict(pairs)
+    if len(fields) != len(pairs):
+        raise InvalidValue("A JSON object in the body has a duplicate key: use each key once.")
+    return fields
 
 
 _decoder = json.JSONDecoder(object_pairs_hook=_unique, parse_constant=_refuse_constant)
@@ -81,10 +81,10 @@ def _check_depth(value: object, levels_left: int) -> None:
 
 
 def stored_from_json(value: object, encoding_name: object = None) -> tuple[bytes, Encoding]:
-    """What is stored for a JSON value: a string's UTF-8 bytes, or the compact text of anything else.
+    """Convert a JSON value to its stored form: a string's UTF-8 bytes, or the compact JSON text of anything else.
 
-    `encoding_name` is the member `encoding` beside the value: absent, or `base64` for a string that spells bytes.
-    Raises `InvalidValue`.
+    `encoding_name` is the body's field `encoding`: absent, or `base64` for a string that encodes bytes. Raises
+    `InvalidValue`.
     """
     if encoding_name is not None:
         return _bytes_from_base64(value, encoding_name), Encoding.RAW
@@ -94,25 +94,25 @@ def stored_from_json(value: object, encoding_name: object = None) -> tuple[bytes
         _check_depth(value, DEPTH_LIMIT)
         return _encoder.encode(value).encode(), Encoding.JSON
     except UnicodeEncodeError:
-        raise InvalidValue("A string in the value has half of a surrogate pair: send whole characters.") from None
+        raise InvalidValue("A string in the value contains a lone surrogate: send valid Unicode.") from None
     except ValueError:
         raise InvalidValue("The value has a number beyond what a double can hold: send it as a string.") from None
 
 
 def _bytes_from_base64(value: object, encoding_name: object) -> bytes:
     if encoding_name != "base64" or not isinstance(value, str):
-        raise InvalidValue('The member "encoding" may only be "base64", beside a value that is a base64 string.')
+        raise InvalidValue('The field "encoding" may only be "base64", with a value that is a base64 string.')
     try:
-        # The decoder passes over more padding than four characters can need.
+        # The decoder would accept excess padding.
         if len(value) % 4 or value.endswith("==="):
             raise ValueError
         return base64.b64decode(value, validate=True)
     except ValueError:
-        raise InvalidValue("The value is not valid base64: correct it, or leave out the member encoding.") from None
+        raise InvalidValue("The value is not valid base64: correct it, or omit the field encoding.") from None
 
 
 def json_from_stored(value: bytes, encoding: int) -> tuple[Any, Literal["base64"] | msgspec.UnsetType]:
-    """A stored value as it appears in JSON, with `base64` if it had to be encoded so."""
+    """Convert a stored value to JSON. The second result is `base64` if it needed that encoding."""
     if encoding == _JSON:
         return msgspec.Raw(value), msgspec.UNSET
     try:
@@ -122,7 +122,7 @@ def json_from_stored(value: bytes, encoding: int) -> tuple[Any, Literal["base64"
 
 
 def without_fraction(document: dict[str, object], *names: str) -> None:
-    """Turn whole floats in these members into integers: in JSON, 5.0 and 5 are the same number."""
+    """Convert whole floats in these fields to integers: in JSON, 5.0 and 5 are the same number."""
     for name in names:
         number = document.get(name)
         if isinstance(number, float) and number.is_integer():

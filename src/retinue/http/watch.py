@@ -1,8 +1,8 @@
-"""The route of watches: committed changes as server-sent events.
+"""Watch route: committed changes as server-sent events.
 
-Each change is an event `put` or `delete`. All keys of a batch have one version, and only the last event of a version
-has an `id`. So a client that reconnects with `Last-Event-ID` goes on after a whole version. An `id` without an event
-says that nothing else has happened up to that version.
+Each change is a `put` or `delete` event. All keys of a batch share one version, and only the last event of a version
+has an `id`. So a client that reconnects with `Last-Event-ID` resumes after a whole version. An `id` without an event is
+a bookmark: nothing else has happened up to that version.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 
 async def watch(request: NodeRequest) -> Response:
-    """Follow the changes of keys, as server-sent events."""
+    """Watch keys: stream their changes as server-sent events."""
     query = request.query(WatchQuery)
     node = request.node
     if "cluster" in query:
@@ -38,8 +38,8 @@ async def watch(request: NodeRequest) -> Response:
 
 
 def _last_event(request: NodeRequest, since: int | None) -> int | None:
-    """The version that the client has seen: `Last-Event-ID` is newer than the address that it was first given."""
-    header = request.given.get(b"last-event-id")
+    """The version to resume after. `Last-Event-ID` overrides `since`, which a browser resends unchanged."""
+    header = request.headers.get(b"last-event-id")
     if not header:
         return since
     try:
@@ -49,31 +49,31 @@ def _last_event(request: NodeRequest, since: int | None) -> int | None:
 
 
 async def _events(request: NodeRequest, prefix: str, since: int, cluster: str) -> AsyncGenerator[bytes, None]:
-    """What the watcher is told, until the node stops, the watch cannot go on, or the token is revoked.
+    """Stream changes until the node stops, the watch fails, or the token is revoked.
 
-    A node that is cut off would say for ever that nothing has happened, so it ends a watch that has become quiet.
-    `cluster` is the id in the response headers. A node that joins later sends it as a field of the stream.
+    A partitioned node would send bookmarks for ever, so it ends a watch that has become idle. `cluster` is the id in
+    the response headers. A node that joins later sends it as a field of the stream.
     """
     has_begun = False
     try:
-        async for told in request.node.watches.follow(prefix, since):
+        async for update in request.node.watches.follow(prefix, since):
             request.app.guard.check_role(Role.READ, request)
             if not cluster and (cluster := request.node.replica.cluster_id):
                 yield b"cluster: %b\n\n" % cluster.encode()
-            yield _encoded(told)
-            if has_begun and not told.changes and request.node.replica.election.misses_leader:
-                raise NotServing("This node hears no leader that can write, it may be cut off: watch another node.")
+            yield _encoded(update)
+            if has_begun and not update.changes and request.node.replica.election.misses_leader:
+                raise NotServing("This node has lost contact with a leader that can write: watch another node.")
             has_begun = True
     except RetinueError as error:
         yield error_event(error)
 
 
-def _encoded(told: WatchUpdate) -> bytes:
-    if not told.changes:
-        return b"id: %d\n\n" % told.version
+def _encoded(update: WatchUpdate) -> bytes:
+    if not update.changes:
+        return b"id: %d\n\n" % update.version
     lines: list[bytes] = []
-    following = [row.version for _, row in told.changes[1:]]
-    for (key, row), next_version in zip(told.changes, [*following, None], strict=True):
+    following = [row.version for _, row in update.changes[1:]]
+    for (key, row), next_version in zip(update.changes, [*following, None], strict=True):
         if row.version != next_version:
             lines.append(b"id: %d\n" % row.version)
         lines.append(

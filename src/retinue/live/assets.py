@@ -13,4 +13,4 @@ PAGE_HEADERS = {
     "cross-origin-opener-policy": "same-origin",
     "cross-origin-resource-policy": "same-origin",
 }
-"""The page loads nothing from elsewhere, and no other page shows or reads it."""
+"""The page loads nothing from other origins, and no other page may embed or read it."""

@@ -1,7 +1,7 @@
-"""The picture of the data on the live page: 128 keys, each with a shade.
+"""Canvas: the 128 keys that the live page shows, each as a shade.
 
-They are the keys `canvas/x,y` of 16 columns and 8 rows. If none of them is there, they are the keys written last: a new
-key takes the place of the key that was written longest ago.
+They are the keys `canvas/x,y` in 16 columns and 8 rows. If none of those exists, they are the most recently written
+keys: a new key takes the cell of the least recently written one.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from retinue.core.leader import Leadership
 from retinue.live.events import CELLS
 
 COLUMNS = 16
-PAINTED = {f"canvas/{place % COLUMNS},{place // COLUMNS}": place for place in range(CELLS)}
+PAINTED = {f"canvas/{cell % COLUMNS},{cell // COLUMNS}": cell for cell in range(CELLS)}
 
 
 def shade_of(value: bytes) -> int:
@@ -22,38 +22,39 @@ def shade_of(value: bytes) -> int:
 
 
 def _packed(bits: list[str]) -> str:
-    """One bit a key, as hexadecimal digits."""
+    """One bit per key, as hexadecimal digits."""
     return f"{int(''.join(bits), 2):0{CELLS // 4}x}"
 
 
 class Canvas:
-    """Which keys are shown, and where. `places` has the place of each key, in the order in which they were written."""
+    """Assigns keys to cells, and reports their shades and replication state."""
 
     def __init__(self, leadership: Leadership) -> None:
-        self.places = PAINTED
+        self.cells = PAINTED
+        """The cell of each key that is shown; recent keys are in the order in which they were written."""
         self._leadership = leadership
         self._recent: dict[str, int] = {}
         self._written: list[Entry] = []
         self._rows: list[Row | None] = []
 
     def wrote(self, entries: list[Entry]) -> None:
-        """These entries were written."""
+        """Record newly written entries."""
         self._written = [*self._written[-CELLS:], *entries]
 
-    def look(self) -> None:
-        """Take a picture of this moment."""
-        self._place_recent()
+    def refresh(self) -> None:
+        """Read the current row of each cell."""
+        self._assign_recent()
         newest = self._leadership.log.newest
         self._rows = [newest(key) for key in PAINTED]
         if any(self._rows) or not self._recent:
-            self.places = PAINTED
+            self.cells = PAINTED
             return
-        self.places = self._recent
+        self.cells = self._recent
         self._rows = [None] * CELLS
-        for key, place in self._recent.items():
-            self._rows[place] = newest(key)
+        for key, cell in self._recent.items():
+            self._rows[cell] = newest(key)
 
-    def _place_recent(self) -> None:
+    def _assign_recent(self) -> None:
         written, self._written = self._written, []
         recent, keys = self._recent, dict[str, None]()
         for entry in reversed(written):
@@ -61,22 +62,22 @@ class Canvas:
             if len(keys) >= CELLS:
                 break
         for key in reversed([*keys][:CELLS]):
-            place = recent.pop(key, None)
-            if place is None:
-                place = len(recent) if len(recent) < CELLS else recent.pop(next(iter(recent)))
-            recent[key] = place
+            cell = recent.pop(key, None)
+            if cell is None:
+                cell = len(recent) if len(recent) < CELLS else recent.pop(next(iter(recent)))
+            recent[key] = cell
 
     @property
     def shades(self) -> str:
-        """One digit a key."""
+        """One digit per key."""
         return "".join([str(0 if row is None or row.deleted else shade_of(row.value)) for row in self._rows])
 
     def held(self, follower: str) -> str:
-        """Which keys a follower has as new as the leader."""
+        """Bitmap of the keys whose newest version the follower has."""
         holds = self._leadership.progress[follower].holds
         return _packed(["1" if row is None or holds(row.version) else "0" for row in self._rows])
 
     def pending(self) -> str:
-        """Which keys are not committed in their newest version."""
+        """Bitmap of the keys whose newest version is not committed."""
         is_committed = self._leadership.replica.is_committed
         return _packed(["0" if row is None or is_committed(row.version) else "1" for row in self._rows])

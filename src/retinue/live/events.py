@@ -1,7 +1,8 @@
-"""What `GET /events` tells: one shape per event, which nodes, the dashboard and the page share.
+"""Schemas of the events of `GET /events`, shared by nodes, the dashboard and the page.
 
-docs/http.md describes them for readers. Moments (`t`, `since`) are in ms since 1970, durations in ms. The fields that
-a node cannot know have a default, and `retinue dashboard` fills them in.
+docs/http.md documents them. Timestamps (`t`, `since`) are in ms since 1970, durations in ms. Fields that a node cannot
+know have a default, and `retinue dashboard` fills them in. Class docstrings are published in `/openapi.json`, so they
+describe the fields.
 """
 
 from __future__ import annotations
@@ -14,29 +15,32 @@ from msgspec import UNSET, Meta, UnsetType
 from retinue.links.network import LinkPatch
 
 CELLS = 128
-"""How many keys the picture of the data has."""
+"""The number of keys on the canvas."""
 
 Cell = Annotated[int, Meta(ge=0, lt=CELLS)]
 Shade = Annotated[int, Meta(ge=0, le=3)]
 Count = Annotated[int, Meta(ge=0)]
 Duration = Annotated[float, Meta(ge=0)]
-Bits = Annotated[str, Meta(pattern=f"^[0-9a-f]{{{CELLS // 4}}}$", description="One bit a key, the first one on top.")]
-Shades = Annotated[str, Meta(pattern=f"^[0-3]{{{CELLS}}}$", description="One digit a key.")]
+Bits = Annotated[str, Meta(pattern=f"^[0-9a-f]{{{CELLS // 4}}}$", description="One bit per key, highest bit first.")]
+Shades = Annotated[str, Meta(pattern=f"^[0-3]{{{CELLS}}}$", description="One digit per key.")]
 Ability = Literal["config", "write", "processes", "load", "promote"]
 State = Literal["up", "paused", "cut", "down", "starting", "quarantined"]
 
 
 class MemberAddress(msgspec.Struct):
-    """A node, and where it is reached."""
+    """A node's name and URL."""
 
     name: str
     url: str
 
 
 class HelloEvent(msgspec.Struct, tag_field="event", tag="hello"):
-    """The first event of a stream. `url` is the leader's, `page` that of the server which tells this.
+    """The first event of a stream.
 
-    `can`: what this client may do here. `behind`: how far the page must stay behind, so that it has what it shows.
+    * `url`: the leader's URL.
+    * `page`: the URL of the server that sends this stream.
+    * `can`: the client's permissions.
+    * `behind`: how far the page must lag, so that it has the events that it shows.
     """
 
     t: float
@@ -49,7 +53,7 @@ class HelloEvent(msgspec.Struct, tag_field="event", tag="hello"):
 
 
 class Rules(msgspec.Struct):
-    """The write quorum, and the network that the leader simulates; `links` has those with conditions of their own."""
+    """The write quorum and the leader's simulated network. `links` has the per-link overrides."""
 
     write_quorum: Count
     min_delay_ms: Duration
@@ -59,7 +63,7 @@ class Rules(msgspec.Struct):
 
 
 class NodeState(msgspec.Struct):
-    """A node as the leader sees it: `paused` does not answer. `counts`: it can acknowledge writes now."""
+    """A node as the leader sees it. `paused` means unresponsive; `counts` means that it can acknowledge writes."""
 
     name: str
     state: State
@@ -68,7 +72,7 @@ class NodeState(msgspec.Struct):
 
 
 class Tally(msgspec.Struct):
-    """What clients were told, in writes. `unknown_saved`: how many of the unknown ones turned out to be committed."""
+    """Writes by the outcome that clients received. `unknown_saved` counts unknown ones that later committed."""
 
     acknowledged: Count = 0
     refused: Count = 0
@@ -78,16 +82,18 @@ class Tally(msgspec.Struct):
 
 
 class Latencies(msgspec.Struct):
-    """How long clients have waited for writes that were acknowledged: how many, and a uniform sample of them."""
+    """Latencies of acknowledged writes: their count, and a uniform sample."""
 
     count: Count
     ms: Annotated[list[Duration], Meta(max_length=100)]
 
 
 class TickEvent(msgspec.Struct, tag_field="event", tag="tick"):
-    """The whole cluster at one moment. `took` has what was answered since the last one, if it was sent after `since`.
+    """The state of the whole cluster at time `t`.
 
-    `holds`: which keys a follower has as new as the leader; `pending`: which are not committed in their newest version.
+    * `took`: latencies since the previous tick, if that was sent after `since`.
+    * `holds`: for each follower, the keys whose newest version it has.
+    * `pending`: the keys whose newest version is not committed.
     """
 
     t: float
@@ -106,11 +112,16 @@ class TickEvent(msgspec.Struct, tag_field="event", tag="tick"):
 
 
 class WriteEvent(msgspec.Struct, tag_field="event", tag="write"):
-    """One write, from the moment `t` at which it got its version `v` and was sent to the followers.
+    """A traced write, which got version `v` and was sent to the followers at time `t`.
 
-    It is told when it is sent, when its client is answered, and when all followers that it was sent to have it. `cell`:
-    the place of its key in `keys`, if it has one; `value`: its shade there. `k`: the write quorum. `drawn`: the
-    simulated delays. `took`: until the answer.
+    It is published when it is sent, when its client gets the response, and when all its recipients have acknowledged
+    it.
+
+    * `cell`: the index of its key in the tick's `keys`, if any.
+    * `value`: its shade.
+    * `k`: the write quorum.
+    * `drawn`: the simulated delays.
+    * `took`: the time until the response.
     """
 
     v: Count
@@ -127,7 +138,7 @@ class WriteEvent(msgspec.Struct, tag_field="event", tag="write"):
 
 
 class NoteEvent(msgspec.Struct, tag_field="event", tag="note"):
-    """Something has changed."""
+    """A short note about a change of the config or of a node's state."""
 
     t: float
     text: str

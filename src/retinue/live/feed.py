@@ -1,9 +1,9 @@
-"""The live page's events: who follows them, and what is told ten times a second.
+"""Event feed of the live page: its viewers, and a tick ten times a second.
 
-Only a leader tells them, because only a leader knows who has acknowledged what. They end when it no longer leads.
+Only the leader publishes events, because only it sees all acknowledgements. Streams end when it loses leadership.
 
-Every event is encoded once for all viewers. Their traffic does not grow with the load: a tick shows the whole cluster,
-and few writes are followed (`Traces`). A viewer that does not read is dropped.
+Each event is encoded once for all viewers. The traffic does not grow with the load: a tick covers the whole cluster,
+and only a few writes are traced (`Traces`). A viewer that does not read is dropped.
 """
 
 from __future__ import annotations
@@ -43,38 +43,38 @@ log = logging.getLogger(__name__)
 TICK_S = 0.1
 VIEWERS = 8
 UNREAD_LIMIT_BYTES = 256 << 10
-"""What may wait for a viewer: about ten seconds of events."""
+"""Buffer limit per viewer: about ten seconds of events."""
 
 RECENT_BYTES = 256 << 10
 
-SETTLE_LEAST_MS = 50.0
-LARGEST = 0.999
-"""After a change, latencies count again once the slowest of a thousand messages under the old or new rules is there."""
+MIN_SETTLE_MS = 50.0
+SETTLE_QUANTILE = 0.999
+"""After a change, latencies are ignored for this quantile of the old or new delay, whichever is longer."""
 
 _encode = msgspec.json.Encoder().encode
 
 
 def encoded(event: LiveEvent) -> bytes:
-    """An event as it is sent."""
+    """Encode a server-sent event."""
     return b"event: %b\ndata: %b\n\n" % (str(event.__struct_config__.tag).encode(), _encode(event))
 
 
 class Viewer:
-    """One stream of events. `drop` closes its connection if its client does not read."""
+    """The buffer of one event stream. `drop` closes the connection if the client does not read."""
 
     def __init__(self, drop: Callable[[], None]) -> None:
         self._drop = drop
         self._waiting: list[bytes] = []
         self._unread_bytes = 0
-        self._news = asyncio.Event()
+        self._ready = asyncio.Event()
         self._ended = False
         self._error: RetinueError | None = None
 
-    def tell(self, piece: bytes) -> None:
-        """Give the viewer these bytes, unless too many wait already."""
-        self._waiting.append(piece)
-        self._unread_bytes += len(piece)
-        self._news.set()
+    def send(self, chunk: bytes) -> None:
+        """Queue a chunk. Drop the viewer if its buffer is full."""
+        self._waiting.append(chunk)
+        self._unread_bytes += len(chunk)
+        self._ready.set()
         if self._unread_bytes > UNREAD_LIMIT_BYTES:
             self.end()
             self._waiting.clear()
@@ -83,13 +83,13 @@ class Viewer:
     def end(self, error: RetinueError | None = None) -> None:
         """End the stream, with an error if there is one."""
         self._ended, self._error = True, error
-        self._news.set()
+        self._ready.set()
 
-    async def pieces(self) -> AsyncGenerator[bytes, None]:
-        """What the viewer is told, until the end. Raises the error that ends it."""
+    async def chunks(self) -> AsyncGenerator[bytes, None]:
+        """Yield the queued chunks until the stream ends. Raises the error that ended it, if any."""
         while not self._ended:
-            await self._news.wait()
-            self._news.clear()
+            await self._ready.wait()
+            self._ready.clear()
             waiting, self._waiting = self._waiting, []
             self._unread_bytes = 0
             if waiting:
@@ -99,7 +99,7 @@ class Viewer:
 
 
 class LiveFeed:
-    """The viewers of one node."""
+    """Publishes the events of one node to its viewers."""
 
     def __init__(self, node: Node) -> None:
         self._driver = node.driver
@@ -107,28 +107,28 @@ class LiveFeed:
         self._ticking: asyncio.Task[None] | None = None
         self._stopped = False
 
-    def refuse(self) -> None:
-        """Raise `NotLeader` with the leader's address on any other node, `NotServing` for one viewer too many."""
+    def check_can_subscribe(self) -> None:
+        """Raise `NotLeader` with the leader's URL on a follower; `NotServing` if stopping or at the viewer limit."""
         if self._stopped:
-            raise NotServing(f"Node {self._driver.name} is stopping: ask another node.")
+            raise NotServing(f"Node {self._driver.name} is stopping: use another node.")
         if self._driver.replica.leadership is None:
             raise self._not_leader()
         if len(self._viewers) >= VIEWERS:
-            raise NotServing(f"{VIEWERS} clients follow the events of this node already: close one of them.")
+            raise NotServing(f"Too many clients of /events on this node (limit {VIEWERS}): close one.")
 
     def _not_leader(self) -> RetinueError:
         return not_leader("events", self._driver.url_of(self._driver.replica.heard_leader))
 
     def hello(self, can: list[Ability]) -> HelloEvent:
-        """The first event."""
+        """Build the first event of a stream."""
         driver = self._driver
         url = driver.url_of(driver.name) or ""
         members = [MemberAddress(member.name, member.http_url) for member in driver.members]
         return HelloEvent(wall_ms(driver.now_ms), "cluster", url, url, members, can)
 
     @contextmanager
-    def watched_by(self, viewer: Viewer) -> Iterator[None]:
-        """Tell a viewer everything from now on. Writes are traced as long as there is one."""
+    def subscribe(self, viewer: Viewer) -> Iterator[None]:
+        """Subscribe a viewer for the duration of the block. Writes are traced while there is any viewer."""
         self._viewers.add(viewer)
         leadership = self._driver.replica.leadership
         if self._ticking is None and leadership is not None:
@@ -141,19 +141,19 @@ class LiveFeed:
                 self._end()
 
     def stop(self) -> None:
-        """The node stops: end all streams at once, and take no more."""
+        """End all streams and refuse new ones, because the node is stopping."""
         self._stopped = True
         for viewer in self._viewers:
             viewer.end()
 
     def _begin(self, leadership: Leadership) -> None:
         driver = self._driver
-        traces = Traces(leadership, driver.drawn, self._tell)
+        traces = Traces(leadership, driver.drawn, self._publish)
         log = leadership.log
         with suppress(StorageError):
             traces.canvas.wrote(driver.store.read_range(max(log.floor, log.trusted - CELLS), log.trusted, RECENT_BYTES))
         driver.observe(traces)
-        self._ticking = asyncio.create_task(self._tick_on(traces))
+        self._ticking = asyncio.create_task(self._publish_ticks(traces))
 
     def _end(self) -> None:
         self._driver.observe(None)
@@ -161,25 +161,25 @@ class LiveFeed:
             self._ticking.cancel()
             self._ticking = None
 
-    def _tell(self, event: LiveEvent) -> None:
-        piece = encoded(event)
+    def _publish(self, event: LiveEvent) -> None:
+        chunk = encoded(event)
         for viewer in self._viewers:
-            viewer.tell(piece)
+            viewer.send(chunk)
 
-    async def _tick_on(self, traces: Traces) -> None:
-        """Tell ticks until this node no longer leads in the same epoch."""
+    async def _publish_ticks(self, traces: Traces) -> None:
+        """Publish ticks until this node no longer leads in the same epoch."""
         error: RetinueError | None = None
         try:
             reporter = Reporter(self._driver, traces)
             while self._driver.replica.leadership is traces.leadership:
-                for event in reporter.look():
-                    self._tell(event)
+                for event in reporter.poll():
+                    self._publish(event)
                 await asyncio.sleep(TICK_S)
             if self._driver.replica.leadership is None:
                 error = self._not_leader()
         except Exception:
-            # The node itself goes on, and clients may ask again.
-            log.exception("the events of the live page broke off")
+            # The node keeps running, and clients may reconnect.
+            log.exception("the event feed of the live page failed")
         viewers, self._viewers = self._viewers, set()
         self._ticking = None
         self._end()
@@ -188,7 +188,7 @@ class LiveFeed:
 
 
 class Reporter:
-    """Makes the ticks of one leadership, and notes on what has changed since the last one."""
+    """Builds the ticks of one leadership, and notes about what has changed between them."""
 
     def __init__(self, driver: Driver, traces: Traces) -> None:
         self._driver = driver
@@ -197,25 +197,25 @@ class Reporter:
         self._nodes = self._nodes_now()
         self._slowest_ms = self._slowest_now()
         self._since = wall_ms(driver.now_ms)
-        self._looked = self._since
+        self._polled = self._since
 
-    def look(self) -> list[LiveEvent]:
-        """The tick of this moment, behind the notes on what it shows for the first time."""
+    def poll(self) -> list[LiveEvent]:
+        """Return notes about the changes since the last poll, followed by the current tick."""
         now = wall_ms(self._driver.now_ms)
         changes = self._changes()
         if changes:
             slowest_ms = self._slowest_now()
-            self._since = max(self._since, now + max(slowest_ms, self._slowest_ms, SETTLE_LEAST_MS))
+            self._since = max(self._since, now + max(slowest_ms, self._slowest_ms, MIN_SETTLE_MS))
             self._slowest_ms = slowest_ms
         took = self._traces.tick()
-        if self._looked < self._since:
+        if self._polled < self._since:
             took = Latencies(0, [])
-        self._looked = now
+        self._polled = now
         return [*(NoteEvent(now, text) for text in changes), self._tick(now, took)]
 
     def _tick(self, now: float, took: Latencies) -> TickEvent:
         leadership, canvas = self._traces.leadership, self._traces.canvas
-        canvas.look()
+        canvas.refresh()
         return TickEvent(
             t=now,
             leader=self._driver.name,
@@ -231,8 +231,8 @@ class Reporter:
         )
 
     def _rules_now(self) -> Rules:
-        shown = self._driver.network.settings(self._driver.name)
-        return msgspec.convert(shown | {"write_quorum": self._traces.leadership.quorum}, Rules)
+        settings = self._driver.network.settings(self._driver.name)
+        return msgspec.convert(settings | {"write_quorum": self._traces.leadership.quorum}, Rules)
 
     def _nodes_now(self) -> list[NodeState]:
         progress = self._traces.leadership.progress
@@ -261,23 +261,23 @@ class Reporter:
         return max([_slowest_ms(conditions(name)) for name in self._traces.leadership.progress], default=0.0)
 
     def _changes(self) -> list[str]:
-        """What has changed since the last look, in a few words each."""
+        """Describe each change since the last poll in a few words."""
         old, new = self._rules, self._rules_now()
         was, nodes = {node.name: node.state for node in self._nodes}, self._nodes_now()
         self._rules, self._nodes = new, nodes
-        said: list[str] = []
+        notes: list[str] = []
         if new.write_quorum != old.write_quorum:
-            said.append(f"quorum {new.write_quorum}")
+            notes.append(f"quorum {new.write_quorum}")
         if (new.min_delay_ms, new.max_delay_ms) != (old.min_delay_ms, old.max_delay_ms):
-            said.append(f"delay {new.min_delay_ms:g} to {new.max_delay_ms:g} ms")
+            notes.append(f"delay {new.min_delay_ms:g} to {new.max_delay_ms:g} ms")
         if new.delay_distribution != old.delay_distribution:
-            said.append(f"{new.delay_distribution} delays")
-        said += [
+            notes.append(f"{new.delay_distribution} delays")
+        notes += [
             f"link of {name}" for name in sorted({*old.links, *new.links}) if old.links.get(name) != new.links.get(name)
         ]
-        said += [f"{node.name} {node.state}" for node in nodes if was.get(node.name) != node.state]
-        return said
+        notes += [f"{node.name} {node.state}" for node in nodes if was.get(node.name) != node.state]
+        return notes
 
 
 def _slowest_ms(conditions: LinkConditions) -> float:
-    return conditions.quantile(LARGEST) if conditions.delayed else 0.0
+    return conditions.quantile(SETTLE_QUANTILE) if conditions.delayed else 0.0

@@ -1,8 +1,7 @@
-"""What a leader notes of its writes while the live page is open.
+"""Write tracing on the leader, while the live page is open.
 
-`Traces` is the node's `WriteObserver` for that time. All writes are counted. A few
-are followed: when they leave, who acknowledges them, what their client is told. Such a write is an entry of its own,
-and never one of several that have come together.
+`Traces` is the node's `WriteObserver` for that time. All writes are counted. A few are traced: when they are sent, who
+acknowledges them, and their outcome. A traced write is an entry of its own; it is never batched with others.
 """
 
 from __future__ import annotations
@@ -21,73 +20,77 @@ from retinue.live.canvas import Canvas, shade_of
 from retinue.live.events import Latencies, Tally, WriteEvent
 from retinue.node.requests import Answer
 
-PER_TICK, AT_ONCE = 2, 5
-"""How many more writes may be followed with each tick, and how many together after a pause."""
+PER_TICK, BURST = 2, 5
+"""Token bucket for traced writes: the refill per tick, and the burst size."""
 
 MINE_PER_TICK = 20
-"""The same for writes whose client asks for it."""
+"""The budget per tick for writes whose client requests a trace."""
 
-FOLLOWED_MS = 10_000.0
+TRACE_TIMEOUT_MS = 10_000.0
 SAMPLE = 100
-DOUBTFUL = 10_000
+MAX_UNKNOWN = 10_000
 
 _REFUSALS = frozenset((Reason.NO_QUORUM, Reason.OVERLOADED, Reason.DISK_LOW, Reason.EXPIRED, Reason.NOT_LEADER))
-"""A condition that does not hold is an answer, not a refusal."""
+"""A failed condition is a result, not a refusal."""
 
 
 class _Chosen(NamedTuple):
-    """A write that is to be followed once it has a version."""
+    """A write that will be traced once it has a version."""
 
     change: Change
     mine: bool
 
 
-class _Followed(NamedTuple):
-    """A write on its way, since `sent_ms` on the clock of the driver. `to`: the followers that it was sent to."""
+class _Traced(NamedTuple):
+    """A traced write in flight."""
 
     event: WriteEvent
     sent_ms: float
+    """When it was sent, on the driver's clock."""
     to: frozenset[str]
+    """The followers that it was sent to."""
 
     @property
     def is_everywhere(self) -> bool:
-        """Whether all of them have it."""
+        """Whether all recipients have acknowledged it."""
         return self.event.acked.keys() >= self.to
 
 
 class Traces:
-    """Counts and follows the writes of one leadership. `tell` gets the events of those that are followed.
-
-    `drawn` are the simulated delays by version. `_chosen`: writes without a version, by token. `_followed`: those whose
-    client waits, by version. `_awaited`: those that a follower has not acknowledged yet.
-    """
+    """Counts and traces the writes of one leadership. `publish` receives the events of traced writes."""
 
     def __init__(
-        self, leadership: Leadership, drawn: Mapping[int, DrawnDelays], tell: Callable[[WriteEvent], None]
+        self, leadership: Leadership, drawn: Mapping[int, DrawnDelays], publish: Callable[[WriteEvent], None]
     ) -> None:
         self.leadership = leadership
         self.canvas = Canvas(leadership)
         self.tally = Tally()
         self._drawn = drawn
-        self._tell = tell
-        self._budget = AT_ONCE
+        """Simulated delays, by version."""
+        self._publish = publish
+        self._budget = BURST
         self._mine_budget = MINE_PER_TICK
-        self._begun: dict[int, float] = {}
+        self._started: dict[int, float] = {}
+        """Arrival time of each write in flight, by call id."""
         self._chosen: dict[int, _Chosen] = {}
-        self._followed: dict[int, _Followed] = {}
-        self._awaited: dict[str, dict[int, _Followed]] = {}
+        """Writes to trace that have no version yet, by call id."""
+        self._traced: dict[int, _Traced] = {}
+        """Traced writes whose client is waiting, by version."""
+        self._awaited: dict[str, dict[int, _Traced]] = {}
+        """Traced writes that a follower has not acknowledged, by follower and version."""
         self._took_ms: list[float] = []
-        self._doubtful: dict[int, int] = {}
+        self._unknown: dict[int, int] = {}
+        """The number of clients that got the outcome "unknown", by version."""
 
-    # --- what the driver tells ---
+    # --- WriteObserver ---
 
     def needs_single_write(self) -> bool:
-        """Whether no write has been followed lately: then the next write must be an entry of its own."""
-        return self._budget == AT_ONCE
+        """Whether the next write must bypass batching, because no write has been traced lately."""
+        return self._budget == BURST
 
     def on_write(self, write: Write, since_ms: float, *, traced: bool) -> None:
-        """A write that came at `since_ms` goes to the core. `traced`: its client asks that it is followed."""
-        self._begun[write.call_id] = since_ms
+        """Record a write that arrived at `since_ms` and enters the core. `traced`: its client requests a trace."""
+        self._started[write.call_id] = since_ms
         if write.change.kind != Kind.PUT:
             return
         if traced and self._mine_budget > 0:
@@ -103,13 +106,13 @@ class Traces:
         self.tally.refused += commands
 
     def on_replicate(self, replicate: Replicate, effects: list[Effect], sent_ms: float) -> None:
-        """New entries leave for the followers. `effects` are all of this step of the core."""
+        """Record entries that are sent to the followers. `effects` are all effects of this step of the core."""
         entries = replicate.message.entries
         self.canvas.wrote(entries)
         if not self._chosen:
             return
-        # Without a write quorum, the answer is among the effects already.
-        answered = {
+        # With write quorum 0, the result is already among the effects.
+        replied = {
             effect.result.version: effect.call_id
             for effect in effects
             if type(effect) is Reply and type(effect.result) is Result
@@ -117,31 +120,31 @@ class Traces:
         for entry in entries:
             pending = self.leadership.pending.versions.get(entry.version)
             waiters = [] if pending is None else [waiter.call_id for waiter in pending.waiters]
-            for call_id in (*waiters, answered.get(entry.version, 0)):
+            for call_id in (*waiters, replied.get(entry.version, 0)):
                 if (chosen := self._chosen.pop(call_id, None)) is not None:
-                    self._follow(entry.version, chosen, replicate.to, sent_ms)
+                    self._start_trace(entry.version, chosen, replicate.to, sent_ms)
 
-    def _follow(self, version: int, chosen: _Chosen, to: list[str], sent_ms: float) -> None:
+    def _start_trace(self, version: int, chosen: _Chosen, to: list[str], sent_ms: float) -> None:
         drawn = self._drawn.get(version)
         key = chosen.change.key
         event = WriteEvent(
             v=version,
             t=wall_ms(sent_ms),
             key=key,
-            cell=self.canvas.places.get(key),
+            cell=self.canvas.cells.get(key),
             value=shade_of(chosen.change.value),
             k=self.leadership.quorum,
             drawn={} if drawn is None else {name: _rounded(ms) for name, ms in drawn.delays_ms.items()},
             acked={},
             mine=chosen.mine,
         )
-        followed = self._followed[version] = _Followed(event, sent_ms, frozenset(to))
+        trace = self._traced[version] = _Traced(event, sent_ms, frozenset(to))
         for name in to:
-            self._awaited.setdefault(name, {})[version] = followed
-        self._tell(event)
+            self._awaited.setdefault(name, {})[version] = trace
+        self._publish(event)
 
     def on_received(self, received: list[Received]) -> None:
-        """Messages of followers have arrived, acknowledgements among them."""
+        """Record the acknowledgements among messages from followers."""
         if not self._awaited:
             return
         now_ms = time.monotonic() * 1000
@@ -150,16 +153,16 @@ class Traces:
             if not awaited or type(ack) is not Ack or ack.epoch != self.leadership.epoch:
                 continue
             for version in [version for version in awaited if version <= ack.contiguous or version in ack.versions]:
-                followed = awaited.pop(version)
-                followed.event.acked.setdefault(each.sender, _rounded(now_ms - followed.sent_ms))
-                if followed.event.outcome != "pending" and followed.is_everywhere:
-                    self._tell(followed.event)
+                trace = awaited.pop(version)
+                trace.event.acked.setdefault(each.sender, _rounded(now_ms - trace.sent_ms))
+                if trace.event.outcome != "pending" and trace.is_everywhere:
+                    self._publish(trace.event)
 
     def on_result(self, call_id: int, result: Answer, clients: int) -> None:
-        """A request is answered, of one client or of several that have written together."""
-        begun_ms = self._begun.pop(call_id, None)
+        """Record the result of a write; `clients` is above 1 if it was batched."""
+        started_ms = self._started.pop(call_id, None)
         self._chosen.pop(call_id, None)
-        if begun_ms is None or type(result) is not Result:
+        if started_ms is None or type(result) is not Result:
             return
         outcome, now_ms = result.outcome, time.monotonic() * 1000
         if outcome is Outcome.NOT_WRITTEN:
@@ -167,40 +170,40 @@ class Traces:
             return
         if outcome is Outcome.COMMITTED:
             self.tally.acknowledged += clients
-            self._took_ms += [now_ms - begun_ms] * clients
+            self._took_ms += [now_ms - started_ms] * clients
         elif outcome is Outcome.UNKNOWN:
             self.tally.unknown += clients
-            if result.version and len(self._doubtful) < DOUBTFUL:
-                self._doubtful[result.version] = self._doubtful.get(result.version, 0) + clients
-        followed = self._followed.pop(result.version, None)
-        if followed is not None:
-            event = followed.event
+            if result.version and len(self._unknown) < MAX_UNKNOWN:
+                self._unknown[result.version] = self._unknown.get(result.version, 0) + clients
+        trace = self._traced.pop(result.version, None)
+        if trace is not None:
+            event = trace.event
             event.outcome = outcome.value
-            event.took = _rounded(now_ms - followed.sent_ms)
+            event.took = _rounded(now_ms - trace.sent_ms)
             for name, ms in result.acked_by:
                 event.acked.setdefault(name, _rounded(ms))
-            self._tell(event)
+            self._publish(event)
 
     # --- ten times a second ---
 
     def tick(self) -> Latencies:
-        """The latencies since the last tick. From now on a few more writes may be followed."""
-        self._budget = min(self._budget + PER_TICK, AT_ONCE)
+        """Refill the trace budgets, and return the latencies since the last tick."""
+        self._budget = min(self._budget + PER_TICK, BURST)
         self._mine_budget = MINE_PER_TICK
-        before_ms = time.monotonic() * 1000 - FOLLOWED_MS
-        for on_way in (self._followed, *self._awaited.values()):
-            for version in [version for version, followed in on_way.items() if followed.sent_ms < before_ms]:
-                del on_way[version]
+        before_ms = time.monotonic() * 1000 - TRACE_TIMEOUT_MS
+        for traces in (self._traced, *self._awaited.values()):
+            for version in [version for version, trace in traces.items() if trace.sent_ms < before_ms]:
+                del traces[version]
         is_committed = self.leadership.replica.is_committed
-        for version in [version for version in self._doubtful if is_committed(version)]:
-            self.tally.unknown_saved += self._doubtful.pop(version)
+        for version in [version for version in self._unknown if is_committed(version)]:
+            self.tally.unknown_saved += self._unknown.pop(version)
         took_ms, self._took_ms = self._took_ms, []
         sample = random.sample(took_ms, min(len(took_ms), SAMPLE))
         return Latencies(len(took_ms), [_rounded(ms) for ms in sample])
 
 
 def wall_ms(at_ms: float) -> float:
-    """A moment on the clock of the driver, in ms since 1970."""
+    """Convert a time on the driver's clock to ms since 1970."""
     return round(time.time() * 1000 - time.monotonic() * 1000 + at_ms, 2)
 
 
