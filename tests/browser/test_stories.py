@@ -12,7 +12,17 @@ from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
 from retinue.dashboard import process
 from tests.browser.conftest import OpenPage
-from tests.browser.reading import Reader
+from tests.browser.reading import WAIT_MS, Reader
+
+RECORD_LABELS = """() => {
+    const { fillText } = CanvasRenderingContext2D.prototype;
+    window.labels = new Set();
+    CanvasRenderingContext2D.prototype.fillText = function (text, ...rest) {
+        labels.add(text);
+        fillText.call(this, text, ...rest);
+    };
+}"""
+"""Collects the texts that the page draws on its canvases, which are not in the DOM."""
 
 
 @pytest.fixture(scope="module")
@@ -43,11 +53,13 @@ def test_one_is_nearly_always_early_and_one_late(reader: Reader) -> None:
     reader.press("Paint for me")
     reader.press("Next")
     reader.reads("when may the leader tell a client")
+    reader.reads("Textbook term: acknowledgement.")
     reader.press("Next")
 
     reader.reads("one of five")
     reader.press("Show me")
     reader.reads("nearly always early")
+    reader.reads("write quorum.")
     assert near(reader.median(), theory_ms=129, error_ms=10)
     reader.press("Next")
 
@@ -55,6 +67,7 @@ def test_one_is_nearly_always_early_and_one_late(reader: Reader) -> None:
     reader.page.locator("#pause").click()  # The paused histogram is that of write quorum 1.
     reader.press("Show me")
     reader.reads("nearly always late")
+    reader.reads("Textbook term: a write quorum of all.")
     assert near(reader.median(), theory_ms=871, error_ms=10)
 
 
@@ -62,6 +75,7 @@ def test_the_page_pauses_when_a_client_gets_its_response(reader: Reader) -> None
     reader.begin("Who waits")
     reader.press("4")
     reader.reads("Right: Four.")
+    reader.reads("Textbook term: replication lag.")
     expect(reader.page.locator("#pause")).to_have_text("Go live")
     expect(reader.page.locator("li.behind")).to_have_count(4)
 
@@ -74,14 +88,18 @@ def test_dead_followers_were_slack(reader: Reader) -> None:
     reader.press("Next")
     reader.press("Kill a third")
     reader.reads("refused")
+    reader.reads("Textbook term: write quorum.")
     expect(reader.page.locator("#refused")).not_to_have_text("0")
     reader.press("Start them again")
     reader.reads("Then the room burns")
 
 
 def test_a_fire_loses_a_write_that_one_follower_had_and_none_that_three_had(reader: Reader) -> None:
+    reader.page.evaluate(RECORD_LABELS)
     reader.begin("Fire")
     reader.press("Write, then burn")
+    # The far followers are alive: what the leader's death has destroyed is their copy.
+    reader.page.wait_for_function("() => labels.has('\\u00d7 copy lost in transit')", timeout=WAIT_MS)
     reader.press("Whom do they elect?")
     reader.reads("5 of the 6 nodes must take part in an election, and 4 are here.")
     assert reader.number("lost") == 0
@@ -94,6 +112,7 @@ def test_a_fire_loses_a_write_that_one_follower_had_and_none_that_three_had(read
     reader.press("The same with three of five")
     reader.press("Write, then burn")
     reader.reads("leads, and nothing is lost.")
+    reader.reads("Textbook term: failover.")
     assert reader.number("lost") == 1
     reader.press("Play freely")
     reader.reads("Each write waits for the third of five.")

@@ -64,7 +64,7 @@ function lane(place, scene, name, y) {
   bar(place, y, x(Math.min(now, answered)), x(now));
   if (tau >= lands) return arrival(place, y, copy);
   if (lands === Infinity && (tau >= died || x(tau) >= right)) {
-    const text = `\u00d7 ${tau >= died ? "died with the leader" : "no answer"}`;
+    const text = `\u00d7 ${tau >= died ? "copy lost in transit" : "no answer"}`;
     const align = x(now) + 11 * rem > right ? "right" : "left";
     const above = align === "right" ? 1.05 * rem : 0;
     return say(pen, text, Math.min(x(now) + 0.5 * rem, right), y - above, { size: rem, weight: 600, colour: ink.red, align });

@@ -29,7 +29,7 @@ export const STORIES = [
       { text: rich`Each square is a key, its shade the value. _Paint on the leader_, and five followers copy what you write.`,
         prepare: [FIRST_RULES], enter: fill,
         point: "leader-picture", act: "Paint for me", run: paintSome, next: "Next" },
-      { text: rich`Every copy takes its own time, here up to a second. Half squares are old. *So when may the leader tell a client “saved”?*`,
+      { text: rich`Every copy takes its own time, here up to a second. Half squares are old. *So when may the leader tell a client “saved”?* Textbook term: *acknowledgement*.`,
         next: "Next" },
     ],
   },
@@ -38,7 +38,7 @@ export const STORIES = [
     steps: [
       { text: rich`Let *one of five* be enough. A copy takes 500 ms on average. Within how many ms are half of the clients answered? _Drag the flag._`,
         prepare: [config(PLAIN), load(100)], ask: "ms", start: 500, requests: [config({ write_quorum: 1 })],
-        reveal: (guess, truth) => rich`${said(guess, truth)} It is *${truth} ms*: of five copies, one is nearly always early.` },
+        reveal: (guess, truth) => rich`${said(guess, truth)} It is *${truth} ms*: of five copies, one is nearly always early. Textbook term for “one of five”: *write quorum*.` },
     ],
   },
   {
@@ -46,7 +46,7 @@ export const STORIES = [
     steps: [
       { text: rich`Careful people want *all five* to have it first. Where does the middle go? _Drag the flag._`,
         prepare: [config(PLAIN), load(100)], ask: "ms", start: 500, requests: [config({ write_quorum: 5 })],
-        reveal: (guess, truth) => rich`${said(guess, truth)} It is *${truth} ms*: of five copies, one is nearly always late. The last follower is the expensive one.` },
+        reveal: (guess, truth) => rich`${said(guess, truth)} It is *${truth} ms*: of five copies, one is nearly always late. The last follower is the expensive one. Textbook term: a *write quorum* of all.` },
     ],
   },
   {
@@ -55,7 +55,7 @@ export const STORIES = [
       { text: rich`One of five again. A client has just been told “saved”. _How many followers still have the old value?_`,
         prepare: [load(0), config({ ...PLAIN, write_quorum: 1 })],
         ask: ["none", "1", "2", "3", "4"], right: 4, run: stopAtAnswer,
-        reveal: () => rich`*Four.* The page stands still at that moment: whoever reads there sees the past. A quorum makes nothing faster. *It decides who waits, the writer or the readers.*` },
+        reveal: () => rich`*Four.* The page stands still: whoever reads there sees the past. A quorum only *decides who waits, the writer or the readers.* Textbook term: *replication lag*.` },
     ],
   },
   {
@@ -68,7 +68,7 @@ export const STORIES = [
         reveal: (guess, truth) => rich`${said(guess, truth)} It is *${truth} ms*. Three of three means waiting for the slowest. The two that died were your slack.` },
       { text: rich`Two processes are gone, and no client got an error. *What if a third one dies?*`,
         act: "Kill a third", run: (app) => app.all(killing(app, 5)) },
-      { text: rich`Two are left, three are needed. New writes are *refused*: nothing was written, try again later. Those that were under way end as *unknown*. Both are honest.`,
+      { text: rich`Two are left, three are needed. New writes are *refused*: nothing was written, try again later. Those that were under way end as *unknown*. Both are honest. Textbook term: *write quorum*.`,
         act: "Start them again", run: mend },
     ],
   },
@@ -96,7 +96,7 @@ export const STORIES = [
         } },
       { text: rich`The same room, the same fire. But now “saved” means that *three of five* have it, so two of them are overseas.`,
         act: "Write, then burn", run: async (app) => nextLeader(app, await burn(app)) },
-      { text: (leader) => rich`*Now ${spoken(leader)} leads, and nothing is lost.* Nobody had to decide. That is what the slower writes have paid for.`,
+      { text: (leader) => rich`*Now ${spoken(leader)} leads, and nothing is lost.* Nobody had to decide. That is what the slower writes have paid for. Textbook term: *failover*.`,
         next: "Play freely" },
     ],
   },
