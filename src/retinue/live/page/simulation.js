@@ -161,7 +161,7 @@ export class Simulation {
       nodes: [...replication.nodes.values()].map((node) => ({
         name: node.name, state: node.cut && node.state === "up" ? "cut" : node.state, pid: node.pid, counts: replication.counts(node),
       })),
-      tally: { ...replication.tally }, since: this.since, took: { count: this.took.length, ms: this.took }, keys: leader.values.join(""), holds,
+      tally: { ...replication.tally }, since: this.since, took: { count: this.took.length, ms: this.took.slice(0, 100) }, keys: leader.values.join(""), holds,
       pending: packed((cell) => leader.versions[cell] > leader.firm[cell]),
       lost: replication.lost.size ? packed((cell) => replication.lost.has(cell)) : undefined,
     });
