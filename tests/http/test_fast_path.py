@@ -1,14 +1,16 @@
-"""The HTTP fast path: which requests take it, and its rule that handlers run without a task."""
+"""The HTTP fast path: which requests take it, its rule that handlers have no task, and parity with uvicorn."""
 
 from __future__ import annotations
 
 import asyncio
+import re
 
 import pytest
 from starlette.responses import Response
 
 from retinue.http import HttpServer
-from retinue.http.fast_path import FIRST_LINE, FastPathError, parse_headers
+from retinue.http.app import HttpApp
+from retinue.http.fast_path import FIRST_LINE, HEAD_BYTES, FastPathError, parse_headers
 from retinue.http.routes import HttpRoute
 from retinue.settings import Settings
 from retinue.tokens import Role
@@ -82,3 +84,76 @@ def test_a_handler_that_needs_a_task_fails_with_the_rule(host, alone, caplog, ha
     finally:
         client.close()
         host.run(server.stop())
+
+
+JSON = {"Content-Type": "application/json"}
+
+# Method, path, body, headers and expected status. They run in order; {tag} is the ETag of the last successful write.
+REQUESTS = [
+    ("GET", "/kv/a", None, {}, 404),
+    ("PUT", "/kv/a", b"x", {"If-Match": "*"}, 412),
+    ("PUT", "/kv/a", {"value": [1, "\u00e9"]}, {"If-None-Match": "*"}, 200),
+    ("PUT", "/kv/a", b"x", {"If-None-Match": "*"}, 412),
+    ("GET", "/kv/a", None, {}, 200),
+    ("GET", "/kv/a?read=strong&min_version=1", None, {}, 200),
+    ("GET", "/kv/a", None, {"If-None-Match": "{tag}"}, 304),
+    ("GET", "/kv/a", None, {"If-Match": '"999"'}, 412),
+    ("PUT", "/kv/a?w=all", b"\xff\x00", {"If-Match": "{tag}"}, 200),
+    ("GET", "/kv/a", None, {"Accept": "application/octet-stream"}, 200),
+    ("GET", "/kv/a", None, {"Connection": "close"}, 200),
+    ("PUT", "/kv/b%2F%C3%A9", b"", {"Content-Type": "text/plain"}, 200),
+    ("PUT", "/kv/c", b"x", {"Idempotency-Key": "once"}, 200),
+    ("PUT", "/kv/c", b"x", {"Idempotency-Key": "once"}, 200),
+    ("PUT", "/kv/c", b"y", {"Idempotency-Key": "once"}, 422),
+    ("GET", "/kv/%zz", None, {}, 400),
+    ("GET", "/kv/a?read=dirty", None, {}, 400),
+    ("GET", "/kv/a?min_version=999", None, {}, 409),
+    ("PUT", "/kv/a", None, {}, 400),
+    ("PUT", "/kv/a?w=1", b"x", {}, 400),
+    ("PUT", "/kv/a", b"{", JSON, 400),
+    ("PUT", "/kv/a", {"other": 1}, {}, 422),
+    ("PUT", "/kv/a", b"x" * 101, {}, 413),
+    ("PUT", "/kv/a", b"x", {"Content-Encoding": "gzip"}, 415),
+    ("PUT", "/kv/a", b"x", {"Origin": "http://other.example"}, 403),
+    ("GET", "/kv/a", None, {"Host": "other.example"}, 421),
+    ("GET", "/kv/a", None, {"Retinue-Cluster": "other"}, 409),
+]
+
+
+def run_requests(served, extra_headers):
+    """Send `REQUESTS` to a new node. Return each status, headers and body, with times and the cluster id masked."""
+    cluster_id, tag, results = served.node.replica.cluster_id, "", []
+
+    def masked(text):
+        return re.sub(r'(_ms":|dur=)[0-9.e-]+', r"\1TIME", text).replace(cluster_id, "CLUSTER")
+
+    for method, path, body, headers, status in REQUESTS:
+        sent = {name: value.replace("{tag}", tag) for name, value in headers.items()}
+        response = served(method, path, body, sent | extra_headers)
+        assert response.status == status, (method, path, headers)
+        if (method, status) == ("PUT", 200):
+            tag = response.headers["ETag"]
+        received = {name: masked(value) for name, value in response.headers.items()} | {
+            "date": "date" in response.headers,
+            # Times have a varying number of digits.
+            "content-length": response.headers["content-length"] == str(len(response.body)),
+        }
+        results.append((response.status, received, masked(response.body.decode("latin-1"))))
+    return results
+
+
+def test_the_fast_path_and_uvicorn_send_the_same_responses(start_leader, monkeypatch):
+    fast_node, uvicorn_node = (start_leader(value_limit_bytes=100) for _ in range(2))
+    through_uvicorn, call = [], HttpApp.__call__
+
+    async def counting_call(app, scope, receive, send):
+        through_uvicorn.append(scope["path"])
+        await call(app, scope, receive, send)
+
+    monkeypatch.setattr(HttpApp, "__call__", counting_call)
+    # A busy machine must not push a PUT whose body comes in a second packet off the fast path.
+    monkeypatch.setattr("retinue.http.connection.BODY_WAIT_S", 0.2)
+    fast = run_requests(fast_node, {})
+    assert through_uvicorn == []
+    assert run_requests(uvicorn_node, {"X-Padding": "x" * HEAD_BYTES}) == fast
+    assert len(through_uvicorn) == len(REQUESTS)
