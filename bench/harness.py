@@ -17,7 +17,6 @@ from rich.table import Table
 
 from bench.generator import build
 from bench.systems.contract import Tools
-from retinue.cluster.local import Cluster
 from retinue.cluster.processes import heed_signals
 from retinue.errors import EXIT_FAILED, ClusterError, RetinueError
 
@@ -39,11 +38,6 @@ def new_table(*columns: str, right: Collection[str]) -> Table:
     for column in columns:
         table.add_column(column, justify="right" if column in right else "left")
     return table
-
-
-def resp_port(cluster: Cluster) -> int:
-    """The port of the leader's Redis-protocol door."""
-    return int(cluster.request("leader", "GET", "/config").checked().told["resp_port"])
 
 
 @contextmanager

@@ -22,9 +22,10 @@ import msgspec
 
 from bench.generator import Load
 from bench.generator import run as run_load
-from bench.harness import at_least, console, new_table, resp_port, run_command
+from bench.harness import at_least, console, new_table, run_command
 from bench.rounds import Outcome, Plan, at_most
 from bench.systems.contract import Tools
+from bench.systems.retinue import resp_port
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
 from retinue.errors import EXIT_DONE, ClusterError, RetinueError

@@ -24,10 +24,11 @@ from rich.progress import track
 
 from bench.generator import Load
 from bench.generator import run as run_load
-from bench.harness import PLACE, at_least, console, new_table, resp_port, run_command, write_picture
+from bench.harness import PLACE, at_least, console, new_table, run_command, write_picture
 from bench.memory import fill
 from bench.rounds import Outcome, Plan, at_most
 from bench.systems.contract import Tools, cpu_seconds
+from bench.systems.retinue import resp_port
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
 from retinue.errors import EXIT_DONE, ClusterError

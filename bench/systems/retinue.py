@@ -5,12 +5,16 @@ from __future__ import annotations
 from contextlib import ExitStack
 
 from bench.generator import LoadResult
-from bench.harness import resp_port
 from bench.systems.contract import System, Tools, Work
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
 
 FOLLOWERS = 5
+
+
+def resp_port(cluster: Cluster) -> int:
+    """The port of the leader's Redis-protocol door."""
+    return int(cluster.request("leader", "GET", "/config").checked().told["resp_port"])
 
 
 class Retinue(System):
