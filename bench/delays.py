@@ -30,11 +30,11 @@ from pathlib import Path
 if __name__ == "__main__":
     sys.path[:0] = [str(Path(__file__).resolve().parents[1] / "src"), str(Path(__file__).resolve().parents[1])]
 
-import msgspec
 import uvloop
 
 from bench.harness import PLACE, at_least, console, new_table, run_command, write_picture
-from bench.rounds import Outcome, Plan, at_most
+from bench.results import Case, Measured, Outcome, at_most
+from bench.rounds import Plan
 from bench.systems.contract import Tools
 from retinue.core.events import Outcome as Answered
 from retinue.errors import EXIT_DONE, ClusterError
@@ -48,32 +48,7 @@ QUORUM, FOLLOWERS = 3, 5
 WARM_UP_SHARE = 0.2
 
 
-class Case(msgspec.Struct, frozen=True):
-    """Delays spread evenly between two bounds, a number of writes in flight, and the excess that is the goal."""
-
-    goal: int
-    min_ms: float
-    max_ms: float
-    in_flight: int
-    bound_ms: float
-
-    @property
-    def name(self) -> str:
-        """As people say it."""
-        return f"U[{self.min_ms:g}, {self.max_ms:g}] ms, {self.in_flight} in flight"
-
-
 CASES = (Case(10, 0, 1000, 10, 0.25), Case(10, 0, 1000, 1000, 0.25), Case(11, 0.1, 1, 10, 0.4))
-
-
-class Measured(msgspec.Struct):
-    """What one case gave, in ms: one number a write for the first and the last, one an acknowledgement between."""
-
-    case: Case
-    delivery_ms: list[float]
-    acknowledgements_ms: list[float]
-    excess_ms: list[float]
-    per_second: float
 
 
 def measured(

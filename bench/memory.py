@@ -23,7 +23,8 @@ import msgspec
 from bench.generator import Load
 from bench.generator import run as run_load
 from bench.harness import at_least, console, new_table, run_command
-from bench.rounds import Outcome, Plan, at_most
+from bench.results import Outcome, at_most
+from bench.rounds import Plan
 from bench.systems.contract import Tools
 from bench.systems.retinue import resp_port
 from retinue.cluster.local import Cluster

@@ -28,7 +28,8 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 from bench import delays, memory, scaling
 from bench.goals import SYSTEMS, all_goals
 from bench.harness import at_least, console, new_table, run_command, write_picture
-from bench.rounds import FAILED, MET, NOT_MET, SKIPPED, Outcome, Plan, count_measurements, run_goals
+from bench.results import FAILED, MET, NOT_MET, SKIPPED, Outcome
+from bench.rounds import Plan, count_measurements, run_goals
 from bench.systems.contract import Tools
 from retinue.errors import EXIT_DONE, EXIT_FAILED, RetinueError
 from retinue.lab.reports.folder import describe_host

@@ -5,19 +5,14 @@ from __future__ import annotations
 import statistics
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import numpy as np
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.ticker import FuncFormatter, LogLocator, NullFormatter
 
-from bench.rounds import Outcome
+from bench.results import Curve, Measured, Outcome
 from retinue.lab.reports.figures import GRID, INK, look, new_axes, new_figure, png, title
-
-if TYPE_CHECKING:
-    from bench.delays import Measured
-    from bench.scaling import Curve
 
 SMALLEST_MS = 0.01
 

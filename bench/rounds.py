@@ -10,11 +10,11 @@ import msgspec
 
 from bench.generator import LoadResult
 from bench.goals import SYSTEMS, Goal, Side
+from bench.results import FAILED, MET, NOT_MET, SKIPPED, Outcome
 from bench.systems.contract import System, Tools, Work
 from retinue.errors import RetinueError
 from retinue.lab.targets.programs import ProgramMissing
 
-MET, NOT_MET, SKIPPED, FAILED = "met", "not met", "skipped", "failed"
 _BUSY = 0.9
 
 
@@ -24,30 +24,6 @@ class Plan(msgspec.Struct, frozen=True):
     rounds: int
     seconds: float
     value_bytes: int = 100
-
-
-class Outcome(msgspec.Struct, kw_only=True):
-    """One row of the table. Figures are medians over the rounds, `ratios` one a round; `note` says what is odd.
-
-    `cpu` is what all nodes of ours and of the peer took for a request together, in µs.
-    """
-
-    number: int
-    what: str
-    goal: str
-    verdict: str
-    ours: str = "-"
-    peer: str = "-"
-    cpu: str = ""
-    ratios: list[float] = []
-    note: str = ""
-    results: dict[str, list[LoadResult]] = {}
-
-
-def at_most(number: int, what: str, value: float, bound: float, *, goal: str, ours: str, note: str = "") -> Outcome:
-    """The row of a goal that our cluster is measured for alone: a value that shall not be above a bound."""
-    verdict = MET if value <= bound else NOT_MET
-    return Outcome(number=number, what=what, goal=goal, verdict=verdict, ours=ours, note=note)
 
 
 def run_goals(goals: Sequence[Goal], tools: Tools, plan: Plan, advance: Callable[[str, int], None]) -> list[Outcome]:

@@ -26,7 +26,8 @@ from bench.generator import Load
 from bench.generator import run as run_load
 from bench.harness import PLACE, at_least, console, new_table, run_command, write_picture
 from bench.memory import fill
-from bench.rounds import Outcome, Plan, at_most
+from bench.results import Curve, Outcome, Point, at_most
+from bench.rounds import Plan
 from bench.systems.contract import Tools, cpu_seconds
 from bench.systems.retinue import resp_port
 from retinue.cluster.local import Cluster
@@ -41,58 +42,6 @@ FLAT = 1.25
 """A cost is flat if it grows by no more than a quarter from the smallest to the largest."""
 LINEAR = 0.3
 """A cost is linear if no point lies further from a straight line than this share of it."""
-
-
-class Point(msgspec.Struct, frozen=True):
-    """One measurement: the number that grows, and CPU time of all nodes per write."""
-
-    size: int
-    cpu_us: float
-    per_second: float
-
-
-class Curve(msgspec.Struct):
-    """What grows, the word for one of it, the label of its axis, and its points."""
-
-    what: str
-    unit: str
-    label: str
-    points: list[Point]
-
-    @property
-    def growth(self) -> float:
-        """The cost of the largest over that of the smallest."""
-        return self.points[-1].cpu_us / self.points[0].cpu_us
-
-    def line(self) -> tuple[float, float]:
-        """The straight line nearest to the points: slope in µs per unit, and intercept in µs.
-
-        Distances are shares of the cost of a point, and the sum of their squares is least: with plain distances the
-        largest sizes alone would decide.
-        """
-        # Divided by its cost y, each point asks for intercept / y + slope * size / y = 1: two unknowns, least squares.
-        rows = [(1 / p.cpu_us, p.size / p.cpu_us) for p in self.points]
-        aa, ab, bb = (sum(row[i] * row[j] for row in rows) for i, j in ((0, 0), (0, 1), (1, 1)))
-        a, b = (sum(row[i] for row in rows) for i in (0, 1))
-        determinant = aa * bb - ab * ab
-        return (b * aa - a * ab) / determinant, (a * bb - b * ab) / determinant
-
-    def residuals(self) -> list[float]:
-        """For each point, how far its cost is above the line (negative: below), as a share of its cost."""
-        slope, intercept = self.line()
-        return [1 - (intercept + slope * point.size) / point.cpu_us for point in self.points]
-
-    @property
-    def furthest(self) -> float:
-        """The largest residual, whatever its sign."""
-        return max(abs(residual) for residual in self.residuals())
-
-    def described(self) -> str:
-        """The nearest line in words."""
-        slope, intercept = self.line()
-        if abs(slope) >= 1:
-            return f"{intercept:.0f} µs and {slope:.1f} µs a {self.unit}"
-        return f"{intercept:.0f} µs and {slope * 1000:.2g} ns a {self.unit}"
 
 
 class Sizes(msgspec.Struct, frozen=True):

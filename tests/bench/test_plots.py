@@ -8,10 +8,9 @@ import numpy as np
 import pytest
 
 from bench import peers, plots, scaling
-from bench.delays import CASES, Measured
+from bench.delays import CASES
 from bench.generator import LoadResult
-from bench.rounds import MET, NOT_MET, SKIPPED, Outcome, at_most
-from bench.scaling import Curve, Point
+from bench.results import MET, NOT_MET, SKIPPED, Curve, Measured, Outcome, Point, at_most
 
 
 def curve(costs_us: dict[int, float]) -> Curve:
