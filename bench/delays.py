@@ -32,7 +32,7 @@ if __name__ == "__main__":
 
 import uvloop
 
-from bench.harness import PLACE, at_least, console, new_table, run_command, write_picture
+from bench.harness import PLACE, at_least, console, new_table, optional_plot, run_command
 from bench.results import Case, Measured, Outcome, at_most
 from bench.rounds import Plan
 from bench.systems.contract import Tools
@@ -180,7 +180,10 @@ def main(words: Sequence[str]) -> int:
     def body(tools: Tools) -> int:
         results = measured(tools.data, CASES, arguments.seconds, pause_ms=arguments.pause_ms, synced=arguments.synced)
         _show(results)
-        write_picture("delays", results, arguments.plot)
+        with optional_plot(arguments.plot):
+            from bench import plots
+
+            plots.write(plots.delays(results), arguments.plot)
         return EXIT_DONE
 
     return run_command(body)

@@ -88,15 +88,15 @@ def at_least(least: int | float) -> Callable[[str], int | float]:
     return parse
 
 
-def write_picture(what: str, measured: object, file: Path) -> None:
-    """Draw what `bench.plots` has under this name and write it as PNG; without matplotlib, say so and go on."""
+@contextmanager
+def optional_plot(file: Path) -> Iterator[None]:
+    """Wrap a block that imports `bench.plots` and writes `file`; without matplotlib, print a note and continue."""
     try:
-        from bench import plots
+        yield
     except ModuleNotFoundError as error:
         console().print(f"No picture: {error.name} is not installed (it is in the lab extra).", markup=False)
-        return
-    plots.write(getattr(plots, what)(measured), file)
-    console().print(f"picture: {file}", markup=False)
+    else:
+        console().print(f"picture: {file}", markup=False)
 
 
 def run_command(body: Callable[[Tools], int]) -> int:

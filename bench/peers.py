@@ -27,7 +27,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 
 from bench import delays, memory, scaling
 from bench.goals import SYSTEMS, all_goals
-from bench.harness import at_least, console, new_table, run_command, write_picture
+from bench.harness import at_least, console, new_table, optional_plot, run_command
 from bench.results import FAILED, MET, NOT_MET, SKIPPED, Outcome
 from bench.rounds import Plan, count_measurements, run_goals
 from bench.systems.contract import Tools
@@ -58,7 +58,10 @@ def _run(arguments: argparse.Namespace, tools: Tools) -> int:
     if arguments.markdown:
         arguments.markdown.write_text(as_markdown(outcomes), encoding="utf-8")
     if arguments.plot:
-        write_picture("compared", outcomes, arguments.plot)
+        with optional_plot(arguments.plot):
+            from bench import plots
+
+            plots.write(plots.compared(outcomes), arguments.plot)
     return EXIT_DONE if all(outcome.verdict == MET for outcome in outcomes) else EXIT_FAILED
 
 

@@ -24,7 +24,7 @@ from rich.progress import track
 
 from bench.generator import Load
 from bench.generator import run as run_load
-from bench.harness import PLACE, at_least, console, new_table, run_command, write_picture
+from bench.harness import PLACE, at_least, console, new_table, optional_plot, run_command
 from bench.memory import fill
 from bench.results import Curve, Outcome, Point, at_most
 from bench.rounds import Plan
@@ -155,7 +155,10 @@ def main(words: Sequence[str]) -> int:
     def body(tools: Tools) -> int:
         curves = measure(tools, arguments.seconds, arguments.rounds, _sizes(arguments))
         _show(curves)
-        write_picture("scaling", curves, arguments.plot)
+        with optional_plot(arguments.plot):
+            from bench import plots
+
+            plots.write(plots.scaling(curves), arguments.plot)
         return EXIT_DONE
 
     return run_command(body)
