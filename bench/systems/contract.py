@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import os
 import shutil
-import signal
-import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -18,15 +15,11 @@ import psutil
 
 from bench.generator import WARM_UP_S, Load, LoadResult
 from bench.generator import run as run_load
-from retinue.cluster import processes
 from retinue.errors import ClusterError
 from retinue.lab.targets.servers import Servers
 
 HOST = "127.0.0.1"
-START_TIMEOUT_S = 60.0
-STOP_TIMEOUT_S = 15.0
 KEYS, STATE_BYTES = 10_000, 100_000_000  # Large values get fewer keys: a dozen processes hold them all.
-_POLL_S = 0.05
 _numbers = itertools.count(1)
 
 
@@ -82,8 +75,6 @@ class System(ABC):
         self.name = name
         self.tools = tools
         self.folder = tools.data / f"{next(_numbers)}-{self.name.replace(' ', '-')}"
-        self._processes: list[psutil.Process] = []
-        self._stop_signal = signal.SIGTERM
         self._filled = 0
 
     @abstractmethod
@@ -97,9 +88,9 @@ class System(ABC):
     def measure(self, work: Work) -> LoadResult:
         """Do one round of work; `work` is for callers."""
 
+    @abstractmethod
     def process_ids(self) -> list[int]:
         """The processes that belong to it now; those that they started need not be among them."""
-        return [process.pid for process in self._processes]
 
     def prepare(self, work: Work) -> None:  # noqa: B027 - most have nothing to prepare
         """What has to be there before this work, and does not count."""
@@ -120,11 +111,9 @@ class System(ABC):
             result, servers_cpu_us=max(0.0, used_s / result.all * 1e6) if result.all else 0.0
         )
 
+    @abstractmethod
     def stop(self) -> None:
         """End every process that was started."""
-        for number, patience_s in ((self._stop_signal, STOP_TIMEOUT_S), (signal.SIGKILL, STOP_TIMEOUT_S)):
-            processes.send(self._processes, number)
-            self._processes = processes.wait(self._processes, patience_s)
 
     def __enter__(self) -> System:
         try:
@@ -139,23 +128,6 @@ class System(ABC):
         shutil.rmtree(self.folder, ignore_errors=True)
 
     # --- for the systems ---
-
-    def launch(self, command: Sequence[str], log: str, environment: Mapping[str, str] | None = None) -> psutil.Process:
-        """Start a process; it is stopped with the system. The program needs its full path."""
-        self.folder.mkdir(parents=True, exist_ok=True)
-        process = processes.spawn(command, dict(os.environ) | dict(environment or {}), self.folder / f"{log}.log")
-        self._processes.append(process)
-        return process
-
-    def wait_for(self, ready: Callable[[], bool], what: str) -> None:
-        """Wait until `ready`. Raises `ClusterError` after a minute, or when a process has ended."""
-        deadline = time.monotonic() + START_TIMEOUT_S
-        while not ready():
-            ended = [process.pid for process in self._processes if not processes.alive(process)]
-            if ended or time.monotonic() > deadline:
-                reason = "a process has ended" if ended else f"not within {START_TIMEOUT_S:.0f} s"
-                raise ClusterError(f"{self.name}: {what} failed, {reason}; last words: {self._last_words()}")
-            time.sleep(_POLL_S)
 
     def load(self, work: Work, mode: str, port: int) -> LoadResult:
         """Let the generator do this work in this mode."""
@@ -182,15 +154,6 @@ class System(ABC):
         if result.errors:
             raise ClusterError(f"{self.name} could not be filled with {keys} keys: {result.errors}")
         self._filled = keys
-
-    def _last_words(self) -> str:
-        said = [
-            line
-            for log in sorted(self.folder.glob("*.log"), key=lambda file: file.stat().st_mtime)
-            for line in log.read_text(encoding="utf-8", errors="replace").splitlines()
-            if line.strip()
-        ]
-        return said[-1][-300:] if said else "none."
 
 
 class Engine(System):
