@@ -1,4 +1,4 @@
-"""Real links between nodes in one event loop, and what each node was told."""
+"""Test helpers: real links between nodes in one event loop, with their events recorded."""
 
 from __future__ import annotations
 
@@ -21,10 +21,7 @@ SECRET = b"a secret of the test"
 
 
 class LinkedNode:
-    """One node's links. `events` is what it was told.
-
-    `arrived_s` has the time at which each version came, `introductions` how often it said who it is.
-    """
+    """The links of one node, with a record of all callbacks."""
 
     def __init__(
         self,
@@ -38,10 +35,10 @@ class LinkedNode:
         self.name = name
         self.cluster_id = cluster_id
         self.events: list[Event] = []
-        self.arrived_s: dict[int, float] = {}
-        self.introductions = 0
+        self.arrived_s: dict[int, float] = {}  # the arrival time of each version
+        self.identity_calls = 0  # how often the identity was requested
         self.delays: dict[str, NetworkPatch] = {}
-        self.heard: list[tuple[str, str, tuple[Member, ...]]] = []
+        self.member_calls: list[tuple[str, str, tuple[Member, ...]]] = []
         self.network = Network(options.pop("conditions", LinkConditions()), seed=1)
         self.peers = Peers(
             **{"host": "127.0.0.1", "port": 0, "heartbeat_ms": 20, **options},
@@ -55,7 +52,7 @@ class LinkedNode:
         )
 
     def _identity(self) -> Identity:
-        self.introductions += 1
+        self.identity_calls += 1
         return Identity(self.name, f"id-{self.name}", self.cluster_id, 7, "http://x")
 
     def _on_received(self, received: list[Received]) -> None:
@@ -65,20 +62,20 @@ class LinkedNode:
                 self.arrived_s.update((entry.version, time.monotonic()) for entry in event.message.entries)
 
     def _on_members(self, caller: str, your_name: str, members: tuple[Member, ...]) -> str:
-        self.heard.append((caller, your_name, members))
+        self.member_calls.append((caller, your_name, members))
         return "This node takes no calls from mallory." if caller == "mallory" else ""
 
     @property
     def member(self) -> Member:
         return Member(self.name, f"127.0.0.1:{self.peers.port}", "http://x")
 
-    def told(self, kind: type[Event]) -> list[Any]:
+    def events_of(self, kind: type[Event]) -> list[Any]:
         """The events of one kind."""
         return [event for event in self.events if isinstance(event, kind)]
 
     @property
     def messages(self) -> list[Message]:
-        return [event.message for event in self.told(Received)]
+        return [event.message for event in self.events_of(Received)]
 
     @property
     def entries(self) -> list[Entry]:
@@ -104,7 +101,7 @@ async def linked(*names: str, **options: Any) -> AsyncIterator[tuple[LinkedNode,
     async with listening(*(LinkedNode(name, **options) for name in names)) as nodes:
         nodes[0].peers.set_members(tuple(node.member for node in nodes))
         nodes[0].peers.open_links()
-        await until(lambda: len(nodes[0].told(LinkUp)) == len(names) - 1)
+        await until(lambda: len(nodes[0].events_of(LinkUp)) == len(names) - 1)
         yield nodes
     assert not [task for task in asyncio.all_tasks() if "/src/retinue/" in repr(task)]
 

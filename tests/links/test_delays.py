@@ -17,21 +17,21 @@ from tests.waiting import in_loop, until
 
 
 @in_loop
-async def test_a_timer_hands_everything_over_in_order_and_never_early() -> None:
-    handed_over: list[float] = []
+async def test_the_timer_fires_every_item_in_order_and_never_early() -> None:
+    fired: list[float] = []
 
     def on_due(deadlines_s: list[float]) -> None:
         assert max(deadlines_s) <= time.monotonic()
-        handed_over.extend(deadlines_s)
+        fired.extend(deadlines_s)
 
     timer = DeadlineTimer(asyncio.get_running_loop(), on_due)
-    dice, begin_s = random.Random(1), time.monotonic()
-    deadlines_s = [begin_s + dice.uniform(-0.01, 0.2) for _ in range(500)]
+    rng, begin_s = random.Random(1), time.monotonic()
+    deadlines_s = [begin_s + rng.uniform(-0.01, 0.2) for _ in range(500)]
     for at_s in deadlines_s:
         timer.schedule([(at_s, at_s)])
     timer.schedule([(begin_s + 60, begin_s + 60)])
     await until(lambda: len(timer) == 1)
-    assert handed_over == sorted(deadlines_s)
+    assert fired == sorted(deadlines_s)
     timer.close()
 
 
@@ -56,7 +56,7 @@ async def test_an_earlier_deadline_overtakes_and_a_discarded_one_never_comes() -
 
 
 @in_loop
-async def test_every_copy_arrives_after_its_own_delay() -> None:
+async def test_every_entry_arrives_after_its_own_delay() -> None:
     conditions = LinkConditions("uniform", 10, 150)
     async with linked("leader", "follower1", "follower2", conditions=conditions) as (leader, first, second):
         versions = range(1, 301)
@@ -92,12 +92,12 @@ async def test_in_order_no_entry_overtakes_another_and_the_draws_stay_the_same()
 
 
 @in_loop
-async def test_what_is_due_together_is_one_append_with_the_latest_commit_point() -> None:
+async def test_entries_due_together_form_one_append_with_the_latest_commit_point() -> None:
     async with linked("leader", "follower1", conditions=LinkConditions("fixed", 0, 60)) as (leader, follower):
         for version in range(1, 4):
             leader.peers.replicate(["follower1"], append(version, commit=version))
         leader.peers.replicate(["follower1"], append(4, epoch=8, start=4))
-        time.sleep(0.1)  # noqa: ASYNC251 - the loop must not come round before all four are due
+        time.sleep(0.1)  # noqa: ASYNC251 - the loop must not run before all four are due
         await until(lambda: len(follower.entries) == 4)
         assert follower.messages == [append(1, 2, 3, commit=3), append(4, epoch=8, start=4)]
 
@@ -120,7 +120,7 @@ async def test_only_links_with_a_delay_are_delayed_and_only_entries() -> None:
 
 
 @in_loop
-async def test_loss_takes_single_copies_and_other_messages_but_no_pings() -> None:
+async def test_loss_drops_entries_and_other_messages_but_no_pings() -> None:
     async with linked("leader", "follower1", conditions=LinkConditions("uniform", 0, 20, loss=0.5)) as (
         leader,
         follower,
@@ -141,9 +141,9 @@ async def test_loss_takes_single_copies_and_other_messages_but_no_pings() -> Non
         assert all(400 < count < 600 for count in kept)
         leader.network.configure(NetworkPatch(loss=1, max_delay_ms=0), ["follower1"])
         assert leader.peers.replicate(["follower1"], append(1002)) is None
-        heard_bytes = leader.peers.status()["follower1"].received_bytes
-        await until(lambda: leader.peers.status()["follower1"].received_bytes > heard_bytes + 20)
-        assert leader.told(LinkDown) == []
+        received_bytes = leader.peers.status()["follower1"].received_bytes
+        await until(lambda: leader.peers.status()["follower1"].received_bytes > received_bytes + 20)
+        assert leader.events_of(LinkDown) == []
         assert 1002 not in follower.arrived_s
 
 
@@ -160,7 +160,7 @@ async def test_a_short_cut_passes_nothing_and_heals_without_a_new_link(cut_at: s
         node.network.configure(NetworkPatch(cut=[]), [other])
         leader.peers.replicate(["follower1"], append(2))
         await until(lambda: follower.messages == [append(2)])
-        assert leader.told(LinkDown) == []
+        assert leader.events_of(LinkDown) == []
 
 
 @pytest.mark.parametrize("cut_at", ["leader", "follower1"])
@@ -169,22 +169,22 @@ async def test_a_long_cut_takes_the_link_down_until_it_is_healed(cut_at: str) ->
     async with linked("leader", "follower1", peer_timeout_ms=150) as (leader, follower):
         node, other = (leader, "follower1") if cut_at == "leader" else (follower, "leader")
         node.network.configure(NetworkPatch(cut=[other]), [other])
-        await until(lambda: leader.told(LinkDown) == [LinkDown("follower1")])
+        await until(lambda: leader.events_of(LinkDown) == [LinkDown("follower1")])
         await until(lambda: not follower.peers.status()["leader"].connected)
         await asyncio.sleep(0.3)
-        assert len(leader.told(LinkUp)) == 1
+        assert len(leader.events_of(LinkUp)) == 1
         node.network.configure(NetworkPatch(cut=[]), [other])
-        await until(lambda: len(leader.told(LinkUp)) == 2)
+        await until(lambda: len(leader.events_of(LinkUp)) == 2)
 
 
 @in_loop
-async def test_delayed_entries_count_for_the_limit_and_go_with_the_link() -> None:
+async def test_delayed_entries_count_towards_the_queue_limit_and_are_dropped_with_the_link() -> None:
     async with linked(
         "leader", "follower1", conditions=LinkConditions("fixed", 0, 3_000_000), queue_limit_bytes=1_000_000
     ) as (leader, follower):
         drawn = leader.peers.replicate(["follower1"], append(*range(1, 101), size=20_000))
         assert drawn == {"follower1": [3_000_000.0] * 100}
-        assert leader.told(LinkFull) == [LinkFull("follower1")]
+        assert leader.events_of(LinkFull) == [LinkFull("follower1")]
         assert leader.peers.status()["follower1"].queued_bytes < 1000
         leader.peers.replicate(["follower1"], append(1, size=20_000))
         assert leader.peers.status()["follower1"].queued_bytes > 20_000
@@ -194,12 +194,12 @@ async def test_delayed_entries_count_for_the_limit_and_go_with_the_link() -> Non
 
 
 @in_loop
-async def test_of_an_append_that_overflows_its_link_nothing_comes_later() -> None:
+async def test_no_part_of_an_append_that_overflows_the_queue_is_sent_later() -> None:
     async with linked(
         "leader", "follower1", conditions=LinkConditions("fixed", 0, 30), queue_limit_bytes=1_000_000
     ) as (leader, follower):
         leader.peers.replicate(["follower1"], append(*range(1, 101), size=20_000))
-        assert leader.told(LinkFull) == [LinkFull("follower1")]
+        assert leader.events_of(LinkFull) == [LinkFull("follower1")]
         leader.peers.replicate(["follower1"], append(200))
         await until(lambda: 200 in follower.arrived_s)
         assert follower.messages == [append(200)]

@@ -1,4 +1,4 @@
-"""The bytes between nodes: cutting, decoding, malformed input, snapshots in chunks."""
+"""Wire framing: splitting, decoding, malformed input, snapshot chunks."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ MESSAGES = [
 HEAD = Snapshot(7, 3, 2, 99, Configuration(3, {"leader": "id"}), 1)
 
 
-NONSENSE = [
+INVALID = [
     Ack(7, [3, -1], 3, 2),
     Ack(7, [3], 1 << 62, 2),
     Heartbeat(-7, 3, 2, 99),
@@ -59,14 +59,14 @@ NONSENSE = [
 ]
 
 
-@pytest.mark.parametrize("message", NONSENSE, ids=repr)
-def test_what_no_node_sends_is_refused(message: msgspec.Struct) -> None:
+@pytest.mark.parametrize("message", INVALID, ids=repr)
+def test_invalid_messages_are_refused(message: msgspec.Struct) -> None:
     with pytest.raises(FrameError):
         decode_frame(encode_frame(message)[4:])
 
 
-def test_what_clients_may_ask_for_passes() -> None:
-    """A follower that refused it would get it again for ever, and nothing behind it would commit."""
+def test_extreme_but_valid_client_writes_are_accepted() -> None:
+    """A follower that refused one would be sent it again forever, and no later entry would commit."""
     latest_ms = (1 << 63) - 1  # SET key value PXAT 9223372036854775807
     parts = tuple(Change(Kind.PUT, f"k{number}", expires_ms=latest_ms) for number in range(1024))
     entries = [Entry(3, 7, Kind.PUT, "key", expires_ms=latest_ms), merge_changes(parts).at(4, 7)]
@@ -87,13 +87,13 @@ def payloads(frames: Iterator[bytes]) -> Iterator[Frame]:
         yield decode_frame(frame[4:])
 
 
-@pytest.mark.parametrize("piece", [*range(1, 40), 1000])
-def test_frames_arrive_whole_however_the_bytes_are_split(piece: int) -> None:
+@pytest.mark.parametrize("chunk_bytes", [*range(1, 40), 1000])
+def test_frames_arrive_whole_however_the_bytes_are_split(chunk_bytes: int) -> None:
     data = b"".join(encode_frame(message) for message in MESSAGES)
     reader = FrameReader(1000)
     received: list[Frame] = []
-    for at in range(0, len(data), piece):
-        received += read(reader, data[at : at + piece])
+    for at in range(0, len(data), chunk_bytes):
+        received += read(reader, data[at : at + chunk_bytes])
     assert received == MESSAGES
 
 
@@ -124,18 +124,18 @@ def test_a_frame_above_the_limit_is_refused_before_it_is_read() -> None:
         b"\x92\xa5\xff\xff\xff\xff\xff\x01",
     ],
 )
-def test_malformed_payloads_are_told_as_such(payload: bytes) -> None:
+def test_malformed_payloads_raise_frame_error(payload: bytes) -> None:
     with pytest.raises(FrameError):
         decode_frame(payload)
 
 
 def test_damaged_frames_never_raise_anything_else() -> None:
-    dice = random.Random(5)
+    rng = random.Random(5)
     frames = [encode_frame(message)[4:] for message in MESSAGES]
     for _ in range(5000):
-        damaged = bytearray(dice.choice(frames))
-        for _ in range(dice.randint(1, 4)):
-            damaged[dice.randrange(len(damaged))] = dice.randrange(256)
+        damaged = bytearray(rng.choice(frames))
+        for _ in range(rng.randint(1, 4)):
+            damaged[rng.randrange(len(damaged))] = rng.randrange(256)
         try:
             decode_frame(bytes(damaged))
         except FrameError:
@@ -150,7 +150,7 @@ def test_entries_encoded_once_give_the_same_bytes() -> None:
     assert list(append_frames(7, 3, 2, [])) == []
 
 
-def test_large_appends_are_cut_between_entries() -> None:
+def test_large_appends_are_split_between_entries() -> None:
     entries = [Entry(version, 1, Kind.PUT, "k", b"v" * 400_000) for version in range(1, 6)]
     entries.append(Entry(6, 1, Kind.PUT, "k", b"v" * 3 * CHUNK_BYTES))
     frames = list(append_frames(1, 1, 0, [encode_entry(entry) for entry in entries]))
@@ -159,33 +159,33 @@ def test_large_appends_are_cut_between_entries() -> None:
     assert [entry for append in appends if isinstance(append, Append) for entry in append.entries] == entries
 
 
-def test_a_snapshot_in_chunks_is_put_together_again() -> None:
+def test_snapshot_chunks_are_reassembled() -> None:
     frames = list(snapshot_frames(1, HEAD, state_of(100, 30_000)))
     assert len(frames) > 4
     assert all(len(frame) <= CHUNK_BYTES + 31_000 for frame in frames)
     assembly = SnapshotAssembly()
-    received = [assembly.take(frame) for frame in payloads(iter(frames)) if not isinstance(frame, Append)]  # type: ignore[arg-type]
+    received = [assembly.feed(frame) for frame in payloads(iter(frames)) if not isinstance(frame, Append)]  # type: ignore[arg-type]
     assert received[:-1] == [None] * (len(frames) - 1)
     assert received[-1] == msgspec.structs.replace(HEAD, slices=[*state_of(100, 30_000).cut(CHUNK_BYTES)])
 
 
 def test_an_empty_snapshot_arrives() -> None:
     assembly = SnapshotAssembly()
-    assert assembly.take(SnapshotHead(1, HEAD)) is None
-    assert assembly.take(SnapshotEnd(1, 0, 0)) == HEAD
+    assert assembly.feed(SnapshotHead(1, HEAD)) is None
+    assert assembly.feed(SnapshotEnd(1, 0, 0)) == HEAD
 
 
-def test_a_snapshot_that_does_not_add_up_is_dropped() -> None:
+def test_a_snapshot_with_a_wrong_count_or_checksum_is_dropped() -> None:
     part = msgspec.msgpack.encode(state_of(1, 1))
     assembly = SnapshotAssembly()
-    assembly.take(SnapshotHead(1, HEAD))
-    assembly.take(SnapshotSlice(1, part))
-    assert assembly.take(SnapshotEnd(1, 2, 0)) is None
-    assert assembly.take(SnapshotEnd(1, 1, 0)) is None
-    assert assembly.take(SnapshotSlice(1, part)) is None
-    assembly.take(SnapshotHead(2, HEAD))
-    assert assembly.take(SnapshotSlice(1, part)) is None
-    assert assembly.take(SnapshotEnd(2, 0, 0)) == HEAD
-    assembly.take(SnapshotHead(3, HEAD))
-    with pytest.raises(FrameError, match="cannot be read"):
-        assembly.take(SnapshotSlice(3, b"\xc1"))
+    assembly.feed(SnapshotHead(1, HEAD))
+    assembly.feed(SnapshotSlice(1, part))
+    assert assembly.feed(SnapshotEnd(1, 2, 0)) is None
+    assert assembly.feed(SnapshotEnd(1, 1, 0)) is None
+    assert assembly.feed(SnapshotSlice(1, part)) is None
+    assembly.feed(SnapshotHead(2, HEAD))
+    assert assembly.feed(SnapshotSlice(1, part)) is None
+    assert assembly.feed(SnapshotEnd(2, 0, 0)) == HEAD
+    assembly.feed(SnapshotHead(3, HEAD))
+    with pytest.raises(FrameError, match="cannot be decoded"):
+        assembly.feed(SnapshotSlice(3, b"\xc1"))

@@ -1,4 +1,4 @@
-"""Who is let in, and the sentence that others get."""
+"""The peer handshake: authentication and refusal reasons."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def hello(challenge: Challenge, identity: Identity = LEADER, secret: bytes = SEC
 
 
 @pytest.mark.parametrize("secret", [SECRET, b""])
-def test_two_nodes_with_one_secret_meet(secret: bytes) -> None:
+def test_two_nodes_with_the_same_secret_authenticate(secret: bytes) -> None:
     challenge = new_challenge()
     assert refuse_challenge(challenge) == ""
     called = hello(challenge, secret=secret)
@@ -52,7 +52,7 @@ def test_a_blank_cluster_id_fits_any() -> None:
     assert refuse_welcome(make_welcome(challenge, called, blank, SECRET), called, challenge, SECRET) == ""
 
 
-def test_no_proof_passes_for_another() -> None:
+def test_a_proof_is_bound_to_its_secret_nonce_and_frame() -> None:
     challenge = new_challenge()
     called = hello(challenge)
     assert "peer secrets differ" in refuse_hello(hello(challenge, secret=b"x"), challenge, FOLLOWER, SECRET)
@@ -75,7 +75,7 @@ def test_no_proof_passes_for_another() -> None:
         )
 
 
-def test_sentences_for_misconfigured_nodes() -> None:
+def test_refusal_reasons_for_misconfigured_nodes() -> None:
     challenge = new_challenge()
     called = hello(challenge)
     other = msgspec.structs.replace(FOLLOWER, cluster_id="cluster-2")
@@ -86,7 +86,7 @@ def test_sentences_for_misconfigured_nodes() -> None:
     twin = hello(challenge, msgspec.structs.replace(LEADER, name="follower1"))
     assert "has the name follower1 itself" in refuse_hello(twin, challenge, FOLLOWER, SECRET)
     renamed = msgspec.structs.replace(FOLLOWER, name="follower2")
-    assert "is follower2, the caller takes it for follower1" in refuse_name(called, renamed)
+    assert "is follower2, the caller expects follower1" in refuse_name(called, renamed)
     welcome = make_welcome(challenge, called, renamed, SECRET)
     assert "is follower2, not follower1" in refuse_welcome(welcome, called, challenge, SECRET)
     newer = Hello(99, "cluster-1", "node-a", "leader", "follower1", MEMBERS, called.nonce)
@@ -96,12 +96,12 @@ def test_sentences_for_misconfigured_nodes() -> None:
 
 
 @pytest.mark.parametrize("payload", [b"", b"\xc1", msgspec.msgpack.encode(["append", 1, 1, 0, []])])
-def test_only_handshake_frames_are_read_from_strangers(payload: bytes) -> None:
+def test_only_handshake_frames_are_accepted_before_authentication(payload: bytes) -> None:
     with pytest.raises(FrameError, match="does not belong to a handshake"):
         decode_handshake(payload)
 
 
-def test_a_strangers_sentence_is_made_printable_and_short() -> None:
+def test_untrusted_text_is_sanitized_and_truncated() -> None:
     assert printable("a\x1b[31m\nb\u202e") == "a?[31m?b?"
     assert len(printable("x" * 10_000)) == 400
 

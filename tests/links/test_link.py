@@ -1,4 +1,4 @@
-"""What one link writes, when, and what it keeps back: against a transport that only notes."""
+"""The send queue of one link, tested against a recording transport."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.waiting import in_loop
 
 
 class Recorder(asyncio.Transport):
-    """A transport that notes what is written and sends nothing."""
+    """A transport that records writes and sends nothing."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -41,7 +41,7 @@ class Recorder(asyncio.Transport):
 
 @asynccontextmanager
 async def open_link() -> AsyncIterator[tuple[LinkedNode, Link, Recorder]]:
-    """A node, its open link to follower1, which takes 100 bytes, and what was written on it."""
+    """A node, its open link to follower1 with a queue limit of 100 bytes, and the link's transport."""
     async with listening(LinkedNode("leader", queue_limit_bytes=100)) as (node,):
         link, transport = Link(node.peers, "follower1"), Recorder()
         link.connection_made(transport)
@@ -62,7 +62,7 @@ async def test_a_frame_sent_now_leaves_at_once_but_does_not_overtake() -> None:
 
 
 @in_loop
-async def test_a_ping_goes_ahead_of_what_waits() -> None:
+async def test_a_ping_skips_the_queue() -> None:
     async with open_link() as (_, link, transport):
         link.enqueue(b"first")
         link.ping()
@@ -73,7 +73,7 @@ async def test_a_ping_goes_ahead_of_what_waits() -> None:
 
 
 @in_loop
-async def test_while_the_peer_is_slow_frames_wait_and_count() -> None:
+async def test_under_backpressure_frames_are_queued_and_counted() -> None:
     async with open_link() as (node, link, transport):
         link.pause_writing()
         link.send_now(b"x" * 60)
@@ -99,7 +99,7 @@ async def test_a_cut_or_closed_link_writes_nothing_later_either() -> None:
 
 @pytest.mark.parametrize("send", [Link.send_now, Link.enqueue])
 @in_loop
-async def test_a_frame_that_no_peer_would_take_is_not_sent(send: Callable[[Link, bytes], None]) -> None:
+async def test_an_oversized_frame_is_not_sent(send: Callable[[Link, bytes], None]) -> None:
     async with open_link() as (node, link, transport):
         send(link, bytes(FRAME_LIMIT_BYTES + 1))
         assert (transport.writes, node.events) == ([], [LinkFull("follower1")])

@@ -1,4 +1,4 @@
-"""Two nodes use the newest version of the peer protocol that both speak."""
+"""Negotiation of the peer protocol version."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ async def test_both_ends_agree_on_the_newest_common_version(dialer, acceptor, ve
     async with listening(*nodes) as (a, b):
         a.peers.set_members((a.member, b.member))
         a.peers.open_links()
-        await until(lambda: a.told(LinkUp))
+        await until(lambda: a.events_of(LinkUp))
         assert a.peers.status()["b"].protocol == b.peers.status()["a"].protocol == version
 
 
@@ -38,7 +38,7 @@ async def test_nodes_without_a_common_version_name_both_ranges() -> None:
         assert a.peers.status()["b"].protocol is None
 
 
-def test_a_node_that_does_not_negotiate_is_sent_and_may_send_a_plain_hello() -> None:
+def test_a_node_that_does_not_negotiate_uses_hello_instead_of_offer() -> None:
     challenge = new_challenge(LATER)
     hello = make_hello(Challenge(6, challenge.nonce), LEADER, "follower1", MEMBERS, SECRET, LATER)
     assert (type(hello), hello.protocol, len(msgspec.structs.astuple(hello))) == (Hello, 6, 8)

@@ -1,4 +1,4 @@
-"""The simulated network: laws of delay, loss, cuts, and changing them while running."""
+"""The simulated network: delay distributions, loss, cuts, and changes at run time."""
 
 from __future__ import annotations
 
@@ -33,7 +33,9 @@ def draws(network: Network, peer: str, count: int) -> list[float]:
         (LinkConditions("lognormal", 10, 110), 10 + 50 * math.exp(0.125), 60.0),
     ],
 )
-def test_mean_and_quantiles_follow_the_documented_law(conditions: LinkConditions, mean: float, median: float) -> None:
+def test_mean_and_quantiles_follow_the_documented_distribution(
+    conditions: LinkConditions, mean: float, median: float
+) -> None:
     steps = 100_000
     assert conditions.quantile(0.5) == pytest.approx(median)
     average = sum(conditions.quantile((i + 0.5) / steps) for i in range(steps)) / steps
@@ -44,7 +46,7 @@ def test_mean_and_quantiles_follow_the_documented_law(conditions: LinkConditions
 
 
 @pytest.mark.parametrize("distribution", get_args(Distribution))
-def test_draws_follow_the_law(distribution: Distribution) -> None:
+def test_draws_follow_the_distribution(distribution: Distribution) -> None:
     conditions = LinkConditions(distribution, 20, 1000)
     drawn = sorted(draws(Network(conditions, seed=7), "follower1", 2000))
     if distribution == "fixed":
@@ -78,7 +80,7 @@ def test_without_a_seed_two_runs_differ() -> None:
     assert draws(Network(conditions), "follower1", 5) != draws(Network(conditions), "follower1", 5)
 
 
-def test_a_plain_network_is_quiet_and_draws_nothing() -> None:
+def test_the_default_network_is_quiet_and_draws_nothing() -> None:
     network = Network(seed=1)
     assert network.quiet
     assert network.draw_delay_ms("follower1") == 0.0
@@ -102,7 +104,7 @@ def test_settings_of_all_links_and_of_one() -> None:
     assert copied.settings() == network.settings()
 
 
-def test_all_links_are_alike_again_but_for_cuts() -> None:
+def test_resetting_all_links_keeps_cuts() -> None:
     network = Network(seed=1)
     links = {"follower1": {"min_ms": 5, "max_ms": 9}, "follower2": {"loss": 0.5}}
     configure(network, {"max_delay_ms": 3, "links": links, "cut": ["follower2"]})
@@ -124,7 +126,7 @@ def test_cut_and_heal() -> None:
     assert network.quiet
 
 
-def test_a_new_seed_starts_the_draws_anew() -> None:
+def test_setting_the_seed_restarts_the_draws() -> None:
     network = Network(LinkConditions("uniform", 0, 10), seed=5)
     first = draws(network, "follower1", 3)
     configure(network, {"seed": 5})
@@ -134,7 +136,7 @@ def test_a_new_seed_starts_the_draws_anew() -> None:
 
 
 @pytest.mark.parametrize("distribution", get_args(Distribution))
-def test_sending_again_waits_longer_than_the_largest_delay(distribution: Distribution) -> None:
+def test_the_retransmission_timeout_exceeds_the_largest_delay(distribution: Distribution) -> None:
     network = Network(LinkConditions(distribution, 100, 2000), seed=11)
     assert network.retransmit_ms > max(draws(network, "follower1", 10_000))
     configure(network, {"links": {"follower2": {"max_ms": 9000}}})
@@ -142,16 +144,16 @@ def test_sending_again_waits_longer_than_the_largest_delay(distribution: Distrib
 
 
 @pytest.mark.parametrize(
-    ("patch", "sentence"),
+    ("patch", "message"),
     [
         ({"cut": ["follower9"]}, "no link with a member 'follower9': this node has links with follower1, follower2"),
         ({"links": {"follower9": {}}}, "no link with a member 'follower9'"),
     ],
 )
-def test_a_change_of_a_link_that_is_not_there_is_refused_as_a_whole(patch: dict[str, object], sentence: str) -> None:
+def test_a_patch_with_an_unknown_link_is_refused_as_a_whole(patch: dict[str, object], message: str) -> None:
     network = Network(LinkConditions("uniform", 0, 100), seed=2)
     before = network.settings()
-    with pytest.raises(InvalidValue, match=sentence):
+    with pytest.raises(InvalidValue, match=message):
         configure(network, {"loss": 0.5, **patch})
     assert network.settings() == before
 

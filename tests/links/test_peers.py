@@ -1,4 +1,4 @@
-"""Links between nodes: meeting, refusing, finding each other again, and messages without a simulated network."""
+"""Peer connections without a simulated network: connecting, refusing, reconnecting, routing."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from tests.waiting import in_loop, until
 
 
 @in_loop
-async def test_members_meet_and_talk_both_ways() -> None:
+async def test_members_connect_and_send_in_both_directions() -> None:
     async with linked("leader", "follower1", "follower2") as (leader, first, second):
         assert leader.events[0] in (
             LinkUp("follower1", "id-follower1", "", 7),
             LinkUp("follower2", "id-follower2", "", 7),
         )
         members = (leader.member, first.member, second.member)
-        assert first.heard == [("leader", "follower1", members)]
+        assert first.member_calls == [("leader", "follower1", members)]
         leader.peers.send("follower1", Seal(1, "c", "id-follower1", False, 3))
         assert leader.peers.replicate(["follower1", "follower2"], append(1, 2)) is None
         leader.peers.send("follower2", Heartbeat(1, 1, 2, 5))
@@ -60,15 +60,15 @@ async def test_what_is_sent_in_one_tick_keeps_its_order() -> None:
 
 
 @in_loop
-async def test_a_lost_link_comes_back() -> None:
+async def test_a_lost_link_is_reconnected() -> None:
     async with linked("leader", "follower1") as (leader, follower):
         port = follower.peers.port
         await follower.peers.stop()
-        await until(lambda: leader.told(LinkDown) == [LinkDown("follower1")])
+        await until(lambda: leader.events_of(LinkDown) == [LinkDown("follower1")])
         await until(lambda: "No connection" in leader.peers.status()["follower1"].unreachable)
         assert not leader.peers.status()["follower1"].connected
         async with listening(LinkedNode("follower1", port=port)) as (again,):
-            await until(lambda: len(leader.told(LinkUp)) == 2)
+            await until(lambda: len(leader.events_of(LinkUp)) == 2)
             leader.peers.replicate(["follower1"], append(1))
             await until(lambda: again.messages == [append(1)])
             assert leader.peers.status()["follower1"].unreachable == ""
@@ -82,8 +82,8 @@ async def test_closing_links_is_quiet_and_opening_them_again_works() -> None:
         leader.peers.send("follower1", Heartbeat(1, 1, 1, 0))
         await until(lambda: not follower.peers.status()["leader"].connected)
         leader.peers.open_links()
-        await until(lambda: len(leader.told(LinkUp)) == 2)
-        assert leader.told(LinkDown) == []
+        await until(lambda: len(leader.events_of(LinkUp)) == 2)
+        assert leader.events_of(LinkDown) == []
         assert follower.messages == []
 
 
@@ -92,7 +92,7 @@ async def test_links_cross_when_two_nodes_lead() -> None:
     async with linked("leader", "follower1") as (leader, follower):
         follower.peers.set_members((leader.member, follower.member))
         follower.peers.open_links()
-        await until(lambda: len(follower.told(LinkUp)) == 1)
+        await until(lambda: len(follower.events_of(LinkUp)) == 1)
         follower.peers.send("leader", Seal(2, "c", "", True, 3))
         leader.peers.send("follower1", Rejected(2, 3))
         await until(lambda: leader.messages and follower.messages)
@@ -100,11 +100,11 @@ async def test_links_cross_when_two_nodes_lead() -> None:
         leader.peers.close_links()
         leader.peers.send("follower1", Rejected(2, 4))
         await until(lambda: len(follower.messages) == 2)
-        assert follower.told(LinkDown) == []
+        assert follower.events_of(LinkDown) == []
 
 
 @in_loop
-async def test_every_node_hears_where_the_others_serve_the_redis_protocol() -> None:
+async def test_every_node_learns_the_redis_ports_of_the_others() -> None:
     async with linked("leader", "follower1", "follower2") as (leader, first, second):
         leader.peers.serve_redis(6400)
         first.peers.serve_redis(6401)
@@ -115,7 +115,7 @@ async def test_every_node_hears_where_the_others_serve_the_redis_protocol() -> N
 
 
 @in_loop
-async def test_delays_are_told_to_all_that_answer() -> None:
+async def test_delays_are_published_to_all_reachable_nodes() -> None:
     async with linked("leader", "follower1", "follower2") as (leader, first, second):
         leader.network.configure(NetworkPatch(max_delay_ms=5, cut=["follower2"]), ["follower1", "follower2"])
         await leader.peers.publish_delays()
@@ -126,27 +126,27 @@ async def test_delays_are_told_to_all_that_answer() -> None:
 
 
 @in_loop
-async def test_members_that_go_lose_their_links() -> None:
+async def test_removed_members_lose_their_links() -> None:
     async with linked("leader", "follower1", "follower2") as (leader, first, second):
         leader.peers.set_members((leader.member, second.member))
-        await until(lambda: leader.told(LinkDown) == [LinkDown("follower1")])
+        await until(lambda: leader.events_of(LinkDown) == [LinkDown("follower1")])
         leader.peers.set_members((leader.member, first.member, second.member))
-        await until(lambda: len(leader.told(LinkUp)) == 3)
+        await until(lambda: len(leader.events_of(LinkUp)) == 3)
         with pytest.raises(ValueError, match="not host:port"):
             leader.peers.set_members((Member("x", "nowhere", ""),))
 
 
 @pytest.mark.parametrize(
-    ("options", "sentence"),
+    ("options", "reason"),
     [
         ({"secret": b"another"}, "The peer secrets differ"),
         ({"cluster_id": "cluster-2"}, "belongs to cluster cluster-2, the caller to cluster cluster-1"),
-        ({"name": "follower2"}, "is follower2, the caller takes it for follower1"),
+        ({"name": "follower2"}, "is follower2, the caller expects follower1"),
     ],
 )
 @in_loop
-async def test_refusals_are_told_at_both_ends_once(
-    options: dict[str, str], sentence: str, caplog: pytest.LogCaptureFixture
+async def test_refusals_are_logged_once_at_both_ends(
+    options: dict[str, str], reason: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     leader = LinkedNode("leader", cluster_id="cluster-1")
     follower = LinkedNode(**{"name": "follower1", **options})  # type: ignore[arg-type]
@@ -155,14 +155,17 @@ async def test_refusals_are_told_at_both_ends_once(
         follower.peers.set_members((leader.member, wrong))
         leader.peers.set_members((leader.member, wrong))
         leader.peers.open_links()
-        await until(lambda: sentence in leader.peers.status()["follower1"].refused)
-        assert sentence in follower.peers.status()["leader"].refused
-        attempts = leader.introductions
-        await until(lambda: leader.introductions > attempts + 1)
+        await until(lambda: reason in leader.peers.status()["follower1"].refused)
+        assert reason in follower.peers.status()["leader"].refused
+        attempts = leader.identity_calls
+        await until(lambda: leader.identity_calls > attempts + 1)
         assert leader.events == follower.events == []
     lines = [record.getMessage() for record in caplog.records]
-    assert len([line for line in lines if line.startswith("No link with follower1") and sentence in line]) == 1
-    assert len([line for line in lines if line.startswith("A caller from 127.0.0.1") and sentence in line]) == 1
+    assert len([line for line in lines if line.startswith("No link with follower1") and reason in line]) == 1
+    assert (
+        len([line for line in lines if line.startswith("Refused a peer connection from 127.0.0.1") and reason in line])
+        == 1
+    )
     assert len(lines) == 2
 
 
@@ -186,7 +189,7 @@ async def test_addresses_by_host_name_and_ipv6() -> None:
         )
         leader.peers.set_members(members)
         leader.peers.open_links()
-        await until(lambda: len(leader.told(LinkUp)) == 2)
+        await until(lambda: len(leader.events_of(LinkUp)) == 2)
         await until(lambda: "No connection" in leader.peers.status()["follower3"].unreachable)
 
 
@@ -206,21 +209,21 @@ async def test_a_follower_that_does_not_read_fills_its_queue_once() -> None:
         impostor("follower1") as (member, reading),
     ):
         leader.peers.set_members((leader.member, member))
-        await until(lambda: leader.told(LinkUp))
+        await until(lambda: leader.events_of(LinkUp))
 
         def filled() -> list[LinkFull]:
             leader.peers.replicate(["follower1"], append(1, size=100_000))
-            return leader.told(LinkFull)
+            return leader.events_of(LinkFull)
 
         await until(filled)
-        assert leader.told(LinkFull) == [LinkFull("follower1")]
+        assert leader.events_of(LinkFull) == [LinkFull("follower1")]
         left_bytes = leader.peers.status()["follower1"].queued_bytes
         assert 0 < left_bytes < 2_000_000
         leader.peers.send("follower1", Heartbeat(1, 1, 1, 0))
-        assert leader.told(LinkFull) == [LinkFull("follower1")]
+        assert leader.events_of(LinkFull) == [LinkFull("follower1")]
         reading.set()
         await until(lambda: leader.peers.status()["follower1"].queued_bytes == 0)
-        assert leader.told(LinkDown) == []
+        assert leader.events_of(LinkDown) == []
 
 
 @in_loop

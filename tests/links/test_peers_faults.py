@@ -1,4 +1,4 @@
-"""Peers that are silent, stopped, hostile or wrong."""
+"""Peers that are silent, stalled, hostile or misconfigured."""
 
 from __future__ import annotations
 
@@ -13,39 +13,39 @@ from retinue.core.events import Event, LinkDown, LinkUp, Received
 from retinue.core.messages import Ack, Heartbeat
 from retinue.links.frames import encode_frame
 from retinue.links.handshake import HANDSHAKE_LIMIT_BYTES, Challenge, Member, Refusal
-from retinue.links.peers import STRANGERS_LIMIT
+from retinue.links.peers import UNAUTHENTICATED_LIMIT
 from tests.links.linking import LinkedNode, impostor, linked, listening
 from tests.waiting import in_loop, until
 
 
 @contextlib.asynccontextmanager
-async def listener(says: bytes = b"") -> AsyncIterator[tuple[Member, asyncio.Event]]:
-    """The member follower1, which is no node: it says this to every caller. The event is set when one has called."""
+async def listener(sends: bytes = b"") -> AsyncIterator[tuple[Member, asyncio.Event]]:
+    """A fake follower1 that sends `sends` on every connection. The event is set at the first one."""
     connected = asyncio.Event()
 
-    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         connected.set()
-        writer.write(says)
+        writer.write(sends)
         await reader.read()
         writer.close()
 
-    server = await asyncio.start_server(answer, "127.0.0.1", 0)
+    server = await asyncio.start_server(serve, "127.0.0.1", 0)
     yield Member("follower1", f"127.0.0.1:{server.sockets[0].getsockname()[1]}", ""), connected
     server.close()
     await server.wait_closed()
 
 
 @in_loop
-async def test_a_node_that_was_stopped_itself_keeps_its_links() -> None:
+async def test_a_node_that_stalled_keeps_its_links() -> None:
     async with linked("leader", "follower1", peer_timeout_ms=1000) as (leader, follower):
         time.sleep(1.6)  # noqa: ASYNC251 - this is the stall
         leader.peers.send("follower1", Heartbeat(1, 1, 1, 0))
         await until(lambda: follower.messages)
-        assert leader.told(LinkDown) == []
+        assert leader.events_of(LinkDown) == []
 
 
 @in_loop
-async def test_a_listener_that_says_nothing_is_given_up_and_stopping_does_not_wait_for_it() -> None:
+async def test_a_silent_listener_gets_no_link_and_does_not_delay_stopping() -> None:
     async with listener() as (member, connected), linked("leader") as (leader,):
         leader.peers.set_members((leader.member, member))
         await connected.wait()
@@ -58,7 +58,7 @@ async def test_a_listener_that_says_nothing_is_given_up_and_stopping_does_not_wa
 async def test_a_silent_peer_is_dropped_also_after_an_exception_in_a_heartbeat(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """Without heartbeats no silent link would be noticed, and the others would take this node for dead."""
+    """Without heartbeats no silent link would be detected, and the others would consider this node dead."""
     down = 0
 
     def fail(event: Event) -> None:
@@ -89,7 +89,7 @@ async def test_a_silent_peer_is_dropped_also_after_an_exception_in_a_heartbeat(
     ],
 )
 @in_loop
-async def test_strangers_that_talk_nonsense_are_cut_off(data: bytes) -> None:
+async def test_unauthenticated_peers_that_send_invalid_frames_are_disconnected(data: bytes) -> None:
     async with linked("follower1") as (node,):
         reader, writer = await asyncio.open_connection("127.0.0.1", node.peers.port)
         writer.write(data)
@@ -97,48 +97,48 @@ async def test_strangers_that_talk_nonsense_are_cut_off(data: bytes) -> None:
             await asyncio.wait_for(reader.read(), 10)
         writer.close()
         assert node.events == []
-        assert node.heard == []
+        assert node.member_calls == []
 
 
 @in_loop
-async def test_a_listener_that_talks_nonsense_is_refused_and_named() -> None:
+async def test_a_listener_with_an_unsupported_protocol_is_refused_with_a_reason() -> None:
     async with listener(encode_frame(Challenge(99, b"x" * 32))) as (member, _), linked("leader") as (leader,):
         leader.peers.set_members((leader.member, member))
         await until(lambda: "speaks version 99" in leader.peers.status()["follower1"].refused)
 
 
 @in_loop
-async def test_a_malformed_frame_closes_an_open_link_and_it_comes_back(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_malformed_frame_closes_an_open_link_which_reconnects(caplog: pytest.LogCaptureFixture) -> None:
     acknowledgement = Ack(1, [1], 1, 0)
-    nonsense = b"\x00\x00\x00\x09\x92\xa6\x1b[31m\n\x01"
-    sent = encode_frame(acknowledgement) + nonsense
+    malformed = b"\x00\x00\x00\x09\x92\xa6\x1b[31m\n\x01"
+    sent = encode_frame(acknowledgement) + malformed
     async with linked("leader") as (leader,), impostor("follower1", sent) as (member, _):
         leader.peers.set_members((leader.member, member))
-        await until(lambda: len(leader.told(LinkUp)) == 2)
+        await until(lambda: len(leader.events_of(LinkUp)) == 2)
         assert leader.events[1:3] == [Received("follower1", acknowledgement), LinkDown("follower1")]
     assert [record for record in caplog.records if "is not a message" in record.getMessage()]
     assert "\x1b" not in caplog.text
 
 
 @in_loop
-async def test_idle_strangers_cannot_keep_a_node_from_its_peers() -> None:
+async def test_idle_unauthenticated_connections_cannot_lock_out_peers() -> None:
     async with linked("leader") as (leader,), listening(LinkedNode("follower1")) as (follower,):
         idle = []
-        for _ in range(STRANGERS_LIMIT + 10):
+        for _ in range(UNAUTHENTICATED_LIMIT + 10):
             idle.append(await asyncio.open_connection("127.0.0.1", follower.peers.port))
             await idle[-1][0].read(1)
-        # The first ones had to make room.
+        # The oldest ones were evicted.
         for reader, _ in idle[:10]:
             with contextlib.suppress(ConnectionError):
                 await asyncio.wait_for(reader.read(), 3)
         leader.peers.set_members((leader.member, follower.member))
-        await until(lambda: leader.told(LinkUp))
+        await until(lambda: leader.events_of(LinkUp))
         for _, writer in idle:
             writer.close()
 
 
 @in_loop
-async def test_a_stranger_that_takes_too_long_is_cut_off() -> None:
+async def test_a_handshake_times_out() -> None:
     async with linked("follower1") as (node,):
         reader, writer = await asyncio.open_connection("127.0.0.1", node.peers.port)
         begin_s = time.monotonic()
@@ -149,7 +149,7 @@ async def test_a_stranger_that_takes_too_long_is_cut_off() -> None:
 
 
 @in_loop
-async def test_links_given_up_while_they_are_dialed_do_not_hold_up_the_stop() -> None:
+async def test_links_closed_while_dialing_do_not_block_stopping() -> None:
     async with linked("leader", "follower1") as (leader, _):
         for turns in range(60):
             leader.peers.close_links()

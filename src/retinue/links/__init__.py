@@ -1,1 +1,1 @@
-"""How nodes talk to each other, and the simulated network between them."""
+"""Peer transport: TCP links between nodes, and the simulated network on them."""

@@ -1,11 +1,11 @@
-"""New entries on their way to the followers, through the simulated network.
+"""Replication delays: holds new entries back until their simulated delay has passed.
 
-Every copy of an entry has its own delay, counted from the moment the entry was made, so copies overtake each other.
-Copies for one link that are due at the same wake-up of the timer leave as one append. Without a simulated network the
-append is encoded once and given to all links as it is.
+Each entry has its own delay per follower, counted from its creation, so entries can be reordered. Entries for one link
+that are due at the same timer wake-up are sent as one append. Without a simulated network the append is encoded once
+and written to all links.
 
-An entry keeps its delay whichever way it travels: a follower that was away when the entry was made, or that lost it,
-gets it no sooner.
+An entry keeps its delay however it is sent: a follower that was disconnected when the entry was created, or that lost
+it, gets it no sooner.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from retinue.links.frames import append_frame, append_frames, encode_entry, enco
 from retinue.links.link import Link
 from retinue.links.network import LinkConditions, Network
 
-# What an entry that waits takes beside its bytes: heap slot, tuples, object headers.
+# Memory overhead of a delayed entry: heap slot, tuples, object headers.
 WAITING_ENTRY_BYTES = 300
 
 
@@ -40,13 +40,13 @@ _TIMER_SPEC = struct.Struct("4l")  # struct itimerspec: interval and value, each
 
 
 class DeadlineTimer(Generic[Item]):
-    """Hands each item over when its deadline has passed, never before; deadlines are seconds of `time.monotonic`.
+    """A precise timer that fires each item at its deadline (seconds of `time.monotonic`), never earlier.
 
-    `on_due` gets all items that are due at a wake-up in one call, in the order of their deadlines.
+    `on_due` receives all items that are due at a wake-up in one call, ordered by deadline.
 
-    `loop.call_later` is too coarse for delays of a millisecond: uvloop counts whole milliseconds, and can be more than
-    one early or late. So the loop watches a timer of the Linux kernel, which is late by about 0.1 ms. Python has these
-    timers from 3.13 on, the C library has had them for long.
+    `loop.call_later` is too coarse for millisecond delays: uvloop counts whole milliseconds, and can be more than one
+    early or late. So the loop watches a Linux timerfd, which is about 0.1 ms late. It is called through the C library
+    because Python exposes it only from 3.13 on.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, on_due: Callable[[list[Item]], None]) -> None:
@@ -62,23 +62,23 @@ class DeadlineTimer(Generic[Item]):
         loop.add_reader(self._fd, self._wake)
 
     def __len__(self) -> int:
-        """How many items wait."""
+        """The number of pending items."""
         return len(self._heap)
 
     def schedule(self, items: Iterable[tuple[float, Item]]) -> None:
-        """Hand each item over at its deadline, or in the next turn of the loop if that has passed."""
+        """Fire each item at its deadline, or in the next loop iteration if that has passed."""
         for at_s, item in items:
             self._sequence += 1
             heapq.heappush(self._heap, (at_s, self._sequence, item))
         self._arm()
 
     def discard(self, unwanted: Callable[[Item], bool]) -> None:
-        """Forget the items that `unwanted` is true for. Takes time in proportion to all that wait."""
+        """Remove the items for which `unwanted` is true. Linear in the number of pending items."""
         self._heap = [waiting for waiting in self._heap if not unwanted(waiting[2])]
         heapq.heapify(self._heap)
 
     def close(self) -> None:
-        """Forget everything and free the timer."""
+        """Drop all items and release the timerfd."""
         self._heap.clear()
         self._loop.remove_reader(self._fd)
         os.close(self._fd)
@@ -104,12 +104,12 @@ class DeadlineTimer(Generic[Item]):
 
 
 class _DelayedEntry:
-    """One entry that waits, for all links together; `head` is the append that it came with, without entries."""
+    """A delayed entry, shared by all links."""
 
     __slots__ = ("_frame", "head", "raw", "size_bytes")
 
     def __init__(self, head: Append, raw: msgspec.Raw) -> None:
-        self.head = head
+        self.head = head  # the append that carried the entry, without its entries
         self.raw = raw
         self.size_bytes = len(raw) + WAITING_ENTRY_BYTES
         self._frame: bytes | None = None
@@ -122,51 +122,53 @@ class _DelayedEntry:
         return self._frame
 
 
-_Copy = tuple[Link, _DelayedEntry]
+_Delivery = tuple[Link, _DelayedEntry]
 
 
 class DrawnDelays(NamedTuple):
-    """When an entry was made (`time.monotonic`), and the delays drawn for it so far, in ms by follower."""
+    """The simulated delays of one entry."""
 
     since_s: float
+    """When the entry was created (`time.monotonic`)."""
     delays_ms: dict[str, float]
+    """The delays drawn so far, by follower."""
 
 
 class DelayedEntries:
-    """All copies that wait, for all links of one node."""
+    """The queue of delayed deliveries for all links of one node."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, network: Network) -> None:
         self._network = network
-        self._timer: DeadlineTimer[_Copy] = DeadlineTimer(loop, self._due)
+        self._timer: DeadlineTimer[_Delivery] = DeadlineTimer(loop, self._due)
 
     def replicate(self, links: list[Link], message: Append, since_s: float) -> dict[str, list[float]] | None:
-        """Give every link its copies now or later; see `Peers.replicate`."""
+        """Send the entries on every link, now or after their delays; see `Peers.replicate`."""
         network = self._network
-        plain = links if network.quiet else [link for link in links if not network.active(link.peer)]
-        if plain:
+        direct = links if network.quiet else [link for link in links if not network.active(link.peer)]
+        if direct:
             frame = encode_frame(message)
-            for link in plain:
+            for link in direct:
                 link.send_now(frame)
-        if len(plain) == len(links):
-            return {link.peer: [0.0] * len(message.entries) for link in plain} if network.delayed else None
+        if len(direct) == len(links):
+            return {link.peer: [0.0] * len(message.entries) for link in direct} if network.delayed else None
         head = msgspec.structs.replace(message, entries=[])
         entries = [_DelayedEntry(head, encode_entry(entry)) for entry in message.entries]
-        delays_ms = {link.peer: [0.0] * len(entries) for link in plain}
-        copies: list[tuple[float, _Copy]] = []
+        delays_ms = {link.peer: [0.0] * len(entries) for link in direct}
+        deliveries: list[tuple[float, _Delivery]] = []
         for link in links:
             conditions = network.conditions(link.peer)
             if conditions.active and not network.cut(link.peer):
-                delays_ms[link.peer] = self._simulate(link, conditions, entries, since_s, copies)
-        self._timer.schedule(copies)
+                delays_ms[link.peer] = self._simulate(link, conditions, entries, since_s, deliveries)
+        self._timer.schedule(deliveries)
         return delays_ms if network.delayed else None
 
     def send_range(self, link: Link, message: Append, drawn: Mapping[int, DrawnDelays]) -> None:
-        """Send entries that the follower has missed: at once, but for those of `drawn` whose delay has not passed."""
+        """Send catch-up entries immediately, except those in `drawn` whose delay has not passed."""
         network, peer = self._network, link.peer
         in_order, now_s = network.conditions(peer).in_order_delivery, time.monotonic()
         head = msgspec.structs.replace(message, entries=[])
-        at_once: list[Entry] = []
-        copies: list[tuple[float, _Copy]] = []
+        immediate: list[Entry] = []
+        deliveries: list[tuple[float, _Delivery]] = []
         for entry in message.entries:
             due_s = 0.0
             if (known := drawn.get(entry.version)) is not None:
@@ -174,22 +176,22 @@ class DelayedEntries:
                     known.delays_ms[peer] = network.draw_delay_ms(peer)
                 due_s = known.since_s + known.delays_ms[peer] / 1000
             if due_s > now_s:
-                copies.append((due_s, (link, _DelayedEntry(head, encode_entry(entry)))))
+                deliveries.append((due_s, (link, _DelayedEntry(head, encode_entry(entry)))))
             else:
-                at_once.append(entry)
-        if at_once or not copies:
-            link.enqueue(encode_frame(msgspec.structs.replace(message, entries=at_once)))
-        if copies and link.reserve([entry.size_bytes for _, (_, entry) in copies]):
-            self._timer.schedule(_in_order(link, copies) if in_order else copies)
+                immediate.append(entry)
+        if immediate or not deliveries:
+            link.enqueue(encode_frame(msgspec.structs.replace(message, entries=immediate)))
+        if deliveries and link.reserve([entry.size_bytes for _, (_, entry) in deliveries]):
+            self._timer.schedule(_in_order(link, deliveries) if in_order else deliveries)
 
     def forget(self, link: Link) -> None:
-        """Drop the copies that wait for `link`."""
+        """Drop the pending deliveries for `link`."""
         if link.delayed_bytes:
-            self._timer.discard(lambda copy: copy[0] is link)
+            self._timer.discard(lambda delivery: delivery[0] is link)
             link.delayed_bytes = 0
 
     def close(self) -> None:
-        """Drop everything and free the timer."""
+        """Drop all deliveries and release the timer."""
         self._timer.close()
 
     def _simulate(
@@ -198,43 +200,43 @@ class DelayedEntries:
         conditions: LinkConditions,
         entries: list[_DelayedEntry],
         since_s: float,
-        copies: list[tuple[float, _Copy]],
+        deliveries: list[tuple[float, _Delivery]],
     ) -> list[float]:
-        """Draw the delays of these entries on one link; those that wait are added to `copies`."""
+        """Draw the delays of these entries on one link, and add the delayed ones to `deliveries`."""
         network, peer, in_order = self._network, link.peer, conditions.in_order_delivery
         drawn_ms = network.draw_delays_ms(peer, len(entries))
         arriving = list(zip(drawn_ms, entries, strict=True))
         if conditions.loss:
-            arriving = [copy for copy in arriving if not network.lost(peer)]
+            arriving = [delivery for delivery in arriving if not network.lost(peer)]
         if arriving and not conditions.delayed:
             for frame in _frames([entry for _, entry in arriving]):
                 link.send_now(frame)
         elif arriving and link.reserve([entry.size_bytes for _, entry in arriving]):
             held = [(since_s + delay_ms / 1000, (link, entry)) for delay_ms, entry in arriving]
-            copies += _in_order(link, held) if in_order else held
+            deliveries += _in_order(link, held) if in_order else held
         return drawn_ms
 
-    def _due(self, copies: list[_Copy]) -> None:
-        together: dict[tuple[Link, int, int], list[_DelayedEntry]] = {}
-        for link, entry in copies:
+    def _due(self, deliveries: list[_Delivery]) -> None:
+        groups: dict[tuple[Link, int, int], list[_DelayedEntry]] = {}
+        for link, entry in deliveries:
             link.delayed_bytes -= entry.size_bytes
-            together.setdefault((link, entry.head.epoch, entry.head.start), []).append(entry)
-        for (link, _, _), entries in together.items():
+            groups.setdefault((link, entry.head.epoch, entry.head.start), []).append(entry)
+        for (link, _, _), entries in groups.items():
             for frame in _frames(entries):
                 link.send_now(frame)
 
 
-def _in_order(link: Link, copies: list[tuple[float, _Copy]]) -> list[tuple[float, _Copy]]:
-    """The same copies, each due no sooner than all that this link was given before it."""
+def _in_order(link: Link, deliveries: list[tuple[float, _Delivery]]) -> list[tuple[float, _Delivery]]:
+    """Postpone each delivery until all earlier ones on this link are due."""
     held = []
-    for due_s, copy in copies:
+    for due_s, delivery in deliveries:
         link.delayed_until_s = max(due_s, link.delayed_until_s)
-        held.append((link.delayed_until_s, copy))
+        held.append((link.delayed_until_s, delivery))
     return held
 
 
 def _frames(entries: list[_DelayedEntry]) -> Iterable[bytes]:
-    """Entries of one epoch in as few frames as they fit in, with the latest commit point among them."""
+    """Pack entries of one epoch into as few frames as possible, with their highest commit point."""
     if len(entries) == 1:
         return (entries[0].frame,)
     head = entries[0].head

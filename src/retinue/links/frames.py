@@ -1,11 +1,11 @@
-"""The bytes between two nodes: frames, and a snapshot as a stream of frames.
+"""Wire framing between nodes: length-prefixed frames, and snapshot chunks.
 
-A frame is four bytes of length (big-endian) and that many bytes of MessagePack: one tagged array, which is a message of
-the protocol (`retinue.core.messages`) or one of the link's own frames below. Nothing here does I/O.
+A frame is a four-byte big-endian length and that many bytes of MessagePack: one tagged array, which is either a
+protocol message (`retinue.core.messages`) or one of the link-level frames below. This module does no I/O.
 
-A snapshot does not fit one frame and must not hold up the others. It travels as a head, slices of about 1 MiB, and an
-end that has their number and their CRC-32. Both ends of a stream count and sum; what does not add up is dropped as a
-whole.
+A snapshot does not fit in one frame and must not block other messages. It is streamed as a head, snapshot chunks
+(`SnapshotSlice`) of about 1 MiB, and an end frame with their count and CRC-32. The receiver drops the whole stream if
+either does not match.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ from retinue.core.log import decode_configuration
 from retinue.core.messages import Message, Snapshot
 from retinue.links.network import NetworkPatch
 
-# The largest frame has all writes that a leader with a slow disk takes at one go (64 MiB), and what goes around them.
+# The largest frame holds all writes that a leader with a slow disk batches together (64 MiB), plus overhead.
 FRAME_LIMIT_BYTES = 80 * 2**20
 
-# Appends and snapshot chunks are cut at this size: a ping behind one waits 10 ms on a link of 1 Gbit/s.
+# Appends and snapshot chunks are split at this size: a ping behind one waits 10 ms on a 1 Gbit/s link.
 CHUNK_BYTES = 2**20
 
 LENGTH_BYTES = 4
@@ -37,44 +37,45 @@ _unpack_length = struct.Struct(">I").unpack_from
 
 
 class FrameError(Exception):
-    """No node sends such bytes, so the link on which they came must be closed."""
+    """A malformed frame. The link on which it arrived must be closed."""
 
 
 class Ping(msgspec.Struct, frozen=True, array_like=True, tag="ping"):
-    """Are you there? `sent_ns` is the sender's monotonic clock and comes back as it is.
-
-    `redis_ports` says where the members that the sender reaches, itself included, serve the Redis protocol. `delays` is
-    what the sender simulates.
-    """
+    """A liveness probe, sent by the dialing side at every heartbeat."""
 
     sent_ns: int
+    """The sender's monotonic clock, echoed in the `Pong`."""
     redis_ports: dict[str, int] = {}
+    """The Redis ports of the members that the sender reaches, itself included."""
     delays: NetworkPatch | None = None
+    """The delays that the sender simulates."""
 
 
 class Pong(msgspec.Struct, frozen=True, array_like=True, tag="pong"):
-    """The answer to a ping. `redis_port` is where this node serves the Redis protocol, 0 for nowhere."""
+    """The response to a `Ping`."""
 
     sent_ns: int
     redis_port: int = 0
+    """This node's Redis port; 0 for none."""
 
 
 class SnapshotHead(msgspec.Struct, frozen=True, array_like=True, tag="snapshot-head"):
-    """The begin of a stream: a snapshot without its slices. An older stream on the same link ends here, unfinished."""
+    """The start of a stream: a snapshot without its chunks. It aborts any unfinished stream on the same link."""
 
     stream: int
     head: Snapshot
 
 
 class SnapshotSlice(msgspec.Struct, frozen=True, array_like=True, tag="snapshot-slice"):
-    """The next slice of a stream: the MessagePack of a `Slice`, kept as bytes so that it can be summed."""
+    """One snapshot chunk."""
 
     stream: int
     slice: bytes
+    """The MessagePack of a `Slice`, kept as bytes for the checksum."""
 
 
 class SnapshotEnd(msgspec.Struct, frozen=True, array_like=True, tag="snapshot-end"):
-    """The end of a stream: how many slices it had, and the CRC-32 over the bytes of all of them."""
+    """The end of a stream: the number of chunks, and the CRC-32 of their bytes."""
 
     stream: int
     count: int
@@ -82,7 +83,7 @@ class SnapshotEnd(msgspec.Struct, frozen=True, array_like=True, tag="snapshot-en
 
 
 class _RawAppend(msgspec.Struct, frozen=True, array_like=True, tag="append"):
-    """An `Append` whose entries are encoded already. The same bytes on the wire."""
+    """An `Append` with pre-encoded entries. It has the same wire format."""
 
     epoch: int
     start: int
@@ -99,13 +100,13 @@ _slice_decoder = msgspec.msgpack.Decoder(Slice)
 
 
 def encode_frame(content: msgspec.Struct) -> bytes:
-    """One frame, length and all."""
+    """Encode one frame, including its length prefix."""
     payload = _encoder.encode(content)
     return len(payload).to_bytes(LENGTH_BYTES, "big") + payload
 
 
 def decode_frame(payload: bytes | memoryview) -> Frame:
-    """What is in a frame. Raises `FrameError`, also for numbers and entries that no node sends."""
+    """Decode a payload. Raises `FrameError`, also for out-of-range numbers and invalid entries."""
     try:
         frame = _decoder.decode(payload)
         for entry in getattr(frame, "entries", ()):
@@ -116,7 +117,7 @@ def decode_frame(payload: bytes | memoryview) -> Frame:
 
 
 def _check_content(entry: Entry) -> None:
-    """Decode what is encoded in an entry. What passes here is accepted, saved and sent on."""
+    """Validate the encoded value of an entry, before it is accepted, stored and replicated."""
     if entry.kind == _BATCH:
         check_batch(entry.value)
         if entry.key:
@@ -126,7 +127,7 @@ def _check_content(entry: Entry) -> None:
 
 
 def encode_entry(entry: Entry) -> msgspec.Raw:
-    """One entry as it stands in a frame, to be put into several frames without encoding it again."""
+    """Encode an entry once, for use in several frames."""
     return msgspec.Raw(_encoder.encode(entry))
 
 
@@ -149,23 +150,23 @@ def append_frames(epoch: int, start: int, commit: int, entries: list[msgspec.Raw
 
 
 class FrameReader:
-    """Cuts a stream of bytes into the payloads of frames. `limit_bytes` may be raised once the peer is known."""
+    """An incremental parser that splits a byte stream into frame payloads."""
 
     def __init__(self, limit_bytes: int) -> None:
-        self.limit_bytes = limit_bytes
+        self.limit_bytes = limit_bytes  # may be raised once the peer is authenticated
         self._partial = bytearray()
 
     def feed(self, data: bytes) -> Iterator[bytes | memoryview]:
-        """The payloads that `data` completes. Raises `FrameError` on a frame above the limit, before it is read."""
+        """Yield the payloads that `data` completes. Raises `FrameError` for an oversized frame, before buffering it."""
         at, size = 0, len(data)
         view = memoryview(data)
         while self._partial:
-            wanted = self._wanted(self._partial, 0) - len(self._partial)
-            self._partial += view[at : at + wanted]
-            at = min(at + wanted, size)
+            missing = self._frame_size(self._partial, 0) - len(self._partial)
+            self._partial += view[at : at + missing]
+            at = min(at + missing, size)
             if len(self._partial) < LENGTH_BYTES:
                 return
-            if len(self._partial) < self._wanted(self._partial, 0):
+            if len(self._partial) < self._frame_size(self._partial, 0):
                 if at == size:
                     return
                 continue
@@ -173,7 +174,7 @@ class FrameReader:
             self._partial = bytearray()
             yield payload
         while size - at >= LENGTH_BYTES:
-            end = at + self._wanted(view, at)
+            end = at + self._frame_size(view, at)
             if end > size:
                 break
             yield view[at + LENGTH_BYTES : end]
@@ -181,8 +182,8 @@ class FrameReader:
         if at < size:
             self._partial += view[at:]
 
-    def _wanted(self, data: bytearray | memoryview, at: int) -> int:
-        """How many bytes the frame at `at` has, as far as its beginning tells."""
+    def _frame_size(self, data: bytearray | memoryview, at: int) -> int:
+        """The size of the frame at `at`, or of the length prefix while that is incomplete."""
         if len(data) - at < LENGTH_BYTES:
             return LENGTH_BYTES
         length: int = _unpack_length(data, at)[0]
@@ -192,7 +193,7 @@ class FrameReader:
 
 
 def snapshot_frames(stream: int, head: Snapshot, state: Slice) -> Generator[bytes, None, None]:
-    """The frames of a snapshot, each made when it is asked for."""
+    """Lazily encode a snapshot as a head, snapshot chunks and an end frame."""
     crc, count = 0, 0
     yield encode_frame(SnapshotHead(stream, head))
     for part in state.cut(CHUNK_BYTES):
@@ -204,15 +205,15 @@ def snapshot_frames(stream: int, head: Snapshot, state: Slice) -> Generator[byte
 
 
 class SnapshotAssembly:
-    """The receiving end of snapshot streams: at most one at a time; a new head drops what was unfinished."""
+    """Reassembles snapshot chunks, one stream at a time. A new head drops an unfinished stream."""
 
     def __init__(self) -> None:
         self._head: SnapshotHead | None = None
         self._slices: list[Slice] = []
         self._crc = 0
 
-    def take(self, frame: SnapshotFrame) -> Snapshot | None:
-        """The snapshot, once its stream is complete. Raises `FrameError` if a slice is none."""
+    def feed(self, frame: SnapshotFrame) -> Snapshot | None:
+        """Return the snapshot once its stream is complete. Raises `FrameError` for a malformed chunk."""
         if isinstance(frame, SnapshotHead):
             self._head, self._slices, self._crc = frame, [], 0
             return None
@@ -223,11 +224,11 @@ class SnapshotAssembly:
             try:
                 self._slices.append(_slice_decoder.decode(frame.slice))
             except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-                raise FrameError(f"a slice of a snapshot cannot be read: {error}") from None
+                raise FrameError(f"a snapshot chunk cannot be decoded: {error}") from None
             return None
         head, slices, crc = self._head.head, self._slices, self._crc
         self._head, self._slices = None, []
         if (frame.count, frame.crc) != (len(slices), crc):
-            _logger.warning("A snapshot arrived incomplete (%d of %d slices): dropped.", len(slices), frame.count)
+            _logger.warning("Dropped an incomplete snapshot (%d of %d chunks).", len(slices), frame.count)
             return None
         return msgspec.structs.replace(head, slices=slices)

@@ -1,17 +1,17 @@
-"""How two nodes get to know each other on a new connection, before anything else passes.
+"""Peer handshake: mutual authentication and protocol version negotiation on a new connection.
 
     acceptor  Challenge(oldest protocol, nonce, newest protocol)
-    dialer    Offer(protocol, who I am, who I take you for, all members, my nonce, proof, both ranges of protocols)
-    acceptor  Welcome(who I am, what I have promised, proof)   or   Refusal(sentence)
+    dialer    Offer(protocol, identity, expected acceptor name, all members, nonce, proof, both protocol ranges)
+    acceptor  Welcome(identity, promised epoch, proof)   or   Refusal(reason)
 
-The link speaks the newest version of the protocol that both nodes know. A node from before the negotiation names no
-newest version in its challenge, ignores that of another node, and sends and expects a `Hello` in place of an `Offer`.
+The link uses the newest protocol version that both nodes support. A node that predates negotiation sends no newest
+version in its challenge, ignores that of other nodes, and sends and expects a `Hello` instead of an `Offer`.
 
-A proof is an HMAC-SHA256, keyed with the secret that all nodes share, over both nonces and over everything the frame
-says. The two directions have different labels, so that a proof cannot be sent back to its maker. A refusal is not
-proven: it is logged and shown in the status, and makes the dialer try again more slowly.
+A proof is an HMAC-SHA256 over both nonces and the whole frame, keyed with the shared peer secret. The two directions
+use different labels, which prevents reflecting a proof to its sender. A refusal is not authenticated: it is only logged
+and shown in the status, and slows down the dialer's retries.
 
-What we leave out: encryption, and integrity after the handshake. Give the links TLS where the network is not yours.
+There is no encryption, and no integrity protection after the handshake. Use TLS on untrusted networks.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from retinue.links.frames import FrameError
 
 
 class Protocols(NamedTuple):
-    """The versions of the peer protocol that a node speaks: these two, and all between."""
+    """An inclusive range of supported peer protocol versions."""
 
     oldest: int
     newest: int
@@ -35,7 +35,7 @@ class Protocols(NamedTuple):
         return f"version {self.oldest}" if self.oldest == self.newest else f"versions {self.oldest} to {self.newest}"
 
     def negotiate(self, other: Protocols) -> int | None:
-        """The newest version that both speak; `None` if there is none."""
+        """The newest common version; `None` if there is none."""
         version = min(self.newest, other.newest)
         return version if version >= max(self.oldest, other.oldest) else None
 
@@ -47,58 +47,65 @@ from the releases below it."""
 
 NONCE_BYTES = 32
 
-# A Hello has the list of all members: this is room for several hundred.
+# A Hello lists all members: this is enough for several hundred.
 HANDSHAKE_LIMIT_BYTES = 64 * 2**10
 
 # Connecting and the handshake take a few round trips.
 HANDSHAKE_TIMEOUT_S = 5.0
 
 # Characters of a refusal that are kept and logged.
-SENTENCE_LIMIT = 400
+REASON_LIMIT = 400
 
 
 class Member(msgspec.Struct, frozen=True, array_like=True):
-    """One node as the others reach it: `peer_address` is "host:port" of its peer links ("[host]:port" for IPv6)."""
+    """The name and addresses of one node."""
 
     name: str
     peer_address: str
+    """"host:port" of its peer links, or "[host]:port" for IPv6."""
     http_url: str
 
 
 class Identity(msgspec.Struct, frozen=True):
-    """What a node says of itself. `cluster_id` is empty while it belongs to none; `promised` is an epoch."""
+    """The identity that a node presents in a handshake."""
 
     name: str
     node_id: str
     cluster_id: str
+    """Empty while the node belongs to no cluster."""
     promised: int
+    """The promised epoch."""
     http_url: str
 
 
 class Challenge(msgspec.Struct, frozen=True, array_like=True, tag="challenge"):
-    """The acceptor's first frame. `protocol` is the oldest version that it speaks; `newest` is 0 if it cannot say."""
+    """The acceptor's first frame."""
 
     protocol: int
+    """The oldest version that the acceptor supports."""
     nonce: bytes
     newest: int = 0
+    """The newest version; 0 from a node that does not negotiate."""
 
     @property
     def protocols(self) -> Protocols:
-        """The versions that the acceptor speaks."""
+        """The versions that the acceptor supports."""
         return Protocols(self.protocol, self.newest or self.protocol)
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
-    """The dialer's first frame. `protocol` is the version of the link.
+    """The dialer's first frame.
 
     Never add a field: an older acceptor would drop it before it checks the proof, and report a wrong secret.
     """
 
     protocol: int
+    """The protocol version of the link."""
     cluster_id: str
     node_id: str
     name: str
     your_name: str
+    """The name that the dialer expects the acceptor to have."""
     members: tuple[Member, ...]
     nonce: bytes
     proof: bytes = b""
@@ -112,7 +119,7 @@ class Offer(Hello, frozen=True, array_like=True, tag="offer"):
 
 
 class Welcome(msgspec.Struct, frozen=True, array_like=True, tag="welcome"):
-    """The acceptor takes the link."""
+    """The acceptor's last frame if it accepts the link."""
 
     cluster_id: str
     node_id: str
@@ -123,9 +130,9 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True, tag="welcome"):
 
 
 class Refusal(msgspec.Struct, frozen=True, array_like=True, tag="refusal"):
-    """The acceptor does not take the link, for the reason in one sentence."""
+    """The acceptor's last frame if it refuses the link."""
 
-    sentence: str
+    reason: str
 
 
 HandshakeFrame = Challenge | Hello | Offer | Welcome | Refusal
@@ -135,20 +142,20 @@ _encoder = msgspec.msgpack.Encoder()
 
 
 def decode_handshake(payload: bytes | memoryview) -> HandshakeFrame:
-    """What is in a frame before the link is open. Raises `FrameError`."""
+    """Decode a handshake frame. Raises `FrameError`."""
     try:
         return _decoder.decode(payload)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise FrameError(f"a frame of {len(payload)} bytes does not belong to a handshake: {error}") from None
 
 
-def printable(sentence: str) -> str:
-    """A stranger's sentence, made fit for a log line and a terminal."""
-    return "".join(c if c.isprintable() else "?" for c in sentence[:SENTENCE_LIMIT])
+def printable(text: str) -> str:
+    """Truncate and sanitize untrusted text for logs and terminals."""
+    return "".join(c if c.isprintable() else "?" for c in text[:REASON_LIMIT])
 
 
 def new_challenge(protocols: Protocols = PROTOCOLS) -> Challenge:
-    """A challenge that was never used before."""
+    """Create a challenge with a fresh nonce."""
     return Challenge(protocols.oldest, secrets.token_bytes(NONCE_BYTES), protocols.newest)
 
 
@@ -160,7 +167,7 @@ def make_hello(
     secret: bytes,
     protocols: Protocols = PROTOCOLS,
 ) -> Hello:
-    """The answer to `challenge` by the node `identity`, which takes the acceptor for `your_name`."""
+    """Build the dialer's response to `challenge`. It expects the acceptor to be named `your_name`."""
     nonce = secrets.token_bytes(NONCE_BYTES)
     version = protocols.negotiate(challenge.protocols)
     assert version is not None, "the challenge was not refused"
@@ -170,25 +177,25 @@ def make_hello(
 
 
 def make_welcome(challenge: Challenge, hello: Hello, identity: Identity, secret: bytes) -> Welcome:
-    """The acceptor's last word: it is `identity`."""
+    """Build the welcome of the acceptor `identity`."""
     welcome = Welcome(identity.cluster_id, identity.node_id, identity.name, identity.promised, identity.http_url)
     return msgspec.structs.replace(welcome, proof=_proof(secret, b"acceptor", challenge.nonce, hello.nonce, welcome))
 
 
 def refuse_challenge(challenge: Challenge, protocols: Protocols = PROTOCOLS) -> str:
-    """Why the dialer goes no further, in one sentence; empty if it does."""
+    """The dialer's reason to refuse a challenge; empty if it is valid."""
     if protocols.negotiate(challenge.protocols) is None:
         return (
-            f"The node there speaks {challenge.protocols} of the peer protocol, this one {protocols}: "
+            f"The remote node speaks {challenge.protocols} of the peer protocol, this one {protocols}: "
             "upgrade the node with the older release."
         )
     if len(challenge.nonce) != NONCE_BYTES:
-        return "The node there sent a challenge of the wrong size."
+        return "The remote node sent a challenge of the wrong size."
     return ""
 
 
 def refuse_hello(hello: Hello, challenge: Challenge, identity: Identity, secret: bytes) -> str:
-    """Why the acceptor `identity` does not take the link, in one sentence; empty if it does."""
+    """The reason for the acceptor `identity` to refuse a hello; empty if it is valid."""
     own = challenge.protocols
     offered = hello.dialer if isinstance(hello, Offer) else Protocols(hello.protocol, hello.protocol)
     if own.negotiate(offered) is None:
@@ -208,33 +215,34 @@ def refuse_hello(hello: Hello, challenge: Challenge, identity: Identity, secret:
         )
     if hello.name == hello.your_name:
         return f"The caller has the name {printable(hello.name)} itself: correct the list of followers."
-    return _foreign(hello.cluster_id, identity.cluster_id)
+    return _cluster_mismatch(hello.cluster_id, identity.cluster_id)
 
 
 def refuse_name(hello: Hello, identity: Identity) -> str:
-    """Why a name does not fit the node `identity` that has heard it, in one sentence; empty if it does."""
+    """The reason to refuse a dialer that expects another name than that of `identity`; empty if they match."""
     if hello.your_name != identity.name:
         return (
-            f"The node called is {printable(identity.name)}, the caller takes it for {printable(hello.your_name)}: "
+            f"The called node is {printable(identity.name)}, the caller expects {printable(hello.your_name)}: "
             "correct the list of followers or their order."
         )
     return ""
 
 
 def refuse_welcome(welcome: Welcome, hello: Hello, challenge: Challenge, secret: bytes) -> str:
-    """Why the dialer does not use the link after all, in one sentence; empty if it does."""
+    """The dialer's reason to refuse a welcome; empty if it is valid."""
     blank = msgspec.structs.replace(welcome, proof=b"")
     if not hmac.compare_digest(_proof(secret, b"acceptor", challenge.nonce, hello.nonce, blank), welcome.proof):
-        return "The node there does not know the peer secret: give all nodes of the cluster the same peer secret."
+        return "The remote node does not know the peer secret: give all nodes of the cluster the same peer secret."
     if welcome.name != hello.your_name:
         return (
-            f"The node there is {printable(welcome.name)}, not {printable(hello.your_name)}: "
+            f"The remote node is {printable(welcome.name)}, not {printable(hello.your_name)}: "
             "correct the list of followers or their order."
         )
-    return _foreign(hello.cluster_id, welcome.cluster_id)
+    return _cluster_mismatch(hello.cluster_id, welcome.cluster_id)
 
 
-def _foreign(dialer_cluster: str, acceptor_cluster: str) -> str:
+def _cluster_mismatch(dialer_cluster: str, acceptor_cluster: str) -> str:
+    # `node/conflicts.py` parses this text, also between releases: do not reword it.
     if dialer_cluster and acceptor_cluster and dialer_cluster != acceptor_cluster:
         return (
             f"The node called belongs to cluster {printable(acceptor_cluster)}, the caller to cluster "
@@ -249,7 +257,7 @@ def _proof(secret: bytes, side: bytes, challenge: bytes, nonce: bytes, frame: He
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """Host and port of "host:port" or "[IPv6]:port". Raises `ValueError` with one sentence."""
+    """Split "host:port" or "[IPv6]:port" into host and port. Raises `ValueError`."""
     host, colon, port = address.rpartition(":")
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]

@@ -1,12 +1,12 @@
-"""One TCP connection to another node: what waits to be written, what has arrived, and when the peer was last heard.
+"""One TCP connection to a peer: send queue with backpressure, frame parsing, time of last contact.
 
-The dialing side and the accepting side each have a `Link`, and both work the same once the handshake is over. A link
-decides nothing about nodes: it tells its `Peers` what happened, and gives received messages straight to the driver.
+The dialer and the acceptor each have a `Link`, and both behave the same after the handshake. A link makes no decisions
+about nodes: it reports to its `Peers`, and passes received messages straight to the driver.
 
-Writing: what `send_now` is given leaves at once, with all that waits before it. What `enqueue` is given waits until the
-end of the turn of the loop, and leaves in one write. When the transport's buffer is full, frames go on waiting; the
-queue, with the entries that a simulated delay holds back, is bounded. A snapshot is read chunk by chunk, the next one
-only when the last has left, so that other frames pass between.
+`send_now` writes immediately, after any frames already queued. `enqueue` defers the write to the end of the loop
+iteration, so that frames are batched. While the transport's buffer is full, frames stay queued; the queue is bounded,
+and delayed entries count towards it. Snapshot chunks are encoded one at a time, each after the previous one was
+written, so that other frames interleave with them.
 """
 
 from __future__ import annotations
@@ -46,46 +46,43 @@ from retinue.links.handshake import (
 if TYPE_CHECKING:
     from retinue.links.peers import Peers
 
-# How much the transport may hold before it asks to wait: enough to keep a fast link busy for a loop tick.
+# High-water mark of the transport: enough to keep a fast link busy for one loop iteration.
 TRANSPORT_BUFFER_BYTES = 2**20
 
 _logger = logging.getLogger("retinue.links.peers")
 
-OwnFrame = Ping | Pong | SnapshotHead | SnapshotSlice | SnapshotEnd
-# Looked up by type: `isinstance` asks the metaclass of every class that it is not.
-_OWN_FRAMES = frozenset(get_args(OwnFrame))
+LinkFrame = Ping | Pong | SnapshotHead | SnapshotSlice | SnapshotEnd
+# A set of types: `isinstance` calls the metaclass of every class that does not match.
+_LINK_FRAMES = frozenset(get_args(LinkFrame))
 
 
 class Link(asyncio.Protocol):
-    """One connection. `peer` is the name of the other node, empty until a caller has proven it.
-
-    `opened` ends with the handshake, and says whether it was a success; `lost` ends when the socket is gone.
-    """
+    """One connection to a peer."""
 
     def __init__(self, peers: Peers, peer: str = "") -> None:
         loop = asyncio.get_running_loop()
-        self.peer = peer
+        self.peer = peer  # the other node's name; empty until an inbound peer is authenticated
         self.dialed = bool(peer)
         self.is_open = False
         self.is_closed = False
         self.challenge: Challenge | None = None
         self.hello: Hello | None = None
-        self.opened: asyncio.Future[bool] = loop.create_future()
-        self.lost: asyncio.Future[None] = loop.create_future()
-        self.made_s = self.heard_s = time.monotonic()
+        self.opened: asyncio.Future[bool] = loop.create_future()  # the outcome of the handshake
+        self.lost: asyncio.Future[None] = loop.create_future()  # resolved when the socket is closed
+        self.connected_s = self.last_received_s = time.monotonic()
         self.round_trip_ms: float | None = None
         self.redis_port = 0
-        self.answered_ns = 0
+        self.acked_ping_ns = 0  # `sent_ns` of the last ping that got its pong
         self.sent_bytes = self.received_bytes = 0
-        self.delayed_bytes = 0
-        self.delayed_until_s = 0.0
+        self.delayed_bytes = 0  # entries held back by a simulated delay
+        self.delayed_until_s = 0.0  # with in-order delivery: when the last delayed entry is due
         self._loop = loop
         self._peers = peers
         self._transport: asyncio.Transport | None = None
         self._reader = FrameReader(HANDSHAKE_LIMIT_BYTES)
-        self._waiting: deque[bytes] = deque()
-        self._waiting_bytes = 0
-        self._urgent = b""
+        self._queue: deque[bytes] = deque()
+        self._queue_bytes = 0
+        self._urgent = b""  # a ping or pong, which skips the queue
         self._dirty = False
         self._paused = False
         self._stream: Generator[bytes, None, None] | None = None
@@ -93,19 +90,19 @@ class Link(asyncio.Protocol):
         self._pumping = False
         self._assembly = SnapshotAssembly()
 
-    # --- the state of the connection ---
+    # --- connection state ---
 
     @property
     def remote(self) -> str:
-        """The address at the other end, for log lines."""
+        """The remote address, for log lines."""
         name = self._transport.get_extra_info("peername") if self._transport is not None else None
         return str(name[0]) if name else "an unknown address"
 
     @property
     def queued_bytes(self) -> int:
-        """What is still to be written, with what the transport holds and what a simulated delay holds back."""
+        """Unsent bytes, including the transport's buffer and delayed entries."""
         buffered = self._transport.get_write_buffer_size() if self._transport is not None and not self.is_closed else 0
-        return self._waiting_bytes + self.delayed_bytes + buffered
+        return self._queue_bytes + self.delayed_bytes + buffered
 
     @property
     def protocol(self) -> int | None:
@@ -113,31 +110,31 @@ class Link(asyncio.Protocol):
         return self.hello.protocol if self.is_open and self.hello is not None else None
 
     def open(self, peer: str) -> None:
-        """Let frames of the protocol pass: the handshake with `peer` is over."""
+        """Finish the handshake with `peer`, and allow protocol frames."""
         self.peer = peer
         self.is_open = True
         self._reader.limit_bytes = FRAME_LIMIT_BYTES
         if not self.opened.done():
             self.opened.set_result(True)
 
-    def refuse(self, sentence: str) -> None:
-        """Tell the caller why, and hang up once it is written."""
-        self.send_now(encode_frame(Refusal(sentence)))
+    def refuse(self, reason: str) -> None:
+        """Send a refusal, and close once it is written."""
+        self.send_now(encode_frame(Refusal(reason)))
         if self._transport is not None:
             self._transport.close()
 
     def abort(self, reason: str = "") -> None:
-        """Close at once; what was not written is lost. Logs the reason if there is one."""
+        """Close immediately, discarding unsent data. Logs the reason, if any."""
         if reason and not self.is_closed:
             _logger.warning("The link with %s was closed: %s.", self.peer or self.remote, printable(reason))
-        self._end()
+        self._mark_closed()
         if self._transport is not None:
             self._transport.abort()
             if not self._transport.is_closing():
-                # uvloop closes the handle of a connection whose dialer was cancelled, and tells its protocol nothing.
+                # uvloop closes the handle of a connection whose dialer was cancelled without notifying its protocol.
                 self.connection_lost(None)
 
-    def _end(self) -> None:
+    def _mark_closed(self) -> None:
         if self.is_closed:
             return
         self.is_closed = True
@@ -149,7 +146,7 @@ class Link(asyncio.Protocol):
     # --- writing ---
 
     def reserve(self, sizes: list[int]) -> bool:
-        """Count entries of these sizes as held back for this link. If they are too many: false, and `Peers.full`."""
+        """Reserve queue space for delayed entries. On overflow, call `Peers.full` and return false."""
         size = sum(sizes)
         if self._fits(size, alone=len(sizes) == 1):
             self.delayed_bytes += size
@@ -158,34 +155,34 @@ class Link(asyncio.Protocol):
         return False
 
     def enqueue(self, frame: bytes) -> None:
-        """Send a whole frame at the end of this loop tick, or later if the peer is slow to read."""
+        """Send a frame at the end of this loop iteration, or later under backpressure."""
         size = len(frame)
         if self.is_closed:
             return
         if size > FRAME_LIMIT_BYTES or not self._fits(size):
             self._peers.full(self)
             return
-        self._waiting.append(frame)
-        self._waiting_bytes += size
+        self._queue.append(frame)
+        self._queue_bytes += size
         if not self._dirty:
-            self._mark()
+            self._schedule_flush()
 
     def send_now(self, frame: bytes) -> None:
-        """Send a whole frame, and what waits before it, without waiting for the end of the tick."""
-        held_up = self._waiting or self._urgent or self._paused or self.is_closed or self._peers.network.cut(self.peer)
-        if held_up or len(frame) > FRAME_LIMIT_BYTES:
+        """Send a frame, after those already queued, without waiting for the end of the loop iteration."""
+        blocked = self._queue or self._urgent or self._paused or self.is_closed or self._peers.network.cut(self.peer)
+        if blocked or len(frame) > FRAME_LIMIT_BYTES:
             self.enqueue(frame)
             self.flush()
         else:
             self._write(frame)
 
     def ping(self) -> None:
-        """Ask for a sign of life, ahead of everything that waits."""
+        """Send a ping ahead of all queued frames."""
         self._urgent = encode_frame(Ping(time.monotonic_ns(), self._peers.redis_ports(), self._peers.network.delays))
-        self._mark()
+        self._schedule_flush()
 
     def flush(self) -> None:
-        """Write what waits, as far as the transport takes it."""
+        """Write queued frames until the transport pauses."""
         self._dirty = False
         if self.is_closed or self._paused:
             return
@@ -193,51 +190,51 @@ class Link(asyncio.Protocol):
             self.drop_queue()
             return
         if self._urgent:
-            self._waiting.appendleft(self._urgent)
-            self._waiting_bytes += len(self._urgent)
+            self._queue.appendleft(self._urgent)
+            self._queue_bytes += len(self._urgent)
             self._urgent = b""
-        self._write_waiting()
+        self._write_queue()
 
     def drop_queue(self) -> None:
-        """Forget what waits, a snapshot under way included. What the transport has is beyond recall."""
-        self._waiting.clear()
-        self._waiting_bytes = 0
+        """Drop the queued frames and any snapshot in flight. Data in the transport's buffer is still sent."""
+        self._queue.clear()
+        self._queue_bytes = 0
         self._urgent = b""
         self._end_stream()
 
     def stream(self, frames: Generator[bytes, None, None], on_end: Callable[[bool], None]) -> None:
-        """Send these frames one by one, with others between them; a stream under way ends unfinished.
+        """Send these frames one by one, interleaved with others. Aborts a stream in flight.
 
-        `on_end` is called once, in the next turn of the loop, and told whether all of them have left.
+        `on_end` is called once, in the next loop iteration, with whether all frames were sent.
         """
         self._end_stream()
         self._stream, self._on_stream_end = frames, on_end
         self._schedule_pump()
 
     def _fits(self, size: int, *, alone: bool = True) -> bool:
-        held = self._waiting_bytes + self.delayed_bytes
-        # A single entry or frame that is larger than the queue passes when nothing else waits.
+        held = self._queue_bytes + self.delayed_bytes
+        # A single entry or frame above the limit is allowed if the queue is empty.
         return held + size <= self._peers.queue_limit_bytes or (alone and held == 0)
 
-    def _mark(self) -> None:
+    def _schedule_flush(self) -> None:
         if not self._dirty:
             self._dirty = True
             self._peers.mark_dirty(self)
 
-    def _write_waiting(self) -> None:
-        while self._waiting and not self._paused and not self.is_closed:
+    def _write_queue(self) -> None:
+        while self._queue and not self._paused and not self.is_closed:
             self._write(self._next_batch())
 
     def _next_batch(self) -> bytes:
-        if len(self._waiting) == 1:
-            self._waiting_bytes = 0
-            return self._waiting.popleft()
+        if len(self._queue) == 1:
+            self._queue_bytes = 0
+            return self._queue.popleft()
         frames: list[bytes] = []
         size = 0
-        while self._waiting and size < CHUNK_BYTES:
-            frames.append(self._waiting.popleft())
+        while self._queue and size < CHUNK_BYTES:
+            frames.append(self._queue.popleft())
             size += len(frames[-1])
-        self._waiting_bytes -= size
+        self._queue_bytes -= size
         return b"".join(frames)
 
     def _write(self, data: bytes) -> None:
@@ -245,7 +242,7 @@ class Link(asyncio.Protocol):
         try:
             self._transport.write(data)
         except (OSError, RuntimeError):
-            # uvloop raises where asyncio notes the loss and tells it later.
+            # uvloop raises here, whereas asyncio reports the lost connection later.
             self.abort()
         else:
             self.sent_bytes += len(data)
@@ -256,7 +253,7 @@ class Link(asyncio.Protocol):
             self._loop.call_soon(self._pump)
 
     def _pump(self) -> None:
-        """Send one more chunk, and come again in the next tick or when the transport has room."""
+        """Send one snapshot chunk, and continue in the next loop iteration or when writing resumes."""
         self._pumping = False
         if self._stream is None or self._paused:
             return
@@ -273,16 +270,16 @@ class Link(asyncio.Protocol):
             ended.close()
             self._loop.call_soon(self._on_stream_end, whole)
 
-    # --- what the event loop calls ---
+    # --- asyncio.Protocol callbacks ---
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Start: both sides speak only the handshake."""
+        """Configure the socket, and start the handshake."""
         # uvloop's transports are not derived from asyncio's.
         self._transport = cast(asyncio.Transport, transport)
         if self.is_closed:
             self._transport.abort()
             return
-        self.made_s = self.heard_s = time.monotonic()
+        self.connected_s = self.last_received_s = time.monotonic()
         self._transport.set_write_buffer_limits(high=TRANSPORT_BUFFER_BYTES)
         raw_socket = transport.get_extra_info("socket")
         if raw_socket is not None:
@@ -290,11 +287,11 @@ class Link(asyncio.Protocol):
         self._peers.connected(self)
 
     def data_received(self, data: bytes) -> None:
-        """Take the frames apart and pass them on; anything malformed closes the link."""
+        """Parse and dispatch frames. A malformed one closes the link."""
         self.received_bytes += len(data)
         cut = self._peers.network.cut(self.peer)
         if not cut:
-            self.heard_s = time.monotonic()
+            self.last_received_s = time.monotonic()
         received: list[Received] = []
         problem = ""
         try:
@@ -304,9 +301,9 @@ class Link(asyncio.Protocol):
                 if cut:
                     continue
                 if not self.is_open:
-                    self._peers.take_handshake(self, decode_handshake(payload))
-                elif type(frame := decode_frame(payload)) in _OWN_FRAMES:
-                    self._take_own(frame, received)  # type: ignore[arg-type]  # which mypy cannot know by a set
+                    self._peers.handle_handshake(self, decode_handshake(payload))
+                elif type(frame := decode_frame(payload)) in _LINK_FRAMES:
+                    self._handle_link_frame(frame, received)  # type: ignore[arg-type]  # mypy does not narrow by a set
                 else:
                     received.append(Received(self.peer, frame))  # type: ignore[arg-type]
         except FrameError as error:
@@ -317,37 +314,37 @@ class Link(asyncio.Protocol):
             self.abort(problem)
 
     def pause_writing(self) -> None:
-        """Wait: the peer reads more slowly than this node sends."""
+        """Apply backpressure: the peer reads more slowly than this node sends."""
         self._paused = True
 
     def resume_writing(self) -> None:
-        """Go on."""
+        """Resume the queue and any snapshot stream."""
         self._paused = False
         self.flush()
         self._schedule_pump()
 
     def connection_lost(self, error: Exception | None) -> None:
-        """The socket is gone."""
-        self._end()
+        """Clean up after the socket is closed."""
+        self._mark_closed()
         self._peers.lost(self)
         if not self.lost.done():
             self.lost.set_result(None)
 
-    def _take_own(self, frame: OwnFrame, received: list[Received]) -> None:
+    def _handle_link_frame(self, frame: LinkFrame, received: list[Received]) -> None:
         if isinstance(frame, Ping):
-            self._peers.told_redis_ports = frame.redis_ports
+            self._peers.advertised_redis_ports = frame.redis_ports
             if frame.delays is not None:
                 self._peers.on_delays(self.peer, frame.delays)
             peers = self._peers
             port = peers.redis_port if peers.is_offered(peers.identity().name) else 0
             self._urgent = encode_frame(Pong(frame.sent_ns, port))
-            self._mark()
+            self._schedule_flush()
         elif isinstance(frame, Pong):
             self.round_trip_ms = (time.monotonic_ns() - frame.sent_ns) / 1e6
             self.redis_port = frame.redis_port
-            self.answered_ns = frame.sent_ns
+            self.acked_ping_ns = frame.sent_ns
         else:
-            snapshot = self._assembly.take(frame)
+            snapshot = self._assembly.feed(frame)
             if snapshot is not None:
                 received.append(Received(self.peer, snapshot))
             else:

@@ -1,20 +1,20 @@
-"""The simulated network: what every link of this node does to what is sent over it.
+"""Simulated network: delays, loss and partitions on the links of this node.
 
-Each link has `LinkConditions`: a law that delays are drawn from, a probability of loss, and whether it is cut. They are
-the same for all links unless one has its own, and may be changed while the node runs.
+Each link has `LinkConditions` (a delay distribution and a loss probability), and may be cut. All links share the same
+conditions unless one overrides them. They can be changed at run time.
 
 * The delay is drawn per entry and follower. Only replicated entries are delayed.
-* Loss drops a copy of an entry, or any other message, that this node sends. It acts on one direction: to lose
+* Loss drops an entry, or any other message, that this node sends on a link. It affects one direction: to lose
   acknowledgements as well, set it on the other node too.
-* In order, a link delivers an entry no sooner than those sent before it, as one TCP connection would: a late entry
-  holds up all that follow. Otherwise entries overtake each other.
-* A cut acts on both directions of the link, from whichever end it is set. TCP stays open, as with a pulled cable.
+* With in-order delivery an entry arrives no sooner than those sent before it, as on one TCP connection (head-of-line
+  blocking). Otherwise entries can be reordered.
+* A cut affects both directions of the link, at whichever end it is set. TCP stays open, as with a pulled cable.
 
 Only a leader sends entries, so its delays are those of the cluster. Its followers adopt them, and simulate the same
-when they lead. Losses, cuts and the seed stay with the node on which they are set.
+when they lead. Losses, cuts and the seed stay local to the node on which they are set.
 
-What we leave out: bandwidth, duplication, and delays that depend on each other. With a seed, the draws of one link
-depend on the seed and the name of the peer only, never on the traffic of other links.
+Bandwidth, duplication and correlated delays are not simulated. With a seed, the draws of one link depend only on the
+seed and the peer's name, never on the traffic of other links.
 """
 
 from __future__ import annotations
@@ -31,14 +31,14 @@ from msgspec import UNSET, Meta, UnsetType
 from retinue.errors import InvalidValue, SettingsConflict
 from retinue.settings import DELAY_MAX_MS, Distribution
 
-# Spread of the lognormal law: the standard deviation of the delay's logarithm. 0.5 gives the tail that is usual for
-# round trips on shared networks: p99 is 3.2 times the median.
+# Standard deviation of the logarithm of a lognormal delay. 0.5 gives a tail typical of round trips on shared networks:
+# p99 is 3.2 times the median.
 LOGNORMAL_SIGMA = 0.5
 
-# A node sends again after this time at the least, so that a busy but healthy follower is not sent everything twice.
+# Minimum retransmission timeout, so that a busy but healthy follower is not sent everything twice.
 RETRANSMIT_FLOOR_MS = 1000.0
 
-# Which draw counts as the largest of a law without an upper end: one in a million lies above.
+# The quantile that counts as the maximum of an unbounded distribution: one draw in a million is larger.
 LARGEST_DRAW = 1 - 1e-6
 
 Delay = Annotated[float, Meta(ge=0, le=DELAY_MAX_MS)]
@@ -48,7 +48,7 @@ _NORMAL = NormalDist()
 
 
 class LinkConditions(msgspec.Struct, frozen=True):
-    """What one link does to what is sent over it. The names are those of the settings.
+    """The simulated conditions of one link. The fields are named like the settings.
 
     The delay in milliseconds, with `a` = `min_delay_ms` and `b` = `max_delay_ms`, which is not below `a`:
 
@@ -56,15 +56,15 @@ class LinkConditions(msgspec.Struct, frozen=True):
     * `fixed`: always b; a does not matter
     * `exponential`: a plus an exponential of mean b - a, so the mean is b; more than a third of the draws lie above b
     * `lognormal`: a plus a lognormal of median (b - a) / 2 and sigma 0.5; mean a + 0.567 (b - a); 8 % lie above b
-
-    `loss` is the probability that a message is dropped. With `in_order_delivery` no entry overtakes another.
     """
 
     delay_distribution: Distribution = "uniform"
     min_delay_ms: float = 0.0
     max_delay_ms: float = 0.0
     loss: float = 0.0
+    """The probability that a message is dropped."""
     in_order_delivery: bool = False
+    """Whether entries arrive in the order in which they were sent."""
 
     @property
     def delayed(self) -> bool:
@@ -73,7 +73,7 @@ class LinkConditions(msgspec.Struct, frozen=True):
 
     @property
     def active(self) -> bool:
-        """Whether this link differs from a plain one."""
+        """Whether the link has a delay or loss."""
         return self.max_delay_ms > 0 or self.loss > 0
 
     def quantile(self, p: float) -> float:
@@ -118,15 +118,15 @@ class NetworkPatch(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def fixed_delays(delays_ms: Mapping[str, float]) -> dict[str, LinkPatch | None]:
-    """Links that delay every entry by the same time, by the other member: near and far data centres."""
+    """Link patches with a fixed delay per peer, to simulate near and far data centres."""
     return {
         peer: LinkPatch(min_delay_ms=delay_ms, max_delay_ms=delay_ms, delay_distribution="fixed")
         for peer, delay_ms in delays_ms.items()
     }
 
 
-class _Dice:
-    """The random draws of one link. Delays and losses are drawn apart: a loss leaves the delays as they were."""
+class _LinkRng:
+    """The random generators of one link. Delay and loss have one each, so that loss does not change the delays."""
 
     def __init__(self, seed: int | None, peer: str) -> None:
         self.delay = random.Random(None if seed is None else f"{seed}/{peer}/delay")  # noqa: S311 - a simulation
@@ -134,32 +134,36 @@ class _Dice:
 
 
 class Network:
-    """The conditions of all links of one node. `quiet`: every link is a plain one. `delayed`: some link has a delay.
+    """The simulated conditions of all links of one node."""
 
-    `delays`: what other nodes need to simulate the same delays.
-    """
+    quiet: bool
+    """Whether no link has a delay, loss or cut."""
+    delayed: bool
+    """Whether any link has a delay."""
+    delays: NetworkPatch
+    """The patch with which other nodes simulate the same delays."""
 
     def __init__(self, shared: LinkConditions | None = None, *, seed: int | None = None) -> None:
         self.shared = LinkConditions() if shared is None else shared
         self.seed = seed
         self.quiet = not self.shared.active
         self.delayed = self.shared.delayed
-        self._own: dict[str, dict[str, Any]] = {}
+        self._overrides: dict[str, dict[str, Any]] = {}
         self._cut: frozenset[str] = frozenset()
-        self._of_link: dict[str, LinkConditions] = {}
-        self._dice: dict[str, _Dice] = {}
-        self.delays = self._delays_now()
+        self._per_link: dict[str, LinkConditions] = {}
+        self._rngs: dict[str, _LinkRng] = {}
+        self.delays = self._delay_patch()
 
     def conditions(self, peer: str) -> LinkConditions:
-        """What is in force on the link with `peer`."""
-        return self._of_link.get(peer, self.shared)
+        """The effective conditions of the link with `peer`."""
+        return self._per_link.get(peer, self.shared)
 
     def active(self, peer: str) -> bool:
         """Whether the link with `peer` is delayed, lossy or cut."""
         return not self.quiet and (peer in self._cut or self.conditions(peer).active)
 
     def cut(self, peer: str) -> bool:
-        """Whether the link with `peer` passes nothing."""
+        """Whether the link with `peer` is cut."""
         return peer in self._cut
 
     def draw_delay_ms(self, peer: str) -> float:
@@ -171,44 +175,44 @@ class Network:
         conditions = self.conditions(peer)
         if conditions.max_delay_ms == 0:
             return [0.0] * count
-        draw = self._dice_of(peer).delay.random
+        draw = self._rng_for(peer).delay.random
         if conditions.delay_distribution == "uniform":
-            # What `quantile` does, without a call for each draw: the leader draws five for every write.
+            # `quantile`, inlined: the leader draws five delays for every write.
             low_ms, width_ms = conditions.min_delay_ms, conditions.max_delay_ms - conditions.min_delay_ms
             return [low_ms + width_ms * draw() for _ in range(count)]
         quantile = conditions.quantile
         return [quantile(draw()) for _ in range(count)]
 
     def lost(self, peer: str) -> bool:
-        """Whether the next message to `peer` is lost; drawn only where there is a loss."""
+        """Draw whether the next message to `peer` is lost. Draws nothing on a link without loss."""
         if self.quiet:
             return False
         loss = self.conditions(peer).loss
-        return loss > 0 and self._dice_of(peer).loss.random() < loss
+        return loss > 0 and self._rng_for(peer).loss.random() < loss
 
     @property
     def largest_ms(self) -> float:
         """The largest delay of any link."""
-        return max(c.quantile(LARGEST_DRAW) for c in (self.shared, *self._of_link.values()))
+        return max(c.quantile(LARGEST_DRAW) for c in (self.shared, *self._per_link.values()))
 
     @property
     def retransmit_ms(self) -> float:
-        """How long to wait for an acknowledgement before sending again: above the largest delay of any link."""
+        """The retransmission timeout, which exceeds the largest delay of any link."""
         return max(RETRANSMIT_FLOOR_MS, 1.2 * self.largest_ms + 200)
 
     def settings(self, name: str = "") -> dict[str, object]:
-        """What is in force on the node `name`, in the shape of a `NetworkPatch`."""
-        links = {peer: msgspec.to_builtins(LinkPatch(**own)) for peer, own in self._own.items() if peer != name}
+        """The effective settings of the node `name`, in the schema of `NetworkPatch`."""
+        links = {peer: msgspec.to_builtins(LinkPatch(**own)) for peer, own in self._overrides.items() if peer != name}
         return msgspec.structs.asdict(self.shared) | {"seed": self.seed, "links": links, "cut": sorted(self._cut)}
 
     def configure(self, patch: NetworkPatch, peers: Collection[str]) -> None:
-        """Make all changes of `patch` or, with an error, none; `peers` are the members that this node has links with.
+        """Apply `patch` atomically. `peers` are the members that this node has links with.
 
-        A link whose patch is `None` is like the others again. With `links=None` all links are, but for cuts. A new
-        `seed`, also the same one, starts all draws anew.
-        Raises `InvalidValue` for a member that is no peer, `SettingsConflict` for a smallest delay above the largest.
+        A link patch of `None` resets that link. `links=None` resets all links, except for cuts. Setting `seed`, even to
+        the same value, restarts all random sequences. Raises `InvalidValue` for a member that is not a peer, and
+        `SettingsConflict` for a minimum delay above the maximum.
         """
-        own, cut = {} if patch.links is None else dict(self._own), set(self._cut)
+        own, cut = {} if patch.links is None else dict(self._overrides), set(self._cut)
         for peer, link in (patch.links or {}).items():
             _check_peer(peer, peers)
             if link is None:
@@ -223,39 +227,42 @@ class Network:
             for peer in patch.cut:
                 _check_peer(peer, peers)
             cut = set(patch.cut)
-        self._bring_into_force(_changed(self.shared, _conditions_in(patch)), own, cut)
+        self._apply(_changed(self.shared, _conditions_in(patch)), own, cut)
         if patch.seed is not UNSET:
             self.seed = patch.seed
-            self._dice = {}  # not emptied: a copy on which a change is tried shares it
+            self._rngs = {}  # not cleared in place: a shallow copy for a dry run shares the dict
 
     def adopt(self, delays: NetworkPatch) -> None:
-        """Simulate the `delays` of another node from now on, those of its link with this one included."""
-        own = {peer: {"loss": conditions["loss"]} for peer, conditions in self._own.items() if "loss" in conditions}
+        """Adopt the `delays` of another node, including those of its link with this one."""
+        own = {
+            peer: {"loss": conditions["loss"]} for peer, conditions in self._overrides.items() if "loss" in conditions
+        }
         for peer, link in (delays.links or {}).items():
             if link is not None:
                 own[peer] = own.get(peer, {}) | _conditions_in(link)
-        self._bring_into_force(_changed(self.shared, _conditions_in(delays)), own, self._cut)
+        self._apply(_changed(self.shared, _conditions_in(delays)), own, self._cut)
 
-    def _bring_into_force(self, shared: LinkConditions, own: dict[str, dict[str, Any]], cut: Collection[str]) -> None:
-        of_link = {peer: _changed(shared, changes, peer) for peer, changes in own.items()}
-        self.shared, self._own, self._cut, self._of_link = shared, own, frozenset(cut), of_link
-        self.quiet = not cut and not any(c.active for c in (shared, *of_link.values()))
-        self.delayed = any(c.delayed for c in (shared, *of_link.values()))
-        self.delays = self._delays_now()
+    def _apply(self, shared: LinkConditions, own: dict[str, dict[str, Any]], cut: Collection[str]) -> None:
+        per_link = {peer: _changed(shared, changes, peer) for peer, changes in own.items()}
+        self.shared, self._overrides, self._cut, self._per_link = shared, own, frozenset(cut), per_link
+        self.quiet = not cut and not any(c.active for c in (shared, *per_link.values()))
+        self.delayed = any(c.delayed for c in (shared, *per_link.values()))
+        self.delays = self._delay_patch()
 
-    def _delays_now(self) -> NetworkPatch:
+    def _delay_patch(self) -> NetworkPatch:
         links = {
-            peer: {name: value for name, value in own.items() if name != "loss"} for peer, own in self._own.items()
+            peer: {name: value for name, value in own.items() if name != "loss"}
+            for peer, own in self._overrides.items()
         }
         shared = msgspec.structs.asdict(self.shared)
         del shared["loss"]
         return NetworkPatch(**shared, links={peer: LinkPatch(**own) for peer, own in links.items() if own})
 
-    def _dice_of(self, peer: str) -> _Dice:
-        dice = self._dice.get(peer)
-        if dice is None:
-            dice = self._dice[peer] = _Dice(self.seed, peer)
-        return dice
+    def _rng_for(self, peer: str) -> _LinkRng:
+        rng = self._rngs.get(peer)
+        if rng is None:
+            rng = self._rngs[peer] = _LinkRng(self.seed, peer)
+        return rng
 
 
 def _conditions_in(patch: NetworkPatch | LinkPatch) -> dict[str, Any]:
@@ -265,7 +272,7 @@ def _conditions_in(patch: NetworkPatch | LinkPatch) -> dict[str, Any]:
 
 
 def _changed(conditions: LinkConditions, changes: Mapping[str, Any], peer: str | None = None) -> LinkConditions:
-    """`conditions` with these changes: those of all links, or those of the link with `peer`."""
+    """Apply `changes` to the shared conditions, or to those of the link with `peer`."""
     changed = msgspec.structs.replace(conditions, **changes)
     if changed.min_delay_ms > changed.max_delay_ms:
         low, high = (
@@ -273,7 +280,7 @@ def _changed(conditions: LinkConditions, changes: Mapping[str, Any], peer: str |
         )
         raise SettingsConflict(
             f"{low}={changed.min_delay_ms:.12g} would be above {high}={changed.max_delay_ms:.12g}, so nothing was "
-            "changed: send both, the smallest delay not above the largest."
+            "changed: send both, with the minimum not above the maximum."
         )
     return changed
 
