@@ -1,4 +1,4 @@
-"""Entries to store, and stores to spoil: shared by the tests of the store."""
+"""Sample entries, and helpers to write, load and corrupt a store."""
 
 from __future__ import annotations
 
@@ -37,19 +37,19 @@ def state(version: int, **values: bytes) -> Slice:
 
 
 def load(directory: Path, member: str = "", synchronous: str = "FULL") -> Image:
-    """What a store at this place holds; closed cleanly."""
+    """Load the store in `directory`, and close it cleanly."""
     with closing(Store(directory, member=member, synchronous=synchronous)) as store:
         return store.load()
 
 
 def write(directory: Path, *saves: Save) -> None:
-    """Commit these saves; closed cleanly."""
+    """Commit these saves, and close the store cleanly."""
     with closing(Store(directory)) as store:
         store.load()
         store.commit(list(saves))
 
 
 def tamper(directory: Path, sql: str, *parameters: object) -> None:
-    """Change a closed store behind its back."""
+    """Modify a store's database directly."""
     with closing(sqlite3.connect(directory / "retinue.db")) as db, db:
         assert db.execute(sql, parameters).rowcount != 0

@@ -1,4 +1,4 @@
-"""A store that was spoiled: nothing wrong goes unnoticed, and nothing damaged is taken for absent."""
+"""Corruption detection: all damage is reported, and a damaged row is never treated as absent."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def good(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def copy(good: Path, tmp_path: Path) -> Path:
-    """The same after a stop that was not clean."""
+    """A copy of `good` after an unclean shutdown."""
     directory = Path(shutil.copytree(good, tmp_path / "copy"))
     tamper(directory, "DELETE FROM meta WHERE name = 'clean'")
     return directory
@@ -78,8 +78,8 @@ TEXTS = [
 @pytest.mark.parametrize("bit", range(8))
 def test_a_flipped_bit_in_a_text_is_noticed(copy: Path, table: str, name: str, row: int, column: str, bit: int) -> None:
     with closing(sqlite3.connect(copy / "retinue.db")) as db:
-        ask = f"SELECT CAST({column} AS BLOB), typeof({column}) FROM {table} WHERE {name} = ?"
-        before, kind = db.execute(ask, (row,)).fetchone()
+        query = f"SELECT CAST({column} AS BLOB), typeof({column}) FROM {table} WHERE {name} = ?"
+        before, kind = db.execute(query, (row,)).fetchone()
     flipped = before[:-1] + bytes([before[-1] ^ 1 << bit])
     tamper(copy, f"UPDATE {table} SET {column} = CAST(? AS {kind}) WHERE {name} = ?", flipped, row)
     with pytest.raises(DataDirError, match=f"{row}.*: its checksum is wrong"):
@@ -94,7 +94,7 @@ def test_a_number_that_became_something_else_is_noticed(copy: Path, column: str,
         load(copy)
 
 
-def test_a_slice_that_says_something_else_under_a_right_checksum_is_noticed(copy: Path) -> None:
+def test_a_malformed_slice_with_a_valid_checksum_is_noticed(copy: Path) -> None:
     text = b'[{"a":1},{}]'
     checksum = slice_checksum(text, 1, 3, 1, 0)
     tamper(copy, "UPDATE slices SET state = CAST(? AS TEXT), checksum = ? WHERE number = 1", text, checksum)
@@ -103,7 +103,7 @@ def test_a_slice_that_says_something_else_under_a_right_checksum_is_noticed(copy
 
 
 @pytest.mark.parametrize(
-    ("sql", "sentence"),
+    ("sql", "message"),
     [
         ("DELETE FROM entries WHERE version = 4", "version 4: it is missing"),
         ("DELETE FROM entries WHERE version >= 5", "version 5: it is missing"),
@@ -117,9 +117,9 @@ def test_a_slice_that_says_something_else_under_a_right_checksum_is_noticed(copy
         ("DROP TABLE epochs", "no such table: .*epochs"),
     ],
 )
-def test_what_is_missing_or_changed_is_noticed(copy: Path, sql: str, sentence: str) -> None:
+def test_what_is_missing_or_changed_is_noticed(copy: Path, sql: str, message: str) -> None:
     tamper(copy, sql)
-    with pytest.raises(DataDirError, match=sentence):
+    with pytest.raises(DataDirError, match=message):
         load(copy)
 
 
@@ -162,11 +162,11 @@ def test_a_flipped_bit_anywhere_in_the_file_changes_nothing_or_is_an_error(
     if not clean:
         tamper(source, "DELETE FROM meta WHERE name = 'clean'")
     healthy = (source / "retinue.db").read_bytes()
-    draw = random.Random(1)
+    rng = random.Random(1)
     noticed = 0
-    for position in [*range(100), *draw.sample(range(100, len(healthy)), 300)]:
+    for position in [*range(100), *rng.sample(range(100, len(healthy)), 300)]:
         flipped = bytearray(healthy)
-        flipped[position] ^= 1 << draw.randrange(8)
+        flipped[position] ^= 1 << rng.randrange(8)
         directory = tmp_path / "flipped"
         directory.mkdir()
         (directory / "retinue.db").write_bytes(flipped)
@@ -178,7 +178,7 @@ def test_a_flipped_bit_anywhere_in_the_file_changes_nothing_or_is_an_error(
     assert noticed > 20
 
 
-def test_a_schema_that_is_no_text_is_told(copy: Path) -> None:
+def test_a_schema_that_is_not_utf8_is_reported(copy: Path) -> None:
     content = (copy / "retinue.db").read_bytes()
     assert b"CREATE VIEW kvstore" in content
     (copy / "retinue.db").write_bytes(content.replace(b"CREATE VIEW kvstore", b"CREATE VIE\xcc kvstore"))

@@ -1,4 +1,4 @@
-"""The file of the store: locked, recognised, set up and read back, bounded, readable for people."""
+"""The data directory and its database: locking, identification, pragmas, size limits, SQL views."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_a_file_keeps_everything_over_a_restart(tmp_path: Path) -> None:
     assert {file.name for file in tmp_path.iterdir()} == {"retinue.db", "lock"}
 
 
-def test_after_an_unclean_stop_it_says_what_it_checked(tmp_path: Path) -> None:
+def test_after_an_unclean_shutdown_the_report_lists_the_checks(tmp_path: Path) -> None:
     killed, copy = tmp_path / "killed", tmp_path / "copy"
     with closing(Store(killed)) as store:
         store.load()
@@ -73,7 +73,7 @@ def test_an_unknown_synchronous_mode_is_refused(tmp_path: Path) -> None:
         Store(tmp_path, synchronous="MAYBE")
 
 
-class Deaf:
+class IgnoresPragma:
     """A connection that ignores a setting, as a SQLite built in an unusual way may."""
 
     def __init__(self, path: str, ignored: str) -> None:
@@ -98,12 +98,12 @@ class Deaf:
 
 
 @pytest.mark.parametrize(
-    ("ignored", "sentence"),
-    [("PRAGMA synchronous", "did not take synchronous=NORMAL"), ("PRAGMA journal_mode", "write-ahead log")],
+    ("ignored", "message"),
+    [("PRAGMA synchronous", "ignored synchronous=NORMAL"), ("PRAGMA journal_mode", "write-ahead log")],
 )
-def test_a_setting_that_does_not_take_is_an_error(tmp_path: Path, ignored: str, sentence: str) -> None:
-    with pytest.raises(DataDirError, match=sentence):
-        Store(tmp_path, synchronous="NORMAL", connect=lambda path: Deaf(path, ignored))
+def test_an_ignored_pragma_is_an_error(tmp_path: Path, ignored: str, message: str) -> None:
+    with pytest.raises(DataDirError, match=message):
+        Store(tmp_path, synchronous="NORMAL", connect=lambda path: IgnoresPragma(path, ignored))
 
 
 def test_a_second_process_is_refused(tmp_path: Path) -> None:
@@ -127,14 +127,14 @@ def test_a_second_store_in_this_process_is_refused(tmp_path: Path) -> None:
         Store(tmp_path)
 
 
-def test_a_failed_opening_lets_go_of_the_directory(tmp_path: Path) -> None:
+def test_a_failed_open_releases_the_directory(tmp_path: Path) -> None:
     write(tmp_path, SaveState(HardState("me", name="follower1")))
     with pytest.raises(DataDirError, match="belongs to the member follower1, and this node is leader"):
         Store(tmp_path, member="leader")
     assert load(tmp_path, member="follower1").hard.node_id == "me"
 
 
-def test_a_database_of_another_application_is_left_as_it_is(tmp_path: Path) -> None:
+def test_a_database_of_another_application_is_left_unchanged(tmp_path: Path) -> None:
     with closing(sqlite3.connect(tmp_path / "retinue.db")) as db:
         db.execute("CREATE TABLE entries (recipe TEXT)")
     before = (tmp_path / "retinue.db").read_bytes()
@@ -143,8 +143,8 @@ def test_a_database_of_another_application_is_left_as_it_is(tmp_path: Path) -> N
     assert (tmp_path / "retinue.db").read_bytes() == before
 
 
-def test_a_file_that_is_no_database_is_left_as_it_is(tmp_path: Path) -> None:
-    (tmp_path / "retinue.db").write_text("my holiday diary, which is long enough to be looked at\n" * 100)
+def test_a_file_that_is_not_a_database_is_left_unchanged(tmp_path: Path) -> None:
+    (tmp_path / "retinue.db").write_text("my holiday diary, which is long enough to be inspected\n" * 100)
     with pytest.raises(DataDirError, match="is not a database"):
         Store(tmp_path)
     assert (tmp_path / "retinue.db").read_text().startswith("my holiday diary")
@@ -158,13 +158,13 @@ def test_another_format_is_refused(tmp_path: Path, other: int) -> None:
         Store(tmp_path)
 
 
-def test_a_shell_that_keeps_the_database_locked_is_told(tmp_path: Path) -> None:
-    def impatient(path: str) -> Database:
+def test_a_database_locked_by_a_shell_is_reported(tmp_path: Path) -> None:
+    def connect_without_timeout(path: str) -> Database:
         return sqlite3.connect(path, isolation_level=None, timeout=0)
 
     with (
-        closing(Store(tmp_path, connect=impatient)) as store,
-        closing(impatient(str(tmp_path / "retinue.db"))) as shell,
+        closing(Store(tmp_path, connect=connect_without_timeout)) as store,
+        closing(connect_without_timeout(str(tmp_path / "retinue.db"))) as shell,
     ):
         store.load()
         shell.execute("BEGIN IMMEDIATE")
@@ -175,7 +175,7 @@ def test_a_shell_that_keeps_the_database_locked_is_told(tmp_path: Path) -> None:
         assert store.load().entries == numbers(2)
 
 
-def test_a_file_without_the_right_to_write_is_told(tmp_path: Path) -> None:
+def test_a_read_only_file_is_reported(tmp_path: Path) -> None:
     def read_only(path: str) -> Database:
         return sqlite3.connect(f"file:{path}?mode=ro", uri=True, isolation_level=None)
 
@@ -185,14 +185,14 @@ def test_a_file_without_the_right_to_write_is_told(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("obstacle", ["data", "data/lock/x", "data/retinue.db/x"])
-def test_a_path_that_cannot_be_a_data_directory_is_told(tmp_path: Path, obstacle: str) -> None:
+def test_an_unusable_data_directory_is_reported(tmp_path: Path, obstacle: str) -> None:
     (tmp_path / obstacle).parent.mkdir(parents=True, exist_ok=True)
     (tmp_path / obstacle).write_text("in the way")
     with pytest.raises(DataDirError, match="cannot be"):
         Store(tmp_path / "data")
 
 
-def test_a_full_disk_undoes_the_commit_which_can_be_tried_again(tmp_path: Path) -> None:
+def test_a_full_disk_rolls_back_the_commit_which_can_be_retried(tmp_path: Path) -> None:
     connections: list[Database] = []
 
     def connect(path: str) -> Database:
@@ -250,7 +250,7 @@ def test_a_network_file_system_is_warned_of(tmp_path: Path, monkeypatch, caplog:
     assert "is on a network file system (nfs4)" in caplog.text
 
 
-# --- for people ---
+# --- SQL views for operators ---
 
 SHOWN = [
     batch(1, Change(Kind.PUT, "a", b"old"), Change(Kind.PUT, "b", b"two"), Change(Kind.PUT, "b", b"three")),
@@ -294,8 +294,8 @@ def test_the_shell_reads_a_store_that_is_open(tmp_path: Path) -> None:
         store.load()
         store.commit([SaveEntries(SHOWN), SaveState(HardState("me", promised=7))])
         command = ["sqlite3", str(tmp_path / "retinue.db")]
-        ask = "SELECT * FROM kvstore; SELECT value FROM meta WHERE name = 'state';"
-        shown = subprocess.run([*command, ask], capture_output=True, text=True, check=True, timeout=60).stdout
+        query = "SELECT * FROM kvstore; SELECT value FROM meta WHERE name = 'state';"
+        shown = subprocess.run([*command, query], capture_output=True, text=True, check=True, timeout=60).stdout
         assert shown.startswith("a|gr\u00fc\u00df\nb|three\nn|42\n")
         assert '"promised":7' in shown
 

@@ -1,4 +1,4 @@
-"""A write-ahead log that lost commits: a store has everything that was committed, or its node has no vote any more."""
+"""Lost commits in the write-ahead log: either the store has every commit, or its node loses its vote."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ FILE, LOG, INDEX = "retinue.db", "retinue.db-wal", "retinue.db-shm"
 
 
 def killed(source: Path, directory: Path, commits: int) -> Path:
-    """A data directory as `kill -9` leaves it, after so many commits since the write-ahead log began anew."""
+    """A data directory as `kill -9` leaves it, `commits` commits after the write-ahead log restarted."""
     with closing(Store(source)) as store:
         store.load()
         store.commit([SaveState(HARD), SaveEpoch(7, 1)])
@@ -54,23 +54,23 @@ def has_lost_its_vote(directory: Path, whole: Image) -> bool:
     return True
 
 
-def places(directory: Path, draw: random.Random) -> Iterator[tuple[str, int]]:
+def places(directory: Path, rng: random.Random) -> Iterator[tuple[str, int]]:
     """Bytes of all files, most of them in the write-ahead log."""
     for file in sorted(directory.iterdir()):
         size = file.stat().st_size
-        some = range(size) if size < 20 else draw.sample(range(size), 40 if file.name == LOG else 8)
+        some = range(size) if size < 20 else rng.sample(range(size), 40 if file.name == LOG else 8)
         yield from ((file.name, place) for place in some)
     yield from ((LOG, place) for place in range(0, 56, 2))
 
 
 def test_a_flipped_byte_anywhere_in_a_killed_store_loses_nothing_or_the_vote(healthy: Path, tmp_path: Path) -> None:
     whole = load(Path(shutil.copytree(healthy, tmp_path / "whole")))
-    draw = random.Random(1)
+    rng = random.Random(1)
     noticed = 0
-    for name, place in places(healthy, draw):
+    for name, place in places(healthy, rng):
         directory = Path(shutil.copytree(healthy, tmp_path / "flipped"))
         content = bytearray((directory / name).read_bytes())
-        content[place] ^= 1 << draw.randrange(8)
+        content[place] ^= 1 << rng.randrange(8)
         (directory / name).write_bytes(content)
         noticed += has_lost_its_vote(directory, whole)
         shutil.rmtree(directory)
@@ -86,7 +86,7 @@ def test_only_damage_costs_a_killed_store_its_vote(healthy: Path, tmp_path: Path
             directory = Path(shutil.copytree(directory, directory.with_name(f"{directory.name}-")))
 
 
-def cut_off(log: Path, _: Path) -> None:
+def truncate(log: Path, _: Path) -> None:
     log.write_bytes(log.read_bytes()[:-1])
 
 
@@ -98,11 +98,11 @@ def remove(log: Path, _: Path) -> None:
     log.unlink()
 
 
-def put_back_an_older_one(log: Path, older: Path) -> None:
+def restore_older_log(log: Path, older: Path) -> None:
     shutil.copy(older / LOG, log)
 
 
-@pytest.mark.parametrize("damage", [cut_off, empty, remove, put_back_an_older_one])
+@pytest.mark.parametrize("damage", [truncate, empty, remove, restore_older_log])
 def test_a_log_that_is_shorter_or_another_one_costs_the_vote(
     tmp_path: Path, damage: Callable[[Path, Path], None]
 ) -> None:
@@ -112,8 +112,8 @@ def test_a_log_that_is_shorter_or_another_one_costs_the_vote(
     assert has_lost_its_vote(newer, load(older))
 
 
-def test_a_file_that_has_parts_of_what_is_missing_is_refused(tmp_path: Path) -> None:
-    """What is left of the log would put older pages over newer ones."""
+def test_a_database_with_partly_checkpointed_lost_commits_is_refused(tmp_path: Path) -> None:
+    """Replaying the rest of the log would overwrite newer pages with older ones."""
     with closing(Store(tmp_path / "running")) as store, closing(sqlite3.connect(tmp_path / "running" / FILE)) as reader:
         store.load()
         store.commit([SaveEntries(puts(1, 20))])
@@ -125,12 +125,12 @@ def test_a_file_that_has_parts_of_what_is_missing_is_refused(tmp_path: Path) -> 
     log[2 * 4096] ^= 1
     (copy / LOG).write_bytes(log)
     for _ in range(2):
-        with pytest.raises(DataDirError, match="its write-ahead log lacks what the file has a part of"):
+        with pytest.raises(DataDirError, match="its write-ahead log lacks partly checkpointed commits"):
             Store(copy)
 
 
 def after_power_cut(directory: Path) -> Path:
-    """The same directory on a machine that has started again: nobody knows what the log had."""
+    """The same directory after a reboot, without the WAL index."""
     (directory / "lock").unlink()
     (directory / INDEX).unlink()
     return directory
@@ -150,11 +150,11 @@ def test_after_a_power_cut_damage_before_the_last_commit_costs_the_vote(tmp_path
         (directory / LOG).write_bytes(flipped)
         if place < commits[-2] + frame_bytes:
             assert has_lost_its_vote(directory, whole)
-        else:  # It cannot be told from a commit during which the power went.
+        else:  # Indistinguishable from a commit torn by the power cut.
             assert load(directory).hard.voter
 
 
-COPYING = """
+CHECKPOINTING = """
 import fcntl, sqlite3, sys, time
 shell = sqlite3.connect(sys.argv[1])
 shell.execute("SELECT * FROM meta").fetchall()
@@ -165,10 +165,10 @@ with open(sys.argv[1] + "-shm", "r+b") as index:
 """
 
 
-def test_another_program_that_copies_the_log_costs_no_vote(healthy: Path, tmp_path: Path) -> None:
-    """SQLite does not say then how much the log has. The lock is the one that it takes for a checkpoint."""
+def test_a_checkpoint_by_another_program_costs_no_vote(healthy: Path, tmp_path: Path) -> None:
+    """SQLite reports no log length during one. The program takes the same lock as SQLite's checkpoint."""
     directory = Path(shutil.copytree(healthy, tmp_path / "copy"))
-    command = [sys.executable, "-c", COPYING, str(directory / FILE)]
+    command = [sys.executable, "-c", CHECKPOINTING, str(directory / FILE)]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as program:
         assert program.stdout is not None
         assert program.stdout.readline() == b"locked\n"
@@ -184,18 +184,18 @@ def test_a_start_that_was_refused_costs_no_vote(healthy: Path, tmp_path: Path) -
 
 def test_a_release_that_cannot_read_the_database_costs_no_vote(healthy: Path, tmp_path: Path) -> None:
     before, directory = Path(shutil.copytree(healthy, tmp_path / "before")), tmp_path / "copy"
-    say_format = "UPDATE meta SET value = ? WHERE name = 'format'"
+    set_format = "UPDATE meta SET value = ? WHERE name = 'format'"
     with closing(sqlite3.connect(before / FILE, isolation_level=None)) as shell:
-        shell.execute(say_format, ("5",))
+        shell.execute(set_format, ("5",))
         shutil.copytree(before, directory)
     with pytest.raises(DataDirError, match="has format 5"):
         Store(directory)
     with closing(sqlite3.connect(directory / FILE, isolation_level=None)) as shell:
-        shell.execute(say_format, (str(FORMAT),))
+        shell.execute(set_format, (str(FORMAT),))
     assert load(directory).hard == HARD
 
 
-def test_a_lock_file_of_any_bytes_is_written_anew(healthy: Path, tmp_path: Path) -> None:
+def test_a_corrupt_lock_file_is_rewritten(healthy: Path, tmp_path: Path) -> None:
     directory = Path(shutil.copytree(healthy, tmp_path / "copy"))
     (directory / "lock").write_bytes(b'{"pid":1,"boot":"\xff"}')
     assert load(directory).hard == HARD

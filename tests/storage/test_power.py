@@ -1,7 +1,7 @@
-"""The store on a disk that loses power: every commit that returned is there, and none is there in half.
+"""Power-loss tests: every commit that returned is durable, and none is partial.
 
-The disk is a SQLite VFS (through apsw) in memory. What was not synced when the power went is kept, dropped or torn,
-write by write, as the seed says. The store under test is our own; only its connection is another.
+The disk is an in-memory SQLite VFS (through apsw). At a power cut each unsynced write is kept, dropped or torn, as the
+seed decides. The store under test is the real one; only its connection is replaced.
 """
 
 from __future__ import annotations
@@ -28,32 +28,32 @@ NEVER = 1 << 60
 
 
 class PowerCut(apsw.IOError):
-    """The disk does not answer any more."""
+    """The disk has lost power."""
 
 
 class DiskFile:
-    """One file: what is synced for good, what a reader sees, and the changes between the two."""
+    """One file: its synced contents, its visible contents, and the changes between the two."""
 
     def __init__(self) -> None:
         self.synced = b""
         self.seen = bytearray()
-        self.room_bytes = NEVER
+        self.capacity_bytes = NEVER
         self.unsynced: list[tuple[int, bytes | None]] = []  # (offset, data), or (size, None) for a truncation
 
     def change(self, offset: int, data: bytes | None) -> None:
         self.unsynced.append((offset, data))
         _change(self.seen, offset, data)
 
-    def lose_power(self, draw: random.Random) -> None:
+    def lose_power(self, rng: random.Random) -> None:
         content = bytearray(self.synced)
-        keep_chance = draw.choice([0.0, 0.5, 1.0])
+        keep_chance = rng.choice([0.0, 0.5, 1.0])
         for offset, data in self.unsynced:
-            fate = "kept" if draw.random() < keep_chance else draw.choice(["dropped", "torn"])
+            fate = "kept" if rng.random() < keep_chance else rng.choice(["dropped", "torn"])
             if fate == "kept" or (fate == "torn" and data is None):
                 _change(content, offset, data)
             elif fate == "torn" and data is not None:
                 for start in range(0, len(data), SECTOR_BYTES):
-                    if draw.random() < 0.5:
+                    if rng.random() < 0.5:
                         _change(content, offset + start, data[start : start + SECTOR_BYTES])
         self.seen, self.synced, self.unsynced = content, bytes(content), []
 
@@ -67,7 +67,7 @@ def _change(content: bytearray, offset: int, data: bytes | None) -> None:
 
 
 class Disk(apsw.VFS):
-    """Files by name. After `strength` more writes and syncs the power is gone, until `reboot`."""
+    """An in-memory VFS. It loses power after `strength` more writes and syncs, until `reboot`."""
 
     def __init__(self) -> None:
         self.name = f"disk-{uuid.uuid4().hex}"
@@ -82,11 +82,11 @@ class Disk(apsw.VFS):
         if self.strength < 0:
             raise PowerCut("the power is gone")
 
-    def reboot(self, draw: random.Random) -> Disk:
-        """Another disk with what is left of this one."""
+    def reboot(self, rng: random.Random) -> Disk:
+        """A new disk with the contents that survive a power cut."""
         after = Disk()
         for name, file in self.files.items():
-            file.lose_power(draw)
+            file.lose_power(rng)
             after.files[name] = file
         self.files = {}
         return after
@@ -117,7 +117,7 @@ class Disk(apsw.VFS):
 
 
 class OpenFile:
-    """What SQLite does with a file."""
+    """The VFS file interface."""
 
     def __init__(self, disk: Disk, file: DiskFile) -> None:
         self.disk = disk
@@ -128,7 +128,7 @@ class OpenFile:
 
     def xWrite(self, data: bytes, offset: int) -> None:  # noqa: N802
         self.disk.touch()
-        if offset + len(data) > self.file.room_bytes:
+        if offset + len(data) > self.file.capacity_bytes:
             raise apsw.FullError("no space left")
         self.file.change(offset, bytes(data))
 
@@ -182,7 +182,7 @@ class Rows:
 
 
 class Adapter:
-    """An apsw connection that speaks as one of `sqlite3`."""
+    """Adapts an apsw connection to the interface of `sqlite3`."""
 
     def __init__(self, db: apsw.Connection) -> None:
         self._db = db
@@ -221,24 +221,24 @@ def _as_sqlite3(error: apsw.Error) -> sqlite3.Error:
     return translated
 
 
-def work(store: Store, draw: random.Random, image: Image) -> Iterator[Image]:
+def work(store: Store, rng: random.Random, image: Image) -> Iterator[Image]:
     """Make one commit after another; before each, yield the state that it will leave behind."""
     disk = SimulatedDisk(image.hard.node_id)
     disk.hard, disk.epochs, disk.slices, disk.covered = image.hard, dict(image.epochs), [*image.slices], image.covered
     disk.log = {entry.version: entry for entry in image.entries}
     for number in range(1, 40):
         newest = max(disk.log, default=0)
-        if draw.random() < 0.5:  # as under load: one entry, which may follow others that overtook it
-            saves: list[Save] = [SaveEntries([_entry(draw.randrange(max(1, newest - 5), newest + 4), number, draw)])]
+        if rng.random() < 0.5:  # as under load: one entry, which may follow others that overtook it
+            saves: list[Save] = [SaveEntries([_entry(rng.randrange(max(1, newest - 5), newest + 4), number, rng)])]
         else:
-            versions = [newest + 1 + step for step in range(draw.choice([1, 5, 12, 20]))]
-            removed = [newest] if disk.log and draw.random() < 0.2 else []
+            versions = [newest + 1 + step for step in range(rng.choice([1, 5, 12, 20]))]
+            removed = [newest] if disk.log and rng.random() < 0.2 else []
             hard = HardState(image.hard.node_id, name="leader", promised=disk.hard.promised + 1)
-            part = Slice({"k": Row(number, 0, draw.randbytes(draw.choice([10, 5000])))})
+            part = Slice({"k": Row(number, 0, rng.randbytes(rng.choice([10, 5000])))})
             saves = [
-                SaveEntries([_entry(version, number, draw) for version in versions], removed),
+                SaveEntries([_entry(version, number, rng) for version in versions], removed),
                 SaveEpoch(hard.promised, newest + 1),
-                SaveSlice(number, part, is_last=draw.random() < 0.3),
+                SaveSlice(number, part, is_last=rng.random() < 0.3),
                 SaveState(hard),
             ]
         disk.commit(saves)
@@ -246,29 +246,29 @@ def work(store: Store, draw: random.Random, image: Image) -> Iterator[Image]:
         store.commit(saves)
 
 
-def _entry(version: int, epoch: int, draw: random.Random) -> Entry:
-    value = draw.randbytes(draw.choice([0, 10, 100, 5000, 300_000]))
-    if draw.random() < 0.3:
-        changes = [Change(Kind.PUT, f"k{part}", value[: 10 * part]) for part in range(draw.randrange(1, 5))]
+def _entry(version: int, epoch: int, rng: random.Random) -> Entry:
+    value = rng.randbytes(rng.choice([0, 10, 100, 5000, 300_000]))
+    if rng.random() < 0.3:
+        changes = [Change(Kind.PUT, f"k{part}", value[: 10 * part]) for part in range(rng.randrange(1, 5))]
         return merge_changes(changes).at(version, epoch)
     return Entry(version, epoch, Kind.PUT, f"key{version}", value)
 
 
-def lives(directory: Path, seed: int, synchronous: str) -> tuple[int, int]:
-    """Two lives that end in a power cut, and a look after each: how often the cut met an open commit, or lost one."""
-    draw = random.Random(seed)
+def crash_twice(directory: Path, seed: int, synchronous: str) -> tuple[int, int]:
+    """Run until a power cut and check the store, twice. Counts the cuts that hit an open commit, and that lost one."""
+    rng = random.Random(seed)
     disk = Disk()
     durable: Image | None = None
     torn = lost = 0
     for life in range(2):
-        disk.strength = draw.choice([draw.randrange(1, 60), draw.randrange(1, 3000)])
+        disk.strength = rng.choice([rng.randrange(1, 60), rng.randrange(1, 3000)])
         possible = [durable]
         store = None
         try:
             store = Store(directory, synchronous=synchronous, connect=disk.connect)
             durable = store.load()
             possible = [durable]
-            for state in work(store, draw, durable):
+            for state in work(store, rng, durable):
                 possible = [durable, state]
                 durable = state
             possible = [durable]
@@ -277,7 +277,7 @@ def lives(directory: Path, seed: int, synchronous: str) -> tuple[int, int]:
         disk.strength = 0
         if store is not None:
             store.close()
-        disk = disk.reboot(draw)
+        disk = disk.reboot(rng)
         with closing(Store(disk.copy_to(directory / f"cut{life}"), synchronous="OFF")) as real:
             real.load()
             assert not (real.opened.lost_commits and synchronous == "FULL"), "a torn end was taken for damage"
@@ -291,19 +291,19 @@ def lives(directory: Path, seed: int, synchronous: str) -> tuple[int, int]:
 def campaign(directory: Path, seeds: range, synchronous: str) -> tuple[int, int, list[int]]:
     """How many cuts met an open commit, how many lost something, and the seeds that did."""
     torn = lost = 0
-    guilty = []
+    failing_seeds = []
     for seed in seeds:
-        torn_here, lost_here = lives(directory / str(seed), seed, synchronous)
+        torn_here, lost_here = crash_twice(directory / str(seed), seed, synchronous)
         torn += torn_here
         lost += lost_here
         if lost_here:
-            guilty.append(seed)
-    return torn, lost, guilty
+            failing_seeds.append(seed)
+    return torn, lost, failing_seeds
 
 
 def test_no_power_cut_loses_a_commit_that_returned(tmp_path: Path) -> None:
-    torn, _, guilty = campaign(tmp_path, range(60), "FULL")
-    assert guilty == []
+    torn, _, failing_seeds = campaign(tmp_path, range(60), "FULL")
+    assert failing_seeds == []
     assert torn > 30
 
 
@@ -350,14 +350,14 @@ def test_a_checkpoint_without_space_fails_no_commit(tmp_path: Path) -> None:
     with closing(Store(tmp_path, connect=disk.connect)) as store:
         store.load()
         database = disk.files[str(tmp_path / "retinue.db")]
-        database.room_bytes = len(database.seen)
+        database.capacity_bytes = len(database.seen)
         store.commit([SaveEntries(large[:3])])
-        assert len(database.seen) == database.room_bytes
-        disk.files[str(tmp_path / "retinue.db-wal")].room_bytes = 4 << 20
+        assert len(database.seen) == database.capacity_bytes
+        disk.files[str(tmp_path / "retinue.db-wal")].capacity_bytes = 4 << 20
         with pytest.raises(DiskFull):
             store.commit([SaveEntries(large[3:])])
         for file in disk.files.values():
-            file.room_bytes = NEVER
+            file.capacity_bytes = NEVER
         store.commit([SaveEntries(large[3:])])
         assert len(database.seen) > 6 << 20
     with closing(Store(tmp_path, connect=disk.connect)) as after:

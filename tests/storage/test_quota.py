@@ -1,4 +1,4 @@
-"""SQLite reports a used-up quota as it does a broken disk. The store tells them apart."""
+"""SQLite reports an exceeded quota like a disk failure. The store distinguishes them."""
 
 from __future__ import annotations
 
@@ -28,7 +28,8 @@ ssize_t pwrite64(int file, const void *data, size_t size, off64_t offset) {
 
 TWO_COMMITS = """
 import os, pathlib, sys
-from retinue.core.messages import Entry, SaveEntries
+from retinue.core.entries import Entry
+from retinue.core.events import SaveEntries
 from retinue.errors import StorageError
 from retinue.storage.store import Store
 
@@ -49,7 +50,9 @@ for version in (1, 2):
 @pytest.mark.parametrize(
     ("code", "outcomes"), [(errno.EDQUOT, ["DiskFull", "[2]"]), (errno.EIO, ["SyncFailed", "SyncFailed"])]
 )
-def test_writes_go_on_after_a_quota_and_not_after_a_disk_error(tmp_path: Path, code: int, outcomes: list[str]) -> None:
+def test_writes_resume_after_a_quota_error_but_not_after_a_disk_error(
+    tmp_path: Path, code: int, outcomes: list[str]
+) -> None:
     library = tmp_path / "failing.so"
     subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", library], input=FAILING_WRITES, text=True, check=True)
     command = [sys.executable, "-c", TWO_COMMITS, tmp_path / "data", str(code)]

@@ -1,4 +1,4 @@
-"""The store: what goes in comes out, on disk and in memory, also over restarts."""
+"""The store: round trips on disk and in memory, also across restarts."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def test_read_range_ends_at_a_hole_and_at_the_byte_limit(store: AnyStore) -> Non
     assert store.read_range(9, 20, 1 << 20) == []
 
 
-def test_small_values_of_the_driver(store: AnyStore) -> None:
+def test_metadata_values(store: AnyStore) -> None:
     assert store.get_meta("addresses") is None
     store.set_meta("addresses", "one")
     store.set_meta("addresses", "two")
@@ -157,7 +157,7 @@ class AgainstASimulatedDisk(RuleBasedStateMachine):
     """The store does what the disk of the simulator does."""
 
     @initialize()
-    def found(self) -> None:
+    def create(self) -> None:
         self.directory = Path(tempfile.mkdtemp(prefix="retinue-store-"))
         self.restarts = self.floor = 0
         self.store = Store(self.directory / "0", synchronous="OFF")
@@ -209,7 +209,7 @@ class AgainstASimulatedDisk(RuleBasedStateMachine):
         assert self.store.read_range(after, upto, 1 << 20) == self.model.read_range(after, upto, 1 << 20)
 
     @invariant()
-    def people_see_the_same(self) -> None:
+    def views_match_the_model(self) -> None:
         image = self.model.as_of_now().load()
         newest: dict[str, Row] = {}
         rows = [item for part in image.slices for item in part.rows.items()]
@@ -235,7 +235,7 @@ TestAgainstASimulatedDisk.settings = settings(
 
 @settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(st.lists(st.tuples(st.text(max_size=8), st.binary(max_size=40), st.text(max_size=4)), min_size=1, max_size=6))
-def test_any_key_and_any_value_come_back(tmp_path: Path, rows: list[tuple[str, bytes, str]]) -> None:
+def test_any_key_and_any_value_round_trip(tmp_path: Path, rows: list[tuple[str, bytes, str]]) -> None:
     entries = [put(1 + index, key, value, request_id=name) for index, (key, value, name) in enumerate(rows)]
     several = batch(99, *(Change(Kind.PUT, key, value, Encoding.JSON) for key, value, _ in rows))
     part = Slice({key: Row(1, 0, value) for key, value, _ in rows}, {name: (1, 2) for *_, name in rows})

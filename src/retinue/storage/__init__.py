@@ -1,1 +1,1 @@
-"""What a node must not forget: one SQLite file."""
+"""Durable storage: a node's log, checkpoints and hard state in one SQLite file."""

@@ -1,6 +1,6 @@
-"""The data directory and the database file in it: made, locked against a second process, recognised, opened.
+"""Data directory: creation, locking, database identification, detection of lost commits, SQLite error mapping.
 
-Nothing that is not ours is written to: a file is identified before anything in it is changed.
+A file is identified before it is modified, so a database of another application is never written to.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ SYNCHRONOUS = {"OFF": 0, "NORMAL": 1, "FULL": 2}
 leave a damaged file."""
 
 BUSY_TIMEOUT_S = 5.0
-"""How long a commit waits for a person's shell that holds the database locked."""
+"""How long a commit waits for a database lock held by another program, such as an operator's shell."""
 
 WAL_KEPT_BYTES = 64 << 20
-"""A write-ahead log that one large transaction made longer than this is cut back once it was copied."""
+"""A write-ahead log that a large transaction grew beyond this size is truncated after its checkpoint."""
 
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 _LOCK_BYTES = 256
@@ -49,27 +49,28 @@ _NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 
 @dataclass(frozen=True)
 class OpenReport:
-    """What opening found. `clean`: the last process closed the store. `lost_commits`: some that were durable are gone.
-
-    `rows_checked` counts entries of the log and rows of the state. `migrated_from`: the format that the file had, if it
-    was an earlier one.
-    """
+    """The result of opening a store."""
 
     where: str
+    """The database path, or a description of the store."""
     fresh: bool
     clean: bool
+    """Whether the previous process closed the store."""
     lost_commits: bool
+    """Whether commits that were durable are missing."""
     rows_checked: int
+    """Log entries plus state rows."""
     duration_ms: float = 0.0
     migrated_from: int | None = None
+    """The previous format, if the file was migrated."""
 
     @property
     def sentence(self) -> str:
-        """The same for the log."""
+        """The report as one line, for the log and `GET /status`."""
         if self.lost_commits:
             return (
                 f"The newest commits are missing in {self.where}, because its write-ahead log is damaged: this node has"
-                " no vote until it has copied what it lacks from a leader."
+                " no vote until it has caught up with a leader."
             )
         if self.fresh:
             return f"{self.where} is new."
@@ -77,10 +78,10 @@ class OpenReport:
         if self.migrated_from is not None:
             return (
                 f"{self.where} was migrated from format {self.migrated_from} to format {FORMAT}: read {rows} rows in"
-                f" {took}, all checksums are right."
+                f" {took}, all checksums are valid."
             )
         if self.clean:
-            return f"{self.where} was closed cleanly: read {rows} rows in {took}, all checksums are right."
+            return f"{self.where} was closed cleanly: read {rows} rows in {took}, all checksums are valid."
         return (
             f"{self.where} was not closed cleanly: checked the structure of the file and the checksums of all {rows}"
             f" rows in {took}, nothing is damaged."
@@ -97,7 +98,7 @@ class Cursor(Protocol):
         """The next row, or `None`."""
 
     def close(self) -> object:
-        """End the statement, also when it has more rows."""
+        """Close the statement, even if it has more rows."""
 
 
 class Control(Protocol):
@@ -108,7 +109,7 @@ class Control(Protocol):
 
 
 class Database(Protocol):
-    """What the store needs of a `sqlite3.Connection`; errors are `sqlite3.Error` with `sqlite_errorcode`."""
+    """The part of `sqlite3.Connection` that the store uses. Errors are `sqlite3.Error` with `sqlite_errorcode`."""
 
     @property
     def in_transaction(self) -> bool:
@@ -121,7 +122,7 @@ class Database(Protocol):
         """Run one statement for each row of parameters."""
 
     def cursor(self) -> Control:
-        """A cursor that can run many statements, one after the other."""
+        """Create a reusable cursor."""
 
     def close(self) -> object:
         """Close the database."""
@@ -131,41 +132,41 @@ Connect = Callable[[str], Database]
 
 
 def connect_sqlite(path: str) -> Database:
-    """A connection of the standard library, in autocommit mode, usable from any thread (one at a time)."""
+    """Open a `sqlite3` connection in autocommit mode, usable from any thread (one at a time)."""
     return sqlite3.connect(path, isolation_level=None, check_same_thread=False, timeout=BUSY_TIMEOUT_S)
 
 
 class WalIndex(msgspec.Struct, frozen=True):
-    """What SQLite knew of the write-ahead log: its generation, and how many frames were committed and synced.
-
-    `copied`: how many of these a checkpoint had begun to copy into the database file.
-    """
+    """The state of the write-ahead log according to SQLite's WAL index (the `-shm` file)."""
 
     salts: str
+    """Identifies the generation of the log."""
     frames: int
+    """The number of committed and synced frames."""
     copied: int
+    """How many of these a checkpoint had begun to copy into the database file."""
 
 
-class _Holder(msgspec.Struct, frozen=True):
-    """What the lock file says: which process holds the directory, and since which start of the machine.
-
-    `unchecked` is what the process before knew of the write-ahead log, until it is known that nothing is missing.
-    """
+class _LockInfo(msgspec.Struct, frozen=True):
+    """The contents of the lock file."""
 
     pid: int
+    """The process that holds the directory."""
     boot: str
+    """The kernel's boot id."""
     unchecked: WalIndex | None = None
+    """The previous process's WAL index, kept until it is checked for lost commits."""
 
 
 class DataDirectory:
-    """A data directory that this process holds alone until `release`. Raises `StorageError`."""
+    """A data directory, locked exclusively until `release`. Raises `StorageError`."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
         self.database = path / DATABASE_NAME
         self._write_ahead_log = path / f"{DATABASE_NAME}-wal"
         try:
-            _make_durably(path.absolute())
+            _mkdir_durably(path.absolute())
             self._lock_file = os.open(path / LOCK_NAME, os.O_RDWR | os.O_CREAT, 0o600)
         except OSError as error:
             raise _unusable(path, error) from error
@@ -176,16 +177,16 @@ class DataDirectory:
             raise
 
     def _lock(self) -> None:
-        """Hold the directory, and keep what the last process knew of the write-ahead log before SQLite forgets it."""
+        """Take the lock, and save the previous process's WAL index before SQLite resets it."""
         try:
             fcntl.flock(self._lock_file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            before = self._holder()
-            boot = _boot()
+            before = self._read_lock_info()
+            boot = _boot_id()
             same_boot = before is not None and before.boot == boot != ""
-            self._known = (before.unchecked or _read_index(self.database)) if before and same_boot else None
-            self._hold(_Holder(os.getpid(), boot, self._known))
+            self._previous_index = (before.unchecked or _read_index(self.database)) if before and same_boot else None
+            self._write_lock_info(_LockInfo(os.getpid(), boot, self._previous_index))
         except BlockingIOError:
-            holder = self._holder()
+            holder = self._read_lock_info()
             raise DataDirError(
                 f"The data directory {self.path} is in use by process {holder.pid if holder else 'unknown'}: stop that"
                 " process, or choose another directory with the setting data_dir."
@@ -193,61 +194,61 @@ class DataDirectory:
         except OSError as error:
             raise _unusable(self.path, error) from error
 
-    def _holder(self) -> _Holder | None:
+    def _read_lock_info(self) -> _LockInfo | None:
         with suppress(msgspec.MsgspecError, UnicodeDecodeError):
-            return msgspec.json.decode(os.pread(self._lock_file, _LOCK_BYTES, 0), type=_Holder)
+            return msgspec.json.decode(os.pread(self._lock_file, _LOCK_BYTES, 0), type=_LockInfo)
         return None
 
-    def _hold(self, holder: _Holder) -> None:
-        # One write of the same length each time: whenever the process is killed, the file can be read.
+    def _write_lock_info(self, holder: _LockInfo) -> None:
+        # A single fixed-length write, so that the file is readable whenever the process is killed.
         os.pwrite(self._lock_file, msgspec.json.encode(holder).ljust(_LOCK_BYTES), 0)
 
     def has_lost_commits(self, frames: int, page_bytes: int) -> bool:
-        """Whether commits are missing that were durable. SQLite found `frames` frames in the write-ahead log.
+        """Whether durable commits are missing, given that SQLite recovered `frames` frames of the write-ahead log.
 
-        It drops what follows a damaged frame without a word. Two things tell. As long as the machine runs, the log must
-        have what SQLite last knew of it, in the index that all its connections share. After a power cut that index may
-        be old; but then the end may be torn of one transaction only, so two commits behind the end are damage.
-        Raises `DataDirError` if the database file has parts of what is missing.
+        SQLite silently drops everything after a damaged frame. There are two ways to detect that. Until a reboot, the
+        log must contain all frames recorded in the WAL index. After a power cut the index may be stale, but only one
+        transaction can be torn, so two commits beyond the recovered end mean damage. Raises `DataDirError` if the
+        database file contains parts of the missing commits.
         """
-        known = self._known
+        known = self._previous_index
         try:
             with self._write_ahead_log.open("rb") as log:
                 salts = _salts(log.read(_HEADER_BYTES), log.read(_FRAME_HEADER_BYTES))
-                behind = _commits_behind(log.fileno(), salts, frames, page_bytes)
+                later_commits = _commits_after(log.fileno(), salts, frames, page_bytes)
         except FileNotFoundError:
-            salts, behind = b"", 0
+            salts, later_commits = b"", 0
         except OSError as error:
             raise _unusable(self.path, error) from error
         if known is None or not known.frames or (known.salts == salts.hex() and known.frames <= frames):
-            return behind > 1
+            return later_commits > 1
         if known.copied > frames:
-            raise damaged(str(self.database), "its write-ahead log lacks what the file has a part of")
+            raise damaged(str(self.database), "its write-ahead log lacks partly checkpointed commits")
         return True
 
     def forget_last_process(self) -> None:
-        """It is known, and durable, whether commits are missing."""
-        self._known = None
+        """Discard the previous WAL index. Call this once the result of `has_lost_commits` is durable."""
+        self._previous_index = None
         try:
-            self._hold(_Holder(os.getpid(), _boot()))
+            self._write_lock_info(_LockInfo(os.getpid(), _boot_id()))
         except OSError as error:
             raise _unusable(self.path, error) from error
 
     def release(self) -> None:
-        """Let another process have the directory."""
+        """Release the lock."""
         os.close(self._lock_file)
 
 
-# The files beside the database, as "WAL-mode File Format" on sqlite.org has them.
+# Sizes in the `-wal` and `-shm` files; see "WAL-mode File Format" on sqlite.org.
 _HEADER_BYTES = 32
 _FRAME_HEADER_BYTES = 24
 _INDEX_BYTES = 136
 
 
 def _read_index(database: Path) -> WalIndex | None:
-    """What SQLite last knew of the write-ahead log.
+    """Read the WAL index.
 
-    Never to be called while SQLite has the database open: closing the file here would end SQLite's locks on it.
+    Never call this while SQLite has the database open: closing the file here would release SQLite's locks on it.
     """
     try:
         with database.with_name(f"{database.name}-shm").open("rb") as file:
@@ -261,11 +262,11 @@ def _read_index(database: Path) -> WalIndex | None:
 
 
 def _salts(header: bytes, first_frame: bytes) -> bytes:
-    """What all frames of the present generation carry: the first frame tells it where the header is damaged."""
+    """The salts of the current generation: from the header, or from the first frame if the header is damaged."""
     if len(header) < _HEADER_BYTES:
         return b""
     *words, one, two = struct.unpack(">8I", header)
-    if header[3] % 2 == 0:  # The magic number says in which byte order the checksum was made.
+    if header[3] % 2 == 0:  # The magic number gives the byte order of the checksum.
         words = list(struct.unpack("<6I", header[:24]))
     first = second = 0
     for even, odd in zip(words[::2], words[1::2], strict=True):
@@ -274,28 +275,28 @@ def _salts(header: bytes, first_frame: bytes) -> bytes:
     return header[16:24] if (first, second) == (one, two) else first_frame[8:16]
 
 
-def _commits_behind(log: int, salts: bytes, frames: int, page_bytes: int) -> int:
-    """How many commits of this generation stand behind the first `frames` frames."""
+def _commits_after(log: int, salts: bytes, frames: int, page_bytes: int) -> int:
+    """Count the commits of this generation after the first `frames` frames."""
     frame_bytes = _FRAME_HEADER_BYTES + page_bytes
     ends = range(_HEADER_BYTES + frames * frame_bytes, os.fstat(log).st_size, frame_bytes)
     heads = (os.pread(log, _FRAME_HEADER_BYTES, start) for start in ends)
     return sum(head[8:16] == salts and head[4:8] != bytes(4) for head in heads)
 
 
-def _boot() -> str:
-    """What tells this start of the machine from any other; empty where the system does not say."""
+def _boot_id() -> str:
+    """The kernel's boot id; empty if it is unavailable."""
     try:
         return _BOOT_ID.read_text(encoding="ascii").strip()
     except OSError:
         return ""
 
 
-def _make_durably(path: Path) -> None:
-    """Make a directory and those above it, so that they survive a power cut."""
+def _mkdir_durably(path: Path) -> None:
+    """Create a directory and its parents, synced so that they survive a power cut."""
     if path.is_dir():
         return
     if not path.parent.is_dir():
-        _make_durably(path.parent)
+        _mkdir_durably(path.parent)
     path.mkdir(mode=0o700, exist_ok=True)
     parent = os.open(path.parent, os.O_RDONLY)
     try:
@@ -314,21 +315,21 @@ def _unusable(path: Path, error: OSError) -> StorageError:
 
 
 def is_blank(db: Database, where: str) -> bool:
-    """Whether the database has nothing in it yet; raises `DataDirError` where it is not ours to use."""
-    identity = _one(db, "PRAGMA application_id")
-    tables = _one(db, "SELECT count(*) FROM sqlite_master")
-    if identity == 0 and tables == 0 and _one(db, "PRAGMA user_version") == 0:
+    """Whether the database is empty. Raises `DataDirError` if it belongs to another application."""
+    identity = _query_value(db, "PRAGMA application_id")
+    tables = _query_value(db, "SELECT count(*) FROM sqlite_master")
+    if identity == 0 and tables == 0 and _query_value(db, "PRAGMA user_version") == 0:
         return True
     if identity != APPLICATION_ID:
         raise DataDirError(
-            f"{where} is a database of another application, and was left as it is: choose another directory with the"
+            f"{where} is a database of another application, and was left unchanged: choose another directory with the"
             " setting data_dir."
         )
     return False
 
 
 def read_format(db: Database, where: str) -> int:
-    """The format of a database of ours. Raises `DataDirError` if this release cannot read it."""
+    """Read the store format. Raises `DataDirError` if this release does not support it."""
     row = db.execute("SELECT value FROM meta WHERE name = 'format'").fetchone()
     if row is None or row[0] not in (str(format3.FORMAT), str(FORMAT)):
         raise DataDirError(
@@ -339,28 +340,28 @@ def read_format(db: Database, where: str) -> int:
 
 
 def configure(db: Database, where: str, synchronous: str) -> None:
-    """Set how the database is written, and read it back. Raises `DataDirError` where it did not take."""
-    mode = _one(db, "PRAGMA journal_mode=WAL")
+    """Set the journal and sync modes, and verify them. Raises `DataDirError` if they had no effect."""
+    mode = _query_value(db, "PRAGMA journal_mode=WAL")
     if mode != "wal":
         raise DataDirError(
             f"{where} cannot have a write-ahead log here (journal mode {mode}): put the data directory on a local disk."
         )
     db.execute(f"PRAGMA synchronous={synchronous}").close()
-    level = _one(db, "PRAGMA synchronous")
+    level = _query_value(db, "PRAGMA synchronous")
     if level != SYNCHRONOUS[synchronous]:
         raise DataDirError(
-            f"{where} did not take synchronous={synchronous} (it says {level}), so commits would not be as durable as"
+            f"{where} ignored synchronous={synchronous} (it reports {level}), so commits would not be as durable as"
             " promised: use another build of SQLite."
         )
-    # The store copies the log itself: SQLite's own automatic checkpoint hides failed syncs.
+    # The store runs WAL checkpoints itself: SQLite's automatic checkpoint hides failed syncs.
     db.execute("PRAGMA wal_autocheckpoint=0").close()
-    # Some builds, such as Debian's, write zeros over every page that the log gives up, which doubles what is written.
-    # FAST writes zeros only within pages that are written anyway.
+    # Some builds, such as Debian's, zero every page that the log frees, which doubles the bytes written. FAST zeros
+    # only within pages that are written anyway.
     db.execute("PRAGMA secure_delete=FAST").close()
     db.execute(f"PRAGMA journal_size_limit={WAL_KEPT_BYTES}").close()
 
 
-def _one(db: Database, sql: str) -> Any:
+def _query_value(db: Database, sql: str) -> Any:
     cursor = db.execute(sql)
     row = cursor.fetchone()
     cursor.close()
@@ -368,10 +369,10 @@ def _one(db: Database, sql: str) -> Any:
 
 
 def is_out_of_space(error: sqlite3.Error, where: str) -> bool:
-    """Whether a write to the database `where` failed because the disk is full or a quota is used up.
+    """Whether a write to the database `where` failed because the disk is full or a quota is exceeded.
 
-    SQLite reports EDQUOT as it does a broken disk, and Python hides the errno. A trial write beside the database shows
-    which it was. A failed sync never counts: what is durable after it is not known.
+    SQLite reports EDQUOT like a disk failure, and Python hides the errno. A probe write next to the database
+    distinguishes them. A failed sync never counts, because it leaves the durable state unknown.
     """
     code = getattr(error, "sqlite_errorcode", None)
     if code != sqlite3.SQLITE_IOERR_WRITE:
@@ -386,24 +387,24 @@ def is_out_of_space(error: sqlite3.Error, where: str) -> bool:
 
 
 def storage_error(error: sqlite3.Error, where: str, place: str = "") -> StorageError | None:
-    """What an error of SQLite means for a node; `None` where it is a mistake in our own code.
+    """Map an SQLite error to a `StorageError`; `None` if it indicates a bug in this code.
 
-    `place` says how far reading came.
+    `place` is the position that reading had reached.
     """
     code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_MISUSE)
     if is_out_of_space(error, where):
         return DiskFull(
-            f"There is no space left for {where}, on the disk or in its quota: free some, and writes go on without a"
+            f"There is no space left for {where}, on the disk or in its quota: free some, and writes resume without a"
             " restart."
         )
     match code & 0xFF:
         case sqlite3.SQLITE_IOERR:
             return SyncFailed(
-                f"The disk failed under {where} ({error}): the node stops, because what is durable is not known; check"
+                f"The disk failed under {where} ({error}): the node stops, because its durable state is unknown; check"
                 " the disk and its quota, and start the node again."
             )
         case sqlite3.SQLITE_CORRUPT | sqlite3.SQLITE_ERROR:
-            # Our statements are tested: a statement that does not fit the tables met a damaged schema.
+            # The statements are tested, so one that does not match the tables indicates a damaged schema.
             return damaged(where, f"{place}: {error}" if place else str(error))
         case primary:
             return _not_usable(primary, error, where)
@@ -413,8 +414,8 @@ def _not_usable(code: int, error: sqlite3.Error, where: str) -> DataDirError | N
     match code:
         case sqlite3.SQLITE_NOTADB:
             return DataDirError(
-                f"{where} is not a database, or its beginning is damaged, and was left as it is: choose another"
-                " directory with the setting data_dir, or move this one away so that the node comes back blank."
+                f"{where} is not a database, or its header is damaged, and was left unchanged: choose another"
+                " directory with the setting data_dir, or move this one away so that the node starts empty."
             )
         case sqlite3.SQLITE_READONLY | sqlite3.SQLITE_PERM | sqlite3.SQLITE_CANTOPEN:
             return DataDirError(f"{where} cannot be opened for writing ({error}): check its owner and permissions.")
@@ -427,10 +428,10 @@ def _not_usable(code: int, error: sqlite3.Error, where: str) -> DataDirError | N
 
 
 def damaged(where: str, what: str) -> DataDirError:
-    """The database is not what was written to it."""
+    """Build the error for a corrupt database."""
     return DataDirError(
-        f"{where} is damaged ({what}): move the data directory away and start the node again, so that it comes back"
-        " blank and copies everything from the others; nothing was repaired or skipped."
+        f"{where} is damaged ({what}): move the data directory away and start the node again, so that it starts"
+        " empty and replicates everything from the other nodes; nothing was repaired or skipped."
     )
 
 
@@ -446,10 +447,10 @@ def network_file_system(data_dir: Path) -> str | None:
 
 
 def free_bytes(data_dir: Path) -> int:
-    """How much room there is on the disk under the database. Raises `StorageError` if it is out of reach."""
+    """The free space on the database's disk. Raises `StorageError` if the database is inaccessible."""
     try:
         return shutil.disk_usage(data_dir / DATABASE_NAME).free
     except OSError as error:
         lost = f"The data in {data_dir} is out of reach ({error.strerror})"
-        stops = "the node stops, for a restart would forget what it acknowledges now."
+        stops = "the node stops, because a restart would lose the writes that it acknowledges now."
         raise StorageError(f"{lost}: {stops}") from error

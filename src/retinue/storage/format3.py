@@ -1,8 +1,8 @@
-"""Reading store format 3, which the migration converts. Nothing here writes.
+"""Reader for store format 3, used by the migration. It never writes.
 
-The log and the state were the same rows. The table `entries` had one row per entry, or per change of a batch, with the
-primary key `version * 1024 + part`. The table `runs` had consecutive puts and deletes as one JSON array, with a 0 in
-the place of each that was compacted. At and below the floor only rows remained that no later one had superseded.
+In format 3 the log and the state share the same rows. The table `entries` has one row per entry, or per change of a
+batch, with the primary key `version * 1024 + part`. The table `runs` has consecutive puts and deletes as one JSON
+array, with a 0 in place of each compacted one. At and below the floor only rows that no later one superseded remain.
 """
 
 from __future__ import annotations
@@ -30,16 +30,17 @@ SELECT_MARK = (
     "SELECT printf('%d rows, %d epochs, %d runs',"
     " (SELECT count(*) FROM entries), (SELECT count(*) FROM epochs), (SELECT count(*) FROM runs))"
 )
-"""What a clean stop saved as `clean` in the table `meta`."""
+"""Computes the clean-shutdown marker, which is stored as `clean` in the table `meta`."""
 
 _PARTS = 1024
 
 
 class _Row(NamedTuple):
-    """A row of `entries`. `parts`: how many changes its batch had; 0 if it is no batch."""
+    """A row of `entries`."""
 
     entry: Entry
     parts: int
+    """The number of changes in its batch; 0 if it is not part of one."""
 
 
 class _Base64(msgspec.Struct):
@@ -59,7 +60,7 @@ _decode_run = msgspec.json.Decoder(list[_RunItem | Literal[0]]).decode
 
 
 def read_log(rows: Iterable[Any], runs: Iterable[Any], floor: int, trusted: int) -> Iterator[Entry]:
-    """All entries in version order, in today's encoding, from the results of `SELECT_ROWS` and `SELECT_RUNS`.
+    """All entries in version order, in the current encoding, from the results of `SELECT_ROWS` and `SELECT_RUNS`.
 
     Raises `DamagedRow` for a wrong checksum, and for anything that is missing between `floor` and `trusted`.
     """
@@ -117,12 +118,12 @@ def _group_batches(rows: Iterable[_Row], floor: int) -> Iterator[Entry]:
 
 
 def _batch(first: Entry, changes: list[Change]) -> Entry:
-    """The batch of these changes as JSON. It continues the checksum chain as it did when it was MessagePack."""
+    """Re-encode a batch as JSON, keeping the contribution of its MessagePack form to the checksum chain."""
     packed = msgspec.msgpack.encode([(c.kind, c.key, c.value, c.encoding, c.expires_ms) for c in changes])
     request_id = first.request_id.encode()
     head = struct.pack("<4q3I", first.version, Kind.BATCH, 0, 0, 0, len(request_id), len(packed))
     chained = head + request_id + packed
-    # A retry has members of `Encoding`. Unlike a plain 0 they are written out in the JSON, so the fingerprint has them.
+    # A retry uses `Encoding` members. Unlike the int 0 they appear in the JSON, and so in the fingerprint.
     retry = merge_changes([msgspec.structs.replace(c, encoding=Encoding(c.encoding)) for c in changes])
     original = Migrated(crc32(chained), len(chained), retry.fingerprint())
     contents = {

@@ -1,6 +1,6 @@
-"""The store of a node that keeps everything in memory: its log, in dictionaries.
+"""In-memory store: the log of a node that runs without a data directory.
 
-Such a node is blank when it starts again, so its checkpoints need not be kept: the state is in the core.
+Such a node restarts empty, so checkpoints are not kept: the state is in the core.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from retinue.storage.store import Store
 
 
 class MemoryStore:
-    """The same as `retinue.storage.store.Store`, without a directory. What it has is gone with the process."""
+    """The interface of `retinue.storage.store.Store`, without persistence."""
 
     def __init__(self, node_id: str = "") -> None:
         self.opened = OpenReport("The store in memory", fresh=True, clean=True, lost_commits=False, rows_checked=0)
@@ -26,11 +26,11 @@ class MemoryStore:
         self._meta: dict[str, str] = {}
 
     def load(self) -> Image:
-        """Everything that is here."""
+        """Return the hard state, the epochs and the log."""
         return Image(self.hard, dict(self.epochs), [self.log[version] for version in sorted(self.log)])
 
     def commit(self, saves: Sequence[Save]) -> None:
-        """Keep all of these, in order."""
+        """Apply the saves in order."""
         log = self.log
         for save in saves:
             if type(save) is SaveEntries:
@@ -50,10 +50,10 @@ class MemoryStore:
                 self.install(save)
 
     def save_slice(self, save: SaveSlice) -> None:
-        """There is no restart for which a slice would be needed."""
+        """Do nothing: slices are needed only for a restart."""
 
     def install(self, save: Install) -> None:
-        """Forget the log up to the snapshot."""
+        """Drop the log up to the snapshot."""
         self._drop(save.trusted)
 
     def _drop(self, floor: int) -> None:
@@ -82,8 +82,8 @@ class MemoryStore:
         self._meta[key] = value
 
     def close(self) -> None:
-        """Nothing is open."""
+        """Do nothing."""
 
 
 AnyStore = Store | MemoryStore
-"""What a node keeps its state in."""
+"""Either kind of store."""

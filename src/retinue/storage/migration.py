@@ -1,7 +1,7 @@
-"""Bringing a database of an earlier release up to date.
+"""Schema migration of databases from earlier releases.
 
-Each function is a part of one transaction of the store. So a crash or a full disk leaves the database as it was, and
-the next start tries again.
+Each function runs inside one transaction of the store. A crash or a full disk therefore leaves the database unchanged,
+and the next start retries.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ _SLICE_BYTES = 128 << 10
 
 
 def migrate_format3(db: Database, hard: HardState) -> None:
-    """Make the rows up to the floor a checkpoint, and those above it the log. Raises `DamagedRow`.
+    """Convert the rows up to the floor to a checkpoint, and those above it to the log. Raises `DamagedRow`.
 
-    The tables `epochs` and `meta` have not changed, and neither has the hard state.
+    The tables `epochs` and `meta` and the hard state are the same in both formats.
     """
     _run(db, *(f"DROP VIEW IF EXISTS {name}" for name in VIEWS))
     _run(db, "ALTER TABLE entries RENAME TO format3_entries", ENTRIES_TABLE, SLICES_TABLE)
@@ -52,7 +52,7 @@ def _save_checkpoint(db: Database, version: int, state: Slice) -> None:
 
 
 def update_views(db: Database) -> None:
-    """Create the views, in the place of those that another release defined differently."""
+    """Create the views, replacing those that another release defined differently."""
     with closing(db.execute("SELECT CAST(sql AS BLOB) FROM sqlite_master WHERE type = 'view'")) as rows:
         stored = {definition for (definition,) in rows}
     for name, definition in VIEWS.items():

@@ -1,10 +1,10 @@
-"""How a node's state lies in the database: the tables, and how entries and slices become rows and come back.
+"""SQLite schema, and the encoding of entries and slices as rows.
 
-`entries` has the log: one row an entry, appended in version order, and no other index. `slices` has the state as
-checkpoints have saved it (`retinue.core.compaction`). Every row carries a CRC-32 of all its columns, so a flipped bit
-is noticed and never taken for an absent row.
+`entries` holds the log: one row per entry, appended in version order, with no secondary index. `slices` holds the
+checkpoints of the state (`retinue.core.compaction`). Every row has a CRC-32 of all its columns, so a flipped bit is
+detected and never mistaken for an absent row.
 
-Everything can be read by a person with a `sqlite3` shell: `select * from kvstore`, `select * from log`.
+An operator can read everything with the `sqlite3` shell: `select * from kvstore`, `select * from log`.
 """
 
 from __future__ import annotations
@@ -58,8 +58,8 @@ TABLES = (
 ) WITHOUT ROWID""",
 )
 
-# A value in JSON is a text, null for a deleted key, or an object: {"text" or "base64", "encoding", "expires_ms"}.
-# A batch may name a key several times, and the last one counts: `place` ascends within a batch.
+# A value in JSON is a string, null for a deleted key, or an object: {"text" or "base64", "encoding", "expires_ms"}. A
+# batch may contain a key several times, and the last one wins: `place` ascends within a batch.
 VIEWS = {
     "writes": """CREATE VIEW writes
   (version, place, epoch, kind, key, value, encoding, expires_ms, request_id, in_batch) AS
@@ -98,7 +98,7 @@ ORDER BY key""",
 INSERT_ENTRY = "INSERT OR REPLACE INTO entries VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)"
 INSERT_SLICE = "INSERT INTO slices VALUES (?, ?, ?, ?, CAST(? AS TEXT), ?)"
 
-# Texts come back as bytes, so that a damaged one reaches the checksum instead of failing to decode in SQLite's binding.
+# Text is selected as bytes, so that damage fails the checksum instead of the decoding in SQLite's binding.
 SELECT_ENTRIES = (
     "SELECT version, epoch, kind, CAST(key AS BLOB), CAST(value AS BLOB), encoding, expires_ms,"
     " CAST(request_id AS BLOB), checksum FROM entries WHERE version BETWEEN ? AND ? ORDER BY version"
@@ -110,7 +110,7 @@ SELECT_SLICES = "SELECT number, version, place, is_last, CAST(state AS BLOB), ch
 
 StoredEntry = tuple[int, int, int, str, str | bytes, int, int, str, int]
 
-# What the checksums cover before the texts. The lengths tell where key and request id end.
+# The fixed-size prefix of the checksummed bytes. The lengths delimit the key and the request id.
 _pack_entry = struct.Struct("<qqqqqqq").pack
 _pack_slice = struct.Struct("<qqqq").pack
 
@@ -121,12 +121,12 @@ _decode_state = msgspec.json.Decoder(
 
 
 class DamagedRow(Exception):
-    """A row is not what was written; `what` names it, and `problem` says how that shows."""
+    """A corrupt or missing row."""
 
     def __init__(self, what: str, problem: str) -> None:
         super().__init__(what, problem)
-        self.what = what
-        self.problem = problem
+        self.what = what  # which row
+        self.problem = problem  # the symptom
 
 
 def text_checksum(*fields: object) -> int:
@@ -138,12 +138,12 @@ def text_checksum(*fields: object) -> int:
 
 
 def row_of(entry: Entry) -> StoredEntry:
-    """The row of an entry."""
+    """Encode an entry as a row."""
     version, epoch, kind, key, value, encoding, request_id, expires_ms = msgspec.structs.astuple(entry)
     raw_key, raw_id = key.encode(), request_id.encode()
     head = _pack_entry(version, epoch, kind, encoding, expires_ms, len(raw_key), len(raw_id))
     checksum = crc32(value, crc32(head + raw_key + raw_id))
-    # Text where that is exact; the shell cuts text at a NUL, so such a value stays a BLOB.
+    # Store text if that is lossless. The shell truncates text at a NUL, so such a value stays a BLOB.
     try:
         readable = value if b"\0" in value else value.decode()
     except UnicodeDecodeError:
@@ -152,15 +152,15 @@ def row_of(entry: Entry) -> StoredEntry:
 
 
 def entries_of(rows: Iterable[Any]) -> Iterator[Entry]:
-    """The entries of rows as `SELECT_ENTRIES` gives them, every checksum verified. Raises `DamagedRow`."""
+    """Decode the rows of `SELECT_ENTRIES`, verifying every checksum. Raises `DamagedRow`."""
     for version, epoch, kind, raw_key, value, encoding, expires_ms, raw_id, checksum in rows:
         try:
             head = _pack_entry(version, epoch, kind, encoding, expires_ms, len(raw_key), len(raw_id))
-            right = crc32(value, crc32(head + raw_key + raw_id)) == checksum
+            valid = crc32(value, crc32(head + raw_key + raw_id)) == checksum
             entry = Entry(version, epoch, kind, raw_key.decode(), value, encoding, raw_id.decode(), expires_ms)
         except (AttributeError, TypeError, ValueError, struct.error):
-            right = False
-        if not right:
+            valid = False
+        if not valid:
             raise DamagedRow(f"version {version}", "its checksum is wrong")
         yield entry
 
@@ -178,7 +178,7 @@ def check_order(entries: list[Entry], floor: int, trusted: int) -> None:
 
 
 def encode_state(part: Slice) -> bytes:
-    """A slice as text. The accept epochs are left out: below the trusted prefix they mean nothing."""
+    """Encode a slice as JSON. Accept epochs are omitted: they are irrelevant within the trusted prefix."""
     rows = {key: (row.version, content_of(row.value, row.encoding, row.expires_ms)) for key, row in part.rows.items()}
     return _encode((rows, part.requests))
 
@@ -189,9 +189,9 @@ def slice_checksum(state: bytes, *numbers: int) -> int:
 
 
 def slices_of(rows: Iterable[Any], floor: int) -> tuple[int, dict[int, Slice]]:
-    """The version of the last complete checkpoint, and the slices that count, by number: its own, and all later ones.
+    """Return the version of the last complete checkpoint, and its slices and all later ones by number.
 
-    `rows` are as `SELECT_SLICES` gives them. Raises `DamagedRow`, also if the state at version `floor` is not there.
+    `rows` come from `SELECT_SLICES`. Raises `DamagedRow`, also if the state at version `floor` is missing.
     """
     found: dict[int, Slice] = {}
     first, covered = 0, 0

@@ -1,16 +1,16 @@
-"""The store: what a node must not forget, in one SQLite file.
+"""Durable store: a node's log, checkpoints and hard state in one SQLite file.
 
-The core asks for saves; `commit` makes one transaction of them and returns when it is durable. Reads of clients never
-come here, they come from memory.
+The core emits saves. `commit` writes them in one transaction (group commit) and returns when it is durable. Client
+reads are served from memory and never reach the store.
 
-Durability is SQLite's write-ahead log with `synchronous=FULL`: one sync per commit. The log is copied into the database
-file (a checkpoint of SQLite's, not one of the core) every 2 MiB by the commit that passes that mark: 1 to 2 ms on the
-machine this was written on, where 16 times as much took 40 ms at a time. So the write-ahead log stays a few MiB long,
-unless a person's shell keeps an old state open. The copy is asked for by us because SQLite's own automatic one ignores
-errors: a sync that failed there would go unnoticed, and the only good copy would be overwritten next.
+Durability comes from SQLite's write-ahead log (WAL) with `synchronous=FULL`: one fsync per commit. Every 2 MiB, the
+commit that crosses the mark also runs a WAL checkpoint, which is unrelated to the core's checkpoints. That takes 1 to 2
+ms on the development machine, where 16 times as much took 40 ms. So the WAL stays at a few MiB, unless an operator's
+shell holds a read transaction open. The store runs the checkpoint itself because SQLite's automatic one ignores errors:
+a failed sync would go unnoticed, and the only good copy would be overwritten next.
 
-A write-ahead log that was damaged after it was synced ends, for SQLite, at the damage. The store notices that commits
-are missing, and makes another node of this one: it has a new id and no vote until it has copied what it lacks.
+SQLite treats a WAL that was damaged after its sync as ending at the damage. The store detects the lost commits and
+gives the node a new id, with no vote until it has caught up.
 """
 
 from __future__ import annotations
@@ -70,13 +70,13 @@ from retinue.storage.rows import (
 log = logging.getLogger("retinue.storage")
 
 CHECKPOINT_BYTES = 2 << 20
-"""How much goes into the write-ahead log between two checkpoints, estimated from what is saved."""
+"""Bytes written to the write-ahead log between two WAL checkpoints, estimated from the saves."""
 
 OLD_SLICES = 8
-"""How many slices that count no more are deleted with a part of the log, and a quarter of it for each new slice."""
+"""Obsolete slices deleted per log truncation. Each new slice deletes a quarter as many."""
 
 _CHECKPOINT_WAIT_S = 0.05
-_COMMIT_BYTES = 3 * 4096  # The pages that every commit writes again: the tail of the table, its parent, the state.
+_COMMIT_BYTES = 3 * 4096  # The pages that every commit rewrites: the tail of the table, its parent, the state.
 _ROW_BYTES = 64  # A row without key and value, roughly.
 
 _PUT_META = "INSERT OR REPLACE INTO meta VALUES (?, ?, ?)"
@@ -89,17 +89,16 @@ _state_decoder = msgspec.json.Decoder(HardState)
 class Store:
     """A node's durable state in `data_dir`.
 
-    `synchronous` is FULL, or by name NORMAL or OFF, which lose commits at a power cut. `member` is the node's name, if
-    it is known at start: the directory of another member is refused. `connect` opens the database; tests pass one that
+    `synchronous` is FULL, NORMAL or OFF; the last two lose commits at a power cut. `member` is the node's name, if it
+    is known at start: the directory of another member is refused. `connect` opens the database; tests pass one that
     limits its size or loses power.
 
-    Methods may be called from any thread and take turns. They raise `StorageError`: `DataDirError` (not usable, locked,
-    foreign, damaged), `DiskFull` (rolled back, may be tried again), `SyncFailed` (the node must stop; the store does
-    nothing any more).
+    Methods are thread-safe. They raise a `StorageError`: `DataDirError` (unusable, locked, foreign, damaged),
+    `DiskFull` (rolled back, may be retried) or `SyncFailed` (the node must stop; the store refuses all further writes).
     """
 
     opened: OpenReport
-    """What opening found; there after `load`."""
+    """Set by `load`."""
 
     def __init__(
         self,
@@ -111,7 +110,7 @@ class Store:
     ) -> None:
         if synchronous not in SYNCHRONOUS:
             raise ValueError(f"synchronous is one of {', '.join(SYNCHRONOUS)}, not {synchronous!r}")
-        self._turn = threading.Lock()
+        self._lock = threading.Lock()
         self._directory = DataDirectory(data_dir)
         self._where = str(self._directory.database)
         if file_system := network_file_system(data_dir):
@@ -125,16 +124,16 @@ class Store:
         self._reader: Database | None = None
         self._closed = self._broken = self._loaded = False
         self._log_bytes = 0
-        # Of the slices in the database: the next number, its place in its checkpoint, and the first that still counts.
+        # The next slice's number, its position in its checkpoint, and the first slice that is not obsolete.
         self._slice = self._place = self._first_slice = 0
         try:
             with self._reading():
                 self._db = connect(self._where)
-                self._control = self._db.cursor()  # Kept for what every commit says: a new one each time costs more.
+                self._control = self._db.cursor()  # Reused by every commit, which is cheaper than a new one.
             try:
                 self._open(synchronous, member)
             except BaseException:
-                self._let_go()
+                self._close_connections()
                 raise
         except BaseException:
             self._directory.release()
@@ -144,11 +143,11 @@ class Store:
         with self._reading():
             self._fresh = is_blank(self._db, self._where)
             configure(self._db, self._where, synchronous)
-            # First of all: a start that is refused closes the database, and SQLite removes the write-ahead log then.
+            # Check this first: a refused start closes the database, and SQLite then removes the write-ahead log.
             self._lost_commits = self._has_lost_commits()
             stored_format = FORMAT if self._fresh else read_format(self._db, self._where)
         if self._fresh:
-            self._transact(self._found)
+            self._transact(self._initialize)
         state = self._get("state")
         try:
             self._hard = _state_decoder.decode(state or "")
@@ -167,26 +166,26 @@ class Store:
         self._migrated_from = None if stored_format == FORMAT else stored_format
         if self._migrated_from is not None:
             self._migrate()
-        self._transact(self._begin_use)
+        self._transact(self._mark_in_use)
 
-    def _begin_use(self) -> None:
+    def _mark_in_use(self) -> None:
         self._execute("DELETE FROM meta WHERE name = 'clean'")
         update_views(self._db)
 
     def _migrate(self) -> None:
-        """Convert a database of format 3, all at once or not at all. A damaged one stays as it is."""
+        """Convert a format 3 database atomically. A damaged one is left unchanged."""
         self._check_structure()
         with self._reading():
             dict(self._epochs())
-            (mark,) = self._db.execute(format3.SELECT_MARK).fetchone()
-        if self._clean not in (None, mark):
-            raise damaged(self._where, f"it has {mark}, and was closed with {self._clean}")
+            (marker,) = self._db.execute(format3.SELECT_MARK).fetchone()
+        if self._clean not in (None, marker):
+            raise damaged(self._where, f"it has {marker}, and was closed with {self._clean}")
         log.info("Migrating %s from format %d to format %d.", self._where, format3.FORMAT, FORMAT)
         try:
             self._transact(self._convert)
         except DiskFull as error:
             raise DiskFull(
-                f"There is not enough space to migrate {self._where} to format {FORMAT}, and it was left as it is: free"
+                f"There is not enough space to migrate {self._where} to format {FORMAT}; it was left unchanged: free"
                 " three times its size, and start the node again."
             ) from error
         self._clean = None
@@ -195,25 +194,25 @@ class Store:
     def _convert(self) -> None:
         migrate_format3(self._db, self._hard)
         self._put("format", str(FORMAT))
-        self._begin_use()
+        self._mark_in_use()
 
     def _has_lost_commits(self) -> bool:
-        """Whether commits are missing that were durable.
+        """Whether durable commits are missing.
 
-        The checkpoint also lets the next commit begin the write-ahead log anew, so that nothing of an earlier torn end
-        is left behind its own.
+        The checkpoint also makes the next commit restart the write-ahead log, so that no frames of an earlier torn
+        transaction remain after it.
         """
         checkpoint = "PRAGMA wal_checkpoint(PASSIVE)"
         while (frames := self._db.execute(checkpoint).fetchone()[1]) < 0:
-            time.sleep(_CHECKPOINT_WAIT_S)  # Another program copies the log, and SQLite does not say how long it is.
+            time.sleep(_CHECKPOINT_WAIT_S)  # Another program is checkpointing, so SQLite reports no length.
         (page_bytes,) = self._db.execute("PRAGMA page_size").fetchone()
         lost = self._directory.has_lost_commits(frames, page_bytes)
         if not lost:
             self._directory.forget_last_process()
         return lost
 
-    def _found(self) -> None:
-        """Make the tables, and this node's identity."""
+    def _initialize(self) -> None:
+        """Create the tables and this node's id."""
         self._execute(f"PRAGMA application_id={APPLICATION_ID}")
         for statement in TABLES:
             self._execute(statement)
@@ -223,16 +222,16 @@ class Store:
     # --- reading ---
 
     def load(self) -> Image:
-        """Everything, every checksum verified; after a stop that was not clean the file's structure as well."""
+        """Load everything and verify every checksum. After an unclean shutdown, also check the file's structure."""
         began = time.perf_counter()
-        with self._turn:
+        with self._lock:
             if self._clean is None and not (self._fresh or self._loaded):
                 self._check_structure()
             with self._reading():
                 epochs = dict(self._epochs())
-            mark = self._mark()
-            if self._clean not in (None, mark) and not self._loaded:
-                raise damaged(self._where, f"it has {mark}, and was closed with {self._clean}")
+            marker = self._clean_marker()
+            if self._clean not in (None, marker) and not self._loaded:
+                raise damaged(self._where, f"it has {marker}, and was closed with {self._clean}")
             covered, slices = self._load_slices()
             entries = self._load_entries()
             self._loaded = True
@@ -261,8 +260,8 @@ class Store:
         if problem != "ok":
             raise damaged(self._where, " ".join(problem.split()))
 
-    def _mark(self) -> str:
-        """The mark of a clean stop: how much there is, by which the next start sees that nothing got lost."""
+    def _clean_marker(self) -> str:
+        """The clean-shutdown marker: row counts, which let the next start detect missing rows."""
         with self._reading():
             counts = [
                 self._db.execute(f"SELECT count(*) FROM {table}").fetchone()[0]  # noqa: S608 - names of our own
@@ -277,10 +276,10 @@ class Store:
             yield epoch, start
 
     def read_range(self, after: int, upto: int, max_bytes: int) -> list[Entry]:
-        """The entries from version `after + 1` to `upto`, up to the first hole or about `max_bytes`.
+        """Read the entries from version `after + 1` to `upto`, stopping at the first gap or at about `max_bytes`.
 
-        At least one entry, however large, if version `after + 1` is here. It does not wait for a commit under way: it
-        has a connection of its own, and sees what was durable before.
+        Returns at least one entry, however large, if version `after + 1` exists. Uses its own connection, so it does
+        not wait for a commit in flight and sees only what was durable before.
         """
         found: list[Entry] = []
         size = 0
@@ -298,8 +297,8 @@ class Store:
     # --- writing ---
 
     def commit(self, saves: Sequence[Save]) -> None:
-        """All saves in one transaction, durable on return. After `DiskFull` nothing is changed; try again later."""
-        with self._turn:
+        """Write all saves in one transaction, durable on return. `DiskFull` changes nothing; retry later."""
+        with self._lock:
             before = self._slice, self._place, self._first_slice
             try:
                 if not self._commit_one(saves):
@@ -314,15 +313,15 @@ class Store:
                 self._checkpoint()
 
     def _commit_one(self, saves: Sequence[Save]) -> bool:
-        """Commit a single entry, which is most of what a loaded node saves. It needs no transaction around it."""
+        """Fast path for a single entry, the most common save under load: it needs no explicit transaction."""
         save = saves[0]
         if len(saves) > 1 or type(save) is not SaveEntries or len(save.entries) != 1 or save.removed:
             return False
-        self._refuse_if_broken()
+        self._raise_if_broken()
         try:
             self._control.execute(INSERT_ENTRY, row_of(save.entries[0]))
         except BaseException as error:
-            self._undo(error)
+            self._abort(error)
         self._log_bytes += _COMMIT_BYTES + _ROW_BYTES + len(save.entries[0].value)
         return True
 
@@ -342,10 +341,10 @@ class Store:
                     self._execute("INSERT OR IGNORE INTO epochs VALUES (?, ?, ?)", row)
                 case SaveSlice(version=version, slice=part, is_last=is_last):
                     self._save_slice(version, part, is_last=is_last)
-                    self._forget_slices(OLD_SLICES // 4)
+                    self._delete_old_slices(OLD_SLICES // 4)
                 case DropLog(floor=floor):
                     self._execute("DELETE FROM entries WHERE version <= ?", (floor,))
-                    self._forget_slices(OLD_SLICES)
+                    self._delete_old_slices(OLD_SLICES)
                 case Install(trusted=trusted, slices=slices):
                     self._execute("DELETE FROM entries WHERE version <= ?", (trusted,))
                     self._execute("DELETE FROM slices")
@@ -363,33 +362,33 @@ class Store:
         self._slice += 1
         self._place += 1
 
-    def _forget_slices(self, most: int) -> None:
+    def _delete_old_slices(self, limit: int) -> None:
         old = "SELECT number FROM slices WHERE number < ? ORDER BY number LIMIT ?"
-        self._execute(f"DELETE FROM slices WHERE number IN ({old})", (self._first_slice, most))  # noqa: S608
+        self._execute(f"DELETE FROM slices WHERE number IN ({old})", (self._first_slice, limit))  # noqa: S608
 
     def _put_state(self, hard: HardState) -> None:
         self._put("state", _state_encoder.encode(hard).decode())
 
     def _checkpoint(self) -> None:
-        """Copy the write-ahead log into the database file, as far as no reader is in the way."""
+        """Run a WAL checkpoint, as far as open readers allow."""
         self._log_bytes = 0
         try:
             self._execute("PRAGMA wal_checkpoint(PASSIVE)")
         except sqlite3.OperationalError as error:
-            # The commit before this is durable in the log, so a full disk is no failure here: the next commit meets it.
+            # The preceding commit is durable in the WAL, so ignore a full disk here: the next commit reports it.
             if not is_out_of_space(error, self._where):
-                self._refuse(error)
+                self._raise_mapped(error)
 
     def get_meta(self, key: str) -> str | None:
-        """A small value of the driver, `None` if it was never set."""
+        """Read a metadata value of the driver; `None` if it was never set."""
         assert key not in _RESERVED
-        with self._turn:
+        with self._lock:
             return self._get(key)
 
     def set_meta(self, key: str, value: str) -> None:
-        """Keep a small value of the driver, durable on return."""
+        """Write a metadata value of the driver, durable on return."""
         assert key not in _RESERVED
-        with self._turn:
+        with self._lock:
             self._transact(self._put, key, value)
 
     def _get(self, name: str) -> str | None:
@@ -405,86 +404,86 @@ class Store:
     def _put(self, name: str, value: str) -> None:
         self._execute(_PUT_META, (name, value, text_checksum(name, value)))
 
-    # --- the way to SQLite ---
+    # --- transactions and errors ---
 
     def _execute(self, sql: str, parameters: Sequence[object] = ()) -> None:
         self._db.execute(sql, parameters).close()
 
     def _transact(self, work: Callable[..., None], *arguments: object) -> None:
-        """Do `work` in one transaction, durable on return; undone if anything fails."""
-        self._refuse_if_broken()
+        """Run `work` in one transaction: durable on return, rolled back on any error."""
+        self._raise_if_broken()
         try:
             self._control.execute("BEGIN IMMEDIATE")
             work(*arguments)
             self._control.execute("COMMIT")
         except BaseException as error:
-            self._undo(error)
+            self._abort(error)
 
-    def _refuse_if_broken(self) -> None:
+    def _raise_if_broken(self) -> None:
         if self._broken:
             raise SyncFailed(f"The disk failed under {self._where} before: start the node again.")
 
-    def _undo(self, error: BaseException) -> NoReturn:
-        """Undo the transaction that failed, and raise what the failure means."""
+    def _abort(self, error: BaseException) -> NoReturn:
+        """Roll back the failed transaction, and raise the mapped error."""
         self._roll_back()
         if isinstance(error, sqlite3.Error):
-            self._refuse(error)
+            self._raise_mapped(error)
         if isinstance(error, DamagedRow):
             raise self._damaged(error) from error
         raise error
 
     def _roll_back(self) -> None:
         if not self._db.in_transaction:
-            return  # SQLite has done it itself, as it may when the disk is full.
+            return  # SQLite has already rolled back, as it may when the disk is full.
         try:
             self._execute("ROLLBACK")
         except sqlite3.Error as error:
-            self._refuse(error)
+            self._raise_mapped(error)
 
     @contextmanager
     def _reading(self) -> Iterator[None]:
         try:
             yield
         except sqlite3.Error as error:
-            self._refuse(error)
+            self._raise_mapped(error)
         except DamagedRow as damage:
             raise self._damaged(damage) from damage
         except UnicodeDecodeError as error:
-            # The message of SQLite has text from the file in it.
+            # SQLite's error message quotes text from the file.
             raise damaged(self._where, "a name in it is not UTF-8 text") from error
 
-    def _refuse(self, error: sqlite3.Error, place: str = "") -> NoReturn:
-        """Raise what an error of SQLite means."""
-        meaning = storage_error(error, self._where, place)
-        if isinstance(meaning, SyncFailed):
+    def _raise_mapped(self, error: sqlite3.Error, place: str = "") -> NoReturn:
+        """Raise the `StorageError` for an SQLite error."""
+        mapped = storage_error(error, self._where, place)
+        if isinstance(mapped, SyncFailed):
             self._broken = True
-        raise meaning or error from error
+        raise mapped or error from error
 
     def _damaged(self, damage: DamagedRow) -> DataDirError:
         return damaged(self._where, f"{damage.what}: {damage.problem}")
 
-    # --- the end ---
+    # --- shutdown ---
 
     def close(self) -> None:
-        """Mark the stop as clean if everything was read and written as it should, and let go of the directory."""
-        with self._turn:
+        """Write the clean-shutdown marker unless an error occurred, and release the directory."""
+        with self._lock:
             if self._closed:
                 return
             self._closed = True
             if self._loaded and not self._broken:
-                # Without the mark the next start checks more, which is right after an error here.
+                # Without the marker the next start checks more, which is appropriate after an error here.
                 with suppress(StorageError):
-                    mark = self._mark()
-                    self._transact(self._put, "clean", mark)
-            self._let_go()
+                    marker = self._clean_marker()
+                    self._transact(self._put, "clean", marker)
+            self._close_connections()
             self._directory.release()
 
-    def _let_go(self) -> None:
+    def _close_connections(self) -> None:
         if self._reader is not None:
             self._reader.close()
         if self._broken:
-            # Closing would copy the log into the file, and after a failed sync that may destroy the only good copy. So
-            # this connection lives until the process ends.
+            # Closing would checkpoint the WAL, which after a failed sync may destroy the only good copy. So leak this
+            # connection until the process exits.
             ctypes.pythonapi.Py_IncRef(ctypes.py_object(self._db))
         else:
             self._db.close()
