@@ -1,4 +1,4 @@
-"""The checkers must explain correct histories and refuse wrong ones: one small history for each rule."""
+"""History checkers: small correct and incorrect histories for each rule."""
 
 from __future__ import annotations
 
@@ -147,20 +147,20 @@ def test_the_search_gives_up_at_its_cap() -> None:
 
 @settings(max_examples=60, deadline=None)
 @given(st.lists(st.tuples(st.sampled_from("wrdu"), st.floats(0, 3), st.floats(0, 3)), max_size=25))
-def test_whatever_one_register_does_is_explained(steps: list[tuple[str, float, float]]) -> None:
+def test_any_history_of_an_atomic_register_is_linearizable(steps: list[tuple[str, float, float]]) -> None:
     """Operations that take effect one by one, seen through any delays, always have an order."""
     history: list[Operation] = []
     value: str | None = None
     version = 0
-    for moment, (what, before, after) in enumerate(steps):
-        begin, end = moment - before, moment + after
+    for step, (what, before, after) in enumerate(steps):
+        begin, end = step - before, step + after
         if what == "r":
             history.append(read(value, begin, end, version if value is not None else 0))
             continue
-        value = None if what == "d" else f"v{moment}"
-        version = moment + 1
+        value = None if what == "d" else f"v{step}"
+        version = step + 1
         if what == "d":
-            history.append(delete(begin, end, version, request_id=f"id-{moment}"))
+            history.append(delete(begin, end, version, request_id=f"id-{step}"))
         else:
             history.append(put(value or "", begin, None if what == "u" else end, 0 if what == "u" else version))
     assert search_key(history).linearizable is True
@@ -172,7 +172,7 @@ def final(name: str = "n1", **fields: Any) -> FinalNode:
 
 
 def broken(nodes: list[FinalNode], history: list[Operation]) -> list[str]:
-    """The promises that the final state breaks."""
+    """The guarantees that the final state violates."""
     return [violation.check for violation in check_final(nodes, history)]
 
 
@@ -204,7 +204,7 @@ def test_unknown_writes_are_the_same_everywhere() -> None:
     assert broken([final(requests={"id-a": [1, 2]})], history) == ["one request, one version"]
 
 
-def test_what_was_refused_is_nowhere() -> None:
+def test_a_refused_write_is_on_no_node() -> None:
     refused = [put("a", 0, 1, outcome=Fate.FAILED)]
     assert broken([final()], refused) == ["refused means nothing written"]
     assert broken([final(requests={})], refused) == []
@@ -222,7 +222,7 @@ def test_lists_and_sums() -> None:
     assert list(check_sums([scan], "s/", 99))
 
 
-def test_histories_survive_the_file(tmp_path: Path) -> None:
+def test_histories_round_trip_through_a_file(tmp_path: Path) -> None:
     history = [put("a", 0, 1.5, 1), read("a", 2, 3, 1), delete(4, None, expected=PRESENT)]
     save_history(tmp_path / "history.jsonl", history)
     assert load_history(tmp_path / "history.jsonl") == history
@@ -260,7 +260,7 @@ def test_a_deleted_key_must_not_come_back() -> None:
     assert str(loss) == "the delete of 'k' was acknowledged, and the key has 'a'"
 
 
-def test_versions_are_believed_where_there_are_any() -> None:
+def test_versions_are_used_if_present() -> None:
     history = [put("a", 0, 10, 2), put("b", 1, 10, 1)]
     assert find_losses(history, {"k": Cell("a", 2)}) == []
     assert [loss.write.value for loss in find_losses(history, {"k": Cell("b", 1)})] == ["a"]
@@ -282,6 +282,6 @@ def test_without_versions_the_search_for_an_order_decides() -> None:
     assert check_outcome(history[:2], {"k": Cell("b", 0)}, 10, FIXED_LEADER).violations == []
 
 
-def test_where_the_leader_was_silent_nothing_is_called_lost() -> None:
+def test_without_a_final_state_no_write_is_reported_lost() -> None:
     found = check_outcome([put("a", 0, 1)], None, 10, FIXED_LEADER)
     assert (found.lost, found.violations, found.linearizable) == ((), [], True)

@@ -36,7 +36,7 @@ def test_a_correct_cluster_has_no_faults() -> None:
         (NodeFacts(node="f", outdated=2), STALE_FOR_GOOD),
     ],
 )
-def test_what_is_seen_at_a_follower_has_a_name(facts: NodeFacts, name: str) -> None:
+def test_each_kind_of_divergence_has_a_named_fault(facts: NodeFacts, name: str) -> None:
     assert names(facts) == [name]
 
 
@@ -45,15 +45,15 @@ def test_losses_come_first() -> None:
     assert names(seen, lost=("it is gone",), few_copies=1, quorum=3) == [LOST_WRITES, TOO_FEW_COPIES, LOST_SENDS]
 
 
-def test_the_sentence_says_what_where_and_why() -> None:
+def test_the_summary_has_counts_nodes_and_cause() -> None:
     nodes = (
         NodeFacts(node="follower1", missing=8, missing_once=8, missing_keys="a, b"),
         NodeFacts(node="follower3", missing=12, missing_once=12, missing_keys="c"),
     )
     [fault] = diagnose(Facts(nodes=nodes, settled_s=3.2, once=20))
     assert fault.name == LOST_SENDS
-    told_quorum = "1.0 of 2 followers never get a key that is written once, as if the quorum were 1: "
-    for part in ("3 s", "12 keys", "follower3: 12, follower1: 8", "a, b at follower1", told_quorum):
+    inferred_quorum = "1.0 of 2 followers never get a key that is written once, as if the quorum were 1: "
+    for part in ("3 s", "12 keys", "follower3: 12, follower1: 8", "a, b at follower1", inferred_quorum):
         assert part in fault.sentence
 
 

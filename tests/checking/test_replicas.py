@@ -1,4 +1,4 @@
-"""How followers differ from the leader, and what a history says about why."""
+"""Replica comparison: how followers diverge from the leader, and why."""
 
 from __future__ import annotations
 
@@ -71,14 +71,14 @@ def facts(
     return node_facts("f", compare(first, other), known_from(history, settled, quorum))
 
 
-def test_what_was_written_once_and_never_came_is_missing() -> None:
+def test_a_key_written_once_and_never_replicated_is_missing() -> None:
     found = facts([put("a")], {"k": "a"}, {})
     assert (found.missing, found.missing_once, found.outdated) == (1, 1, 0)
     assert found.missing_keys == "k"
 
 
-def test_a_key_that_somebody_deleted_may_have_been_there() -> None:
-    """The leader took a put after a delete, a follower the delete last: that is order, not a lost send."""
+def test_a_deleted_key_may_have_been_on_the_follower() -> None:
+    """The leader applied the put last and a follower the delete: that is reordering, not a lost send."""
     found = facts([put("a"), put("b"), delete()], {"k": "b"}, {})
     assert (found.missing, found.outdated, found.went_back) == (0, 1, 0)
 
@@ -97,7 +97,7 @@ def test_a_delete_that_had_no_effect_explains_nothing() -> None:
         ([put("a"), delete(), delete(Fate.UNKNOWN)], {}, {"k": "a"}, 0, 0),
     ],
 )
-def test_what_every_follower_confirmed_was_there(
+def test_a_follower_that_lacks_a_state_it_acknowledged_has_regressed(
     history: list[Operation], leader: dict[str, str], follower: dict[str, str], went_back: int, came_back: int
 ) -> None:
     found = facts(history, leader, follower, quorum=1)
@@ -105,7 +105,7 @@ def test_what_every_follower_confirmed_was_there(
     assert found.outdated + found.undeleted == 1
 
 
-def test_a_smaller_quorum_says_nothing_about_one_follower() -> None:
+def test_a_smaller_quorum_implies_nothing_about_one_follower() -> None:
     history, leader, follower = [put("a"), put("b")], {"k": "b"}, {"k": "a"}
     assert facts(history, leader, follower, quorum=1, silent=["g"]).went_back == 0
     assert facts(history, leader, follower, quorum=0).went_back == 0

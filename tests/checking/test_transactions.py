@@ -1,4 +1,4 @@
-"""The check across keys accepts what some order explains, and nothing else."""
+"""The transaction checker accepts exactly the linearizable histories."""
 
 import pytest
 

@@ -1,6 +1,6 @@
-"""What clients saw, and whether a correct store could have answered so: for the simulator, the laboratory and tests.
+"""Consistency checkers for client histories and replica states, used by the simulator, the laboratory and tests.
 
 * `history`: the record of operations. `recording`: a client that writes one.
-* `checks`: every check of a history. `linearizability`: the search for an order that explains one key.
-* `replicas`: how the nodes differ. `diagnosis`: the fault behind the differences.
+* `checks`: all checks of a history. `linearizability`: the checker for one key. `transactions`: across keys.
+* `replicas`: divergence between nodes. `diagnosis`: its likely cause.
 """

@@ -1,15 +1,15 @@
-"""Checks of what clients saw, and of what the nodes hold at the end. Simulated and real clusters share them.
+"""Consistency checks of client histories and of the nodes' final state, for simulated and real clusters.
 
     verdict = check_history(load_history(path), linearizable={Level.STRONG})
     if verdict.violations: ...
 
-* `check_history`: per key, the search of `linearizability` and the order of versions; per client, its sessions.
-* `check_outcome`: the same together with the leader's final state, and which acknowledged writes are lost.
+* `check_history`: linearizability and version order per key; session guarantees per client.
+* `check_outcome`: the same including the leader's final state, and lost acknowledged writes.
 * `check_final`: all nodes equal, nothing pending, every acknowledged write exactly once everywhere.
-* `check_list`, `check_sums`: what a workload promises beyond single keys.
+* `check_list`, `check_sums`: workload invariants.
 
-No check raises on a bad history. Where a server tells no versions (they are 0), the checks of versions pass, and the
-search for an order decides alone. Keys on which the search gave up are counted as undecided, never taken as good.
+No check raises on a bad history. If a server reports no versions (they are 0), the version checks pass, and the
+linearizability search alone decides. Keys on which the search gave up count as undecided, never as correct.
 """
 
 from __future__ import annotations
@@ -29,18 +29,19 @@ from retinue.checking.linearizability import STEP_CAP, search_key
 from retinue.checking.replicas import Cell
 
 STRONG_ONLY = frozenset({Level.STRONG})
-"""The reads that are linearizable whatever happens."""
+"""The read levels that are always linearizable."""
 
 FIXED_LEADER = frozenset({Level.STRONG, Level.COMMITTED})
-"""The reads that are linearizable as long as no other node takes the leadership."""
+"""The read levels that are linearizable as long as the leader does not change."""
 
 LINEARIZABILITY = "linearizability"
 
 
 class Violation(msgspec.Struct, frozen=True):
-    """One broken promise: the name of the check, and one sentence."""
+    """A violated guarantee."""
 
     check: str
+    """The name of the check."""
     detail: str
 
     def __str__(self) -> str:
@@ -61,15 +62,17 @@ class Loss(NamedTuple):
 
 
 class Judgement(msgspec.Struct, frozen=True):
-    """What a history says. `undecided`: keys on which the search gave up. `lost`: at most one write per key."""
+    """The result of checking a history."""
 
     violations: Sequence[Violation] = ()
     undecided: int = 0
+    """The number of keys on which the search gave up."""
     lost: Sequence[Loss] = ()
+    """Lost acknowledged writes, at most one per key."""
 
     @property
     def linearizable(self) -> bool | None:
-        """Whether an order explains every key; `None` when the search gave up on some and refuted none."""
+        """Whether every key is linearizable; `None` if the search gave up on some and refuted none."""
         if any(violation.check == LINEARIZABILITY for violation in self.violations):
             return False
         return None if self.undecided else True
@@ -81,10 +84,10 @@ class Judgement(msgspec.Struct, frozen=True):
 def check_history(
     history: Sequence[Operation], linearizable: Collection[Level] = STRONG_ONLY, step_cap: int = STEP_CAP
 ) -> Judgement:
-    """Everything that can be said key by key and client by client.
+    """Run all per-key and per-client checks.
 
-    `linearizable`: the levels of reads that must show the newest state. With `committed` among them, a failed condition
-    must have met the newest state too.
+    `linearizable`: the read levels that must return the newest state. If it includes `committed`, a failed condition
+    must have been evaluated on the newest state too.
     """
     violations: list[Violation] = []
     undecided = 0
@@ -92,7 +95,7 @@ def check_history(
         violations += _check_contents(operations)
         violations += _check_real_time(operations, linearizable)
         violations += _check_conditions(operations)
-        ordered = [op for op in operations if op.may_have_effect or _shows_the_newest(op, linearizable)]
+        ordered = [op for op in operations if op.may_have_effect or _must_be_current(op, linearizable)]
         others = [op for op in operations if op.is_read and op.level is not Level.LOCAL]
         found = search_key(ordered, step_cap, others)
         if found.linearizable is None:
@@ -104,8 +107,8 @@ def check_history(
     return Judgement(violations, undecided)
 
 
-def _shows_the_newest(op: Operation, linearizable: Collection[Level]) -> bool:
-    """Whether the answer had to be about the newest state: a linearizable read, or a failed condition."""
+def _must_be_current(op: Operation, linearizable: Collection[Level]) -> bool:
+    """Whether the result must reflect the newest state: a linearizable read, or a failed condition."""
     if op.is_read:
         return op.ok and op.level in linearizable
     return op.outcome is Fate.CONDITION_FAILED and Level.COMMITTED in linearizable
@@ -135,9 +138,9 @@ def _check_contents(operations: Sequence[Operation]) -> Iterator[Violation]:
 
 
 def _check_real_time(operations: Sequence[Operation], linearizable: Collection[Level]) -> Iterator[Violation]:
-    """What began after another operation had ended does not have an older version; a write has a newer one."""
+    """Check real-time order: a later operation never has an older version, and a later write has a newer one."""
     writes = [op for op in operations if op.is_write and op.ok and op.version]
-    timed = [op for op in operations if _shows_the_newest(op, linearizable)] + writes
+    timed = [op for op in operations if _must_be_current(op, linearizable)] + writes
     timed = [op for op in timed if op.completed_ms is not None]
     finished = sorted((op.completed_ms or 0.0, op.version) for op in timed)
     deletes = _Deletes(operations)
@@ -158,7 +161,7 @@ def _check_real_time(operations: Sequence[Operation], linearizable: Collection[L
 
 
 class _Deletes:
-    """The deletes of one key, to tell whether one may have removed a given version before a given time."""
+    """An index of the deletes of one key, to check whether one may have removed a version before a given time."""
 
     def __init__(self, operations: Sequence[Operation]) -> None:
         deletes = [op for op in operations if op.kind is OperationKind.DELETE and op.may_have_effect]
@@ -167,13 +170,13 @@ class _Deletes:
         self.newest = [*accumulate((op.version if op.ok else math.inf for op in deletes), max)]
 
     def may_explain(self, read: Operation, floor: int) -> bool:
-        """Whether a delete that is not older than `floor` had been asked for before the read ended."""
+        """Whether a delete that is not older than `floor` was invoked before the read completed."""
         known = bisect_right(self.invoked, read.completed_ms or 0.0)
         return known > 0 and self.newest[known - 1] >= floor
 
 
 def _check_conditions(operations: Sequence[Operation]) -> Iterator[Violation]:
-    """A write conditional on a version comes right after that version: nothing known lies between them."""
+    """Check compare-and-set: no known version lies between the expected version and the write."""
     versions = sorted({op.version for op in operations if op.is_write and op.ok})
     for op in operations:
         if not op.ok or not op.is_write or op.expected is None or op.expected <= 0:
@@ -184,9 +187,9 @@ def _check_conditions(operations: Sequence[Operation]) -> Iterator[Violation]:
 
 
 def _check_sessions(history: Sequence[Operation]) -> Iterator[Violation]:
-    """Session reads of one client, on any node: never older than its own writes and what it has seen on that key.
+    """Check read-your-writes and monotonic reads: per client and key, for session reads on any node.
 
-    A client that has found a key deleted must not see the value again.
+    A client that has seen a key deleted must not see the value again.
     """
     deletes = {key: _Deletes(operations) for key, operations in by_key(history).items()}
     floors: dict[tuple[str, str], int] = defaultdict(int)
@@ -215,7 +218,7 @@ def check_outcome(
 ) -> Judgement:
     """Check a history and the leader's final state, which was read at `ended_ms` on the clock of the history.
 
-    `final` is `None` where the leader could not be read: then nothing is called lost.
+    `final` is `None` where the leader could not be read: then no write is reported as lost.
     """
     if final is None:
         return check_history(history, linearizable)
@@ -267,22 +270,21 @@ def _explains(op: Operation, cell: Cell | None) -> bool:
 
 
 class FinalNode(msgspec.Struct, frozen=True):
-    """What one node holds at the end.
-
-    `digest` stands for the whole visible state. `requests` maps each request id to the versions of its rows; rows at or
-    below `floor` may have been removed because newer ones supersede them.
-    """
+    """The final state of one node."""
 
     name: str
     trusted: int
     pending: int
     digest: str
+    """A digest of the whole visible state."""
     floor: int = 0
+    """Rows at or below this version may have been compacted away."""
     requests: Mapping[str, Sequence[int]] = {}
+    """The versions of the rows of each request id."""
 
 
 def check_final(nodes: Sequence[FinalNode], history: Sequence[Operation]) -> Iterator[Violation]:
-    """After healing and convergence: one state, nothing pending, and each write where its answer said."""
+    """Check the healed, converged cluster: one state, nothing pending, each write at its acknowledged version."""
     first = nodes[0]
     for node in nodes:
         if (node.trusted, node.digest) != (first.trusted, first.digest):
@@ -298,7 +300,7 @@ def check_final(nodes: Sequence[FinalNode], history: Sequence[Operation]) -> Ite
 
 
 def _misplaced(op: Operation, nodes: Sequence[FinalNode], held: Mapping[str, list[int]]) -> str:
-    """The promise that a request breaks by where it is, given its versions on each node; empty if it breaks none."""
+    """The guarantee that a request violates, given its versions on each node; empty if there is none."""
     if op.ok:
         right = all(held[n.name] == [op.version] or (not held[n.name] and op.version <= n.floor) for n in nodes)
         return "" if right else "acknowledged exactly once"
@@ -311,11 +313,11 @@ def _misplaced(op: Operation, nodes: Sequence[FinalNode], held: Mapping[str, lis
     return "" if everywhere else "unknown, but the same everywhere"
 
 
-# --- what a workload promises beyond single keys ---
+# --- workload invariants ---
 
 
 def check_list(history: Iterable[Operation], key: str, final: str) -> Iterator[Violation]:
-    """A comma-separated list that grows by compare-and-set: what was ever seen is a prefix of the final list."""
+    """Check a comma-separated list that grows by compare-and-set: every observed value is a prefix of the last."""
     elements = final.split(",")
     if len(set(elements)) != len(elements):
         yield Violation("list: element twice", f"{key}: {final}")
@@ -326,7 +328,7 @@ def check_list(history: Iterable[Operation], key: str, final: str) -> Iterator[V
 
 
 def check_sums(history: Iterable[Operation], prefix: str, total: int) -> Iterator[Violation]:
-    """Batches that always write numbers of the same sum to all keys of `prefix`: every scan sees that sum, or none."""
+    """Check batch atomicity: batches keep the sum under `prefix` constant, so a scan sees `total` or no keys."""
     for op in history:
         if op.kind is OperationKind.SCAN and op.key == prefix and op.observed:
             values: dict[str, str] = json.loads(op.observed)

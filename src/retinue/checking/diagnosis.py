@@ -1,4 +1,4 @@
-"""From what was observed on a cluster to the fault behind it, in plain words: what is wrong, why, and what cures it.
+"""Fault diagnosis: maps observed divergence to a named fault, its likely cause and its fix.
 
 The causes are the usual ones of single-leader stores with a write quorum. An observation proves that something is
 wrong, and its pattern suggests why.
@@ -22,22 +22,22 @@ TOO_FEW_COPIES = "fewer copies than acknowledged"
 MORE_THAN_WAITING = "writes that wait for more than acknowledgements"
 
 CLEARLY_SLOWER = 1.15
-"""Neither chance nor a usual overhead explains a mean that is above theory by more than this factor."""
+"""A mean latency above theory by more than this factor cannot be explained by chance or normal overhead."""
 
 SHOWN_NAMES = 4
 
 _EXPLANATIONS = {
     LOST_WRITES: (
-        "a write was answered before enough nodes had it durably, or a later step overwrote it",
-        "answer only after the quorum has stored the write, and let a new leader ask enough nodes to meet one of them",
+        "a write was acknowledged before it was durable on enough nodes, or a later step overwrote it",
+        "acknowledge only after the quorum has stored the write, and let a new leader read from an overlapping quorum",
     ),
     TOO_FEW_COPIES: (
-        "followers that had the write gave it up again for an older one, so the death of the leader would lose it",
+        "followers that had the write replaced it with an older one, so a leader failure would lose it",
         "let a follower keep the entry with the highest version of each key",
     ),
     LOST_SENDS: (
         "the server stops sending once the quorum is met, so the other followers never get the write",
-        "go on sending to every follower until it has confirmed, also after the client was answered",
+        "keep sending to every follower until it acknowledges, also after responding to the client",
     ),
     RESURRECTED: (
         "a put that was slower than the delete after it was applied last, because nothing puts them in order",
@@ -45,7 +45,7 @@ _EXPLANATIONS = {
     ),
     LOST_DELETES: (
         "the delete never arrived there, or a slower put was applied after it",
-        "send deletes like writes until every follower has confirmed, with a version that outlives the key",
+        "send deletes like writes until every follower acknowledges, with a version that outlives the key",
     ),
     LAST_ARRIVAL: (
         "each follower keeps what arrives last, and simulated delays change the order",
@@ -53,52 +53,53 @@ _EXPLANATIONS = {
     ),
     STALE_FOR_GOOD: (
         "the newer write never arrived there, or an older one arrived after it and won",
-        "go on sending until every follower has confirmed, and ignore what is older than what is there",
+        "keep sending until every follower acknowledges, and ignore writes older than the stored value",
     ),
     MORE_THAN_WAITING: (
         "the sends go out one after another, or wait for free threads, or a request costs the server that much",
         "send to all followers at once, delay with timers and not with threads, and measure with --concurrency 1",
     ),
 }
-"""The likely cause of each fault, and its cure."""
+"""The likely cause of each fault, and its fix."""
 
 
 class NamedFault(msgspec.Struct, frozen=True):
-    """A fault by its name, and what was seen of it."""
+    """A diagnosed fault."""
 
     name: str
     seen: str
+    """The evidence."""
 
     @property
     def cause(self) -> str:
-        """Why this happens, most likely."""
+        """The most likely cause."""
         return _EXPLANATIONS[self.name][0]
 
     @property
     def cure(self) -> str:
-        """What to change in the server."""
+        """The fix to make in the server."""
         return _EXPLANATIONS[self.name][1]
 
     @property
     def sentence(self) -> str:
-        """What is wrong and why, as one sentence for a list of violations."""
+        """The fault, its evidence and its cause, as one line for a list of violations."""
         return f"{self.name}: {self.seen}: {self.cause}."
 
 
 class Facts(msgspec.Struct, frozen=True, kw_only=True):
-    """What was observed on a cluster after everything was healed and nothing changed any more.
-
-    `settled_s`: for how long nothing had changed. `quorum`: the write quorum, 0 if it is not known. `once`: how many
-    keys were written exactly once. `lost`: the acknowledged writes that the leader has lost, one sentence each.
-    `few_copies`: on how many keys fewer followers than the quorum have the last acknowledged write.
-    """
+    """Observations of a cluster that has healed and stopped changing."""
 
     nodes: tuple[NodeFacts, ...]
     settled_s: float
+    """For how long nothing had changed."""
     once: int = 0
+    """The number of keys that were written exactly once."""
     quorum: int = 0
+    """The write quorum; 0 if unknown."""
     lost: tuple[str, ...] = ()
+    """A description of each acknowledged write that the leader lost."""
     few_copies: int = 0
+    """The number of keys whose last acknowledged write is on fewer followers than the quorum."""
 
 
 def diagnose(facts: Facts) -> list[NamedFault]:
@@ -111,15 +112,15 @@ def _observations(facts: Facts) -> Iterator[tuple[str, str]]:
         verb = "is" if len(facts.lost) == 1 else "are"
         yield LOST_WRITES, f"{counted(len(facts.lost), 'acknowledged write')} {verb} gone, such as: {facts.lost[0]}"
     if facts.few_copies and facts.quorum:
-        copies = f"fewer than the {facts.quorum} followers that had confirmed it"
-        yield TOO_FEW_COPIES, f"the last acknowledged write of {counted(facts.few_copies, 'key')} is on {copies}"
+        phrase = f"fewer than the {facts.quorum} followers that had confirmed it"
+        yield TOO_FEW_COPIES, f"the last acknowledged write of {counted(facts.few_copies, 'key')} is on {phrase}"
     missing = {node.node: node.missing for node in facts.nodes if node.missing}
     if missing:
         yield LOST_SENDS, _missing(facts, missing)
     undeleted = {node.node: node.undeleted for node in facts.nodes if node.undeleted}
     if undeleted:
-        copies = counted(sum(undeleted.values()), "copy of a deleted key", "copies of deleted keys")
-        seen = f"followers hold {copies} ({_listed(undeleted)}){_such_as(facts, 'undeleted_keys')}"
+        phrase = counted(sum(undeleted.values()), "copy of a deleted key", "copies of deleted keys")
+        seen = f"followers hold {phrase} ({_listed(undeleted)}){_such_as(facts, 'undeleted_keys')}"
         came_back = sum(node.came_back for node in facts.nodes)
         if came_back:
             yield RESURRECTED, f"{seen}; {came_back} of them had gone before, and came back"
@@ -127,8 +128,8 @@ def _observations(facts: Facts) -> Iterator[tuple[str, str]]:
             yield LOST_DELETES, seen
     outdated = {node.node: node.outdated for node in facts.nodes if node.outdated}
     if outdated:
-        copies = counted(sum(outdated.values()), "copy on followers differs", "copies on followers differ")
-        seen = f"{copies} from the leader for good ({_listed(outdated)}){_such_as(facts, 'outdated_keys')}"
+        phrase = counted(sum(outdated.values()), "copy on followers differs", "copies on followers differ")
+        seen = f"{phrase} from the leader for good ({_listed(outdated)}){_such_as(facts, 'outdated_keys')}"
         went_back = sum(node.went_back for node in facts.nodes)
         if went_back:
             yield LAST_ARRIVAL, f"{seen}; {went_back} of them had the newer value before, and went back to an older one"
@@ -151,7 +152,7 @@ def _missing(facts: Facts, missing: Mapping[str, int]) -> str:
 
 
 def slower_than_all(quorum: int, mean_ms: float, all_ms: float) -> NamedFault | None:
-    """The fault of writes that take longer than waiting for every follower, which takes `all_ms` on average."""
+    """Diagnose writes that are slower than waiting for every follower, which takes `all_ms` on average."""
     if mean_ms <= CLEARLY_SLOWER * all_ms:
         return None
     return NamedFault(
@@ -167,7 +168,7 @@ def counted(number: int, noun: str, plural: str = "") -> str:
 
 
 def _listed(by_node: Mapping[str, int]) -> str:
-    """Nodes with their numbers, the worst first, at most a few."""
+    """Format the few nodes with the highest counts."""
     ordered = sorted(by_node, key=lambda name: (-by_node[name], name))
     left = len(ordered) - SHOWN_NAMES
     more = f" and {counted(left, 'other node')}" if left > 0 else ""
@@ -175,6 +176,6 @@ def _listed(by_node: Mapping[str, int]) -> str:
 
 
 def _such_as(facts: Facts, field: str) -> str:
-    """A few keys, and the node that they are about, where they are known."""
+    """Format example keys and their node, if any are known."""
     named = next((node for node in facts.nodes if getattr(node, field)), None)
     return f", such as {getattr(named, field)} at {named.node}" if named else ""

@@ -1,10 +1,10 @@
-"""What clients did and what they were told: the record that every checker reads.
+"""Operation history: the record of client requests and results that every checker reads.
 
-A history has one `Operation` for each request of a client, in any order. The simulator and clients of real processes
-write the same. A request that was tried several times under one request id is one operation, from the first attempt to
-the final answer. A batch is one operation for each of its keys, all with the same request id, version and times.
+A history has one `Operation` per client request, in any order. Simulated and real clients use the same format. A
+request that was retried under one request id is one operation, from the first attempt to the final response. A batch is
+one operation per key, all with the same request id, version and timestamps.
 
-The file format is JSON lines: one operation a line, without the fields that have their default.
+The file format is JSON lines: one operation per line, without the fields that have their default.
 """
 
 from __future__ import annotations
@@ -17,36 +17,36 @@ from pathlib import Path
 import msgspec
 
 PRESENT = -1
-"""As `Operation.expected`: the key must be there, whatever its version."""
+"""Value of `Operation.expected`: the key must exist, with any version."""
 
 ABSENT = 0
-"""As `Operation.expected`: the key must not be there."""
+"""Value of `Operation.expected`: the key must not exist."""
 
 
 class OperationKind(enum.Enum):
-    """What a client asked for. A `SCAN` has the prefix as its key, and a JSON object of key to value as observed."""
+    """The type of an operation."""
 
     READ = "read"
     PUT = "put"
     DELETE = "delete"
     SCAN = "scan"
+    """Its `key` is the prefix, and `observed` is a JSON object of keys and values."""
 
 
 class Fate(enum.Enum):
-    """What became of an operation, as far as its client knows.
-
-    `FAILED`: it certainly had no effect. `CONDITION_FAILED`: it had no effect, because the key did not meet the
-    condition. `UNKNOWN`: it may take effect at any time after its invocation, or never.
-    """
+    """The outcome of an operation, as far as its client knows."""
 
     OK = "ok"
     FAILED = "failed"
+    """It definitely had no effect."""
     CONDITION_FAILED = "condition_failed"
+    """It had no effect, because the key did not meet the condition."""
     UNKNOWN = "unknown"
+    """It may take effect at any time after its invocation, or never."""
 
 
 class Level(enum.Enum):
-    """The level of a read, as in the documentation of the guarantees. Writes have `NONE`."""
+    """The consistency level of a read; see docs/guarantees.md. Writes have `NONE`."""
 
     NONE = ""
     STRONG = "strong"
@@ -57,43 +57,42 @@ class Level(enum.Enum):
 
 
 class Operation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """One request of one client.
-
-    `value` is what a put wrote, `observed` what a read returned (`None`: the key was absent). `expected` is the
-    condition of a write: a version, `ABSENT`, `PRESENT`, or `None` without a condition. `version` is the version that a
-    write got, that a read returned (0: the key was absent), or that a failed condition met (0: not known).
-    `completed_ms` is `None` if the outcome is unknown. `session` is the token (epoch, version) of a session read.
-    Values should be unique in a history: only then can a checker say which write a read has seen.
-    """
+    """One request of one client."""
 
     client: str
     kind: OperationKind
     key: str
     invoked_ms: float
     completed_ms: float | None = None
+    """`None` if the outcome is unknown."""
     outcome: Fate = Fate.OK
     value: str | None = None
+    """The value of a put. It should be unique in the history, so that a checker can match reads to writes."""
     observed: str | None = None
+    """The value that a read returned; `None` if the key was absent."""
     expected: int | None = None
+    """The condition of a write: a version, `ABSENT` or `PRESENT`; `None` if it is unconditional."""
     version: int = 0
+    """The version that a write got, a read returned (0: absent), or a failed condition met (0: unknown)."""
     request_id: str = ""
     level: Level = Level.NONE
     node: str = ""
     session: tuple[int, int] | None = None
+    """The session token (epoch, version) of a session read."""
 
     @property
     def ok(self) -> bool:
-        """Whether it was answered, and took effect."""
+        """Whether it succeeded."""
         return self.outcome is Fate.OK
 
     @property
     def is_read(self) -> bool:
-        """Whether it asked for the value of a key."""
+        """Whether it is a read of one key."""
         return self.kind is OperationKind.READ
 
     @property
     def is_write(self) -> bool:
-        """Whether it asked for a change."""
+        """Whether it is a put or a delete."""
         return self.kind is OperationKind.PUT or self.kind is OperationKind.DELETE
 
     @property
@@ -117,7 +116,7 @@ _decoder = msgspec.json.Decoder(Operation)
 
 
 def by_key(history: Iterable[Operation]) -> dict[str, list[Operation]]:
-    """The operations on each key, in their order; scans are on none."""
+    """Group the operations by key, keeping their order. Scans are left out."""
     found: dict[str, list[Operation]] = defaultdict(list)
     for op in history:
         if op.kind is not OperationKind.SCAN:

@@ -1,16 +1,16 @@
-"""Is there one order of all operations on a key that explains every answer? The search of Wing, Gong and Lowe.
+"""Linearizability checker for a single key: the search algorithm of Wing, Gong and Lowe.
 
-An order explains the history if each operation takes effect at one moment between its invocation and its answer, as if
-there were only one copy of the key. Operations of unknown fate may take effect at any time after their invocation, or
+A history is linearizable if each operation can take effect atomically between its invocation and its response, as if
+the key had a single replica. An operation with an unknown outcome may take effect at any time after its invocation, or
 never.
 
-At each step the search tries the operations that may come next: no other operation left has ended before they began.
-It remembers which pairs of operations done and state of the key led nowhere. The problem is NP-complete, so after a
-number of steps the search gives up, and the key is "undecided".
+At each step the search tries the operations that may come next: those that began before any remaining operation ended.
+It memoizes the (completed operations, key state) pairs that failed. The problem is NP-complete, so the search gives up
+after a number of steps, and the key is "undecided".
 
-Three things make it fast. Versions suggest which write to try first, so that most correct histories need one attempt.
-Reads that fit the state are taken at once, because they do not change it. Of several writes of unknown fate that no
-read has seen and that do the same, only the first is tried.
+There are three optimizations. Versions suggest which write to try first, so that most correct histories need one
+attempt. Reads that match the state are taken immediately, because they do not change it. Of several equivalent writes
+with an unknown outcome that no read has seen, only the first is tried.
 """
 
 from __future__ import annotations
@@ -29,26 +29,28 @@ State = tuple[str | None, int]
 """Value of the key (`None`: absent) and the version that wrote it, or one of the two below."""
 
 _ANY_VERSION = 0
-"""No answer tells the version of this write. It may be any version that a client has named."""
+"""No response reports the version of this write. It may be any version that a client has named."""
 
 _NO_KNOWN_VERSION = -1
-"""No answer tells the version of this write, and each version that a client has named is that of another write."""
+"""No response reports the version of this write, and every version that a client has named belongs to another write."""
 
 _UNSEEN_VALUE = "\0unseen"
 
 
 class Search(msgspec.Struct, frozen=True):
-    """What the search found. `linearizable` is `None` if it gave up. `stuck`: an operation that no order explains."""
+    """The result of a search."""
 
     linearizable: bool | None
+    """`None` if the search gave up."""
     stuck: Operation | None = None
+    """An operation that no order explains."""
 
 
 def search_key(operations: Iterable[Operation], step_cap: int = STEP_CAP, others: Iterable[Operation] = ()) -> Search:
-    """Search an order for the operations on one key. Failed writes and reads without an answer are ignored.
+    """Search for a linearization of the operations on one key, ignoring failed writes and reads without a result.
 
-    `others`: reads that need not fit into the order. They only tell which version a value has. That spares the search
-    attempts with writes of unknown fate, where a condition names the version.
+    `others` are reads that need not fit the order. They only reveal the versions of values, which saves attempts with
+    writes of unknown outcome when a condition names the version.
     """
     relevant = [op for op in operations if op.ok or (op.is_write and op.outcome is not Fate.FAILED)]
     relevant.sort(key=lambda op: op.invoked_ms)
@@ -151,21 +153,21 @@ class _Searcher:
 
 
 def _versions_of_writes(operations: Sequence[Operation], others: Iterable[Operation]) -> list[int]:
-    """The version of each write, from its own answer or from a read that saw its value.
+    """The version of each write, from its own response or from a read that saw its value.
 
-    Without either it may be any version that a client has named, if no answer says which write has that version.
+    Without either, it may be any version that a client has named and that no response attributes to a write.
     """
     by_value: dict[str, int] = {}
-    answered: set[int] = set()
+    confirmed: set[int] = set()
     named: set[int] = set()
     for op in (*operations, *others):
         if op.is_read and op.observed is not None and op.version:
             by_value[op.observed] = op.version
         if op.ok:
-            answered.add(op.version)
+            confirmed.add(op.version)
         named.add(op.version)
         named.add(op.expected or 0)
-    unknown = _ANY_VERSION if any(version > 0 for version in named - answered) else _NO_KNOWN_VERSION
+    unknown = _ANY_VERSION if any(version > 0 for version in named - confirmed) else _NO_KNOWN_VERSION
     versions: list[int] = []
     for op in operations:
         seen = by_value.get(op.value, unknown) if op.value is not None else unknown
@@ -174,7 +176,7 @@ def _versions_of_writes(operations: Sequence[Operation], others: Iterable[Operat
 
 
 def _unseen_writes(operations: Sequence[Operation], versions: Sequence[int]) -> set[int]:
-    """Writes of unknown fate whose value no read has seen."""
+    """Writes with an unknown outcome whose value no read has seen."""
     seen = {op.observed for op in operations if op.is_read}
     return {
         index

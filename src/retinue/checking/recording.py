@@ -1,11 +1,11 @@
-"""A client that writes down what it asked and what it was told, for the checkers of this room.
+"""Recording client: sends requests and records them as a history for the checkers.
 
-`RecordingClient` follows three rules, so that the history is true. Its values are unique: a checker can tell which
-write a read has seen. It repeats a write only under the same request id. After one attempt with an unknown outcome, no
-later refusal is definite.
+`RecordingClient` follows three rules that keep the history sound. Its values are unique, so a checker can match reads
+to writes. It retries a write only under the same request id. After one attempt with an unknown outcome, no later
+refusal is definite.
 
-A `SystemUnderTest` sends the requests, to real nodes over HTTP or to a target of the laboratory. `keep_busy` lets a
-client read and write at random.
+A `SystemUnderTest` sends the requests, to real nodes over HTTP or to a laboratory target. `keep_busy` runs a random
+workload.
 """
 
 from __future__ import annotations
@@ -18,24 +18,23 @@ from typing import NamedTuple, Protocol
 from retinue.checking.history import PRESENT, Fate, Level, Operation, OperationKind
 
 RETRY_PAUSE_S = 0.03
-"""The pause before the next attempt. A refusal comes at once, so without a pause the client would keep a core busy."""
+"""The pause before a retry. Refusals are immediate, so without it the client would busy-loop."""
 
 
 class Observation(NamedTuple):
-    """What a client knows after one attempt to write, or after a read.
-
-    `value`: what a read has seen, `None` for an absent key. `version`: that of the write, or of the value that was
-    seen. `session`: the session token of the answer, if the store has sessions.
-    """
+    """The result of one write attempt or one read."""
 
     outcome: Fate
     version: int = 0
+    """The version of the write, or of the value that was read."""
     value: str | None = None
+    """The value that was read; `None` for an absent key."""
     session: str = ""
+    """The session token of the response, if the store has sessions."""
 
 
 class SystemUnderTest(Protocol):
-    """A store as its clients see it. `write` and `read` raise no error: the result says what went wrong."""
+    """The client-side interface of a store. `write` and `read` do not raise: they report errors in the result."""
 
     @property
     def idempotent(self) -> bool:
@@ -56,14 +55,13 @@ class SystemUnderTest(Protocol):
         """Read at one node."""
 
     def leading(self) -> str:
-        """The node that takes writes, as far as its clients know."""
+        """The current leader, as far as clients know."""
 
 
 class RecordingClient:
-    """One client. No other client of the history may have its name.
+    """One client, whose name must be unique in the history.
 
-    Each operation is appended to `history` when it ends. A write is appended also when its task is cancelled.
-    `session` is the newest session token that the client was given, `timeout_ms` the deadline of its writes.
+    Each operation is appended to `history` when it ends. A write is appended even if its task is cancelled.
     """
 
     def __init__(
@@ -71,17 +69,17 @@ class RecordingClient:
     ) -> None:
         self.name = name
         self.history = history
-        self.timeout_ms = timeout_ms
-        self.session = ""
+        self.timeout_ms = timeout_ms  # of each write
+        self.session = ""  # the newest session token received
         self._system = system
         self._count = 0
 
     async def put(self, key: str, *, expected: int | None = None, retry_ms: float = 0.0) -> Operation:
-        """Write a new value. For `retry_ms`, try again until the outcome is definite."""
+        """Write a new value. Retry for up to `retry_ms` until the outcome is definite."""
         return await self._write(OperationKind.PUT, key, expected, retry_ms)
 
     async def delete(self, key: str, *, retry_ms: float = 0.0) -> Operation:
-        """Delete a key, on condition that it is there."""
+        """Delete a key, on condition that it exists."""
         return await self._write(OperationKind.DELETE, key, PRESENT, retry_ms)
 
     async def _write(self, kind: OperationKind, key: str, expected: int | None, retry_ms: float) -> Operation:
@@ -89,22 +87,22 @@ class RecordingClient:
         value = f"{self.name}-{self._count}" if kind is OperationKind.PUT else None
         request_id = f"{self.name}.{self._count}"
         invoked_ms = self._system.now_ms()
-        told = Observation(Fate.UNKNOWN)  # stays so if this task is cancelled: the write may be on its way
+        result = Observation(Fate.UNKNOWN)  # kept if this task is cancelled: the write may be in flight
         try:
-            told = await self._attempt(key, value, expected, request_id, invoked_ms + retry_ms)
+            result = await self._attempt(key, value, expected, request_id, invoked_ms + retry_ms)
         finally:
-            if kind is OperationKind.DELETE and not self._system.idempotent and told.outcome is Fate.OK:
-                expected = None  # such a store may say this of an absent key too
+            if kind is OperationKind.DELETE and not self._system.idempotent and result.outcome is Fate.OK:
+                expected = None  # such a store may also report success for an absent key
             operation = Operation(
                 client=self.name,
                 kind=kind,
                 key=key,
                 invoked_ms=invoked_ms,
-                completed_ms=None if told.outcome is Fate.UNKNOWN else self._system.now_ms(),
-                outcome=told.outcome,
+                completed_ms=None if result.outcome is Fate.UNKNOWN else self._system.now_ms(),
+                outcome=result.outcome,
                 value=value,
                 expected=expected,
-                version=told.version,
+                version=result.version,
                 request_id=request_id,
             )
             self.history.append(operation)
@@ -113,39 +111,39 @@ class RecordingClient:
     async def _attempt(
         self, key: str, value: str | None, expected: int | None, request_id: str, retry_until_ms: float
     ) -> Observation:
-        """Send a write until its outcome is definite, or the time is over."""
-        doubtful = False
+        """Send a write until its outcome is definite or `retry_until_ms` has passed."""
+        uncertain = False
         while True:
-            told = await self._system.write(
+            result = await self._system.write(
                 key, value, expected=expected, timeout_ms=self.timeout_ms, request_id=request_id
             )
-            if told.outcome is Fate.OK:
-                self._learn(told.session)
-                return told
-            doubtful |= told.outcome is Fate.UNKNOWN
-            if not doubtful and told.outcome is Fate.CONDITION_FAILED:
-                return told
+            if result.outcome is Fate.OK:
+                self._update_session(result.session)
+                return result
+            uncertain |= result.outcome is Fate.UNKNOWN
+            if not uncertain and result.outcome is Fate.CONDITION_FAILED:
+                return result
             if not self._system.idempotent or self._system.now_ms() >= retry_until_ms:
-                return Observation(Fate.UNKNOWN) if doubtful else told
+                return Observation(Fate.UNKNOWN) if uncertain else result
             await asyncio.sleep(RETRY_PAUSE_S)
 
     async def read(self, key: str, level: Level = Level.COMMITTED, node: str = "") -> Operation:
-        """Read a key at a node, the leader by default. A session read asks for what this client has seen."""
+        """Read a key at a node, the leader by default. A session read sends this client's session token."""
         node = node or self._system.leading()
         session = self.session if level is Level.SESSION else ""
         invoked_ms = self._system.now_ms()
-        told = await self._system.read(node, key, level=level, session=session)
-        self._learn(told.session)
+        result = await self._system.read(node, key, level=level, session=session)
+        self._update_session(result.session)
         operation = Operation(
             client=self.name,
             kind=OperationKind.READ,
             key=key,
             invoked_ms=invoked_ms,
             completed_ms=self._system.now_ms(),
-            outcome=told.outcome,
-            observed=told.value,
-            version=told.version,
-            # Without a session token a node may answer with any version.
+            outcome=result.outcome,
+            observed=result.value,
+            version=result.version,
+            # Without a session token a node may return any version.
             level=Level.LOCAL if level is Level.SESSION and not session else level,
             node=node,
             session=parsed_session(session),
@@ -153,7 +151,7 @@ class RecordingClient:
         self.history.append(operation)
         return operation
 
-    def _learn(self, session: str) -> None:
+    def _update_session(self, session: str) -> None:
         if session:
             self.session = newer_session(self.session, session)
 
@@ -176,10 +174,10 @@ async def keep_busy(
     client: RecordingClient, keys: Sequence[str], nodes: Sequence[str], mix: OperationMix, ended: Callable[[], bool]
 ) -> None:
     """Read and write at random until `ended`; session reads go to any of `nodes`, others to the leader."""
-    dice = random.Random(client.name)  # noqa: S311 - repeatable, not secret
+    rng = random.Random(client.name)  # noqa: S311 - repeatable, not secret
     versions: dict[str, int] = {}
     while not ended():
-        key, draw = dice.choice(keys), dice.random()
+        key, draw = rng.choice(keys), rng.random()
         if draw < mix.put_share:
             operation = await client.put(key, retry_ms=mix.retry_ms)
         elif draw < mix.put_share + mix.conditional_share:
@@ -187,12 +185,12 @@ async def keep_busy(
         elif draw < mix.put_share + mix.conditional_share + mix.delete_share:
             operation = await client.delete(key, retry_ms=mix.retry_ms)
         else:
-            level = dice.choice(mix.levels)
-            operation = await client.read(key, level, dice.choice(nodes) if level is Level.SESSION else "")
+            level = rng.choice(mix.levels)
+            operation = await client.read(key, level, rng.choice(nodes) if level is Level.SESSION else "")
         if operation.outcome in (Fate.OK, Fate.CONDITION_FAILED):
             versions[key] = 0 if operation.kind is OperationKind.DELETE else operation.version
         failed = operation.outcome is Fate.FAILED
-        await asyncio.sleep(RETRY_PAUSE_S if failed else mix.pause_ms * dice.uniform(0.5, 1.5) / 1000)
+        await asyncio.sleep(RETRY_PAUSE_S if failed else mix.pause_ms * rng.uniform(0.5, 1.5) / 1000)
 
 
 def parsed_session(session: str) -> tuple[int, int] | None:

@@ -1,4 +1,4 @@
-"""What the replicas hold, how each follower differs from the leader, and the numbers that tell the causes apart."""
+"""Replica comparison: how each follower diverges from the leader, and counts that distinguish the causes."""
 
 from __future__ import annotations
 
@@ -16,10 +16,11 @@ SHOWN_KEYS = 3
 
 
 class Cell(NamedTuple):
-    """What one node has under a key: the value as text, and its version (0 where the server does not tell)."""
+    """The value of one key on one node."""
 
     value: str
     version: int
+    """0 if the server reports no versions."""
 
 
 Dump = Mapping[str, Cell]
@@ -27,18 +28,18 @@ Dump = Mapping[str, Cell]
 
 
 class State(enum.Enum):
-    """How a follower's cell differs from the leader's.
-
-    `MISSING`: the leader has the key, the follower has not. `OLDER`, `NEWER`: by version. `DIFFERENT`: another value
-    under the same version; where the server tells no versions, any other value. `EXTRA`: the follower has a key that
-    the leader has not.
-    """
+    """How a follower's cell differs from the leader's."""
 
     MISSING = "missing"
+    """Only the leader has the key."""
     OLDER = "older"
+    """The follower has a lower version."""
     NEWER = "newer"
+    """The follower has a higher version."""
     DIFFERENT = "different"
+    """Another value under the same version; without versions, any other value."""
     EXTRA = "extra"
+    """Only the follower has the key."""
 
 
 class Difference(NamedTuple):
@@ -64,7 +65,7 @@ def difference(leader: Cell | None, node: Cell | None) -> State | None:
 def compare(leader_dump: Dump, node_dump: Dump) -> list[Difference]:
     """All keys on which a follower does not agree with the leader, in the order of keys.
 
-    While writes run, a difference may only mean that a write is on its way. When nothing was written for longer than
+    While writes run, a difference may only mean that a write is in flight. When nothing was written for longer than
     the largest delay, any difference is divergence.
     """
     found = []
@@ -77,23 +78,23 @@ def compare(leader_dump: Dump, node_dump: Dump) -> list[Difference]:
 
 
 class Settled(msgspec.Struct, frozen=True, kw_only=True):
-    """The nodes after waiting until nothing changed any more.
-
-    `dumps`: what each node has. `differences`: for each other node that answered, how it differs from the leader; empty
-    if the leader did not answer. `waited_ms`: how long it took until all agreed, or until the waiting was given up.
-    `quiet_ms`: for how long nothing had changed by then. `silent`: nodes that did not answer, and why.
-    """
+    """The state of the nodes after waiting for them to stop changing."""
 
     leader: str
     dumps: dict[str, Dump]
+    """The contents of each node."""
     differences: dict[str, list[Difference]]
+    """How each responding follower differs from the leader; empty if the leader did not respond."""
     waited_ms: float
+    """The time until all nodes agreed, or until the wait timed out."""
     quiet_ms: float = 0.0
+    """For how long nothing had changed by then."""
     silent: dict[str, str] = {}
+    """The nodes that did not respond, with the reason."""
 
     @property
     def equal(self) -> bool:
-        """Whether all nodes answered and hold the same."""
+        """Whether all nodes responded and hold the same data."""
         return not self.silent and not any(self.differences.values())
 
 
@@ -101,22 +102,20 @@ class Settled(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class KnownWrites(NamedTuple):
-    """What a history says about keys, to explain why a follower differs on them.
-
-    `once`: keys that were written exactly once, by an acknowledged put. `deleted`: keys of which a delete may have
-    taken effect, so that a follower without the key may have had it. `confirmed`: keys on which every follower has
-    confirmed the leader's final state, so that a follower with another state has given it up. `issued`: the values of a
-    key in the order in which the leader took them, as far as that is known.
-    """
+    """Per-key facts from a history that help to explain a follower's divergence."""
 
     once: Collection[str] = ()
+    """Keys that were written exactly once, by an acknowledged put."""
     deleted: Collection[str] = ()
+    """Keys for which a delete may have taken effect, so a follower without the key may have had it."""
     confirmed: Collection[str] = ()
+    """Keys whose final state every follower acknowledged, so a follower with another state has regressed."""
     issued: Mapping[str, Sequence[str]] = MappingProxyType({})
+    """The values of each key in the order in which the leader accepted them, as far as it is known."""
 
 
 def known_from(history: Iterable[Operation], settled: Settled, quorum: int = 0) -> KnownWrites:
-    """What a history says, without `issued`. `quorum`: the write quorum, 0 if it is not known."""
+    """Derive `KnownWrites`, without `issued`, from a history. `quorum` is the write quorum, 0 if unknown."""
     writes = by_key(op for op in history if op.may_have_effect)
     leader = settled.dumps.get(settled.leader)
     followers = len({*settled.dumps, *settled.silent} - {settled.leader})
@@ -138,23 +137,23 @@ def _is_acknowledged(writes: Sequence[Operation], cell: Cell | None) -> bool:
 
 
 class NodeFacts(msgspec.Struct, frozen=True, kw_only=True):
-    """On how many keys one follower differed from the leader once nothing changed any more.
-
-    `missing`: the leader has the key, and nothing suggests that the follower ever had it. `missing_once`: those of them
-    that were written only once. `outdated`: the follower has another value than the leader, or has lost the key.
-    `went_back`: those of them where the follower is known to have had a newer value before. `undeleted`: the follower
-    has a key that the leader has deleted. `came_back`: those of them that the follower is known to have deleted before.
-    The last three fields name a few keys.
-    """
+    """Counts of the keys on which one follower differs from the leader after settling."""
 
     node: str
     missing: int = 0
+    """The leader has the key, and nothing suggests that the follower ever had it."""
     missing_once: int = 0
+    """Those of `missing` that were written only once."""
     outdated: int = 0
+    """The follower has another value than the leader, or has lost the key."""
     went_back: int = 0
+    """Those of `outdated` for which the follower is known to have had a newer value."""
     undeleted: int = 0
+    """The follower has a key that the leader has deleted."""
     came_back: int = 0
+    """Those of `undeleted` that the follower is known to have deleted before."""
     missing_keys: str = ""
+    """A few example keys, as in the next two fields."""
     outdated_keys: str = ""
     undeleted_keys: str = ""
 
@@ -210,7 +209,7 @@ def summed(nodes: Iterable[NodeFacts]) -> tuple[NodeFacts, ...]:
 
 
 def few_copies(history: Sequence[Operation], settled: Settled, quorum: int) -> int:
-    """Keys whose value at the leader was acknowledged, and is on fewer followers than the quorum says."""
+    """Count the keys whose acknowledged value at the leader is on fewer followers than the quorum."""
     acknowledged = {op.value for op in history if op.kind is OperationKind.PUT and op.ok}
     followers = [dump for node, dump in settled.dumps.items() if node != settled.leader]
     found = 0

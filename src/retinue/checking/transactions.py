@@ -1,9 +1,9 @@
-"""Linearizability across keys, in each connection's order, and against what a watch has shown.
+"""Linearizability checker for multi-key transactions, including connection order and the events of a watch.
 
-Each put must write a value that no other put has. The watch then fixes the order of the writes of each key, and the
-search has only to interleave the transactions: one may come next if no other ended before it began, it is the next of
-its connection, it finds what it has read, and its writes are the next ones of their keys. A value with a TTL may become
-absent at any point from its expiry on, but never comes back.
+Each put must write a unique value. The watch then fixes the order of the writes of each key, and the search only has to
+interleave the transactions. One may come next if no other ended before it began, it is the next of its connection, its
+reads match the state, and its writes are the next ones of their keys. A value with a TTL may become absent at any point
+from its expiry on, but never reappears.
 """
 
 from __future__ import annotations
@@ -23,14 +23,12 @@ STEP_CAP = 200_000
 
 
 class Transaction(msgspec.Struct, frozen=True, eq=False):
-    """One atomic operation. In `reads` and `writes`, `None` stands for an absent key.
-
-    `completed_ms` is `None` if the outcome is unknown; `writes` is then what it writes if it takes effect.
-    """
+    """One atomic operation. In `reads` and `writes`, `None` stands for an absent key."""
 
     connection: str
     invoked_ms: float
     completed_ms: float | None
+    """`None` if the outcome is unknown; `writes` is then what it writes if it takes effect."""
     reads: Mapping[str, str | None] = {}
     writes: Mapping[str, str | None] = {}
 
@@ -51,7 +49,7 @@ class KeyEvent(NamedTuple):
 def check_transactions(
     history: Sequence[Transaction], events: Sequence[KeyEvent], expiries_ms: Mapping[str, float]
 ) -> Judgement:
-    """Judge a history on keys that were absent at first. It lists each connection in order, without refused writes.
+    """Check a history on keys that were absent at first. It lists each connection in order, without refused writes.
 
     `events` is the whole watch of these keys. `expiries_ms` has the earliest expiry of each value with a TTL.
     """
@@ -116,12 +114,12 @@ def _increment(counts: tuple[int, ...], index: int) -> tuple[int, ...]:
 
 
 class _Search:
-    """A depth-first search for an order. `stuck`: what was next where it came furthest."""
+    """A depth-first search for a linearization."""
 
     def __init__(
         self, history: Sequence[Transaction], events: Sequence[KeyEvent], expiries_ms: Mapping[str, float]
     ) -> None:
-        self.stuck: list[Transaction] = []
+        self.stuck: list[Transaction] = []  # the next transactions at the deepest point reached
         self._expiries_ms = expiries_ms
         keys = {event.key for event in events} | {key for each in history for key in (*each.reads, *each.writes)}
         self._index = {key: index for index, key in enumerate(sorted(keys))}
@@ -169,7 +167,7 @@ class _Search:
         return None if stack else False
 
     def _successors(self, state: _State, heads: list[tuple[int, Transaction]]) -> list[_State]:
-        """The likeliest come last."""
+        """The possible next states, the most likely last."""
         until_ms = min([each.completed_ms or 0.0 for _, each in heads], default=math.inf)
         found = [after for key in self._index for after in self._unattributed(state, key, until_ms)]
         for number, each in heads:
@@ -181,7 +179,7 @@ class _Search:
         return [after for after in found if after is not None]
 
     def _unattributed(self, state: _State, key: str, until_ms: float) -> Iterator[_State | None]:
-        """The next event of a key as the work of an operation with an unknown outcome, or of the expiry."""
+        """Attribute the next event of a key to an operation with an unknown outcome, or to TTL expiry."""
         index = self._index[key]
         values, place = self._values[index], state.written[index]
         if place + 1 == len(values):
