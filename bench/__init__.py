@@ -1,1 +1,1 @@
-"""Benchmarks that are run by hand: against other systems (`peers.py`), delays, memory and scaling."""
+"""Manually run benchmarks: comparison with other systems (`peers.py`), delay accuracy, memory and scaling."""

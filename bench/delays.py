@@ -1,18 +1,18 @@
-"""Goals 10 and 11: how exactly a write keeps to the simulated delays that were drawn for it.
+"""Delay accuracy benchmark (goals 10 and 11): how closely write latency follows the simulated delays.
 
-    python bench/delays.py                       # a table, and a picture beside it: .bench/delays.png
+    python bench/delays.py                       # a table, and a plot: .bench/delays.png
 
-A receipt tells the delays that were drawn for its write and when each follower acknowledged it. Three things are told
-apart:
+A receipt has the delays drawn for its write and the time of each follower's acknowledgement. Three overheads are
+measured:
 
-* delivery: our deadline timer alone, in this process, with as many writes of five deadlines each under way: the time
-  until the third deadline of a write is handed over, less its third smallest delay. What the simulation itself adds.
-* acknowledgement: in a running cluster, the time until a follower's acknowledgement less the delay drawn for it. Adds
-  both ways through loopback, the follower's work, and waiting for a core.
-* whole excess: in a running cluster, the time until the third acknowledgement less the third smallest drawn delay.
+* delivery: the deadline timer alone, in this process, with the same number of writes in flight and five deadlines each.
+  It is the time until a write's third deadline fires, minus its third smallest delay: the simulation's overhead.
+* acknowledgement: in a running cluster, the time until a follower's acknowledgement minus the delay drawn for it. This
+  adds a loopback round trip, the follower's work, and waiting for a CPU core.
+* whole excess: in a running cluster, the time until the third acknowledgement minus the third smallest drawn delay.
 
-With all clients writing at once the machine is busy with the writes themselves, and the last two are mostly waiting for
-a core; `--pause-ms` lets each client wait before its next write.
+With all clients writing at once the machine is saturated, and the last two are mostly waiting for a core. `--pause-ms`
+makes each client pause between writes.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ if __name__ == "__main__":
 
 import uvloop
 
-from bench.harness import PLACE, at_least, console, new_table, optional_plot, run_command
+from bench.harness import BENCH_DIR, at_least, console, new_table, optional_plot, run_command
 from bench.results import Case, Measured, Outcome, at_most
 from bench.rounds import Plan
 from bench.systems.contract import Tools
-from retinue.core.events import Outcome as Answered
+from retinue.core.events import Outcome as WriteOutcome
 from retinue.errors import EXIT_DONE, ClusterError
 from retinue.lab.options import ExperimentSettings, NetworkConditions
 from retinue.lab.results import Latency
@@ -51,10 +51,10 @@ WARM_UP_SHARE = 0.2
 CASES = (Case(10, 0, 1000, 10, 0.25), Case(10, 0, 1000, 1000, 0.25), Case(11, 0.1, 1, 10, 0.4))
 
 
-def measured(
+def measure(
     folder: Path, cases: Sequence[Case], seconds: float, *, pause_ms: float = 0.0, synced: bool = False
 ) -> list[Measured]:
-    """Start a cluster, and write for this long with the delays of each case. Raises `ClusterError` if a write fails."""
+    """Start a cluster, and write for `seconds` with each case's delays. Raises `ClusterError` if a write fails."""
 
     async def run() -> list[Measured]:
         async with local_cluster(ExperimentSettings(followers=FOLLOWERS, memory=not synced), folder) as target:
@@ -70,21 +70,21 @@ async def _measure(target: LocalCluster, case: Case, seconds: float, pause_ms: f
     delivery_ms = await _deliveries(case, max(1.0, min(seconds, 3.0)))
     from_ms = target.now_ms() + seconds * 1000 * WARM_UP_SHARE
     until_ms = from_ms + seconds * 1000
-    answers: list[Written] = []
+    writes: list[Written] = []
 
     async def client(number: int) -> None:
         for key in itertools.cycle(f"key{number}-{place}" for place in range(10)):
             if target.now_ms() >= until_ms:
                 return
-            answers.append(await target.write(key, "v" * 100, QUORUM))
+            writes.append(await target.write(key, "v" * 100, QUORUM))
             if pause_ms:
                 await asyncio.sleep(pause_ms * random.uniform(0.5, 1.5) / 1000)
 
     await asyncio.gather(*(client(number) for number in range(case.in_flight)))
-    failed = [written.detail for written in answers if written.outcome is not Answered.COMMITTED]
-    counted = [written for written in answers if written.begun_ms >= from_ms]
+    failed = [written.detail for written in writes if written.outcome is not WriteOutcome.COMMITTED]
+    counted = [written for written in writes if written.begun_ms >= from_ms]
     if failed or not counted:
-        raise ClusterError(f"{case.name}: writes failed: {failed[0] if failed else 'no answer at all'}")
+        raise ClusterError(f"{case.name}: writes failed: {failed[0] if failed else 'no response'}")
     whole = [(written.acked_by, written.delays_ms) for written in counted if written.delays_ms]
     late_ms = [ack.ms - delays[ack.node] for acked_by, delays in whole for ack in acked_by]
     excess_ms = [acked_by[QUORUM - 1].ms - sorted(delays.values())[QUORUM - 1] for acked_by, delays in whole]
@@ -92,27 +92,27 @@ async def _measure(target: LocalCluster, case: Case, seconds: float, pause_ms: f
 
 
 class _Deadlines:
-    """Writes that are nothing but their five deadlines: the next begins when the third of the last was handed over."""
+    """A closed loop of writes that consist only of five deadlines. The next starts when the third deadline fires."""
 
     def __init__(self, case: Case, until_s: float) -> None:
         self.case, self.until_s = case, until_s
         self.excess_ms: list[float] = []
         loop = asyncio.get_running_loop()
-        self.timer: DeadlineTimer[tuple[_Drawn, float]] = DeadlineTimer(loop, self.due)
+        self.timer: DeadlineTimer[tuple[_PendingWrite, float]] = DeadlineTimer(loop, self.due)
         self.ended: asyncio.Future[None] = loop.create_future()
         self.begin(case.in_flight)
 
     def begin(self, count: int) -> None:
-        """Draw this many writes and set their deadlines."""
+        """Draw the delays of `count` writes, and schedule their deadlines."""
         items = []
         for _ in range(count):
             delays_ms = [random.uniform(self.case.min_ms, self.case.max_ms) for _ in range(FOLLOWERS)]
-            write = _Drawn(time.monotonic(), sorted(delays_ms)[QUORUM - 1])
+            write = _PendingWrite(time.monotonic(), sorted(delays_ms)[QUORUM - 1])
             items += [(write.begun_s + delay_ms / 1000, (write, delay_ms)) for delay_ms in delays_ms]
         self.timer.schedule(items)
 
-    def due(self, items: list[tuple[_Drawn, float]]) -> None:
-        """Deadlines that have come."""
+    def due(self, items: list[tuple[_PendingWrite, float]]) -> None:
+        """Record the deadlines that fired, and start a write for each completed one."""
         now_s = time.monotonic()
         complete = 0
         for write, _ in items:
@@ -126,7 +126,7 @@ class _Deadlines:
             self.ended.set_result(None)
 
 
-class _Drawn:
+class _PendingWrite:
     """One write of `_Deadlines`."""
 
     __slots__ = ("begun_s", "delivered", "third_ms")
@@ -144,9 +144,9 @@ async def _deliveries(case: Case, seconds: float) -> list[float]:
 
 def outcomes(goal: int, tools: Tools, plan: Plan) -> list[Outcome]:
     """The rows of goal 10 or 11 in the table of goals."""
-    found = []
+    results = []
     for case in (case for case in CASES if case.goal == goal):
-        rounds = measured(tools.data, [case] * plan.rounds, max(plan.seconds, 2.0))
+        rounds = measure(tools.data, [case] * plan.rounds, max(plan.seconds, 2.0))
         rows = [
             ("3rd delivery (timer alone)", [each.delivery_ms for each in rounds]),
             ("whole excess", [each.excess_ms for each in rounds]),
@@ -154,7 +154,7 @@ def outcomes(goal: int, tools: Tools, plan: Plan) -> list[Outcome]:
         acks_ms = statistics.median(statistics.fmean(each.acknowledgements_ms) for each in rounds)
         for what, values in rows:
             mean_ms = statistics.median(statistics.fmean(each) for each in values)
-            found.append(
+            results.append(
                 at_most(
                     goal,
                     f"{case.name}: {what}",
@@ -165,20 +165,20 @@ def outcomes(goal: int, tools: Tools, plan: Plan) -> list[Outcome]:
                     note="" if what.startswith("3rd delivery") else f"any acknowledgement: {acks_ms:.3f} ms",
                 )
             )
-    return found
+    return results
 
 
-def main(words: Sequence[str]) -> int:
-    """The command of this file."""
-    parser = argparse.ArgumentParser(prog="bench/delays.py", description="how exactly writes keep to simulated delays")
+def main(argv: Sequence[str]) -> int:
+    """Run the script, and return its exit code."""
+    parser = argparse.ArgumentParser(prog="bench/delays.py", description="measure the accuracy of simulated delays")
     parser.add_argument("--seconds", type=at_least(0.5), default=10.0, help="seconds for each case (10)")
     parser.add_argument("--pause-ms", type=at_least(0.0), default=0.0, help="pause of a client between two writes (0)")
     parser.add_argument("--synced", action="store_true", help="sync to disk, instead of keeping all in memory")
-    parser.add_argument("--plot", type=Path, default=PLACE / "delays.png", help="where the picture goes")
-    arguments = parser.parse_args(words)
+    parser.add_argument("--plot", type=Path, default=BENCH_DIR / "delays.png", help="output file of the plot")
+    arguments = parser.parse_args(argv)
 
     def body(tools: Tools) -> int:
-        results = measured(tools.data, CASES, arguments.seconds, pause_ms=arguments.pause_ms, synced=arguments.synced)
+        results = measure(tools.data, CASES, arguments.seconds, pause_ms=arguments.pause_ms, synced=arguments.synced)
         _show(results)
         with optional_plot(arguments.plot):
             from bench import plots

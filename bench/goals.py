@@ -1,7 +1,8 @@
-"""The goals: which figure of ours against which of whom, and what the ratio shall be.
+"""Performance goals: which metric is compared with which system, and the target ratio.
 
-Every goal is a ratio of two figures of the same run, because machines differ and are shared. "Quorum 3 of 5" is on our
-side the leader and three of five followers, four copies; etcd and PySyncObj answer with three of five.
+Every goal is a ratio of two measurements from the same run, because machines differ and are shared. For retinue,
+"quorum 3 of 5" is the leader and three of five followers, so four replicas; etcd and PySyncObj commit with three of
+five.
 """
 
 from __future__ import annotations
@@ -22,22 +23,22 @@ OURS_MEMORY, OURS_SYNCED, OURS_HTTP = "retinue memory resp", "retinue synced res
 SYSTEMS: dict[str, Callable[[Tools], System]] = {
     OURS_MEMORY: lambda tools: Retinue(tools, synced=False),
     OURS_SYNCED: lambda tools: Retinue(tools, synced=True),
-    OURS_HTTP: lambda tools: Retinue(tools, synced=True, door="http"),
+    OURS_HTTP: lambda tools: Retinue(tools, synced=True, protocol="http"),
     "Redis memory": lambda tools: Redis(tools, synced=False),
     "Redis always": lambda tools: Redis(tools, synced=True),
     "Valkey WAITAOF": Valkey,
     "etcd": Etcd,
     "PostgreSQL ANY 2": Postgres,
-    "PySyncObj inside": lambda tools: PySyncObj(tools, door=False),
-    "PySyncObj door": lambda tools: PySyncObj(tools, door=True),
+    "PySyncObj inside": lambda tools: PySyncObj(tools, resp=False),
+    "PySyncObj door": lambda tools: PySyncObj(tools, resp=True),
 }
-"""How to make each system that a goal names."""
+"""A factory for each system that a goal names."""
 
 PER_SECOND, P50, P99 = "per_second", "p50_us", "p99_us"
 
 
 class Side(msgspec.Struct, frozen=True):
-    """One side of a comparison: a system and what it does."""
+    """One side of a comparison: a system and its workload."""
 
     system: str
     connections: int
@@ -46,23 +47,23 @@ class Side(msgspec.Struct, frozen=True):
 
 
 class Goal(msgspec.Struct, frozen=True, kw_only=True):
-    """One row: the `figure` of ours over that of the peer shall be at least, or at most, the bound."""
+    """One goal: a bound on the ratio of retinue's `metric` to the peer's."""
 
     number: int
     what: str
     ours: Side
     peer: Side
     bound: float
-    figure: str = PER_SECOND
+    metric: str = PER_SECOND
 
     @property
     def at_least(self) -> bool:
-        """More is better for throughput; for a latency less is."""
-        return self.figure == PER_SECOND
+        """Whether the bound is a minimum (throughput) rather than a maximum (latency)."""
+        return self.metric == PER_SECOND
 
     @property
     def systems(self) -> tuple[str, str]:
-        """Whose figures they are: ours, the peer's."""
+        """The names of both systems: ours, then the peer."""
         return self.ours.system, self.peer.system
 
     def met(self, ratio: float) -> bool:
@@ -71,7 +72,7 @@ class Goal(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def _against(
-    number: int, what: str, ours: str, peer: str, bounds: dict[int, float], figure: str = PER_SECOND
+    number: int, what: str, ours: str, peer: str, bounds: dict[int, float], metric: str = PER_SECOND
 ) -> list[Goal]:
     """The same comparison at several numbers of connections, each with its bound."""
     return [
@@ -81,7 +82,7 @@ def _against(
             ours=Side(ours, connections),
             peer=Side(peer, connections),
             bound=bound,
-            figure=figure,
+            metric=metric,
         )
         for connections, bound in bounds.items()
     ]

@@ -1,4 +1,4 @@
-"""The place of a benchmark: a folder for data on the disk of the checkout, the generator, an end that cleans up."""
+"""Benchmark harness: a data directory on the checkout's disk, the load generator, output helpers and cleanup."""
 
 from __future__ import annotations
 
@@ -21,19 +21,19 @@ from retinue.cluster.processes import heed_signals
 from retinue.errors import EXIT_FAILED, ClusterError, RetinueError
 
 CHECKOUT = Path(__file__).resolve().parents[1]
-PLACE = CHECKOUT / ".bench"
+BENCH_DIR = CHECKOUT / ".bench"
 _NEEDED_BYTES = 4 << 30
 _WIDTH = 150
 
 
 def console() -> Console:
-    """Standard output; wide enough for the tables also where it is no terminal."""
-    found = Console()
-    return found if found.is_terminal else Console(width=max(found.width, _WIDTH))
+    """A console on standard output, wide enough for the tables even if it is not a terminal."""
+    default = Console()
+    return default if default.is_terminal else Console(width=max(default.width, _WIDTH))
 
 
 def new_table(*columns: str, right: Collection[str]) -> Table:
-    """An empty table with these columns, of which some are aligned to the right."""
+    """An empty table with these columns; those in `right` are right-aligned."""
     table = Table(box=box.SIMPLE_HEAD, pad_edge=False)
     for column in columns:
         table.add_column(column, justify="right" if column in right else "left")
@@ -42,23 +42,23 @@ def new_table(*columns: str, right: Collection[str]) -> Table:
 
 @contextmanager
 def prepared() -> Iterator[Tools]:
-    """Build the generator and make a folder for data, which goes at the end. Raises `ClusterError`."""
-    packages = PLACE / "packages"
+    """Build the generator and create a temporary data directory. Raises `ClusterError`."""
+    packages = BENCH_DIR / "packages"
     packages.mkdir(parents=True, exist_ok=True)
-    if shutil.disk_usage(PLACE).free < _NEEDED_BYTES:
-        raise ClusterError(f"{PLACE} has less than {_NEEDED_BYTES >> 30} GiB of free space: make room there.")
+    if shutil.disk_usage(BENCH_DIR).free < _NEEDED_BYTES:
+        raise ClusterError(f"{BENCH_DIR} has less than {_NEEDED_BYTES >> 30} GiB of free space: free some.")
     generator = build(packages)
-    # The nodes shall be those of this checkout, whatever is installed.
+    # Run the nodes from this checkout, whatever is installed.
     os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (str(CHECKOUT / "src"), os.environ.get("PYTHONPATH"))))
-    with tempfile.TemporaryDirectory(prefix="run-", dir=PLACE, ignore_cleanup_errors=True) as folder:
+    with tempfile.TemporaryDirectory(prefix="run-", dir=BENCH_DIR, ignore_cleanup_errors=True) as folder:
         data = Path(folder)
-        data.chmod(0o711)  # PostgreSQL may run as another user and has to get to its folder
+        data.chmod(0o711)  # PostgreSQL may run as another user and must reach its directory
         yield Tools(generator, packages, data)
 
 
 @contextmanager
 def _interruptible() -> Iterator[None]:
-    """Let SIGTERM end this program as Ctrl-C does, so that whatever was started is stopped."""
+    """Treat SIGTERM like Ctrl-C, so that all started processes are stopped."""
 
     def stop(*_: object) -> None:
         raise KeyboardInterrupt
@@ -71,18 +71,18 @@ def _interruptible() -> Iterator[None]:
         signal.signal(signal.SIGTERM, before)
 
 
-def at_least(least: int | float) -> Callable[[str], int | float]:
-    """A type for argparse: numbers from `least` on, whole ones if `least` is whole."""
-    wanted = type(least)
+def at_least(minimum: int | float) -> Callable[[str], int | float]:
+    """An argparse type for numbers >= `minimum`; integers if `minimum` is one."""
+    number_type = type(minimum)
 
     def parse(text: str) -> int | float:
         try:
-            number = wanted(text)
+            number = number_type(text)
         except ValueError:
-            number = wanted(-1)
-        if not least <= number < float("inf"):
-            kind = "a whole number" if wanted is int else "a number"
-            raise argparse.ArgumentTypeError(f"{text} is not allowed: give {kind} from {least:g} on")
+            number = number_type(-1)
+        if not minimum <= number < float("inf"):
+            kind = "an integer" if number_type is int else "a number"
+            raise argparse.ArgumentTypeError(f"{text} is not allowed: give {kind} of at least {minimum:g}")
         return number
 
     return parse
@@ -94,13 +94,13 @@ def optional_plot(file: Path) -> Iterator[None]:
     try:
         yield
     except ModuleNotFoundError as error:
-        console().print(f"No picture: {error.name} is not installed (it is in the lab extra).", markup=False)
+        console().print(f"No plot: {error.name} is not installed (it is in the lab extra).", markup=False)
     else:
-        console().print(f"picture: {file}", markup=False)
+        console().print(f"plot: {file}", markup=False)
 
 
 def run_command(body: Callable[[Tools], int]) -> int:
-    """Do this with everything prepared, and end everything whatever happens; errors are told in a sentence."""
+    """Run `body` in the prepared environment, always clean up, and print errors without a traceback."""
     try:
         with _interruptible(), prepared() as tools:
             return body(tools)
@@ -108,5 +108,5 @@ def run_command(body: Callable[[Tools], int]) -> int:
         Console(stderr=True).print(error.detail, markup=False)
         return error.exit_code
     except KeyboardInterrupt:
-        Console(stderr=True).print("Stopped; nothing runs any more.")
+        Console(stderr=True).print("Interrupted; all processes were stopped.")
         return EXIT_FAILED

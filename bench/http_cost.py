@@ -1,9 +1,9 @@
-"""What a request over HTTP costs one node without followers, in microseconds of its CPU.
+"""HTTP cost benchmark: CPU microseconds per request on one node without followers.
 
     python bench/http_cost.py [--source PATH/TO/OTHER/src ...]
 
-Every source is measured in turns, so that the figures can be compared; the best of several rounds counts, because other
-work on the machine only ever adds.
+The sources are measured in interleaved rounds, so that the results are comparable. The best round counts, because other
+load on the machine can only add time.
 """
 
 from __future__ import annotations
@@ -34,28 +34,28 @@ class MeasuredNode:
         )
         self.connection = HTTPConnection("127.0.0.1", port)
         self.best_us: dict[str, float] = {}
-        while not self._answers("/health"):
+        while not self._responds("/health"):
             time.sleep(0.1)
 
-    def _answers(self, path: str) -> bool:
+    def _responds(self, path: str) -> bool:
         try:
-            return self._ask("GET", path) == 200
+            return self._request("GET", path) == 200
         except OSError:
             self.connection.close()
             return False
 
-    def _ask(self, method: str, path: str) -> int:
+    def _request(self, method: str, path: str) -> int:
         self.connection.request(method, path, b'{"value": "blue"}' if method == "PUT" else None, HEADERS)
-        answer = self.connection.getresponse()
-        answer.read()
-        return answer.status
+        response = self.connection.getresponse()
+        response.read()
+        return response.status
 
     def measure(self, method: str) -> None:
         """One round."""
         process = psutil.Process(self.process.pid)
         before = process.cpu_times()
         for _ in range(REQUESTS):
-            assert self._ask(method, "/kv/color") == 200
+            assert self._request(method, "/kv/color") == 200
         after = process.cpu_times()
         taken_us = (after.user + after.system - before.user - before.system) / REQUESTS * 1e6
         self.best_us[method] = min(taken_us, self.best_us.get(method, taken_us))
@@ -63,11 +63,13 @@ class MeasuredNode:
 
 def main() -> None:
     """Measure and print."""
-    parser = argparse.ArgumentParser(description="What a request over HTTP costs a node.")
+    parser = argparse.ArgumentParser(description="Measure a node's CPU time per HTTP request.")
     parser.add_argument("--source", type=Path, action="append", default=[Path(__file__).parents[1] / "src"])
     parser.add_argument("--port", type=int, default=31_700)
-    given = parser.parse_args()
-    nodes = [MeasuredNode(source.resolve(), given.port + 2 * number) for number, source in enumerate(given.source)]
+    arguments = parser.parse_args()
+    nodes = [
+        MeasuredNode(source.resolve(), arguments.port + 2 * number) for number, source in enumerate(arguments.source)
+    ]
     try:
         for _ in range(ROUNDS):
             for node in nodes:

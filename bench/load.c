@@ -1,9 +1,9 @@
-/* A light load generator: one thread, epoll, a closed loop on each of some connections.
+/* A lightweight load generator: one thread, epoll, a closed loop on each connection.
  *
- * Each connection sends its next request when the last one is answered. The warm-up begins when each was answered once.
- * One JSON line on standard output says how many answers came after the warm-up, how long they took (a histogram with
- * steps of 1.6 %), which errors there were, and how much CPU this generator used itself: near one core it, not the
- * server, is what was measured.
+ * Each connection sends its next request after the previous response. The warm-up begins when each has had a response.
+ * One JSON line on standard output reports the responses after the warm-up, their latencies (a histogram with steps of
+ * 1.6 %), the errors, and the generator's own CPU time: if that is near one core, the generator was the bottleneck,
+ * not the server.
  *
  *   cc -O2 -o load load.c && ./load --mode resp-set --port 6379 --connections 64 --seconds 5
  */
@@ -24,16 +24,16 @@
 #include <time.h>
 #include <unistd.h>
 
-#define STEPS 64 /* of the histogram, for each power of two */
+#define STEPS 64 /* histogram buckets per power of two */
 #define ERROR_KINDS 16
-#define ACCEPT_NS 10000000000LL /* so long at most it waits until every connection was answered once */
+#define ACCEPT_NS 10000000000LL /* maximum wait for the first response on every connection */
 #define KEY_BYTES 16
 
 struct connection {
     int fd;
-    int unanswered;     /* replies that are still to come, of the request under way */
-    int seen;           /* whether it was ever answered */
-    int failed;         /* whether a reply of the write under way was an error */
+    int unanswered;     /* outstanding replies to the request in flight */
+    int seen;           /* whether it has had a response */
+    int failed;         /* whether a reply to the write in flight was an error */
     int64_t sent_ns;
     char *out, *in;
     size_t out_length, out_done, in_length, in_size;
@@ -43,7 +43,7 @@ struct mode {
     const char *name;
     size_t (*build)(char *to, uint64_t key);
     const char *(*reply)(struct connection *c, const char *from, const char *end);
-    int replies; /* to one write */
+    int replies; /* per write */
 };
 
 static struct {
@@ -100,7 +100,7 @@ static void flush_out(struct connection *c) {
         if (written < 0 && errno != EAGAIN && errno != EINTR)
             die("a connection broke while sending");
         if (written < 0)
-            return; /* the edge that says it can be written again brings us back */
+            return; /* the next EPOLLOUT edge resumes the write */
         c->out_done += written;
     }
 }
@@ -173,7 +173,7 @@ static void receive(struct connection *c) {
         c->in_length += got;
         take_replies(c);
         if ((size_t)got < room)
-            return; /* that was all: more brings a new edge, and a read that finds nothing is spared */
+            return; /* drained: more data triggers a new edge, so skip the empty read */
     }
 }
 

@@ -1,10 +1,10 @@
-"""Goal 12: memory of a node per key, and how long a node takes to serve again, with a million keys.
+"""Memory benchmark (goal 12): a node's memory per key and its restart time, with a million keys.
 
     python bench/memory.py --keys 1000000
 
-A cluster that syncs to disk is filled with keys of 16 bytes and values of 100 bytes. Memory is the resident set of a
-node's process, less that of the empty node. The leader is then stopped and started again: serving means that it leads,
-takes writes, and reads what was written.
+A cluster that syncs to disk is filled with 16-byte keys and 100-byte values. Memory is the resident set of a node's
+process minus that of the empty node. The leader is then restarted, and counts as serving once it leads, accepts writes
+and returns the data.
 """
 
 from __future__ import annotations
@@ -38,13 +38,16 @@ _SERVING_TIMEOUT_S = 120.0
 
 
 class Measured(msgspec.Struct, kw_only=True):
-    """Bytes per key on the leader, on the fullest follower and on the restarted leader; seconds until it served."""
+    """The result of one run. All sizes are per key."""
 
     keys: int
     leader_bytes: float
     follower_bytes: float
+    """The maximum over the followers."""
     restarted_bytes: float
+    """The leader after its restart."""
     restart_s: float
+    """The time until the restarted leader served."""
     fill_s: float
     disk_bytes: float
 
@@ -77,12 +80,12 @@ def measure(tools: Tools, keys: int) -> Measured:
 
 
 def resident_bytes(cluster: Cluster, name: str) -> int:
-    """The memory that the process of a node has in RAM."""
+    """The resident set size of a node's process."""
     return int(cluster.process(name).memory_info().rss)
 
 
 def fill(tools: Tools, cluster: Cluster, keys: int, value_bytes: int = 100) -> float:
-    """Write each key once, through the Redis-protocol door; the seconds that it took."""
+    """Write each key once over the Redis protocol, and return the duration in seconds."""
     load = Load(
         mode="resp-set",
         port=resp_port(cluster),
@@ -114,7 +117,7 @@ def _wait_until_replicated(cluster: Cluster) -> None:
 
 
 def _wait_until_serving(cluster: Cluster, keys: int) -> None:
-    """Wait until the leader takes a write and reads the last key that was written."""
+    """Wait until the leader accepts a write and returns the last key that was written."""
     deadline_s = time.monotonic() + _SERVING_TIMEOUT_S
     while True:
         try:
@@ -129,9 +132,9 @@ def _wait_until_serving(cluster: Cluster, keys: int) -> None:
 
 def outcomes(tools: Tools, plan: Plan) -> list[Outcome]:
     """The rows of goal 12 in the table of goals; one measurement, whatever the number of rounds."""
-    found = measure(tools, KEYS)
-    worst = max(found.leader_bytes, found.follower_bytes, found.restarted_bytes)
-    bytes_of = f"leader {found.leader_bytes:.0f}, follower {found.follower_bytes:.0f}, "
+    result = measure(tools, KEYS)
+    worst = max(result.leader_bytes, result.follower_bytes, result.restarted_bytes)
+    bytes_of = f"leader {result.leader_bytes:.0f}, follower {result.follower_bytes:.0f}, "
     return [
         at_most(
             12,
@@ -140,24 +143,24 @@ def outcomes(tools: Tools, plan: Plan) -> list[Outcome]:
             BYTES_PER_KEY,
             goal=f"<= {BYTES_PER_KEY} B",
             ours=f"{worst:.0f} B",
-            note=f"{bytes_of}restarted {found.restarted_bytes:.0f} B",
+            note=f"{bytes_of}restarted {result.restarted_bytes:.0f} B",
         ),
         at_most(
             12,
             "restart of the leader until it serves, 1 M keys",
-            found.restart_s,
+            result.restart_s,
             RESTART_S,
             goal=f"<= {RESTART_S:g} s",
-            ours=f"{found.restart_s:.1f} s",
+            ours=f"{result.restart_s:.1f} s",
         ),
     ]
 
 
-def main(words: Sequence[str]) -> int:
-    """The command of this file."""
-    parser = argparse.ArgumentParser(prog="bench/memory.py", description="memory per key, and restarts")
+def main(argv: Sequence[str]) -> int:
+    """Run the script, and return its exit code."""
+    parser = argparse.ArgumentParser(prog="bench/memory.py", description="measure memory per key and restart time")
     parser.add_argument("--keys", type=at_least(1000), default=KEYS, help=f"how many keys, at least 1000 ({KEYS})")
-    arguments = parser.parse_args(words)
+    arguments = parser.parse_args(argv)
 
     def body(tools: Tools) -> int:
         _show(measure(tools, arguments.keys))
@@ -166,15 +169,15 @@ def main(words: Sequence[str]) -> int:
     return run_command(body)
 
 
-def _show(found: Measured) -> None:
+def _show(result: Measured) -> None:
     table = new_table("what", "measured", "wanted", right=("measured", "wanted"))
-    table.add_row("filling", f"{found.fill_s:.1f} s, {found.keys / found.fill_s:,.0f} keys/s", "")
-    table.add_row("memory of the leader per key", f"{found.leader_bytes:.0f} B", f"<= {BYTES_PER_KEY} B")
-    table.add_row("memory of a follower per key", f"{found.follower_bytes:.0f} B", f"<= {BYTES_PER_KEY} B")
-    table.add_row("memory of the restarted leader per key", f"{found.restarted_bytes:.0f} B", f"<= {BYTES_PER_KEY} B")
-    table.add_row("disk of the leader per key", f"{found.disk_bytes:.0f} B", "")
-    table.add_row("restart of the leader until it serves", f"{found.restart_s:.1f} s", f"<= {RESTART_S:g} s")
-    console().print(f"{found.keys:,} keys of 16 B, values of 100 B")
+    table.add_row("filling", f"{result.fill_s:.1f} s, {result.keys / result.fill_s:,.0f} keys/s", "")
+    table.add_row("memory of the leader per key", f"{result.leader_bytes:.0f} B", f"<= {BYTES_PER_KEY} B")
+    table.add_row("memory of a follower per key", f"{result.follower_bytes:.0f} B", f"<= {BYTES_PER_KEY} B")
+    table.add_row("memory of the restarted leader per key", f"{result.restarted_bytes:.0f} B", f"<= {BYTES_PER_KEY} B")
+    table.add_row("disk of the leader per key", f"{result.disk_bytes:.0f} B", "")
+    table.add_row("restart of the leader until it serves", f"{result.restart_s:.1f} s", f"<= {RESTART_S:g} s")
+    console().print(f"{result.keys:,} keys of 16 B, values of 100 B")
     console().print(table)
 
 

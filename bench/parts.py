@@ -1,10 +1,10 @@
-"""What the parts of a write cost by themselves: the core of a follower and of a leader, and the store.
+"""Microbenchmarks of the write path: a follower's core, a leader's core, and the store.
 
     python bench/parts.py
 
-Each part runs alone in this process, warm, in groups of 1, 16 and 64 plain writes of 100 bytes that came together, so
-that a group is one entry; the best of five rounds, in microseconds a write. In a cluster the same work takes longer,
-because six processes share the caches.
+Each part runs alone and warm in this process. Unconditional puts of 100 bytes are batched in groups of 1, 16 and 64,
+one entry per group. The result is the best of five rounds, in microseconds per write. In a cluster the same work takes
+longer, because six processes share the CPU caches.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ def leader_s(group: int) -> float:
     node.step(Started(True, "c"), 0)
     for name in NAMES[1:]:
         node.step(LinkUp(name, name, "", 0), 0)
-    for _ in range(2):  # The take-over ends with the third promise, and the leader asks again.
+    for _ in range(2):  # The take-over ends with the third promise, and the leader requests promises again.
         for name in NAMES[1:]:
             node.step(Received(name, Promise(1, name, True, 0, 0, 0, 0, {}, None, [])), 0)
     for name in NAMES[1:]:

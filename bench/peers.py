@@ -1,11 +1,11 @@
-"""Our cluster against other systems, side by side on this machine: prints the table of goals.
+"""Comparison benchmark: runs retinue and other systems side by side on this machine, and prints the table of goals.
 
-    python bench/peers.py                        # everything, some twenty minutes
+    python bench/peers.py                        # all goals, about twenty minutes
     python bench/peers.py --goals 1,2,4 --rounds 3 --seconds 2
 
-Programs that are not installed are fetched from conda-forge into the Python environment. Everything listens on
-127.0.0.1 and is stopped at the end. A system that cannot be had is a gap with a reason, not a pass. Exit code 0: all
-goals met.
+Missing programs are fetched from conda-forge into the Python environment. Everything listens on 127.0.0.1 and is
+stopped at the end. An unavailable system is reported as skipped, with a reason, and does not pass. The exit code is 0
+if all goals are met.
 """
 
 from __future__ import annotations
@@ -44,9 +44,9 @@ _ALONE: dict[int, Callable[[Tools, Plan], list[Outcome]]] = {
 }
 
 
-def main(words: Sequence[str]) -> int:
-    """Run the command; its exit code."""
-    arguments = _arguments(words)
+def main(argv: Sequence[str]) -> int:
+    """Run the script, and return its exit code."""
+    arguments = _arguments(argv)
     return run_command(lambda tools: _run(arguments, tools))
 
 
@@ -65,7 +65,7 @@ def _run(arguments: argparse.Namespace, tools: Tools) -> int:
     return EXIT_DONE if all(outcome.verdict == MET for outcome in outcomes) else EXIT_FAILED
 
 
-def _arguments(words: Sequence[str]) -> argparse.Namespace:
+def _arguments(argv: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="bench/peers.py", description="our cluster against other systems")
     parser.add_argument("--goals", default=f"1-{LAST_GOAL}", help="which goals, such as 1,2,4 or 1-9 (all)")
     parser.add_argument("--rounds", type=at_least(1), default=5, help="interleaved rounds of each pair (5)")
@@ -76,7 +76,7 @@ def _arguments(words: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write every measurement to this file")
     parser.add_argument("--markdown", type=Path, metavar="FILE", help="also write the table to this file, for a page")
     parser.add_argument("--plot", type=Path, metavar="FILE", help="also draw both systems of each comparison, as PNG")
-    arguments = parser.parse_args(words)
+    arguments = parser.parse_args(argv)
     arguments.chosen = _numbers(arguments.goals)
     if not arguments.chosen:
         parser.error(f"--goals {arguments.goals}: give numbers from 1 to {LAST_GOAL}, such as 1,2,4 or 1-9.")
@@ -84,7 +84,7 @@ def _arguments(words: Sequence[str]) -> argparse.Namespace:
 
 
 def _numbers(text: str) -> list[int]:
-    """The numbers of goals that this names; none if some part of it is no goal."""
+    """Parse a list of goals such as `1,2,4-6`; empty if any part is invalid."""
     numbers: set[int] = set()
     for part in text.split(","):
         first, _, last = part.partition("-")
@@ -140,7 +140,7 @@ def _show(outcomes: list[Outcome], arguments: argparse.Namespace, tools: Tools) 
 
 
 def as_markdown(outcomes: list[Outcome]) -> str:
-    """The table as `docs/performance.md` has it."""
+    """Format the outcomes as a Markdown table."""
     lines = ["| goal | what | ours | peer | ratio: least, median, most | CPU µs, ours / peer | wanted | verdict |"]
     lines.append("|---|---|---|---|---|---|---|---|")
     for row in outcomes:
@@ -151,7 +151,7 @@ def as_markdown(outcomes: list[Outcome]) -> str:
 
 
 def spread(ratios: list[float]) -> str:
-    """Least, median and greatest of some ratios."""
+    """Format the minimum, median and maximum of the ratios."""
     if not ratios:
         return "-"
     return f"{min(ratios):.2f} {statistics.median(ratios):.2f} {max(ratios):.2f}"

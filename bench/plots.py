@@ -1,4 +1,4 @@
-"""The pictures of `bench/`: this store beside others, lateness of simulated delays, and what growth costs."""
+"""Benchmark plots: comparison with other systems, delay accuracy, and scaling. Requires matplotlib."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ COMPARED = range(1, 8)
 
 
 def write(figure: Figure, file: Path) -> None:
-    """Write a picture as PNG, and make its folder."""
+    """Write a plot as PNG, creating its directory."""
     file.parent.mkdir(parents=True, exist_ok=True)
     file.write_bytes(png(figure))
 
 
-def plain_numbers(axes: Axes, axis: str) -> None:
-    """Write the ticks of a logarithmic axis ("x" or "y") as plain numbers."""
+def decimal_ticks(axes: Axes, axis: str) -> None:
+    """Format the ticks of an axis ("x" or "y") as decimal numbers instead of powers of ten."""
     chosen = axes.xaxis if axis == "x" else axes.yaxis
     chosen.set_major_formatter(FuncFormatter(lambda value, _: f"{value:,g}"))
     chosen.set_minor_formatter(NullFormatter())
@@ -37,9 +37,9 @@ def plain_numbers(axes: Axes, axis: str) -> None:
 
 
 def compared(outcomes: Sequence[Outcome]) -> Figure:
-    """One row a comparison with another system: how many requests a second both of them answered.
+    """Plot the throughput of both systems, one row per comparison.
 
-    The points are the medians of the rounds. Each line reaches from the slowest round to the fastest.
+    Points are the medians of the rounds. Each line spans the slowest to the fastest round.
     """
     rows = [outcome for outcome in outcomes if outcome.number in COMPARED and outcome.peer.endswith("/s")]
     figure = new_figure(10, 1.6 + 0.36 * len(rows))
@@ -55,7 +55,7 @@ def compared(outcomes: Sequence[Outcome]) -> Figure:
         ratio = f"{statistics.median(outcome.ratios):.2f}x"
         axes.text(1.01, place, ratio, transform=axes.get_yaxis_transform(), va="center", color=INK, fontsize=10)
     axes.set_xlim(left=0)
-    plain_numbers(axes, "x")
+    decimal_ticks(axes, "x")
     axes.grid(visible=True, axis="x", color=GRID)
     axes.set_yticks(range(len(rows)), [outcome.what for outcome in rows])
     axes.set_ylim(len(rows) - 0.4, -0.6)
@@ -67,7 +67,7 @@ def compared(outcomes: Sequence[Outcome]) -> Figure:
 
 
 def delays(results: Sequence[Measured]) -> Figure:
-    """Distributions of how late things were, one panel a case; a mark on each curve is the mean, which is judged."""
+    """Plot the CDFs of the overheads, one panel per case. The marker is the mean, to which the goal applies."""
     figure = new_figure(12.0, 4.6)
     first: Axes | None = None
     for number, result in enumerate(results):
@@ -80,11 +80,11 @@ def delays(results: Sequence[Measured]) -> Figure:
             ("third acknowledgement (whole excess)", result.excess_ms),
         )
         for kind, (name, values_ms) in enumerate(rows):
-            _late(axes, kind, name, values_ms)
+            _plot_cdf(axes, kind, name, values_ms)
         axes.axvline(result.case.bound_ms, color=INK, linewidth=1.2, zorder=2, label="goal for the mean (the mark)")
         axes.set_xscale("log")
         axes.set_xlim(left=SMALLEST_MS)
-        plain_numbers(axes, "x")
+        decimal_ticks(axes, "x")
         axes.set_ylim(0, 102)
         title(axes, result.case.name)
     handles, labels = axes.get_legend_handles_labels()
@@ -92,7 +92,7 @@ def delays(results: Sequence[Measured]) -> Figure:
     return figure
 
 
-def _late(axes: Axes, kind: int, name: str, values_ms: Sequence[float]) -> None:
+def _plot_cdf(axes: Axes, kind: int, name: str, values_ms: Sequence[float]) -> None:
     style = look(kind)
     ordered = np.maximum(np.sort(values_ms), SMALLEST_MS)
     shares = 100 * np.arange(1, len(ordered) + 1) / len(ordered)
@@ -103,11 +103,11 @@ def _late(axes: Axes, kind: int, name: str, values_ms: Sequence[float]) -> None:
     axes.plot([], [], color=style.colour, linestyle=style.dash, marker=style.marker, label=name)
 
 
-# --- growth ---
+# --- scaling ---
 
 
 def scaling(curves: Sequence[Curve]) -> Figure:
-    """What a write costs as things grow, one panel each, with the nearest straight line (dashed)."""
+    """Plot the CPU cost per write, one panel per curve, with the fitted line dashed."""
     figure = new_figure(4.0 * len(curves), 4.2)
     for number, curve in enumerate(curves):
         y_label = "CPU of all nodes (µs per write)" if number == 0 else ""
@@ -131,6 +131,6 @@ def scaling(curves: Sequence[Curve]) -> Figure:
         else:
             axes.set_ylim(0, highest * 1.15)
         axes.minorticks_off()
-        said = f"{curve.described()}, within {curve.furthest:.0%}"
-        axes.set_title(said, loc="left", color=INK, fontsize=10.5, pad=10)
+        caption = f"{curve.summary()}, within {curve.max_residual:.0%}"
+        axes.set_title(caption, loc="left", color=INK, fontsize=10.5, pad=10)
     return figure

@@ -1,9 +1,9 @@
-/* The protocols of load.c: how a request is built, where a reply ends, and what is wrong with it.
+/* The protocols of load.c: request encoding, reply parsing and error detection.
  *
  * A part of load.c, which includes it once and has the options (`want`) and the counters that are used here.
  */
 
-/* --- requests; every value differs from the one before in its first bytes --- */
+/* --- requests; each value differs from the previous one in its first bytes --- */
 
 static void next_value(void) {
     static const char digits[] = "0123456789abcdef";
@@ -94,7 +94,7 @@ static size_t build_http_post_etcd(char *to, uint64_t key) {
                 base64(encoded, value, want.value_bytes), "\"}");
 }
 
-/* --- replies: where the first one in these bytes ends, NULL while it is incomplete; notes what is wrong --- */
+/* --- reply parsers: return the end of the first reply, or NULL if it is incomplete; count errors --- */
 
 static const char *line_end(const char *from, const char *end) {
     const char *at = memchr(from, '\n', end - from);

@@ -10,10 +10,7 @@ MET, NOT_MET, SKIPPED, FAILED = "met", "not met", "skipped", "failed"
 
 
 class Outcome(msgspec.Struct, kw_only=True):
-    """One row of the table. Figures are medians over the rounds, `ratios` one a round; `note` says what is odd.
-
-    `cpu` is what all nodes of ours and of the peer took for a request together, in µs.
-    """
+    """One row of the table of goals. Measurements are medians over the rounds."""
 
     number: int
     what: str
@@ -22,70 +19,81 @@ class Outcome(msgspec.Struct, kw_only=True):
     ours: str = "-"
     peer: str = "-"
     cpu: str = ""
+    """CPU µs per request over all nodes, as "ours / peer"."""
     ratios: list[float] = []
+    """One per round."""
     note: str = ""
+    """Anything unusual about the measurement."""
     results: dict[str, list[LoadResult]] = {}
 
 
 def at_most(number: int, what: str, value: float, bound: float, *, goal: str, ours: str, note: str = "") -> Outcome:
-    """The row of a goal that our cluster is measured for alone: a value that shall not be above a bound."""
+    """The outcome of a goal without a peer system: `value` must not exceed `bound`."""
     verdict = MET if value <= bound else NOT_MET
     return Outcome(number=number, what=what, goal=goal, verdict=verdict, ours=ours, note=note)
 
 
 class Case(msgspec.Struct, frozen=True):
-    """Delays spread evenly between two bounds, a number of writes in flight, and the excess that is the goal."""
+    """One case of the delay benchmark: uniform delays, and a number of writes in flight."""
 
     goal: int
     min_ms: float
     max_ms: float
     in_flight: int
     bound_ms: float
+    """The target for the mean excess."""
 
     @property
     def name(self) -> str:
-        """As people say it."""
+        """The label in tables and plots."""
         return f"U[{self.min_ms:g}, {self.max_ms:g}] ms, {self.in_flight} in flight"
 
 
 class Measured(msgspec.Struct):
-    """What one case gave, in ms: one number a write for the first and the last, one an acknowledgement between."""
+    """The overheads measured in one case of the delay benchmark."""
 
     case: Case
     delivery_ms: list[float]
+    """One per write."""
     acknowledgements_ms: list[float]
+    """One per acknowledgement."""
     excess_ms: list[float]
+    """One per write."""
     per_second: float
 
 
 class Point(msgspec.Struct, frozen=True):
-    """One measurement: the number that grows, and CPU time of all nodes per write."""
+    """One measurement of the scaling benchmark."""
 
     size: int
+    """The value of the varied parameter."""
     cpu_us: float
+    """CPU time of all nodes per write."""
     per_second: float
 
 
 class Curve(msgspec.Struct):
-    """What grows, the word for one of it, the label of its axis, and its points."""
+    """The cost per write as a function of one parameter."""
 
     what: str
+    """The parameter's name."""
     unit: str
+    """Its unit, in the singular."""
     label: str
+    """The axis label."""
     points: list[Point]
 
     @property
     def growth(self) -> float:
-        """The cost of the largest over that of the smallest."""
+        """The cost at the largest size divided by that at the smallest."""
         return self.points[-1].cpu_us / self.points[0].cpu_us
 
     def line(self) -> tuple[float, float]:
-        """The straight line nearest to the points: slope in µs per unit, and intercept in µs.
+        """Fit a line, and return its slope in µs per unit and its intercept in µs.
 
-        Distances are shares of the cost of a point, and the sum of their squares is least: with plain distances the
-        largest sizes alone would decide.
+        The fit minimizes the squared relative errors: with absolute errors the largest sizes would dominate.
         """
-        # Divided by its cost y, each point asks for intercept / y + slope * size / y = 1: two unknowns, least squares.
+        # Least squares over intercept / y + slope * size / y = 1, where y is the cost of a point.
         rows = [(1 / p.cpu_us, p.size / p.cpu_us) for p in self.points]
         aa, ab, bb = (sum(row[i] * row[j] for row in rows) for i, j in ((0, 0), (0, 1), (1, 1)))
         a, b = (sum(row[i] for row in rows) for i in (0, 1))
@@ -93,17 +101,17 @@ class Curve(msgspec.Struct):
         return (b * aa - a * ab) / determinant, (a * bb - b * ab) / determinant
 
     def residuals(self) -> list[float]:
-        """For each point, how far its cost is above the line (negative: below), as a share of its cost."""
+        """The relative residual of each point: positive above the line, negative below."""
         slope, intercept = self.line()
         return [1 - (intercept + slope * point.size) / point.cpu_us for point in self.points]
 
     @property
-    def furthest(self) -> float:
-        """The largest residual, whatever its sign."""
+    def max_residual(self) -> float:
+        """The largest absolute residual."""
         return max(abs(residual) for residual in self.residuals())
 
-    def described(self) -> str:
-        """The nearest line in words."""
+    def summary(self) -> str:
+        """The fitted line as text."""
         slope, intercept = self.line()
         if abs(slope) >= 1:
             return f"{intercept:.0f} µs and {slope:.1f} µs a {self.unit}"

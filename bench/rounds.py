@@ -1,4 +1,4 @@
-"""Interleaved rounds: two systems run side by side and are loaded in turns, so that what disturbs one disturbs both."""
+"""Interleaved rounds: two systems run side by side and are loaded alternately, so that noise affects both alike."""
 
 from __future__ import annotations
 
@@ -27,22 +27,22 @@ class Plan(msgspec.Struct, frozen=True):
 
 
 def run_goals(goals: Sequence[Goal], tools: Tools, plan: Plan, advance: Callable[[str, int], None]) -> list[Outcome]:
-    """Measure all these goals. `advance(what, rounds)` is told what begins and how many rounds are done with."""
+    """Measure the goals. `advance(label, steps)` reports progress."""
     outcomes: dict[Goal, Outcome] = {}
-    for pair, merge_changes in _by_pair(goals).items():
+    for pair, group in _by_pair(goals).items():
         advance(" against ".join(dict.fromkeys(pair)), 0)
-        outcomes |= zip(merge_changes, _run_pair(pair, merge_changes, tools, plan, advance), strict=True)
+        outcomes |= zip(group, _run_pair(pair, group, tools, plan, advance), strict=True)
     return [outcomes[goal] for goal in goals]
 
 
 def sides(goals: Sequence[Goal]) -> list[Side]:
-    """What is measured for these goals, each once and beside its counterpart; figures of one run serve all goals."""
+    """The distinct sides of these goals, each next to its counterpart. One measurement serves all goals."""
     return list(dict.fromkeys(side for goal in goals for side in (goal.ours, goal.peer)))
 
 
 def count_measurements(goals: Sequence[Goal]) -> int:
     """How many measurements one round of these goals takes."""
-    return sum(len(sides(merge_changes)) for merge_changes in _by_pair(goals).values())
+    return sum(len(sides(group)) for group in _by_pair(goals).values())
 
 
 def _by_pair(goals: Sequence[Goal]) -> dict[tuple[str, str], list[Goal]]:
@@ -55,7 +55,7 @@ def _by_pair(goals: Sequence[Goal]) -> dict[tuple[str, str], list[Goal]]:
 def _run_pair(
     pair: tuple[str, str], goals: list[Goal], tools: Tools, plan: Plan, advance: Callable[[str, int], None]
 ) -> Iterator[Outcome]:
-    """Start two systems, let them work in turns, stop them; one outcome for each goal."""
+    """Start two systems, load them alternately and stop them. Yields one outcome per goal."""
     wanted = sides(goals)
     measured: dict[Side, list[LoadResult]] = {side: [] for side in wanted}
     done = 0
@@ -80,7 +80,7 @@ def _run_pair(
         if verdict:
             yield Outcome(number=goal.number, what=goal.what, goal=_bound(goal), verdict=verdict, note=note)
         else:
-            yield _judge(goal, measured[goal.ours], measured[goal.peer])
+            yield _evaluate(goal, measured[goal.ours], measured[goal.peer])
 
 
 def _work(side: Side, plan: Plan) -> Work:
@@ -93,24 +93,24 @@ def _work(side: Side, plan: Plan) -> Work:
     )
 
 
-def _judge(goal: Goal, ours: list[LoadResult], peer: list[LoadResult]) -> Outcome:
-    figures = [[float(getattr(result, goal.figure)) for result in results] for results in (ours, peer)]
+def _evaluate(goal: Goal, ours: list[LoadResult], peer: list[LoadResult]) -> Outcome:
+    values = [[float(getattr(result, goal.metric)) for result in results] for results in (ours, peer)]
     outcome = Outcome(
         number=goal.number,
         what=goal.what,
         goal=_bound(goal),
         verdict=FAILED,
-        ours=_shown(goal, figures[0]),
-        peer=_shown(goal, figures[1]),
+        ours=_format_median(goal, values[0]),
+        peer=_format_median(goal, values[1]),
         cpu=" / ".join(_cpu(results) for results in (ours, peer)),
         results={"ours": ours, "peer": peer},
     )
     errors = sum(sum(result.errors.values()) for result in ours + peer)
     if errors or not all(result.count for result in ours + peer):
         kinds = sorted({kind for result in ours + peer for kind in result.errors})
-        outcome.note = f"{errors} requests failed ({', '.join(kinds)})" if errors else "a round without any answer"
+        outcome.note = f"{errors} requests failed ({', '.join(kinds)})" if errors else "a round had no responses"
         return outcome
-    outcome.ratios = [mine / theirs for mine, theirs in zip(*figures, strict=True)]
+    outcome.ratios = [mine / theirs for mine, theirs in zip(*values, strict=True)]
     outcome.verdict = MET if goal.met(statistics.median(outcome.ratios)) else NOT_MET
     if any(result.generator_cpu_s > _BUSY * result.seconds for result in ours + peer):
         outcome.note = "the load generator itself was the limit in some rounds"
@@ -118,14 +118,14 @@ def _judge(goal: Goal, ours: list[LoadResult], peer: list[LoadResult]) -> Outcom
 
 
 def _cpu(results: list[LoadResult]) -> str:
-    middle_us = statistics.median(result.servers_cpu_us for result in results)
-    return f"{middle_us:.0f}" if middle_us else "?"
+    median_us = statistics.median(result.servers_cpu_us for result in results)
+    return f"{median_us:.0f}" if median_us else "?"
 
 
 def _bound(goal: Goal) -> str:
     return f"{'>=' if goal.at_least else '<='} {goal.bound:g}x"
 
 
-def _shown(goal: Goal, figures: list[float]) -> str:
-    middle = statistics.median(figures)
-    return f"{middle:,.0f}/s" if goal.at_least else f"{middle / 1000:,.2f} ms"
+def _format_median(goal: Goal, values: list[float]) -> str:
+    median = statistics.median(values)
+    return f"{median:,.0f}/s" if goal.at_least else f"{median / 1000:,.2f} ms"

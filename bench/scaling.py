@@ -1,10 +1,10 @@
-"""Goal 13: what a write costs as keys, followers and values grow.
+"""Scaling benchmark (goal 13): the cost of a write as the number of keys and followers and the value size grow.
 
-    python bench/scaling.py                      # a table, and a picture: .bench/scaling.png
+    python bench/scaling.py                      # a table, and a plot: .bench/scaling.png
 
-The cost is the CPU time of all nodes together, user and system, divided by the writes that were answered: unlike
-throughput it hardly depends on what else the machine does. Keys shall cost nothing; followers and bytes shall cost in
-proportion, by a slope that is named.
+The cost is the user and system CPU time of all nodes per completed write. Unlike throughput, it hardly depends on other
+load on the machine. It should be constant in the number of keys, and linear in followers and bytes, with the slope
+reported.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from rich.progress import track
 
 from bench.generator import Load
 from bench.generator import run as run_load
-from bench.harness import PLACE, at_least, console, new_table, optional_plot, run_command
+from bench.harness import BENCH_DIR, at_least, console, new_table, optional_plot, run_command
 from bench.memory import fill
 from bench.results import Curve, Outcome, Point, at_most
 from bench.rounds import Plan
@@ -41,11 +41,11 @@ CONNECTIONS = 64
 FLAT = 1.25
 """A cost is flat if it grows by no more than a quarter from the smallest to the largest."""
 LINEAR = 0.3
-"""A cost is linear if no point lies further from a straight line than this share of it."""
+"""A cost is linear if no relative residual exceeds this."""
 
 
 class Sizes(msgspec.Struct, frozen=True):
-    """Which sizes are measured: of keys, of followers, of values in bytes; an empty curve is left out."""
+    """The sizes to measure for each curve. An empty tuple skips the curve."""
 
     keys: tuple[int, ...] = KEYS
     followers: tuple[int, ...] = FOLLOWERS
@@ -62,8 +62,8 @@ def measure(tools: Tools, seconds: float, rounds: int, sizes: Sizes) -> list[Cur
     wanted = [(curves[0], keys, (keys, 5, 100)) for keys in sizes.keys]
     wanted += [(curves[1], followers, (1_000, followers, 100)) for followers in sizes.followers]
     wanted += [(curves[2], value_bytes, (1_000, 5, value_bytes)) for value_bytes in sizes.value_bytes]
-    for curve, size, shape in track(wanted, "scaling", console=Console(stderr=True), transient=True):
-        per_second, cpu_us = _cost(tools, shape, seconds, rounds)
+    for curve, size, parameters in track(wanted, "scaling", console=Console(stderr=True), transient=True):
+        per_second, cpu_us = _cost(tools, parameters, seconds, rounds)
         curve.points.append(Point(size, cpu_us, per_second))
     return [curve for curve in curves if curve.points]
 
@@ -88,17 +88,18 @@ def _cost(tools: Tools, sizes: tuple[int, int, int], seconds: float, rounds: int
             value_bytes=value_bytes,
             warm_up=0.0,
         )
-        found = []
+        samples = []
         for _ in range(rounds):
             before_s = _cpu_of_all(cluster)
             result = run_load(tools.generator, load)
             if result.errors or not result.count:
                 raise ClusterError(
-                    f"Writes failed at {keys} keys, {followers} followers: {result.errors or 'no answer'}."
+                    f"Writes failed at {keys} keys, {followers} followers: {result.errors or 'no response'}."
                 )
-            # By all answers: before the time begins, one new connection a loop turn is taken, and others write already.
-            found.append((result.per_second, (_cpu_of_all(cluster) - before_s) / result.all * 1e6))
-    return statistics.median(rate for rate, _ in found), statistics.median(cost for _, cost in found)
+            # Divide by all responses: one connection is accepted per loop iteration before timing starts, while the
+            # others already write.
+            samples.append((result.per_second, (_cpu_of_all(cluster) - before_s) / result.all * 1e6))
+    return statistics.median(rate for rate, _ in samples), statistics.median(cost for _, cost in samples)
 
 
 def _cpu_of_all(cluster: Cluster) -> float:
@@ -115,7 +116,7 @@ def outcomes(tools: Tools, plan: Plan) -> list[Outcome]:
         FLAT,
         goal=f"flat (<= {FLAT:g}x)",
         ours=f"{keys.growth:.2f}x",
-        note=keys.described(),
+        note=keys.summary(),
     )
     return [
         flat,
@@ -123,20 +124,20 @@ def outcomes(tools: Tools, plan: Plan) -> list[Outcome]:
             at_most(
                 13,
                 f"CPU per write, {curve.points[0].size:,} to {curve.points[-1].size:,} {curve.unit}s",
-                curve.furthest,
+                curve.max_residual,
                 LINEAR,
                 goal=f"linear (within {LINEAR:.0%})",
-                ours=f"within {curve.furthest:.0%}",
-                note=curve.described(),
+                ours=f"within {curve.max_residual:.0%}",
+                note=curve.summary(),
             )
             for curve in (followers, values)
         ),
     ]
 
 
-def main(words: Sequence[str]) -> int:
-    """The command of this file."""
-    parser = argparse.ArgumentParser(prog="bench/scaling.py", description="what a write costs as things grow")
+def main(argv: Sequence[str]) -> int:
+    """Run the script, and return its exit code."""
+    parser = argparse.ArgumentParser(prog="bench/scaling.py", description="measure how the cost of a write scales")
     parser.add_argument("--seconds", type=at_least(0.2), default=3.0, help="seconds of each measurement (3)")
     parser.add_argument("--rounds", type=at_least(1), default=3, help="measurements of each point (3)")
     for name, values in zip(Sizes.__struct_fields__, (KEYS, FOLLOWERS, VALUE_BYTES), strict=True):
@@ -148,9 +149,9 @@ def main(words: Sequence[str]) -> int:
             metavar="N",
             help=f"up to this many {what}, at least {values[1]} ({values[-1]})",
         )
-    parser.add_argument("--only", choices=("keys", "followers", "values"), help="one curve alone")
-    parser.add_argument("--plot", type=Path, default=PLACE / "scaling.png", help="where the picture goes")
-    arguments = parser.parse_args(words)
+    parser.add_argument("--only", choices=("keys", "followers", "values"), help="measure only this curve")
+    parser.add_argument("--plot", type=Path, default=BENCH_DIR / "scaling.png", help="output file of the plot")
+    arguments = parser.parse_args(argv)
 
     def body(tools: Tools) -> int:
         curves = measure(tools, arguments.seconds, arguments.rounds, _sizes(arguments))
@@ -179,7 +180,7 @@ def _show(curves: list[Curve]) -> None:
     right = ("to", "CPU µs per write", "off the line", "writes/s")
     table = new_table("what grows", *right, "nearest line", right=right)
     for curve in curves:
-        line = f"{curve.described()}, within {curve.furthest:.0%}; last / first {curve.growth:.2f}"
+        line = f"{curve.summary()}, within {curve.max_residual:.0%}; last / first {curve.growth:.2f}"
         for point, residual in zip(curve.points, curve.residuals(), strict=True):
             figures = (f"{point.cpu_us:.1f}", f"{residual:+.0%}", f"{point.per_second:,.0f}")
             table.add_row(curve.what, f"{point.size:,}", *figures, line)

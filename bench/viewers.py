@@ -1,8 +1,8 @@
-"""What clients that follow `GET /events` cost: CPU time of all nodes for each write, at full load.
+"""Viewer benchmark: the CPU cost per write that subscribers of `GET /events` add at full load.
 
     python bench/viewers.py                      # six nodes, writes over the Redis protocol and HTTP
 
-Rounds with and without viewers take turns, so that what else the machine does strikes both alike.
+Rounds with and without viewers are interleaved, so that other load on the machine affects both alike.
 """
 
 from __future__ import annotations
@@ -34,46 +34,48 @@ from retinue.errors import EXIT_DONE, ClusterError
 
 VIEWERS = (0, 1, 8)
 CONNECTIONS = 64
-GONE_S = 0.3
-"""By then the node has noticed that the viewers of the round before are gone."""
+DISCONNECT_S = 0.3
+"""Time for the node to notice that the previous round's viewers have disconnected."""
 
 
 class Cost(msgspec.Struct):
-    """The rounds with so many viewers: CPU time of all nodes in µs per write, writes per second, kB/s per viewer."""
+    """The measurements with one number of viewers."""
 
     cpu_us: list[float] = []
+    """CPU time of all nodes per write, for each round."""
     per_second: list[float] = []
-    told_kb: list[float] = []
+    received_kb: list[float] = []
+    """kB/s, for each viewer and round."""
 
-    def described(self, unwatched: Cost) -> str:
+    def summary(self, unwatched: Cost) -> str:
         """The medians, and how the cost compares with that of the `unwatched` nodes, round by round."""
         cpu_us, per_second = statistics.median(self.cpu_us), statistics.median(self.per_second)
-        said = f"{cpu_us:.0f} µs of CPU a write, {per_second:,.0f} writes/s"
+        text = f"{cpu_us:.0f} µs of CPU a write, {per_second:,.0f} writes/s"
         if self is unwatched:
-            return said
+            return text
         more = [cost / other - 1 for cost, other in zip(self.cpu_us, unwatched.cpu_us, strict=True)]
         low, middle, high = statistics.quantiles(more)
         return (
-            f"{said}, {statistics.median(self.told_kb):.0f} kB/s each; "
+            f"{text}, {statistics.median(self.received_kb):.0f} kB/s each; "
             f"{middle:+.0%} CPU (half of the rounds: {low:+.0%} to {high:+.0%})"
         )
 
 
 @contextmanager
 def viewer(port: int, sizes: list[int]) -> Iterator[None]:
-    """Follow the events in a thread; the bytes that came are added to `sizes` at the end."""
+    """Read the event stream in a thread, and append the number of bytes received to `sizes` at the end."""
     with closing(HTTPConnection("127.0.0.1", port, timeout=10)) as connection:
         connection.request("GET", "/events")
         response = connection.getresponse()
         if response.status != 200:
-            raise ClusterError(f"GET /events answers {response.status}.")
+            raise ClusterError(f"GET /events returned {response.status}.")
         sock = connection.sock
         seen = [0]
 
         def read() -> None:
             with suppress(ConnectionResetError):
-                while piece := sock.recv(1 << 16):
-                    seen[0] += len(piece)
+                while chunk := sock.recv(1 << 16):
+                    seen[0] += len(chunk)
 
         thread = Thread(target=read, daemon=True)
         thread.start()
@@ -96,17 +98,17 @@ def measure(tools: Tools, mode: str, seconds: float, rounds: int) -> dict[int, C
         order = [count for _ in range(rounds) for count in VIEWERS]
         for count in track(order, mode, console=Console(stderr=True), transient=True):
             sizes: list[int] = []
-            time.sleep(GONE_S)
+            time.sleep(DISCONNECT_S)
             with ExitStack() as stack:
                 for _ in range(count):
                     stack.enter_context(viewer(cluster.ports[0], sizes))
                 before_s = _cpu_of_all(cluster)
                 result = run_load(tools.generator, load)
                 if result.errors or not result.count:
-                    raise ClusterError(f"Writes failed: {result.errors or 'no answer'}.")
+                    raise ClusterError(f"Writes failed: {result.errors or 'no response'}.")
                 costs[count].cpu_us.append((_cpu_of_all(cluster) - before_s) / result.all * 1e6)
                 costs[count].per_second.append(result.per_second)
-            costs[count].told_kb += [size / seconds / 1000 for size in sizes]
+            costs[count].received_kb += [size / seconds / 1000 for size in sizes]
     return costs
 
 
@@ -114,18 +116,18 @@ def _cpu_of_all(cluster: Cluster) -> float:
     return sum(cpu_seconds(cluster.process(name).pid) for name in cluster.names)
 
 
-def main(words: Sequence[str]) -> int:
-    """The command of this file."""
-    parser = argparse.ArgumentParser(prog="bench/viewers.py", description="what viewers of the live page cost")
+def main(argv: Sequence[str]) -> int:
+    """Run the script, and return its exit code."""
+    parser = argparse.ArgumentParser(prog="bench/viewers.py", description="measure the cost of live page viewers")
     parser.add_argument("--seconds", type=at_least(0.2), default=1.0, help="seconds of each measurement (1)")
     parser.add_argument("--rounds", type=at_least(2), default=12, help="measurements of each kind (12)")
-    arguments = parser.parse_args(words)
+    arguments = parser.parse_args(argv)
 
     def body(tools: Tools) -> int:
         for mode in ("resp-set", "http-put"):
             costs = measure(tools, mode, arguments.seconds, arguments.rounds)
             for count, cost in costs.items():
-                console().print(f"{mode}, {count} viewers: {cost.described(costs[0])}")
+                console().print(f"{mode}, {count} viewers: {cost.summary(costs[0])}")
         return EXIT_DONE
 
     return run_command(body)

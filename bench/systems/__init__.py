@@ -1,1 +1,1 @@
-"""The systems that are compared, one module each: how they are found, configured, started and loaded."""
+"""Systems under test, one module each: installation, configuration, startup and load."""

@@ -1,4 +1,4 @@
-"""What a system under test can do, and what all of them use: a folder, processes, the load generator."""
+"""The interface of a system under test, with shared helpers for its directory, servers and the load generator."""
 
 from __future__ import annotations
 
@@ -24,9 +24,10 @@ _numbers = itertools.count(1)
 
 
 class Work(msgspec.Struct, frozen=True, kw_only=True):
-    """What a system shall do in one round, whatever protocol it speaks; `what` is `write`, `read` or `incr`."""
+    """The workload of one round, independent of the protocol."""
 
     what: str
+    """`write`, `read` or `incr`."""
     connections: int
     seconds: float
     pipeline: int = 1
@@ -35,7 +36,7 @@ class Work(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def result_of(work: Work, taken_us: Sequence[float], number: int, errors: dict[str, int]) -> LoadResult:
-    """The result of a system that writes by itself: `taken_us` without the warm-up, `number` with it."""
+    """The result of a system that generates its own load. `taken_us` excludes the warm-up; `number` includes it."""
     taken = sorted(map(float, taken_us)) or [0.0]
     p50, p95, p99 = (taken[min(int(p * len(taken)), len(taken) - 1)] for p in (0.5, 0.95, 0.99))
     return LoadResult(
@@ -54,22 +55,25 @@ def result_of(work: Work, taken_us: Sequence[float], number: int, errors: dict[s
 
 
 class Tools(msgspec.Struct, frozen=True):
-    """What systems need from outside: the built generator, a cache of packages, a folder for data on a real disk."""
+    """Resources shared by all systems."""
 
     generator: Path
+    """The compiled load generator."""
     packages: Path
+    """A cache of installed packages."""
     data: Path
+    """A directory for data, on a real disk."""
 
 
 class System(ABC):
-    """One system, started and stopped by this program. `name` is short; `configuration` says all that matters.
+    """A system under test, started and stopped by this program.
 
-    Its data lie in `folder`, which goes at the end. As a context manager it starts on entry and stops on exit, and also
-    stops when it comes up only in part.
+    As a context manager it starts on entry, and stops on exit or after a partial start. `folder` is then removed.
     """
 
     name: str
     configuration: str
+    """A description of every setting that affects the results."""
 
     def __init__(self, tools: Tools, name: str) -> None:
         self.name = name
@@ -79,27 +83,27 @@ class System(ABC):
 
     @abstractmethod
     def start(self) -> None:
-        """Start it, empty, and wait until it takes writes with its quorum.
+        """Start the system empty, and wait until it accepts writes with its quorum.
 
-        Raises `ProgramMissing` when it cannot be had here, and `ClusterError` when it does not come up.
+        Raises `ProgramMissing` if it is unavailable, and `ClusterError` if it fails to start.
         """
 
     @abstractmethod
     def measure(self, work: Work) -> LoadResult:
-        """Do one round of work; `work` is for callers."""
+        """Run one round. Callers use `work`, which wraps this."""
 
     @abstractmethod
     def process_ids(self) -> list[int]:
-        """The processes that belong to it now; those that they started need not be among them."""
+        """The ids of its current processes, not necessarily including their children."""
 
     def prepare(self, work: Work) -> None:  # noqa: B027 - most have nothing to prepare
-        """What has to be there before this work, and does not count."""
+        """Set up for a round. This is not measured."""
 
     def finish(self) -> None:  # noqa: B027
-        """What shall be gone while the other system works."""
+        """Stop anything that must not run while the other system is measured."""
 
     def work(self, work: Work) -> LoadResult:
-        """Do one round of work, and tell what CPU all processes took for a request together."""
+        """Run one round, and add the CPU time of all processes per request to the result."""
         self.prepare(work)
         try:
             before_s = sum(cpu_seconds(pid) for pid in self.process_ids())
@@ -113,7 +117,7 @@ class System(ABC):
 
     @abstractmethod
     def stop(self) -> None:
-        """End every process that was started."""
+        """Stop all its processes."""
 
     def __enter__(self) -> System:
         try:
@@ -127,10 +131,10 @@ class System(ABC):
         self.stop()
         shutil.rmtree(self.folder, ignore_errors=True)
 
-    # --- for the systems ---
+    # --- helpers for subclasses ---
 
     def load(self, work: Work, mode: str, port: int) -> LoadResult:
-        """Let the generator do this work in this mode."""
+        """Run the load generator in this mode."""
         return run_load(
             self.tools.generator,
             Load(
@@ -157,7 +161,7 @@ class System(ABC):
 
 
 class Engine(System):
-    """A system whose servers the laboratory starts."""
+    """A system whose processes are managed by the laboratory's `Servers`."""
 
     def __init__(self, tools: Tools, name: str, servers: Servers) -> None:
         super().__init__(tools, name)
@@ -174,12 +178,12 @@ class Engine(System):
         self._running.close()
 
     def process_ids(self) -> list[int]:
-        """The servers."""
+        """The process ids of the servers."""
         return [process.pid for process in self.servers.processes.values()]
 
 
 def cpu_seconds(pid: int) -> float:
-    """The CPU time of a process and of its children, also of those that have ended, user and system."""
+    """The user and system CPU time of a process and its children, including those that have exited."""
     try:
         process = psutil.Process(pid)
         own = process.cpu_times()

@@ -1,6 +1,6 @@
 """etcd: five members, written to through the JSON gateway of the leader.
 
-A put is answered when a majority of the five, the leader among them, has synced it: three copies, where ours has four.
+A put succeeds once a majority of the five, the leader included, has synced it: three replicas, against our four.
 """
 
 from __future__ import annotations
@@ -28,6 +28,6 @@ class Etcd(Engine):
         super().__init__(tools, "etcd", self._members)
 
     def measure(self, work: Work) -> LoadResult:
-        """Put through the gateway of the leader, which gets the leadership back if another member has it."""
-        asyncio.run(self._members.until(self._members.first_leads, "The return of the leader"))
+        """Put through the leader's gateway, after transferring leadership back to it if needed."""
+        asyncio.run(self._members.until(self._members.first_leads, "The leadership transfer"))
         return self.load(work, "http-post-etcd", self._members.ports[0])

@@ -1,7 +1,7 @@
 """PostgreSQL: a primary and three standbys, a commit waits for any two of them (`ANY 2`), loaded with pgbench.
 
-The write is an upsert by key, prepared, one a transaction, into a table with room on its pages, so that an update stays
-on its page and touches no index.
+Each transaction is one prepared upsert by key. The table has free space on its pages, so that an update stays on its
+page and touches no index.
 """
 
 from __future__ import annotations
@@ -61,13 +61,13 @@ class Postgres(Engine):
         await target.close()
 
     def measure(self, work: Work) -> LoadResult:
-        """Upsert with pgbench; what it logs of each transaction gives the latencies."""
+        """Upsert with pgbench, and take the latencies from its transaction log."""
         self.folder.mkdir(parents=True, exist_ok=True)
         script = self.folder / f"upsert-{work.value_bytes}.sql"
         script.write_text(_UPSERT.format(value_bytes=work.value_bytes))
         for old in self.folder.glob("transactions.*"):
             old.unlink()
-        # pgbench counts the time of connecting too.
+        # pgbench's duration includes connecting.
         whole_s = math.ceil(work.warm_up + work.seconds + _CONNECT_S * work.connections)
         before = os.times()
         output = self._pgbench(
@@ -81,7 +81,7 @@ class Postgres(Engine):
         return self._result(work, errors, cpu_s * work.seconds / whole_s)
 
     def _result(self, work: Work, errors: dict[str, int], cpu_s: float) -> LoadResult:
-        """The transactions of `work.seconds` after the warm-up, which begins with the first of all."""
+        """Summarize the `work.seconds` after the warm-up, which starts at the first transaction."""
         ended: list[tuple[float, int]] = []
         for log in self.folder.glob("transactions.*"):
             for line in log.read_text(encoding="ascii").splitlines():
@@ -94,9 +94,9 @@ class Postgres(Engine):
         taken = [taken_us for at_s, taken_us in ended if begin_s < at_s <= end_s]
         return msgspec.structs.replace(result_of(work, taken, len(ended), errors), generator_cpu_s=cpu_s)
 
-    def _pgbench(self, *words: str) -> str:
-        """What pgbench says at its end. Raises `ClusterError` with its last words."""
-        command = [str(self.servers.programs / "pgbench"), *words]
+    def _pgbench(self, *argv: str) -> str:
+        """Run pgbench and return its output. Raises `ClusterError` with its last error line."""
+        command = [str(self.servers.programs / "pgbench"), *argv]
         environment = {**os.environ, "LC_ALL": "C", "PGDATABASE": self.servers.address()}
         done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
         if done.returncode:

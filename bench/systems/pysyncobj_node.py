@@ -1,9 +1,9 @@
-"""One node of a PySyncObj cluster, as a process: `pysyncobj_node.py OWN OTHER... [--door PORT]`.
+"""One PySyncObj node as a process: `pysyncobj_node.py OWN OTHER... [--door PORT]`.
 
-With a door it is the one that will lead. Then it takes `SET`s of the Redis protocol on that port, and can do rounds of
-writes by itself: it reads one round a line from its standard input (JSON with in_flight, seconds, warm_up, value_bytes,
-keys) and answers with one line of JSON: `taken_us` of each write after the warm-up, the number of `all`, and `errors`.
-The other nodes serve until they are stopped.
+The node with `--door` becomes the leader. It accepts Redis `SET` commands on that port, and can run rounds of writes
+itself: it reads one round per line from standard input (JSON with in_flight, seconds, warm_up, value_bytes, keys) and
+prints one line of JSON with `taken_us` (each latency after the warm-up), `all` (the number of writes) and `errors`. The
+other nodes run until they are stopped.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from pysyncobj.batteries import ReplDict
 from pysyncobj.poller import POLL_EVENT_TYPE
 
 APPEND_PERIOD_S = 0.001
-"""How often the leader sends what has come up: the batching that its documentation recommends for throughput."""
+"""The leader's batching period, as PySyncObj's documentation recommends for throughput."""
 TICK_S = 0.00025
 IDLE_TICK_S = 0.02
 
@@ -47,11 +47,11 @@ def configuration(*, leads: bool) -> Any:
     )
 
 
-class Door:
-    """Takes `SET`s and answers each when it is committed, in the thread and on the poller of the node.
+class SetServer:
+    """A minimal Redis server that replies to each `SET` once it is committed.
 
-    That spares the way from another thread, the most that a door for PySyncObj could cost. It understands whole `SET`s,
-    one at a time on a connection, which is what the load generator sends.
+    It runs on the node's own thread and poller, which avoids a thread switch, the largest cost that a server could add.
+    It parses only `SET`, one at a time per connection, which is what the load generator sends.
     """
 
     def __init__(self, node: Any, store: Any, port: int) -> None:
@@ -63,7 +63,7 @@ class Door:
         self.poller.subscribe(self.listener.fileno(), self.accept, POLL_EVENT_TYPE.READ)
 
     def accept(self, _: int, __: int) -> None:
-        """Take a new client."""
+        """Accept a connection."""
         client, _address = self.listener.accept()
         client.setblocking(False)
         client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -71,7 +71,7 @@ class Door:
         self.poller.subscribe(client.fileno(), self.receive, POLL_EVENT_TYPE.READ | POLL_EVENT_TYPE.ERROR)
 
     def receive(self, number: int, _: int) -> None:
-        """Begin the write that a client asks for."""
+        """Read from a client, and start the write once its command is complete."""
         client = self.clients[number]
         try:
             data = client.recv(65536)
@@ -84,83 +84,83 @@ class Door:
             client.close()
             return
         request = self.parts.pop(number, b"") + data
-        words = request.split(b"\r\n")
-        if len(words) < 8:
+        fields = request.split(b"\r\n")
+        if len(fields) < 8:
             self.parts[number] = request
             return
 
-        def ended(_: object, reason: int) -> None:
-            answer = b"+OK\r\n" if reason == FAIL_REASON.SUCCESS else b"-FAILED %d\r\n" % reason
+        def on_done(_: object, reason: int) -> None:
+            reply = b"+OK\r\n" if reason == FAIL_REASON.SUCCESS else b"-FAILED %d\r\n" % reason
             with contextlib.suppress(OSError):
-                client.send(answer)
+                client.send(reply)
 
-        self.store.set(words[4], words[6], callback=ended)
+        self.store.set(fields[4], fields[6], callback=on_done)
 
 
 class Round:
-    """A closed loop of writes: as many are under way as there would be connections."""
+    """A closed loop of writes, with as many in flight as there would be connections."""
 
-    def __init__(self, node: Any, store: Any, wanted: dict[str, Any]) -> None:
-        self.node, self.store, self.wanted = node, store, wanted
-        self.value = "v" * (wanted["value_bytes"] - 8)
+    def __init__(self, node: Any, store: Any, parameters: dict[str, Any]) -> None:
+        self.node, self.store, self.parameters = node, store, parameters
+        self.value = "v" * (parameters["value_bytes"] - 8)
         self.taken_us: list[float] = []
         self.errors: dict[str, int] = {}
         self.number = 0
-        self.begin_s = time.monotonic() + wanted["warm_up"]
-        self.end_s = self.begin_s + wanted["seconds"]
-        self.under_way = 0
+        self.begin_s = time.monotonic() + parameters["warm_up"]
+        self.end_s = self.begin_s + parameters["seconds"]
+        self.in_flight = 0
 
     def write(self) -> None:
-        """Begin one write; its end begins the next."""
+        """Start one write."""
         self.number += 1
-        key = f"key:{random.randrange(self.wanted['keys']):012d}"
+        key = f"key:{random.randrange(self.parameters['keys']):012d}"
         begun_s = time.monotonic()
 
-        def ended(_: object, reason: int) -> None:
+        def on_done(_: object, reason: int) -> None:
             now_s = time.monotonic()
             if self.begin_s <= now_s < self.end_s:
                 if reason == FAIL_REASON.SUCCESS:
                     self.taken_us.append((now_s - begun_s) * 1e6)
                 else:
                     self.errors[str(reason)] = self.errors.get(str(reason), 0) + 1
-            self.under_way -= 1
+            self.in_flight -= 1
 
-        self.under_way += 1
-        self.store.set(key, f"{self.number % 100_000_000:08d}{self.value}", callback=ended)
+        self.in_flight += 1
+        self.store.set(key, f"{self.number % 100_000_000:08d}{self.value}", callback=on_done)
 
     def run(self) -> dict[str, Any]:
-        """The whole round, and what it gave."""
+        """Run the round, and return its result."""
         while time.monotonic() < self.end_s:
-            while self.under_way < self.wanted["in_flight"]:
+            while self.in_flight < self.parameters["in_flight"]:
                 self.write()
             self.node.doTick(TICK_S)
-        while self.under_way:
+        while self.in_flight:
             self.node.doTick(TICK_S)
         return {"taken_us": self.taken_us, "all": self.number, "errors": self.errors}
 
 
-def serve(own: str, others: list[str], door_port: int) -> None:
-    """Tick for ever, or serve and do the rounds that are asked for."""
+def serve(own: str, others: list[str], resp_port: int) -> None:
+    """Run a follower forever, or run the leader and the requested rounds."""
     store = ReplDict()
-    node = SyncObj(own, others, configuration(leads=door_port > 0), consumers=[store])
-    if not door_port:
+    node = SyncObj(own, others, configuration(leads=resp_port > 0), consumers=[store])
+    if not resp_port:
         while True:
             node.doTick(IDLE_TICK_S)
     while not (node.isReady() and node._isLeader() and node.hasQuorum):
         node.doTick(IDLE_TICK_S)
-    Door(node, store, door_port)
+    SetServer(node, store, resp_port)
     print("leads", flush=True)
-    while wanted := _next_line(node):
-        print(json.dumps(Round(node, store, json.loads(wanted)).run()), flush=True)
+    while parameters := _next_line(node):
+        print(json.dumps(Round(node, store, json.loads(parameters)).run()), flush=True)
 
 
 def _next_line(node: Any) -> str:
-    """The next line of standard input, empty at its end; the node goes on serving while it waits."""
-    looked_s = 0.0
+    """Read a line from standard input, empty at EOF. The node keeps ticking meanwhile."""
+    polled_s = 0.0
     while True:
         node.doTick(TICK_S)
-        if (now_s := time.monotonic()) > looked_s + IDLE_TICK_S:
-            looked_s = now_s
+        if (now_s := time.monotonic()) > polled_s + IDLE_TICK_S:
+            polled_s = now_s
             if select.select([sys.stdin], [], [], 0)[0]:
                 return sys.stdin.readline()
 

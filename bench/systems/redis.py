@@ -1,9 +1,9 @@
-"""Redis and Valkey: one primary and five replicas, the quorum asked for with `WAIT` or `WAITAOF`.
+"""Redis and Valkey: one primary and five replicas, with `WAIT` or `WAITAOF` as the write quorum.
 
-Redis takes a write before any replica has it; `WAIT 3 0` behind it, in the same packet, makes a client wait until three
-replicas have. `WAIT` says nothing of their disks: with `appendfsync always` each of them syncs before it confirms, but
-that is how the server happens to work and no promise. `WAITAOF 1 3`, which Debian's Redis 7.0 does not have and Valkey
-has, promises the sync on the primary and three replicas. Nothing is lost only as long as the primary is not replaced.
+Redis applies a write before any replica has it. A `WAIT 3 0` in the same packet makes the client wait for three
+replicas. `WAIT` does not cover their disks: with `appendfsync always` each syncs before it acknowledges, but that is
+not guaranteed. `WAITAOF 1 3`, which Valkey has and Debian's Redis 7.0 lacks, guarantees the sync on the primary and
+three replicas. In both cases writes are safe only as long as the primary is not replaced.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class Redis(Engine):
         )
 
     def prepare(self, work: Work) -> None:
-        """Keys to read."""
+        """Write the keys for a read workload."""
         if work.what == "read":
             self.fill("resp-set", self.servers.ports[0])
 
@@ -44,7 +44,7 @@ class Redis(Engine):
 
 
 class Valkey(Redis):
-    """Valkey, with the quorum on disk promised by `WAITAOF 1 3`. Without a `WAIT` it may wait for a heartbeat."""
+    """Valkey, with the quorum on disk guaranteed by `WAITAOF 1 3`. Without a `WAIT` it may wait for a heartbeat."""
 
     server = "valkey-server"
     wait = "WAIT 3 0`, `WAITAOF 1 3 0"

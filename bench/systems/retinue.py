@@ -1,4 +1,4 @@
-"""Our own cluster: a leader and five followers, write quorum 3, as `retinue start` makes it."""
+"""Retinue: a leader and five followers with write quorum 3, as `retinue start` creates it."""
 
 from __future__ import annotations
 
@@ -13,43 +13,43 @@ FOLLOWERS = 5
 
 
 def resp_port(cluster: Cluster) -> int:
-    """The port of the leader's Redis-protocol door."""
-    return int(cluster.request("leader", "GET", "/config").checked().told["resp_port"])
+    """The leader's Redis port."""
+    return int(cluster.request("leader", "GET", "/config").checked().json_object["resp_port"])
 
 
 class Retinue(System):
-    """A cluster of this checkout, reached through its HTTP or its Redis-protocol door."""
+    """A cluster from this checkout, loaded over HTTP or the Redis protocol."""
 
-    def __init__(self, tools: Tools, *, synced: bool, door: str = "resp") -> None:
-        super().__init__(tools, f"retinue {'synced' if synced else 'memory'} {door}")
-        self.synced, self.door = synced, door
+    def __init__(self, tools: Tools, *, synced: bool, protocol: str = "resp") -> None:
+        super().__init__(tools, f"retinue {'synced' if synced else 'memory'} {protocol}")
+        self.synced, self.protocol = synced, protocol
         self.configuration = f"1 leader, {FOLLOWERS} followers, write_quorum 3, " + (
             "SQLite on this disk, WAL, synchronous FULL" if synced else "memory true"
         )
         self._cluster = ExitStack()
 
     def start(self) -> None:
-        """Start the cluster and look up its ports."""
+        """Start the cluster, and select the port to load."""
         settings = {"write_quorum": "3", "memory": str(not self.synced).lower(), "min_free_bytes": "0"}
         self.cluster = Cluster(self.folder, free_ports(FOLLOWERS + 1), settings)
         self._cluster.enter_context(self.cluster)
-        self.port = resp_port(self.cluster) if self.door == "resp" else self.cluster.ports[0]
+        self.port = resp_port(self.cluster) if self.protocol == "resp" else self.cluster.ports[0]
 
     def stop(self) -> None:
         """Stop the cluster."""
         self._cluster.close()
 
     def prepare(self, work: Work) -> None:
-        """Keys to read."""
+        """Write the keys for a read workload."""
         if work.what == "read":
             self.fill("resp-set", self.port)
 
     def process_ids(self) -> list[int]:
-        """The nodes."""
+        """The process ids of the nodes."""
         return [self.cluster.process(name).pid for name in self.cluster.names]
 
     def measure(self, work: Work) -> LoadResult:
         """Write with the quorum, or read what is committed from the leader."""
-        if self.door == "http":
+        if self.protocol == "http":
             return self.load(work, "http-put", self.port)
         return self.load(work, {"read": "resp-get", "write": "resp-set", "incr": "resp-incr"}[work.what], self.port)

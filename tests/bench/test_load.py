@@ -49,7 +49,7 @@ def test_a_built_generator_is_built_once(generator: Path) -> None:
 
 
 @pytest.mark.parametrize("mode", ["http-put", "http-put-bytes"])
-def test_it_writes_over_http_what_it_says(generator: Path, cluster: Cluster, mode: str) -> None:
+def test_it_writes_values_of_the_configured_size_over_http(generator: Path, cluster: Cluster, mode: str) -> None:
     result = run(generator, load(mode, cluster.ports[0]))
     assert result.count > 0
     assert result.errors == {}
@@ -76,7 +76,7 @@ def test_it_counts_replies_to_wait(generator: Path, resp_port: int) -> None:
     assert enough.errors == {}
 
 
-def test_refusals_are_errors_by_kind_and_count_for_nothing(generator: Path, cluster: Cluster) -> None:
+def test_refusals_are_counted_as_errors_by_kind(generator: Path, cluster: Cluster) -> None:
     result = run(generator, load("http-put", cluster.ports[1]))
     assert result.count == 0
     assert list(result.errors) == ["403"]
@@ -87,12 +87,12 @@ def test_missing_keys_are_errors(generator: Path, resp_port: int) -> None:
     assert result.errors.get("no such key", 0) > 0
 
 
-def test_nobody_there_is_said_in_a_sentence(generator: Path) -> None:
+def test_a_refused_connection_is_reported(generator: Path) -> None:
     with pytest.raises(ClusterError, match="cannot connect"):
         run(generator, load("resp-set", free_ports(1)[0]))
 
 
 @pytest.mark.parametrize(("mode", "replicas"), [("resp-incr", 10**6), ("resp-incr-wait", 1)])
-def test_it_counts_and_takes_no_counter_for_a_number_of_replicas(generator, resp_port, mode, replicas):
+def test_an_incr_reply_is_not_mistaken_for_a_replica_count(generator, resp_port, mode, replicas):
     counting = run(generator, replace(load(mode, resp_port), replicas=replicas))
     assert (counting.count > 0, counting.errors) == (True, {})

@@ -1,4 +1,4 @@
-"""The benchmark of the parts: it measures what it says, on few writes."""
+"""The write path microbenchmarks, run with few writes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the measurements of `bench/` make of figures: the nearest line, and the pictures."""
+"""Benchmark results and plots: line fitting, plot contents, argument validation."""
 
 from __future__ import annotations
 
@@ -17,20 +17,20 @@ def curve(costs_us: dict[int, float]) -> Curve:
     return Curve("values", "byte", "size of a value (bytes)", [Point(*each, 1.0) for each in costs_us.items()])
 
 
-def test_the_nearest_line_of_points_on_a_line_is_that_line() -> None:
+def test_the_fit_of_collinear_points_is_exact() -> None:
     measured = curve({size: 120 + 0.05 * size for size in (100, 1_000, 10_000, 100_000)})
     assert measured.line() == pytest.approx((0.05, 120))
     assert measured.residuals() == pytest.approx([0, 0, 0, 0], abs=1e-9)
-    assert measured.furthest == pytest.approx(0, abs=1e-9)
-    assert measured.described() == "120 µs and 50 ns a byte"
+    assert measured.max_residual == pytest.approx(0, abs=1e-9)
+    assert measured.summary() == "120 µs and 50 ns a byte"
 
 
-def test_a_residual_is_the_share_of_its_cost_by_which_a_point_lies_above_the_line() -> None:
+def test_residuals_are_relative_to_the_cost() -> None:
     measured = curve({1: 100.0, 2: 100.0, 3: 200.0, 4: 100.0, 5: 100.0})
     slope, intercept = measured.line()
     assert measured.residuals()[2] == pytest.approx((200 - (intercept + slope * 3)) / 200)
     assert measured.residuals()[2] > 0 > measured.residuals()[3]
-    assert measured.furthest == pytest.approx(measured.residuals()[2])
+    assert measured.max_residual == pytest.approx(measured.residuals()[2])
 
 
 def test_the_sizes_cover_what_the_goal_names() -> None:
@@ -60,11 +60,11 @@ OUTCOMES = [
     Outcome(number=1, what="writes", goal="", verdict=NOT_MET, peer="900/s", ratios=[0.4, 0.6, 0.3], results=WRITES),
     Outcome(number=9, what="p50", goal="<= 1.3x", verdict=MET, peer="1.00 ms", ratios=[0.65]),
     at_most(10, "excess", 0.3, 0.15, goal="<= 0.15 ms", ours="0.300 ms"),
-    Outcome(number=3, what="Valkey", goal=">= 1.2x", verdict=SKIPPED, note="not to be had"),
+    Outcome(number=3, what="Valkey", goal=">= 1.2x", verdict=SKIPPED, note="unavailable"),
 ]
 
 
-def test_the_picture_shows_how_much_both_systems_of_a_comparison_answer() -> None:
+def test_the_comparison_plot_shows_the_throughput_of_both_systems() -> None:
     (axes,) = plots.compared(OUTCOMES).axes
     drawn = [np.asarray(line.get_xdata(), dtype=float).tolist() for line in axes.lines]
     assert [points for points in drawn if points] == [[300, 500], [400], [800, 1000], [900]]
@@ -72,18 +72,18 @@ def test_the_picture_shows_how_much_both_systems_of_a_comparison_answer() -> Non
     assert [label.get_text() for label in axes.get_yticklabels()] == ["writes"]
 
 
-def test_pictures_are_written_where_they_are_wanted(tmp_path: Path) -> None:
+def test_plots_are_written_to_the_given_file(tmp_path: Path) -> None:
     curves = [curve({1: 100.0, 5: 120.0, 9: 150.0}), curve({100: 100.0, 10_000: 500.0, 100_000: 5_000.0})]
     measured = [Measured(case, [0.02, 0.05, 0.3], [0.5, 0.0, 2.0], [0.6, 1.0, 4.0], 10.0) for case in CASES]
     for figure in (plots.scaling(curves), plots.delays(measured), plots.compared(OUTCOMES)):
-        file = tmp_path / "made" / "picture.png"
+        file = tmp_path / "made" / "plot.png"
         plots.write(figure, file)
         assert file.read_bytes().startswith(b"\x89PNG")
         assert all(axes.get_xlabel() for axes in figure.axes)
 
 
 @pytest.mark.parametrize(
-    ("command", "words"),
+    ("command", "argv"),
     [
         (peers.main, ["--rounds", "0"]),
         (peers.main, ["--seconds", "soon"]),
@@ -92,9 +92,9 @@ def test_pictures_are_written_where_they_are_wanted(tmp_path: Path) -> None:
         (scaling.main, ["--seconds", "inf"]),
     ],
 )
-def test_what_is_not_possible_is_refused(command: object, words: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+def test_invalid_arguments_are_refused(command: object, argv: list[str], capsys: pytest.CaptureFixture[str]) -> None:
     assert callable(command)
     with pytest.raises(SystemExit) as ended:
-        command(words)
+        command(argv)
     assert ended.value.code == 2
-    assert words[0] in capsys.readouterr().err
+    assert argv[0] in capsys.readouterr().err

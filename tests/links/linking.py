@@ -114,9 +114,9 @@ def append(*versions: int, size: int = 100, epoch: int = 1, start: int = 1, comm
 
 @asynccontextmanager
 async def impostor(name: str, sends: bytes = b"") -> AsyncIterator[tuple[Member, asyncio.Event]]:
-    """A follower that welcomes one caller after the other, sends `sends` and then does nothing, until `reading` is set.
+    """A fake follower that accepts each dialer, sends `sends`, and then stalls until `reading` is set.
 
-    To the caller this is a half-open link, as after a pulled cable. Yields the member and `reading`.
+    To the dialer this is a half-open link, as after a pulled cable. Yields the member and `reading`.
     """
     reading = asyncio.Event()
     serving: dict[asyncio.Task[Any] | None, asyncio.StreamWriter] = {}
