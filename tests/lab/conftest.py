@@ -1,4 +1,4 @@
-"""The cluster that the tests of a module share."""
+"""Fixtures: the cluster shared by the tests of a module."""
 
 from __future__ import annotations
 

@@ -20,7 +20,7 @@ TURNS, IN_A_TURN = 5, 3
 
 @asynccontextmanager
 async def started(engine: AbstractAsyncContextManager[T]) -> AsyncIterator[T]:
-    """These servers, or a target of them, running. Skips the test where the engine cannot be had."""
+    """Start these servers or this target. Skips the test if the engine is unavailable."""
     async with AsyncExitStack() as stack:
         try:
             running = await stack.enter_async_context(engine)
@@ -30,7 +30,7 @@ async def started(engine: AbstractAsyncContextManager[T]) -> AsyncIterator[T]:
 
 
 def at_distances(distances_ms: Sequence[tuple[float, float]]) -> Network:
-    """A network in which the primary's data takes between these times to `replica1` and so on."""
+    """A network with these ranges of delay from the primary to `replica1` and so on."""
     links = {
         f"replica{number}": LinkPatch(min_delay_ms=low_ms, max_delay_ms=high_ms)
         for number, (low_ms, high_ms) in enumerate(distances_ms, 1)
@@ -43,9 +43,9 @@ def at_distances(distances_ms: Sequence[tuple[float, float]]) -> Network:
 async def errors_ms(
     url: str, quorums: Sequence[int], writes_ms: Callable[[int, int], Awaitable[list[float]]]
 ) -> list[float]:
-    """How far the predicted p50 of each quorum is from real writes; `writes_ms` takes a quorum and their number.
+    """The error of each quorum's predicted p50 against real writes; `writes_ms` takes a quorum and a count.
 
-    Probes and writes take turns, so that a machine that is busy for a while slows down both.
+    Probes and writes alternate, so that temporary machine load slows both.
     """
     turns = []
     for _ in range(TURNS):

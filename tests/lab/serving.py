@@ -1,4 +1,4 @@
-"""Small servers of other kinds: stores that speak a lab's dialect, and servers that answer as no server should."""
+"""Stub servers: stores that speak a lab dialect, and servers that misbehave."""
 
 from __future__ import annotations
 
@@ -14,32 +14,32 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 from urllib.parse import parse_qsl, unquote, urlsplit
 
-Answer = tuple[int, object]
-Route = Callable[[Mapping[str, str], Any], Answer]
+RouteResult = tuple[int, object]
+Route = Callable[[Mapping[str, str], Any], RouteResult]
 Reply = tuple[int, dict[str, str], bytes]
 Routes = Mapping[str, Route]
-"""`"GET /get/{key}"` -> what it answers to parameters and JSON body: a status, and JSON (or text as it is)."""
+"""`"GET /get/{key}"` -> a handler of parameters and JSON body that returns a status, and JSON or text."""
 
 
 def store_routes(write: str, read: str, dump: str, *, delete: str = "", wrapped: str = "") -> Routes:
-    """A store without versions that is asked by these routes; its dump may be `wrapped` in a member."""
+    """A store without versions behind these routes; its dump may be `wrapped` in a field."""
     rows: dict[str, object] = {}
 
-    def put(parameters: Mapping[str, str], body: Any) -> Answer:
+    def put(parameters: Mapping[str, str], body: Any) -> RouteResult:
         key = parameters.get("key") or body.get("key")
         if key is None or "value" not in body:
             return 400, {"error": "key and value are needed"}
         rows[key] = body["value"]
         return 200, {"status": "ok", "replicated_to": 2}
 
-    def get(parameters: Mapping[str, str], _: Any) -> Answer:
+    def get(parameters: Mapping[str, str], _: Any) -> RouteResult:
         key = parameters.get("key", "")
         return (200, {"key": key, "value": rows[key]}) if key in rows else (404, {"error": "no such key"})
 
-    def remove(parameters: Mapping[str, str], _: Any) -> Answer:
+    def remove(parameters: Mapping[str, str], _: Any) -> RouteResult:
         return (200, {"status": "deleted"}) if rows.pop(parameters["key"], None) else (404, {"error": "no such key"})
 
-    def show(_: Mapping[str, str], __: Any) -> Answer:
+    def show(_: Mapping[str, str], __: Any) -> RouteResult:
         return 200, {"role": "leader", wrapped: dict(rows)} if wrapped else dict(rows)
 
     routes = {write: put, read: get, dump: show}
@@ -47,45 +47,45 @@ def store_routes(write: str, read: str, dump: str, *, delete: str = "", wrapped:
 
 
 def serving(routes: Routes, *, version: str = "HTTP/1.1") -> AbstractContextManager[str]:
-    """Serve these routes and give the address."""
+    """Serve these routes and yield the address."""
 
-    def answer(request: BaseHTTPRequestHandler, body: bytes) -> Reply:
+    def handle(request: BaseHTTPRequestHandler, body: bytes) -> Reply:
         parts = urlsplit(request.path)
-        told: object = {"error": "not found"}
+        payload: object = {"error": "not found"}
         status = 404
         for route, respond in routes.items():
             method, _, path = route.partition(" ")
             match = re.fullmatch(path.replace("{key}", "(?P<key>[^/]+)"), parts.path)
             if match and method == request.command:
                 named = {name: unquote(text) for name, text in match.groupdict().items()}
-                status, told = respond(dict(parse_qsl(parts.query)) | named, json.loads(body) if body else {})
+                status, payload = respond(dict(parse_qsl(parts.query)) | named, json.loads(body) if body else {})
                 break
-        if isinstance(told, str):
-            return status, {"Content-Type": "text/plain"}, told.encode()
-        return status, {"Content-Type": "application/json"}, json.dumps(told).encode()
+        if isinstance(payload, str):
+            return status, {"Content-Type": "text/plain"}, payload.encode()
+        return status, {"Content-Type": "application/json"}, json.dumps(payload).encode()
 
-    return answering(answer, version)
+    return answering(handle, version)
 
 
 def proxy(url: str, *, delay_ms: float = 0.0, edit: Callable[[str], str] = str) -> AbstractContextManager[str]:
-    """A proxy in front of a server: it asks for the edited path, and hands on every answer this much later."""
+    """A proxy in front of a server: it requests the edited path, and delays every response."""
 
-    def answer(request: BaseHTTPRequestHandler, body: bytes) -> Reply:
+    def handle(request: BaseHTTPRequestHandler, body: bytes) -> Reply:
         with closing(HTTPConnection(urlsplit(url).netloc)) as behind:
             behind.request(request.command, edit(request.path), body, dict(request.headers))
-            told = behind.getresponse()
-            content = told.read()
+            upstream = behind.getresponse()
+            content = upstream.read()
         time.sleep(delay_ms / 1000)
-        return told.status, {"Retinue-Session": told.headers.get("Retinue-Session", "")}, content
+        return upstream.status, {"Retinue-Session": upstream.headers.get("Retinue-Session", "")}, content
 
-    return answering(answer)
+    return answering(handle)
 
 
 @contextmanager
 def answering(
-    answer: Callable[[BaseHTTPRequestHandler, bytes], Reply | None], version: str = "HTTP/1.1"
+    handle: Callable[[BaseHTTPRequestHandler, bytes], Reply | None], version: str = "HTTP/1.1"
 ) -> Iterator[str]:
-    """A server with these answers, each connection in a thread of its own; `None` ends the connection."""
+    """A server with this handler, one thread per connection; `None` closes the connection."""
 
     class Handler(BaseHTTPRequestHandler):
         protocol_version = version
@@ -94,8 +94,8 @@ def answering(
         def log_message(self, *_: object) -> None:
             pass
 
-        def _answer(self) -> None:
-            reply = answer(self, self.rfile.read(int(self.headers.get("Content-Length", 0))))
+        def _handle(self) -> None:
+            reply = handle(self, self.rfile.read(int(self.headers.get("Content-Length", 0))))
             if reply is None:
                 self.close_connection = True
                 return
@@ -106,7 +106,7 @@ def answering(
             self.end_headers()
             self.wfile.write(content)
 
-        do_GET = do_POST = do_PUT = do_PATCH = do_DELETE = _answer  # noqa: N815
+        do_GET = do_POST = do_PUT = do_PATCH = do_DELETE = _handle  # noqa: N815
 
     server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
     server.daemon_threads = True
@@ -122,7 +122,7 @@ def answering(
 
 
 class Rude:
-    """What a `rude_server` saw: how many connections, and the requests."""
+    """The connections and requests that a `rude_server` received."""
 
     def __init__(self, url: str) -> None:
         self.url = url
@@ -131,12 +131,12 @@ class Rude:
 
 
 @asynccontextmanager
-async def rude_server(*answers: bytes | None, close: bool = False) -> AsyncIterator[Rude]:
-    """A server that answers the requests with these bytes, one after another, and the last one for ever.
+async def rude_server(*responses: bytes | None, close: bool = False) -> AsyncIterator[Rude]:
+    """A server that responds with these bytes in turn, and repeats the last forever.
 
-    `None` hangs up instead of answering, and so does `close` after each answer.
+    `None` closes the connection instead of responding; `close` closes it after each response.
     """
-    left = list(answers)
+    left = list(responses)
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         rude.connections += 1
@@ -144,10 +144,10 @@ async def rude_server(*answers: bytes | None, close: bool = False) -> AsyncItera
             while head := await reader.readuntil(b"\r\n\r\n"):
                 length = re.search(rb"Content-Length: (\d+)", head)
                 rude.requests.append(head + await reader.readexactly(int(length[1]) if length else 0))
-                answer = left.pop(0) if len(left) > 1 else left[0]
-                if answer is None:
+                response = left.pop(0) if len(left) > 1 else left[0]
+                if response is None:
                     break
-                writer.write(answer)
+                writer.write(response)
                 if close:
                     break
         except (asyncio.IncompleteReadError, ConnectionError):

@@ -1,4 +1,4 @@
-"""Scenarios and experiments on a simulated cluster."""
+"""Helpers that run scenarios and experiments on a simulated cluster."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from retinue.lab.targets.simulated import SimulatedTarget
 from retinue.simulator.virtual_time import run_virtually
 
 FOLLOWERS = 5
-PLAIN = NetworkConditions()
+NO_DELAYS = NetworkConditions()
 
 T = TypeVar("T")
 
 
 def on_target(
     scenario: Callable[[SimulatedTarget], Awaitable[T]],
-    network: NetworkConditions = PLAIN,
+    network: NetworkConditions = NO_DELAYS,
     *,
     seed: int = 1,
     followers: int = FOLLOWERS,
@@ -42,16 +42,16 @@ def on_target(
 async def write_all(target: Target, writes: int, concurrency: int = 10) -> list[Written]:
     """Write to ten keys in a closed loop, `writes` times in all."""
     numbers = iter(range(writes))
-    answers: list[Written] = []
+    results: list[Written] = []
 
     async def client() -> None:
         for number in numbers:
-            answers.append(await target.write(f"key{number % 10}", f"value {number}"))  # noqa: PERF401
+            results.append(await target.write(f"key{number % 10}", f"value {number}"))  # noqa: PERF401
 
     async with asyncio.TaskGroup() as clients:
         for _ in range(concurrency):
             clients.create_task(client())
-    return answers
+    return results
 
 
 def run_simulated(experiment: Experiment[SettingsT, SampleT], settings: SettingsT) -> list[SampleT]:
@@ -69,9 +69,9 @@ def run_simulated(experiment: Experiment[SettingsT, SampleT], settings: Settings
     return run.samples
 
 
-def drawn(picture: Plot, name: str) -> list[float]:
-    """The heights of the points of one series in the first panel of a picture."""
-    [line] = [line for line in picture.figure.axes[0].lines if line.get_label() == name]
+def drawn(plot: Plot, name: str) -> list[float]:
+    """The y values of one series in the first panel of a plot."""
+    [line] = [line for line in plot.figure.axes[0].lines if line.get_label() == name]
     return [float(height) for height in np.asarray(line.get_ydata())]
 
 

@@ -1,4 +1,4 @@
-"""What probes say about quorums, and wrong addresses. The engines have tests of their own."""
+"""Quorum advice from given probe results, and invalid addresses. The engines have their own tests."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 
 from retinue import cli
 from retinue.lab import probes
-from retinue.lab.advice import advice_from, picture_of, summary_of, table_of, write_report
+from retinue.lab.advice import advice_from, plot_of, summary_of, table_of, write_report
 from retinue.lab.probes import NEVER_MS, Probed, every_quorum, literal
 from retinue.lab.reports.text import lines_of
 
@@ -32,13 +32,15 @@ def test_a_quorum_that_replicas_did_not_confirm_in_time_has_no_figure() -> None:
     assert [(row.p50_ms, row.p95_ms) for row in advice.quorums] == [(1, 1), (11, 20), (39, None)]
     assert [(row.survives_losses, row.goes_on_without) for row in advice.quorums] == [(0, 2), (1, 1), (2, 0)]
     assert not advice.settings
-    assert "No line to copy: Probes with quorum 2 timed out after 2 s, so writes would stall too." in summary_of(advice)
+    assert "Settings withheld: Probes with quorum 2 timed out after 2 s, so writes would stall too." in summary_of(
+        advice
+    )
     lines = lines_of(table_of(advice))
     assert "1 (now)" in lines[3]
     assert "-" in lines[4]
 
 
-def test_without_a_wish_the_setting_is_for_a_majority_of_the_nodes() -> None:
+def test_the_default_setting_is_for_a_majority_of_the_nodes() -> None:
     advice = advice_from(PROBED)
     assert advice.quorum == 1  # two of three nodes have the write
     assert [(setting.purpose, setting.line) for setting in advice.settings] == [("Wait for 1:", "quorum = 1")]
@@ -48,18 +50,18 @@ def test_the_configured_quorum_is_lowered_only_on_request_and_with_a_warning():
     probed = msgspec.structs.replace(PROBED, choices=every_quorum([[1.0], [2.0], [3.0]]), configured=2)
     assert advice_from(probed).settings[0].line == "quorum = 2"
     assert advice_from(probed).warnings == ["With quorum 2, writes stop as soon as one more replica is down."]
-    assert advice_from(probed, 1).warnings == ["As you asked, this lowers the quorum from 2 to 1."]
+    assert advice_from(probed, 1).warnings == ["As requested, this lowers the quorum from 2 to 1."]
     too_few = advice_from(msgspec.structs.replace(probed, configured=3))
     assert not too_few.settings
     assert "configured quorum is 3, with only 2 replicas" in too_few.withheld
 
 
-def test_a_replica_that_confirms_nothing_is_no_spare_one():
+def test_a_replica_that_never_acknowledges_is_not_a_spare():
     probed = msgspec.structs.replace(PROBED, choices=every_quorum([[1.0], [2.0], [NEVER_MS]]))
     assert [row.goes_on_without for row in advice_from(probed).quorums] == [1, 0, 0]
 
 
-def test_names_stay_text_in_lines_pictures_and_pages(tmp_path):
+def test_names_are_escaped_in_lines_plots_and_pages(tmp_path):
     names = ["$POD_NAME_$ZONE", "<b>{quorum}\x1b"]
     settings = (("Wait:", f"{{quorum}} of {literal(names[1])}"),)
     advice = advice_from(msgspec.structs.replace(PROBED, replicas=names, settings=settings, warnings=names))
@@ -69,8 +71,8 @@ def test_names_stay_text_in_lines_pictures_and_pages(tmp_path):
     assert "<b>{quorum}" not in page
 
 
-def test_the_picture_names_what_each_quorum_survives_and_takes() -> None:
-    drawn = [text.get_text() for text in picture_of(advice_from(PROBED)).figure.axes[0].texts]
+def test_the_plot_labels_fault_tolerance_and_latency_of_each_quorum() -> None:
+    drawn = [text.get_text() for text in plot_of(advice_from(PROBED)).figure.axes[0].texts]
     assert drawn[:9] == [
         "Survives no loss",
         "waits for no replica",
@@ -84,7 +86,7 @@ def test_the_picture_names_what_each_quorum_survives_and_takes() -> None:
     ]
 
 
-def test_no_round_of_probes_begins_after_the_last_moment(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_round_of_probes_starts_after_the_time_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     assert [*probes.rounds(3)] == [0, 1, 2]
     monkeypatch.setattr(probes, "LONGEST_S", 0.0)
     assert [*probes.rounds(3)] == [0]
@@ -97,25 +99,25 @@ def test_an_address_of_another_kind_is_refused(url: str, tmp_path: Path, capsys:
     assert not [*tmp_path.iterdir()]
 
 
-def test_a_server_that_is_not_there_is_one_sentence(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_unreachable_server_gives_a_one_line_error(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert cli.main(["lab", "advice", "--url", "redis://127.0.0.1:1", "--json", "--out", str(tmp_path)]) == 1
     printed = capsys.readouterr()
-    said = "No server speaks the Redis protocol at 127.0.0.1:1 (Connection refused): start it"
-    assert said in printed.out + printed.err
+    message = "No server speaks the Redis protocol at 127.0.0.1:1 (Connection refused): start it"
+    assert message in printed.out + printed.err
 
 
 @pytest.mark.parametrize(
-    ("scheme", "said"),
-    [("redis", "The server at 127.0.0.1 does not answer"), ("postgresql", "PostgreSQL gives no connection")],
+    ("scheme", "message"),
+    [("redis", "The server at 127.0.0.1 does not respond"), ("postgresql", "Cannot connect to PostgreSQL")],
 )
-def test_a_server_that_never_answers_is_not_waited_for(
-    scheme: str, said: str, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+def test_a_server_that_never_responds_times_out(
+    scheme: str, message: str, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(f"retinue.lab.probes.{scheme}.SILENT_AFTER_S", 1.0)
+    monkeypatch.setattr(f"retinue.lab.probes.{scheme}.RESPONSE_TIMEOUT_S", 1.0)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         url = f"{scheme}://127.0.0.1:{silent.getsockname()[1]}"
         assert cli.main(["lab", "advice", "--url", url, "--out", str(tmp_path)]) == 1
-    assert said in capsys.readouterr().err
+    assert message in capsys.readouterr().err
 
 
 def test_an_http_server_of_another_kind_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -130,6 +132,6 @@ def test_an_http_server_of_another_kind_is_refused(tmp_path: Path, capsys: pytes
         server.shutdown()
 
 
-def test_postgresql_is_looked_for_at_its_socket(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_postgresql_is_reached_through_its_unix_socket(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert cli.main(["lab", "advice", "--url", "postgresql:///shop?host=/nowhere", "--out", str(tmp_path)]) == 1
     assert "/nowhere/.s.PGSQL." in capsys.readouterr().err

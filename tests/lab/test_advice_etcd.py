@@ -1,4 +1,4 @@
-"""`retinue lab advice` on a real etcd: the prediction against the truth, and no traces."""
+"""`retinue lab advice` on a real etcd: predictions against real writes, and no side effects."""
 
 from __future__ import annotations
 
@@ -25,15 +25,15 @@ DISTANCES_MS = [(80, 90), (0, 2), (90, 95), (40, 50)]
 """The majority of five is complete with the second nearest follower."""
 
 NOISE_MS = 15
-"""What a busy machine may add. The followers are farther apart than that."""
+"""Latency that a busy machine may add. The followers are farther apart than that."""
 
 
 async def writes_ms(leader: Gateway, writes: int) -> list[float]:
-    """How long real writes take."""
+    """The latencies of real writes."""
     taken_ms = []
     for _ in range(writes):
         begun_s = time.perf_counter()
-        await leader.ask("/v3/kv/put", {"key": in_base64("key"), "value": in_base64("value")})
+        await leader.request("/v3/kv/put", {"key": in_base64("key"), "value": in_base64("value")})
         taken_ms.append((time.perf_counter() - begun_s) * 1000)
         await asyncio.sleep(0.02)
     return taken_ms
@@ -41,17 +41,17 @@ async def writes_ms(leader: Gateway, writes: int) -> list[float]:
 
 async def content(leader: Gateway) -> list[object]:
     """All keys, the revision, the size of the data, and the members."""
-    everything = await leader.ask("/v3/kv/range", {"key": "AA==", "range_end": "AA=="})
-    status = await leader.ask("/v3/maintenance/status", {})
-    members = await leader.ask("/v3/cluster/member/list", {})
+    everything = await leader.request("/v3/kv/range", {"key": "AA==", "range_end": "AA=="})
+    status = await leader.request("/v3/maintenance/status", {})
+    members = await leader.request("/v3/cluster/member/list", {})
     return [everything["header"]["revision"], everything.get("kvs"), status["dbSize"], members["members"]]
 
 
 async def enable_users(leader):
-    await leader.ask("/v3/auth/user/add", {"name": "root", "password": "secret word"})
-    await leader.ask("/v3/auth/role/add", {"name": "root"})
-    await leader.ask("/v3/auth/user/grant", {"user": "root", "role": "root"})
-    await leader.ask("/v3/auth/enable", {})
+    await leader.request("/v3/auth/user/add", {"name": "root", "password": "secret word"})
+    await leader.request("/v3/auth/role/add", {"name": "root"})
+    await leader.request("/v3/auth/user/grant", {"user": "root", "role": "root"})
+    await leader.request("/v3/auth/enable", {})
 
 
 def connections(url: str) -> int:
@@ -62,7 +62,7 @@ def connections(url: str) -> int:
 
 
 @in_loop
-async def test_the_prediction_comes_true_and_nothing_is_left(
+async def test_the_prediction_matches_real_writes_and_nothing_is_left(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(etcd, "FEWEST_ROUND_TRIPS", 1)  # more take minutes
@@ -148,11 +148,11 @@ async def test_a_member_that_wants_a_certificate_gets_that_of_etcdctl(
 
 
 @in_loop
-async def test_a_single_member_with_users_is_asked_as_one_of_them() -> None:
+async def test_a_single_member_with_authentication_is_probed_as_a_user() -> None:
     async with started(EtcdServers(0)) as servers:
         url = servers.url("primary")
         with closing(Gateway(url)) as leader:
-            await leader.ask("/v3/auth/user/add", {"name": "app", "password": "pw"})
+            await leader.request("/v3/auth/user/add", {"name": "app", "password": "pw"})
             await enable_users(leader)
         with pytest.raises(Unauthorized, match=r"permission denied.* --prefix=true write retinue-lab-advice-$"):
             await advise(url.replace("//", "//app:pw@"), 1)
@@ -187,7 +187,9 @@ async def test_a_dead_member_and_an_alarm_are_not_overlooked():
 
         with closing(Gateway(url)) as leader:
             member = (await leader.status())["leader"]
-            await leader.ask("/v3/maintenance/alarm", {"action": "ACTIVATE", "memberID": member, "alarm": "NOSPACE"})
+            await leader.request(
+                "/v3/maintenance/alarm", {"action": "ACTIVATE", "memberID": member, "alarm": "NOSPACE"}
+            )
             with pytest.raises(ClusterError, match="database space exceeded"):
                 await writes_ms(leader, 1)
         with pytest.raises(ClusterError, match="refuses writes because of the alarm NOSPACE"):

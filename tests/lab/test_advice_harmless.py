@@ -1,4 +1,4 @@
-"""`lab advice` on a real PostgreSQL: it does no harm, and prints no line that might."""
+"""`lab advice` on a real PostgreSQL: it is harmless, and prints no unsafe setting."""
 
 import asyncio
 import os
@@ -102,7 +102,7 @@ async def test_the_clients_of_a_pooler_inherit_nothing(servers):
 
 
 @pytest.mark.parametrize(
-    ("setting", "now", "said"),
+    ("setting", "now", "message"),
     [
         ("", 0, """ = 'ANY 1 ("replica1", "replica2")';"""),
         ('any 2(REPLICA2,"Replica1")', 2, """ = 'ANY 2 ("replica1", "replica2")';"""),
@@ -116,12 +116,12 @@ async def test_the_clients_of_a_pooler_inherit_nothing(servers):
     ],
 )
 @in_loop
-async def test_a_line_changes_nothing_but_the_number(servers, setting, now, said):
+async def test_a_line_changes_nothing_but_the_number(servers, setting, now, message):
     advice = await advice_with(servers, setting)
     printed = "\n".join(summary_of(advice))
-    assert said in printed
+    assert message in printed
     assert advice.write_quorum == now
-    assert ("ALTER SYSTEM" in printed) == said.endswith(";") != bool(advice.withheld)
+    assert ("ALTER SYSTEM" in printed) == message.endswith(";") != bool(advice.withheld)
 
 
 @pytest.mark.parametrize(("level", "now"), [("local", 0), ("remote_apply", 1)])
@@ -129,7 +129,9 @@ async def test_a_line_changes_nothing_but_the_number(servers, setting, now, said
 async def test_no_line_where_commits_wait_for_something_else(servers, level, now):
     await configure(servers.address(), "synchronous_standby_names", ALL)
     own = await advise(f"{servers.address()}&options=-csynchronous_commit%3D{level}", 1)
-    assert (own.settings, own.write_quorum) == ([], None), "the level of one connection says nothing of the others"
+    assert (own.settings, own.write_quorum) == ([], None), (
+        "the level of one connection does not reveal that of the others"
+    )
     await configure(servers.address(), "synchronous_commit", level)
     try:
         advice = await advise(servers.address(), 1)
@@ -170,14 +172,14 @@ async def test_psql_takes_the_lines_whatever_the_names_are(servers):
 
 
 @pytest.mark.parametrize(
-    ("program", "slot", "said"),
+    ("program", "slot", "message"),
     [
         ("pg_receivewal", "pg_create_physical_replication_slot('other', true)", "replays no WAL"),
         ("pg_recvlogical", "pg_create_logical_replication_slot('other', 'test_decoding')", "a logical consumer"),
     ],
 )
 @in_loop
-async def test_other_receivers_of_the_log_are_no_standbys(servers, program, slot, said):
+async def test_other_receivers_of_the_log_are_no_standbys(servers, program, slot, message):
     primary = servers.address()
     await sql(primary, f"SELECT {slot}")
     target = ["--synchronous", "-D", servers.folder] if program == "pg_receivewal" else ["--start", "-f", "-", "-s1"]
@@ -187,7 +189,7 @@ async def test_other_receivers_of_the_log_are_no_standbys(servers, program, slot
         advice = await advice_with(servers, ALL)
         assert sorted(advice.replicas) == ["replica1", "replica2"]
         assert program not in advice.settings[0].line
-        assert f"The table does not count {program} ({said}" in advice.warnings[0]
+        assert f"The table does not count {program} ({message}" in advice.warnings[0]
         advice = await advice_with(servers, "ANY 1 (*)")
         assert (advice.settings, advice.write_quorum) == ([], None)
         assert any(f"can be confirmed by {program}" in warning for warning in advice.warnings)
@@ -209,7 +211,7 @@ async def test_a_backend_that_stops_responding_ends_the_probes(servers, monkeypa
         return bool(found)
 
     await until(begun, "the probes have begun")
-    monkeypatch.setattr(postgresql, "SILENT_AFTER_S", 0.5)
+    monkeypatch.setattr(postgresql, "RESPONSE_TIMEOUT_S", 0.5)
     os.kill(found[0][0], signal.SIGSTOP)
     try:
         with pytest.raises(ClusterError, match="PostgreSQL did not respond within"):

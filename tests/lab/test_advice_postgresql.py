@@ -1,4 +1,4 @@
-"""`retinue lab advice` on a real PostgreSQL: the prediction against the truth, and no traces."""
+"""`retinue lab advice` on a real PostgreSQL: predictions against real writes, and no side effects."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.waiting import in_loop, until
 DISTANCES_MS = [(80, 90), (30, 35)]
 
 NOISE_MS = 15
-"""What a busy machine may add. The quorums are farther apart than that."""
+"""Latency that a busy machine may add. The quorums are farther apart than that."""
 
 SETTINGS = "SELECT name, setting FROM pg_settings WHERE name <> 'application_name' ORDER BY name"
 OTHERS = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()"
@@ -33,7 +33,7 @@ async def sql(address: str, query: str) -> list[Any]:
 
 
 async def writes_ms(address: str, writes: int) -> list[float]:
-    """How long real writes take with the settings in force."""
+    """The latencies of real writes with the current settings."""
     taken_ms = []
     async with await connect(address) as connection:
         for number in range(writes):
@@ -45,7 +45,7 @@ async def writes_ms(address: str, writes: int) -> list[float]:
 
 
 @in_loop
-async def test_the_prediction_comes_true_and_nothing_is_left(tmp_path: Path) -> None:
+async def test_the_prediction_matches_real_writes_and_nothing_is_left(tmp_path: Path) -> None:
     servers = PostgresServers(2, options={"fsync": "off"}, network=at_distances(DISTANCES_MS), parent=tmp_path)
     async with started(servers):
         primary, standby = servers.address(), servers.address("replica1")
@@ -88,8 +88,8 @@ async def test_the_prediction_comes_true_and_nothing_is_left(tmp_path: Path) -> 
             assert "sets its own synchronous_commit" in unsure.withheld
         several = primary.replace("@", f"@127.0.0.1:{servers.ports[1]},").replace("postgresql:", "postgresql+psycopg:")
         assert (await advise(several, 1)).cluster.endswith(f":{servers.ports[0]}")
-        with pytest.raises(ClusterError, match='password authentication failed for user "stranger"'):
-            await advise(re.sub("//.*@", "//stranger:guest@", primary), 1)
+        with pytest.raises(ClusterError, match='password authentication failed for user "unknown"'):
+            await advise(re.sub("//.*@", "//unknown:guest@", primary), 1)
         await sql(standby, "SELECT pg_promote()")
         with pytest.raises(ClusterError, match="has no connected standby"):
             await advise(standby, 1)

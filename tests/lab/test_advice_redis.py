@@ -1,4 +1,4 @@
-"""`retinue lab advice` on a real Redis or Valkey: the prediction against the truth, and no traces."""
+"""`retinue lab advice` on a real Redis or Valkey: predictions against real writes, and no side effects."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from retinue.errors import ClusterError, SettingsError, Unauthorized
 from retinue.lab.advice import advise, summary_of
 from retinue.lab.targets.programs import program
 from retinue.lab.targets.redis import RedisConnection
-from retinue.lab.targets.redis import info as told
+from retinue.lab.targets.redis import info as read_info
 from retinue.lab.targets.valkey import ValkeyServers
 from tests.lab.engines import at_distances, errors_ms, started
 from tests.waiting import in_loop, until
@@ -25,12 +25,12 @@ DISTANCES_MS = [(70, 80), (0, 2), (30, 40)]
 """The nearest replica is not the first, so that a mix-up of names and times would show."""
 
 NOISE_MS = 15
-"""What a busy machine may add. The quorums are farther apart than that."""
+"""Latency that a busy machine may add. The quorums are farther apart than that."""
 
 KEPT = ("connected_clients", "pubsub_channels", "rdb_changes_since_last_save", "number_of_cached_scripts")
 
 
-async def asked(port: int, *words: str) -> object:
+async def command(port: int, *words: str) -> object:
     connection = await RedisConnection.dial("127.0.0.1", port)
     try:
         return await connection.ask(*words)
@@ -41,13 +41,13 @@ async def asked(port: int, *words: str) -> object:
 async def info(port: int) -> dict[str, str]:
     connection = await RedisConnection.dial("127.0.0.1", port)
     try:
-        return await told(connection, "everything")
+        return await read_info(connection, "everything")
     finally:
         connection.close()
 
 
 async def writes_ms(port: int, quorum: int, writes: int) -> list[float]:
-    """How long real writes take that wait for so many replicas."""
+    """The latencies of real writes that wait for `quorum` replicas."""
     connection = await RedisConnection.dial("127.0.0.1", port)
     taken_ms = []
     for _ in range(writes):
@@ -64,15 +64,15 @@ async def writes_ms(port: int, quorum: int, writes: int) -> list[float]:
 
 
 @in_loop
-async def test_the_prediction_comes_true_and_nothing_is_left(
+async def test_the_prediction_matches_real_writes_and_nothing_is_left(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async with started(ValkeyServers(3, network=at_distances(DISTANCES_MS))) as servers:
         ports = servers.ports
         url = f"redis://127.0.0.1:{ports[0]}"
-        settings, before = await asked(ports[0], "CONFIG", "GET", "*"), await info(ports[0])
+        settings, before = await command(ports[0], "CONFIG", "GET", "*"), await info(ports[0])
         advice = await advise(url, 5)
-        assert await asked(ports[0], "CONFIG", "GET", "*") == settings
+        assert await command(ports[0], "CONFIG", "GET", "*") == settings
         after = await info(ports[0])
         assert {name: after[name] for name in KEPT} == {name: before[name] for name in KEPT}
         assert "db0" not in after  # there is no key
@@ -100,10 +100,10 @@ async def test_the_prediction_comes_true_and_nothing_is_left(
 
 
 @in_loop
-async def test_a_server_that_cannot_be_probed_says_why() -> None:
+async def test_a_server_that_cannot_be_probed_gives_the_reason() -> None:
     async with started(ValkeyServers(0)) as servers:
         (port,) = servers.ports
-        await asked(port, "CONFIG", "SET", "requirepass", "secret word")
+        await command(port, "CONFIG", "SET", "requirepass", "secret word")
         with pytest.raises(Unauthorized, match="set REDISCLI_AUTH"):
             await advise(f"redis://127.0.0.1:{port}", 1)
         with pytest.raises(Unauthorized, match="refuses the password"):
@@ -129,7 +129,7 @@ async def test_a_server_with_tls_is_probed_by_its_own_scheme(
             str(file),
         ]
         try:
-            await asked(port, "CONFIG", "SET", *files, "tls-auth-clients", "no", "tls-port", str(tls_port))
+            await command(port, "CONFIG", "SET", *files, "tls-auth-clients", "no", "tls-port", str(tls_port))
         except ClusterError as error:
             pytest.skip(f"this server has no TLS: {error.detail}")
         tls_context.cache_clear()
@@ -157,20 +157,20 @@ async def test_the_disk_limits_rights_and_sentinels_are_explained(server):
         url, as_app = f"redis://127.0.0.1:{port}", f"redis://app:pw@127.0.0.1:{port}"
         assert not (await advise(url, 1)).cautions
 
-        await asked(port, "CONFIG", "SET", "appendonly", "yes", "appendfsync", "always")
+        await command(port, "CONFIG", "SET", "appendonly", "yes", "appendfsync", "always")
         printed = summary_of(await advise(url, 1))
         assert printed[0].startswith("What a write would take at least")
         assert any("With appendfsync always, every real write also waits for an fsync" in line for line in printed)
 
-        await asked(port, "CONFIG", "SET", "min-replicas-to-write", "2")
+        await command(port, "CONFIG", "SET", "min-replicas-to-write", "2")
         advice = await advise(url, 1)
         assert advice.settings[1].line == "CONFIG SET min-replicas-to-write 2"
         assert [row.goes_on_without for row in advice.quorums] == [0, 0, 0]
 
-        await asked(port, "ACL", "SETUSER", "app", "on", ">pw", "resetchannels", "+info", "+publish", "+wait")
+        await command(port, "ACL", "SETUSER", "app", "on", ">pw", "resetchannels", "+info", "+publish", "+wait")
         with pytest.raises(Unauthorized, match=r"needs the ACL rules \+info \+publish \+wait &retinue-lab-advice:"):
             await advise(as_app, 1)
-        await asked(port, "ACL", "SETUSER", "app", "&retinue-lab-advice")
+        await command(port, "ACL", "SETUSER", "app", "&retinue-lab-advice")
         advice = await advise(as_app, 1)
         assert [setting.line for setting in advice.settings] == ["WAIT 1 1000"]
         assert "cannot read it with CONFIG GET" in advice.withheld

@@ -1,4 +1,4 @@
-"""`retinue lab advice` on a cluster of our own."""
+"""`retinue lab advice` on a retinue cluster."""
 
 from __future__ import annotations
 

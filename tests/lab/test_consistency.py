@@ -1,4 +1,4 @@
-"""The experiment `consistency`: lag against divergence, on the simulated target and in given samples."""
+"""The `consistency` experiment: lag and divergence, on the simulated target and on given samples."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ import pytest
 from retinue.errors import SettingsError
 from retinue.lab.experiments.consistency import CellSample, Consistency, ConsistencySettings, ExpectedLag
 from retinue.lab.results import NO, UNDECIDED, YES
-from retinue.lab.theory import Load, delay_law, latency_law
+from retinue.lab.theory import Load, delay_dist, latency_dist
 from tests.lab.simulating import rows_of, run_simulated
 
 SMALL = ConsistencySettings(seed=1, rounds=1, moments=4, keys=4, writes_per_key=3, max_delay_ms=200.0)
-DELAY = delay_law("uniform", 0.0, 1000.0)
+DELAY = delay_dist("uniform", 0.0, 1000.0)
 
 
 @pytest.fixture(scope="module")
@@ -42,10 +42,10 @@ def test_the_lag_of_the_classic_set_up_is_what_is_published_for_it() -> None:
     assert behind == pytest.approx([7.6, 3.05, 1.55, 0.77, 0.0], abs=0.35)
 
 
-def test_a_single_write_converges_as_the_formula_says() -> None:
+def test_a_single_write_converges_by_the_formula() -> None:
     for quorum in (1, 3):
         lag = expected("k", quorum=quorum, followers=5)
-        assert lag.equal_ms == pytest.approx(latency_law(DELAY, 5 - quorum, 5).mean(), rel=0.05)
+        assert lag.equal_ms == pytest.approx(latency_dist(DELAY, 5 - quorum, 5).mean(), rel=0.05)
         assert lag.cells_behind([0.0, 1000.0]) == pytest.approx([5 - quorum, 0.0])
 
 
@@ -55,10 +55,10 @@ def test_everything_sent_arrives_step_by_step_and_nothing_diverges(samples: list
     rows = rows_of(summary)
     assert [row["different for good"] for row in rows] == [0] * 5
     assert rows[0]["cells behind"] > rows[4]["cells behind"] == 0
-    assert len(samples) == 5 * 5 * 4 * len(SMALL.moments_ms)
+    assert len(samples) == 5 * 5 * 4 * len(SMALL.offsets_ms)
     unequal = [
         sum(sample.state != "equal" for sample in samples if sample.moment_ms == moment_ms)
-        for moment_ms in SMALL.moments_ms
+        for moment_ms in SMALL.offsets_ms
     ]
     assert unequal == sorted(unequal, reverse=True)
     assert unequal[0] > unequal[-1] == 0
@@ -81,7 +81,7 @@ def test_what_does_not_heal_is_divergence_and_named(samples: list[CellSample], s
     assert summary.verdicts["replicas_equal"].answer == NO
 
 
-def test_without_versions_a_note_says_what_cannot_be_told_apart(samples: list[CellSample]) -> None:
+def test_without_versions_a_note_explains_the_limitation(samples: list[CellSample]) -> None:
     def notes(samples: list[CellSample]) -> int:
         return len(Consistency().report(SMALL, samples).summary.tables[0].notes)
 
@@ -95,17 +95,17 @@ def test_a_run_that_was_stopped_while_settling_is_not_called_divergent(samples: 
     assert "different for good" not in summary.tables[0].columns
 
 
-def test_a_run_that_was_stopped_before_its_second_comparison_has_pictures(samples: list[CellSample]) -> None:
-    pictures = Consistency().report(SMALL, [sample for sample in samples[:20] if sample.moment_ms == 0]).pictures
-    assert [picture.name for picture in pictures] == ["consistency-over-time", "consistency-grid"]
+def test_a_run_that_was_stopped_before_its_second_comparison_has_plots(samples: list[CellSample]) -> None:
+    plots = Consistency().report(SMALL, [sample for sample in samples[:20] if sample.moment_ms == 0]).plots
+    assert [plot.name for plot in plots] == ["consistency-over-time", "consistency-grid"]
 
 
-def test_without_delays_there_are_two_looks() -> None:
+def test_without_delays_there_are_two_snapshots() -> None:
     settings = ConsistencySettings(max_delay_ms=0.0, quorums=(2,), rounds=1)
-    assert settings.moments_ms == (0.0, settings.settled_ms)
+    assert settings.offsets_ms == (0.0, settings.settled_ms)
     samples = run_simulated(Consistency(), settings)
     assert Consistency().report(settings, samples).summary.violations == []
-    assert [picture.name for picture in Consistency().report(settings, samples).pictures] == ["consistency-grid"]
+    assert [plot.name for plot in Consistency().report(settings, samples).plots] == ["consistency-grid"]
 
 
 def test_the_last_keys_are_deleted_after_a_burst_in_mixed_order() -> None:

@@ -1,4 +1,4 @@
-"""Theory follows the links of the target: independent delays, delivery in order, or nothing that is known."""
+"""Theory matches the target's delivery order: independent, in order, or unknown."""
 
 from __future__ import annotations
 
@@ -44,15 +44,15 @@ def test_links_in_order_are_compared_with_their_own_theory(name: str, verdict: s
 
 
 class Counting(SimulatedTarget):
-    """A simulated cluster that counts what it sends to each replica, as the proxies of a foreign engine do."""
+    """A simulated cluster that counts the chunks sent to each replica, like another engine's proxies."""
 
     @property
-    def pieces(self) -> int:
+    def chunks(self) -> int:
         """One for each write."""
         return self._writes
 
 
-def test_counted_pieces_tell_the_theory_of_links_in_order() -> None:
+def test_counted_chunks_select_the_theory_of_in_order_links() -> None:
     settings = QuorumSettings(**LINKS_IN_ORDER, quorums=(1, 4), writes=1000)
     run: Run[QuorumSample] = Run()
 
@@ -62,12 +62,12 @@ def test_counted_pieces_tell_the_theory_of_links_in_order() -> None:
 
     run_virtually(main())
     summary = Quorum().report(settings, run.samples).summary
-    assert "a late write holds up all that follow it" in summary.reading[1]
+    assert "a late write blocks all later ones" in summary.reading[1]
     assert summary.verdicts["latency_as_theory"].answer == YES
     for row in rows_of(summary):
         assert row["pieces/s"] == pytest.approx(row["writes/s"], rel=0.01)
-        law = links_in_order(settings.delay_law, row["quorum"], 5, row["pieces/s"])
-        assert (row["expected (ms)"], row["expected p95 (ms)"]) == (law.mean(), law.icdf(0.95))
+        dist = links_in_order(settings.delay_dist, row["quorum"], 5, row["pieces/s"])
+        assert (row["expected (ms)"], row["expected p95 (ms)"]) == (dist.mean(), dist.icdf(0.95))
         assert row["expected (ms)"] == pytest.approx(row["mean (ms)"], rel=0.05)
 
 
@@ -83,24 +83,24 @@ def test_more_followers_than_theory_can_compute_are_refused_before_anything_is_w
     run_virtually(main())
 
 
-def test_the_pieces_of_one_client_are_its_writes() -> None:
+def test_the_chunks_of_one_client_are_its_writes() -> None:
     settings = QuorumSettings(**LINKS_IN_ORDER, quorums=(1,), concurrency=1)
-    law = settings.theory(1, pieces_per_s=30)
-    assert law is not None
-    assert law.mean() == pytest.approx(0.28 * settings.max_delay_ms, rel=0.03)  # as docs/theory.md says
+    dist = settings.theory(1, chunks_per_s=30)
+    assert dist is not None
+    assert dist.mean() == pytest.approx(0.28 * settings.max_delay_ms, rel=0.03)  # see docs/theory.md
 
 
-def test_writes_that_share_pieces_wait_less() -> None:
+def test_writes_that_share_chunks_wait_less() -> None:
     settings = QuorumSettings(**LINKS_IN_ORDER, quorums=(1,))
     writes = [
         QuorumSample(kind=WRITE, quorum=1, begun_ms=10.0 * n, latency_ms=150.0 + n % 7, outcome="committed")
         for n in range(100)
     ]
 
-    def expected_ms(pieces: int) -> float:
-        passed_on = QuorumSample(kind=PASSED_ON, quorum=1, begun_ms=0.0, latency_ms=2000.0, pieces=pieces)
+    def expected_ms(chunks: int) -> float:
+        passed_on = QuorumSample(kind=PASSED_ON, quorum=1, begun_ms=0.0, latency_ms=2000.0, pieces=chunks)
         [row] = rows_of(Quorum().report(settings, [*writes, passed_on]).summary)
-        assert row["pieces/s"] == pieces / 2
+        assert row["pieces/s"] == chunks / 2
         return float(row["expected (ms)"])
 
     assert expected_ms(100) > 1.5 * expected_ms(20)

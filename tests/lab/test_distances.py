@@ -39,7 +39,7 @@ def test_a_write_takes_the_kth_smallest_distance(delivery: Delivery) -> None:
 @pytest.mark.parametrize(
     ("latencies_ms", "answer"), [((2.5, 91.0), "yes"), ((9.0, 91.0), "no"), ((2.5,), "undecided"), ((2.5, 99.0), "no")]
 )
-def test_a_distance_that_is_too_short_tells_only_of_slow_writes(latencies_ms: tuple[float, ...], answer: str) -> None:
+def test_a_distance_too_short_to_measure_only_reveals_slow_writes(latencies_ms: tuple[float, ...], answer: str) -> None:
     samples = [
         QuorumSample(kind=WRITE, quorum=quorum, begun_ms=0.0, latency_ms=ms, outcome="committed")
         for quorum, ms in zip((1, 5), latencies_ms, strict=False)
@@ -49,7 +49,7 @@ def test_a_distance_that_is_too_short_tells_only_of_slow_writes(latencies_ms: tu
 
 
 @pytest.mark.parametrize(("option", "clients"), [("", 1), ("--concurrency=3", 3)])
-def test_distances_replace_the_delays_of_a_preset_and_its_crowd(tmp_path: Path, option: str, clients: int) -> None:
+def test_distances_override_the_delays_and_concurrency_of_a_preset(tmp_path: Path, option: str, clients: int) -> None:
     words = f"quorum --simulated --preset=band --distances-ms=1,20 --writes=5 --out={tmp_path} {option}"
     assert cli.main(["lab", *words.split()]) == 0
     (folder,) = tmp_path.iterdir()

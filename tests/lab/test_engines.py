@@ -1,4 +1,4 @@
-"""Experiments on servers of other engines, which are started for them and leave nothing."""
+"""Experiments on other engines, whose servers are started for the run and leave nothing behind."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ import pytest
 from retinue import cli
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError
-from retinue.lab.loss import Heir
+from retinue.lab.loss import Successor
 from retinue.lab.options import ENGINES, PROMOTING, Delivery, ExperimentSettings
 from retinue.lab.targets import etcd, postgres, valkey
-from retinue.lab.theory import delay_law, latency_law
+from retinue.lab.theory import delay_dist, latency_dist
 from tests.lab.engines import started
 from tests.waiting import in_loop, until, wait_until
 
@@ -32,7 +32,7 @@ def engine(request: pytest.FixtureRequest) -> str:
 
 
 def output_of(capsys: pytest.CaptureFixture[str], *words: str) -> str:
-    """What an experiment prints. Skips the test where the engine cannot be had."""
+    """The output of an experiment. Skips the test if the engine is unavailable."""
     code = cli.main(["lab", *words])
     printed = capsys.readouterr()
     if code and "cannot be fetched" in printed.out + printed.err:
@@ -43,9 +43,9 @@ def output_of(capsys: pytest.CaptureFixture[str], *words: str) -> str:
 
 def measured(capsys: pytest.CaptureFixture[str], *words: str) -> dict[str, object]:
     """The same as JSON."""
-    told = json.loads(output_of(capsys, *words, "--json"))
-    assert isinstance(told, dict)
-    return told
+    document = json.loads(output_of(capsys, *words, "--json"))
+    assert isinstance(document, dict)
+    return document
 
 
 def test_latency_grows_with_the_quorum(
@@ -54,8 +54,8 @@ def test_latency_grows_with_the_quorum(
     monkeypatch.setenv("ETCD_NAME", "of the user's own server")
     out = tmp_path / "my results"
     options = ["--followers", "2", "--writes", "20", "--max-delay-ms", "40"]
-    told = measured(capsys, "quorum", "--on", engine, *options, "--out", str(out))
-    summary, settings = told["summary"], told["settings"]
+    document = measured(capsys, "quorum", "--on", engine, *options, "--out", str(out))
+    summary, settings = document["summary"], document["settings"]
     assert isinstance(summary, dict)
     assert isinstance(settings, dict)
     assert (settings["concurrency"], settings["memory"]) == (1, True)
@@ -64,15 +64,15 @@ def test_latency_grows_with_the_quorum(
     columns, rows = summary["tables"][0]["columns"], summary["tables"][0]["rows"]
     for row in rows:
         found = dict(zip(columns, row, strict=True))
-        soonest_ms = latency_law(delay_law("uniform", 0, 40), found["quorum"], 2).mean()
+        soonest_ms = latency_dist(delay_dist("uniform", 0, 40), found["quorum"], 2).mean()
         assert found["mean (ms)"] > soonest_ms - ERROR_MS
     assert not [path for path in out.iterdir() if path.name.startswith("retinue-engine")]
 
 
 def test_each_replica_has_its_distance(engine: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     options = ["--distances-ms", "200,5", "--writes", "5", "--concurrency", "1", "--memory", "--out", str(tmp_path)]
-    told = measured(capsys, "quorum", "--on", engine, *options)
-    summary = told["summary"]
+    document = measured(capsys, "quorum", "--on", engine, *options)
+    summary = document["summary"]
     assert isinstance(summary, dict)
     columns, rows = summary["tables"][0]["columns"], summary["tables"][0]["rows"]
     found = [dict(zip(columns, row, strict=True)) for row in rows]
@@ -110,7 +110,7 @@ except ProgramMissing as error:
 
 
 def runs(pid: int) -> bool:
-    """Whether a process does anything still. One that has ended may wait for its new parent to notice."""
+    """Whether a process is still running. One that has exited may be a zombie until its new parent reaps it."""
     try:
         return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
     except psutil.NoSuchProcess:
@@ -133,12 +133,14 @@ def test_servers_end_with_a_program_that_is_killed(engine: str, tmp_path: Path) 
 
 
 @pytest.mark.parametrize("name", PROMOTING)
-def test_a_write_is_lost_with_the_wrong_heir_but_not_on_retinue(name: str, capsys: pytest.CaptureFixture[str]) -> None:
-    told = measured(capsys, "loss", "--on", name)
-    slowest, most_advanced, without_it = map(str, Heir)
-    assert told["on_engine"] == {slowest: "lost", most_advanced: "kept", without_it: "lost"}
-    assert told["on_retinue"] == {slowest: "kept", most_advanced: "kept", without_it: "take-over refused"}
-    assert "3 nodes must take part" in str(told["refusal"])
+def test_promoting_the_wrong_replica_loses_a_write_but_not_on_retinue(
+    name: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    document = measured(capsys, "loss", "--on", name)
+    slowest, most_advanced, without_it = map(str, Successor)
+    assert document["on_engine"] == {slowest: "lost", most_advanced: "kept", without_it: "lost"}
+    assert document["on_retinue"] == {slowest: "kept", most_advanced: "kept", without_it: "take-over refused"}
+    assert "3 nodes must take part" in str(document["refusal"])
 
 
 def test_staleness_is_not_measured_where_followers_hide_what_they_have(
@@ -149,7 +151,7 @@ def test_staleness_is_not_measured_where_followers_hide_what_they_have(
     if "cannot be fetched" in printed:
         pytest.skip(printed)
     assert code == 2
-    assert "A follower of this cluster has a write before it shows it" in printed
+    assert "followers expose a write only after a commit notification" in printed
 
 
 @pytest.mark.parametrize("name", ["faults", "ordering"])
@@ -160,7 +162,7 @@ def test_what_other_engines_cannot_do_is_refused_at_once(name: str, capsys: pyte
 
 def test_etcd_lets_no_member_lead_that_lacks_a_write(capsys: pytest.CaptureFixture[str]) -> None:
     assert cli.main(["lab", "loss", "--on", "etcd"]) == 2
-    assert "it elects its leader itself, and none that lacks a write" in capsys.readouterr().err
+    assert "it elects its own leader, and never one that lacks a write" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("confirm_ms", [valkey.CONFIRM_MS, 2000], ids=["default", "one wait spans the snapshot"])
@@ -178,7 +180,7 @@ async def test_a_write_to_valkey_that_is_given_up_closes_its_connection(tmp_path
         target = valkey.ValkeyTarget(servers, "Valkey")
 
         async def waiting_clients(count: int) -> bool:
-            return (await servers.told())["blocked_clients"] == str(count)
+            return (await servers.primary_info())["blocked_clients"] == str(count)
 
         writing = asyncio.create_task(target.write("key", "value", 2, timeout_ms=600_000))
         await until(lambda: waiting_clients(1), "the write waits for a second replica")
@@ -196,7 +198,7 @@ async def test_all_standbys_of_postgresql_can_be_read_from_the_beginning(
 
 
 @in_loop
-async def test_writes_of_postgresql_wait_for_as_many_standbys_as_the_quorum_says(
+async def test_writes_of_postgresql_wait_for_a_quorum_of_standbys(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PGOPTIONS", "-c synchronous_commit=off")  # for the user's own servers
@@ -217,7 +219,7 @@ async def test_writes_of_postgresql_wait_for_as_many_standbys_as_the_quorum_says
 
         async def deleted() -> bool:
             seen = await target.read("replica2", "key")
-            return seen.answered and seen.cell is None
+            return seen.responded and seen.cell is None
 
         await until(deleted, "the standby shows what it has confirmed")
 

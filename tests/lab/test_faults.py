@@ -1,4 +1,4 @@
-"""The experiment `faults` on simulated clusters, and on servers whose nodes cannot be broken."""
+"""The `faults` experiment on simulated clusters, and on servers without fault injection."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from retinue.checking.replicas import NodeFacts
 from retinue.core.events import Outcome
 from retinue.errors import SettingsError
 from retinue.lab.experiments.contract import Run
-from retinue.lab.experiments.faults import Attempt, Faults, FaultsSettings, bins, outages, usual_ms
-from retinue.lab.experiments.faults_report import Bin, Course, Ending
+from retinue.lab.experiments.faults import Attempt, Faults, FaultsSettings, bins, median_latency_ms, outages
+from retinue.lab.experiments.faults_report import Bin, FinalState, TrialResult
 from retinue.lab.reports.figures import png
 from retinue.lab.results import NO, UNDECIDED, YES
 from retinue.lab.schedules import NAMED
@@ -32,9 +32,9 @@ from tests.lab.simulating import on_target
 QUICK = FaultsSettings(seed=1, duration_s=1.0, clients=6, settle_s=30)
 
 
-def run(settings: FaultsSettings, **cluster: Any) -> Run[Course]:
-    """What a run on a simulated cluster has measured."""
-    run: Run[Course] = Run()
+def run(settings: FaultsSettings, **cluster: Any) -> Run[TrialResult]:
+    """Run the experiment on a simulated cluster."""
+    run: Run[TrialResult] = Run()
     on_target(lambda target: Faults().measure(target, settings, run), **cluster)
     return run
 
@@ -43,54 +43,54 @@ def quick(**changes: Any) -> FaultsSettings:
     return msgspec.structs.replace(QUICK, **changes)
 
 
-def ending(**changes: Any) -> Ending:
-    """A schedule that ended well, but for these changes."""
+def ending(**changes: Any) -> FinalState:
+    """The final state of a successful schedule, with these changes."""
     good = {"waited_ms": 10.0, "quiet_s": 1.0, "nodes": [], "lost": [], "broken": [], "undecided": 0}
     good |= {"compared": True, "answers": dict.fromkeys((EQUAL, KEPT, LINEARIZABLE), YES), "once": 0, "few_copies": 0}
-    return Ending(**(good | changes))  # type: ignore[arg-type]
+    return FinalState(**(good | changes))  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize("name", NAMED)
-def test_no_schedule_breaks_a_promise(name: str) -> None:
-    [course] = run(quick(schedule=name)).samples
-    summary = Faults().report(QUICK, [course]).summary
+def test_no_schedule_violates_a_guarantee(name: str) -> None:
+    [result] = run(quick(schedule=name)).samples
+    summary = Faults().report(QUICK, [result]).summary
     assert summary.violations == []
     assert {verdict.answer for verdict in summary.verdicts.values()} == {YES}
-    assert course.quorum == 3
-    assert course.committed > 50
-    assert [deed.detail for deed in course.deeds] == [""] * len(course.deeds)
+    assert result.quorum == 3
+    assert result.committed > 50
+    assert [record.detail for record in result.deeds] == [""] * len(result.deeds)
 
 
-def test_seeds_at_every_quorum_keep_every_promise() -> None:
+def test_seeds_at_every_quorum_keep_every_guarantee() -> None:
     ran = run(quick(schedules=4, seed=11, duration_s=1.5))
     assert Faults().report(QUICK, ran.samples).summary.violations == []
-    assert [course.schedule for course in ran.samples] == ["seed 11", "seed 12", "seed 13", "seed 14"]
+    assert [result.schedule for result in ran.samples] == ["seed 11", "seed 12", "seed 13", "seed 14"]
     assert [each.name for each in ran.attachments] == [f"history-seed-{seed}.jsonl" for seed in (11, 12, 13, 14)]
-    for picture in Faults().report(QUICK, ran.samples).pictures:
-        assert imread(io.BytesIO(png(picture.figure))).std() > 0
+    for plot in Faults().report(QUICK, ran.samples).plots:
+        assert imread(io.BytesIO(png(plot.figure))).std() > 0
 
 
 def test_on_virtual_time_a_seed_is_one_run() -> None:
     assert run(quick(schedules=1, seed=3)).samples == run(quick(schedules=1, seed=3)).samples
 
 
-def test_without_a_quorum_writes_stop_and_go_on() -> None:
-    [course] = run(quick(schedule="quorum-lost", duration_s=2)).samples
-    shares = {each.at_ms: each.available for each in course.bins}
+def test_without_a_quorum_writes_stop_and_resume() -> None:
+    [result] = run(quick(schedule="quorum-lost", duration_s=2)).samples
+    shares = {each.at_ms: each.available for each in result.bins}
     assert (shares[200.0], shares[600.0], shares[1800.0]) == (1.0, 0.0, 1.0)
-    assert course.longest_outage_ms > 500
-    repairs = [deed for deed in course.deeds if deed.action is Action.START]
-    assert {deed.node for deed in repairs if deed.caught_up_ms} == {"follower3", "follower4", "follower5"}
-    assert [deed.writes_again_ms is None for deed in repairs] == [True, True, False], "after the last repair"
+    assert result.longest_outage_ms > 500
+    repairs = [record for record in result.deeds if record.action is Action.START]
+    assert {record.node for record in repairs if record.caught_up_ms} == {"follower3", "follower4", "follower5"}
+    assert [record.writes_again_ms is None for record in repairs] == [True, True, False], "after the last repair"
 
 
 def test_the_quorum_can_be_chosen() -> None:
-    [course] = run(quick(schedule="one-follower", quorum=5)).samples
-    assert course.quorum == 5
-    assert course.longest_outage_ms, "with all five needed, one that is away stops writes"
+    [result] = run(quick(schedule="one-follower", quorum=5)).samples
+    assert result.quorum == 5
+    assert result.longest_outage_ms, "with all five needed, one that is away stops writes"
 
 
-def test_the_history_holds_every_sort_of_operation_and_convicts_a_leader_that_forgets(tmp_path: Path) -> None:
+def test_the_history_has_every_kind_of_operation_and_exposes_lost_writes(tmp_path: Path) -> None:
     ran = run(quick(schedule="one-follower"))
     [attachment] = ran.attachments
     (tmp_path / attachment.name).write_bytes(attachment.content)
@@ -102,33 +102,33 @@ def test_the_history_holds_every_sort_of_operation_and_convicts_a_leader_that_fo
     assert check_outcome(history, {}, ended_ms, STRONG_ONLY).lost != []
 
 
-def test_a_search_that_gave_up_is_not_told_as_an_order_that_was_found() -> None:
-    found = Course(schedule="seed 1", quorum=3, committed=9, operations=20, ending=ending())
+def test_a_search_that_gave_up_is_not_reported_as_linearizable() -> None:
+    found = TrialResult(schedule="seed 1", quorum=3, committed=9, operations=20, ending=ending())
     unsure = msgspec.structs.replace(
         found, ending=ending(answers=dict.fromkeys((EQUAL, KEPT, LINEARIZABLE), UNDECIDED), undecided=2)
     )
     summary = Faults().report(QUICK, [found, unsure]).summary
     assert summary.verdicts["linearizable"].answer == summary.verdicts["promises_kept"].answer == UNDECIDED
-    assert "One order explains" not in summary.conclusion
-    assert "One order explains all 20 operations" in Faults().report(QUICK, [found]).summary.conclusion
+    assert "is linearizable" not in summary.conclusion
+    assert "The history of 20 operations is linearizable" in Faults().report(QUICK, [found]).summary.conclusion
 
 
 def test_replicas_that_differ_are_counted_by_follower() -> None:
     nodes = [NodeFacts(node="follower1", missing=12, undeleted=30), NodeFacts(node="follower2", undeleted=30)]
-    course = Course(
+    result = TrialResult(
         schedule="s",
         quorum=3,
         committed=5,
         ending=ending(nodes=nodes, answers={EQUAL: NO, KEPT: YES, LINEARIZABLE: YES}),
     )
-    summary = Faults().report(QUICK, [course]).summary
+    summary = Faults().report(QUICK, [result]).summary
     assert summary.verdicts["replicas_equal"].answer == NO
     [table] = [table for table in summary.tables if table.columns[0] == "follower"]
     assert table.rows == [["follower1", 12, 0, 30], ["follower2", 0, 0, 30]]
 
 
-def test_a_schedule_that_fails_keeps_its_course_and_its_history() -> None:
-    ran: Run[Course] = Run()
+def test_a_schedule_that_fails_keeps_its_result_and_its_history() -> None:
+    ran: Run[TrialResult] = Run()
 
     async def scenario(target: SimulatedTarget) -> None:
         watched = asyncio.create_task(Faults().measure(target, quick(duration_s=5), ran))
@@ -137,9 +137,9 @@ def test_a_schedule_that_fails_keeps_its_course_and_its_history() -> None:
         await asyncio.gather(watched, return_exceptions=True)
 
     on_target(scenario)
-    [course] = ran.samples
-    assert course.ending is None
-    assert course.committed > 0
+    [result] = ran.samples
+    assert result.ending is None
+    assert result.committed > 0
     assert [attachment.name for attachment in ran.attachments] == ["history-seed-1.jsonl"]
     summary = Faults().report(QUICK, ran.samples).summary
     assert summary.violations == []
@@ -147,16 +147,16 @@ def test_a_schedule_that_fails_keeps_its_course_and_its_history() -> None:
 
 
 @pytest.mark.parametrize(
-    ("wrong", "said"),
+    ("wrong", "message"),
     [
         ({"schedule": "earthquake"}, "--schedule=earthquake is not known: choose one of one-follower,"),
         ({"memory": True}, "--memory is not possible with faults"),
     ],
 )
-def test_settings_that_make_no_sense_are_refused(wrong: dict[str, Any], said: str) -> None:
+def test_settings_that_make_no_sense_are_refused(wrong: dict[str, Any], message: str) -> None:
     with pytest.raises(SettingsError) as refused:
         FaultsSettings(**wrong)
-    assert refused.value.detail.startswith(said)
+    assert refused.value.detail.startswith(message)
 
 
 def test_a_quorum_above_the_followers_is_refused() -> None:
@@ -176,7 +176,7 @@ def test_a_quorum_needs_the_addresses_of_the_followers() -> None:
         asyncio.run(run(url))
 
 
-# --- when writes went through ---
+# --- availability over time ---
 
 
 def attempt(begun_ms: float, ended_ms: float, outcome: Outcome = Outcome.COMMITTED) -> Attempt:
@@ -188,7 +188,7 @@ def test_attempts_count_in_the_bin_in_which_they_end() -> None:
     assert bins(attempts, 1000, 1400) == [Bin(0, committed=1), Bin(200, not_written=1, unknown=1)]
 
 
-def test_who_waits_far_longer_than_usual_is_not_served() -> None:
+def test_an_unusually_slow_attempt_counts_as_unavailable() -> None:
     attempts = [attempt(0, 10), attempt(20, 30), attempt(50, 900)]
     assert [found.available for found in bins(attempts, 0, 1000)] == [1.0, 0.0, 0.0, 0.0, 1.0]
 
@@ -205,9 +205,9 @@ def test_an_outage_lies_between_two_commits() -> None:
     assert outages([], 0, 1000) == [(0, 1000)]
 
 
-def test_the_usual_time_is_that_of_commits() -> None:
-    assert usual_ms([attempt(0, 10), attempt(0, 30), attempt(0, 5000, Outcome.UNKNOWN)]) == 20
-    assert usual_ms([]) == 0
+def test_the_median_latency_counts_only_commits() -> None:
+    assert median_latency_ms([attempt(0, 10), attempt(0, 30), attempt(0, 5000, Outcome.UNKNOWN)]) == 20
+    assert median_latency_ms([]) == 0
 
 
 @pytest.mark.parametrize("after_s", [0.001, 0.05, 0.3, 0.6, 1.0])

@@ -1,6 +1,6 @@
-"""The laboratory must not flatter: chance is chance, and every verdict has a system that deserves the other one.
+"""The lab is unbiased: runs are really random, and every verdict has a faulty system that fails it.
 
-All of it from outside: the command line, `results.json`, and servers and proxies that deserve a bad word.
+These are black-box tests: the command line, `results.json`, and faulty servers and proxies.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from retinue.lab.experiments.quorum import Quorum, QuorumSample, QuorumSettings
 from retinue.lab.measuring import Plan, measure
 from retinue.lab.reports import folder as folders
 from retinue.lab.targets.opening import Where
-from tests.lab.serving import Answer, proxy, serving, store_routes
+from tests.lab.serving import RouteResult, proxy, serving, store_routes
 
 QUICK = {
     "quorum": ["--quorums=1", "--writes=100", "--followers=5", "--max-delay-ms=1000"],
@@ -59,7 +59,7 @@ def answers(record: Any) -> dict[str, str]:
 
 @pytest.fixture(scope="module")
 def simulated(tmp_path_factory: pytest.TempPathFactory) -> Runner:
-    """A run of each experiment in the simulator, always the same one; made when it is asked for."""
+    """One fixed simulated run of each experiment, made on first use."""
 
     @cache
     def run(name: str) -> Path:
@@ -68,10 +68,10 @@ def simulated(tmp_path_factory: pytest.TempPathFactory) -> Runner:
     return run
 
 
-# --- chance ---
+# --- randomness ---
 
 
-def test_every_run_draws_its_own_chance(simulated: Runner, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_every_run_draws_a_new_seed(simulated: Runner, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     first = saved(simulated("quorum"))
     second = saved(new_run(tmp_path, "quorum", "--simulated", *QUICK["quorum"]))
     assert second["seed"] != first["seed"] == 1
@@ -103,7 +103,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield running
 
 
-def test_a_cluster_that_answers_300_ms_late_is_told_so(
+def test_a_cluster_that_responds_300_ms_late_is_reported(
     cluster: Cluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     options = ["--quorums=1", "--writes=100", "--concurrency=25", "--max-delay-ms=200"]
@@ -118,7 +118,7 @@ def test_a_cluster_that_answers_300_ms_late_is_told_so(
     assert re.search(r"The cluster itself adds 3\d\d\.\d ms a write;", capsys.readouterr().out)
 
 
-def test_late_and_missing_answers_show_over_links_of_both_kinds(cluster: Cluster, tmp_path: Path) -> None:
+def test_late_and_missing_responses_show_over_links_of_both_kinds(cluster: Cluster, tmp_path: Path) -> None:
     # Half of the writes miss the deadline of the cluster.
     options = ["--quorum=2", "--rates=400", "--duration-s=0.1", "--max-delay-ms=400"]
     with proxy(cluster.url("leader"), delay_ms=300) as url:
@@ -156,7 +156,7 @@ GOOD = {
 
 
 class Bad(NamedTuple):
-    """A server without replication, what becomes of its writes in turn, and what an experiment has to say of it."""
+    """A server without replication, the fates of its writes in turn, and the verdicts it must get."""
 
     experiment: str
     fates: str
@@ -181,13 +181,13 @@ BAD = [
 
 @contextmanager
 def bad_server(fates: str) -> Iterator[list[str]]:
-    """Serve it, and give the options that lead there."""
+    """Start the server, and yield the options that point to it."""
     leader, follower = (
         store_routes("POST /set", "GET /get/{key}", "GET /all", delete="DELETE /delete/{key}") for _ in range(2)
     )
     turns = itertools.cycle(fates.split())
 
-    def write(parameters: Mapping[str, str], body: Any) -> Answer:
+    def write(parameters: Mapping[str, str], body: Any) -> RouteResult:
         fate = next(turns)
         if fate == "kept":
             return leader["POST /set"](parameters, body)
@@ -198,7 +198,7 @@ def bad_server(fates: str) -> Iterator[list[str]]:
 
 
 @pytest.mark.parametrize("bad", BAD, ids=lambda bad: f"{bad.experiment}: {bad.fates}")
-def test_a_bad_server_is_told_so(bad: Bad, tmp_path: Path) -> None:
+def test_a_bad_server_fails_its_verdicts(bad: Bad, tmp_path: Path) -> None:
     with bad_server(bad.fates) as where:
         found = answers(saved(new_run(tmp_path, bad.experiment, *where, *QUICK[bad.experiment])))
     assert found.items() >= bad.answers.items()
@@ -210,7 +210,7 @@ def test_every_verdict_has_a_system_that_deserves_a_no() -> None:
 
 
 @pytest.mark.parametrize("name", QUICK)
-def test_a_correct_cluster_gets_the_good_answers(name: str, simulated: Runner) -> None:
+def test_a_correct_cluster_gets_the_good_verdicts(name: str, simulated: Runner) -> None:
     assert answers(saved(simulated(name))) == GOOD[name]
 
 
@@ -253,6 +253,6 @@ def test_a_summary_that_fails_loses_nothing(tmp_path: Path, capsys: pytest.Captu
     assert answers(saved(folder))["replicas_equal"] == "yes"
 
 
-def test_reads_at_one_moment_only_are_reported(tmp_path: Path) -> None:
+def test_reads_at_a_single_time_are_reported(tmp_path: Path) -> None:
     options = ["--simulated", "--quorums=1,5", "--at-ms=500", "--writes=2", "--session-reads=0"]
     assert answers(saved(new_run(tmp_path, "staleness", *options))) == {"stale_as_theory": "undecided"}

@@ -114,7 +114,7 @@ WRONG = {
 
 
 @pytest.mark.parametrize("words", WRONG)
-def test_wrong_usage_is_one_sentence_and_exit_code_2(
+def test_wrong_usage_gives_one_line_and_exit_code_2(
     words: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     name, *options = words.split()
@@ -125,7 +125,7 @@ def test_wrong_usage_is_one_sentence_and_exit_code_2(
     assert list(tmp_path.iterdir()) == []
 
 
-def test_an_address_where_nobody_answers_leaves_no_folder(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_unreachable_address_leaves_no_folder(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (port,) = free_ports(1)
     arguments = ["lab", "quorum", "--url", f"http://127.0.0.1:{port}", "--out", str(tmp_path), "--json"]
     assert cli.main(arguments) == 4
@@ -173,7 +173,7 @@ def test_presets_are_listed_and_fit_their_experiments(capsys: pytest.CaptureFixt
     assert "50 to 800 ms" in capsys.readouterr().out
 
 
-def test_a_folder_without_runs_is_said_to_have_none(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_listing_a_folder_without_runs(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert cli.main(["lab", "list", "--out", str(tmp_path)]) == 0
     assert f"There are no runs in {tmp_path}" in capsys.readouterr().out
     assert cli.main(["lab", "list", "--out", str(tmp_path), "--json"]) == 0
@@ -205,7 +205,7 @@ def test_runs_are_listed_compared_and_reported_again(tmp_path: Path, capsys: pyt
     assert (runs[0] / "report.html").read_text() == before
 
 
-def test_a_broken_promise_is_exit_code_7(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_violation_is_exit_code_7(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert cli.main([*QUICK, "--quorums", "2", "--out", str(tmp_path)]) == 0
     folder = only_folder(tmp_path)
     record = saved(folder)
@@ -219,7 +219,7 @@ def test_a_broken_promise_is_exit_code_7(tmp_path: Path, capsys: pytest.CaptureF
     assert "1 violation" in capsys.readouterr().out
 
 
-def test_without_its_packages_the_laboratory_says_how_to_get_them(tmp_path: Path) -> None:
+def test_without_its_packages_the_lab_explains_how_to_install_them(tmp_path: Path) -> None:
     program = "import sys; sys.modules['scipy'] = None; from retinue import cli; sys.exit(cli.main(sys.argv[1:]))"
 
     def call(*arguments: str) -> subprocess.CompletedProcess[str]:
@@ -234,16 +234,16 @@ def test_without_its_packages_the_laboratory_says_how_to_get_them(tmp_path: Path
 
 
 def endless_run(cluster: Cluster, out: Path) -> subprocess.Popen[str]:
-    """A measurement on a running cluster that would take minutes, once some of its writes are answered."""
+    """Start a measurement that would take minutes on a running cluster; return once some writes are acknowledged."""
 
     def version() -> int:
-        return int(cluster.request("leader", "GET", "/kv/lab-key0").told.get("version", 0))
+        return int(cluster.request("leader", "GET", "/kv/lab-key0").json_object.get("version", 0))
 
     options = ["--writes=200000", "--warm-up=0", "--quorums=2", f"--out={out}", "--json"]
     command = [sys.executable, "-m", "retinue", "lab", "quorum", f"--url={cluster.url('leader')}", *options]
     before = version()
     process = subprocess.Popen(command, text=True, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
-    wait_until(lambda: process.poll() is not None or version() > before + 200, "its writes are answered", 60)
+    wait_until(lambda: process.poll() is not None or version() > before + 200, "its writes are acknowledged", 60)
     return process
 
 
@@ -270,7 +270,7 @@ def test_a_cluster_that_dies_half_way_leaves_partial_results(cluster: Cluster, t
     document = json.loads(out)
     assert process.returncode in (1, 4)
     assert err.count("\n") == 1
-    assert "stopped answering" in document["detail"]
+    assert "stopped responding" in document["detail"]
     folder = only_folder(tmp_path / "out")
     record = saved(folder)
     assert record["state"] == "failed"

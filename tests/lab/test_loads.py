@@ -11,7 +11,7 @@ import pytest
 from retinue.errors import ClusterError, SettingsError
 from retinue.lab.loads import closed_loop, open_loop
 from retinue.lab.options import NetworkConditions
-from retinue.lab.settling import PATIENCE_MS, Snapshot, replicas_after
+from retinue.lab.settling import GRACE_MS, Snapshot, replicas_after
 from retinue.lab.targets.contract import Action, Target, Written
 from retinue.lab.targets.simulated import SimulatedTarget
 from retinue.simulator.virtual_time import run_virtually
@@ -34,40 +34,40 @@ def opened(rate_per_s: float, **options: int) -> Load:
 
 
 def loaded(load: Load, network: NetworkConditions = DELAYED, writes: int = 60) -> list[Written]:
-    """The answers to the writes of a load on three simulated nodes, as they came."""
-    answers: list[Written] = []
+    """The results of a load's writes on three simulated nodes, in order of completion."""
+    results: list[Written] = []
 
     async def run(target: Target) -> None:
         async def send(number: int) -> None:
-            answers.append(await target.write(f"key{number % 10}", str(number)))
+            results.append(await target.write(f"key{number % 10}", str(number)))
 
         await load(target, range(writes), send)
 
     on_target(run, network, followers=2)
-    return answers
+    return results
 
 
 @pytest.mark.parametrize("clients", [1, 7, 100])
-def test_a_closed_loop_has_as_many_writes_under_way_as_clients(clients: int) -> None:
-    answers = loaded(closed(clients))
-    assert len(answers) == 60
-    moments = sorted([(written.begun_ms, 1) for written in answers] + [(written.ended_ms, -1) for written in answers])
-    assert max(sum(step for _, step in moments[: count + 1]) for count in range(120)) == min(clients, 60)
+def test_a_closed_loop_has_as_many_writes_in_flight_as_clients(clients: int) -> None:
+    results = loaded(closed(clients))
+    assert len(results) == 60
+    steps = sorted([(written.begun_ms, 1) for written in results] + [(written.ended_ms, -1) for written in results])
+    assert max(sum(step for _, step in steps[: count + 1]) for count in range(120)) == min(clients, 60)
 
 
-def test_each_client_goes_on_as_soon_as_it_has_its_answer() -> None:
+def test_each_client_continues_as_soon_as_it_has_its_response() -> None:
     for before, after in pairwise(loaded(closed(1))):
         assert after.begun_ms == before.ended_ms
 
 
-def test_an_open_loop_starts_at_its_rate_however_slow_the_answers() -> None:
-    answers = loaded(opened(250), SLOW)
-    starts = [written.begun_ms for written in answers]
+def test_an_open_loop_keeps_its_rate_however_slow_the_responses() -> None:
+    results = loaded(opened(250), SLOW)
+    starts = [written.begun_ms for written in results]
     assert [start - starts[0] for start in starts] == pytest.approx([4.0 * number for number in range(60)])
-    assert all(100 < written.latency_ms < 110 for written in answers)
+    assert all(100 < written.latency_ms < 110 for written in results)
 
 
-def test_an_open_loop_tells_the_intended_start_where_a_write_waits_for_a_place() -> None:
+def test_an_open_loop_passes_the_scheduled_start_when_a_write_waits_for_a_slot() -> None:
     waited_ms = []
 
     async def run(target: Target) -> None:
@@ -90,7 +90,7 @@ def test_poisson_starts_repeat_with_their_seed() -> None:
         return [round(after - before, 6) for before, after in pairwise(starts)]
 
     assert gaps(1) == gaps(1) != gaps(2)
-    # An exponential law of mean 10 ms: the mean of 399 lies within four of its standard errors of 0.5 ms.
+    # Exponential with mean 10 ms: the mean of 399 gaps lies within four standard errors of 0.5 ms.
     assert sum(gaps(1)) / 399 == pytest.approx(10, abs=2)
     assert min(gaps(1)) < 1 < 30 < max(gaps(1))
 
@@ -117,21 +117,21 @@ def test_a_loop_that_is_cancelled_or_fails_leaves_nothing_running(load: Load) ->
 # --- the replicas after a load ---
 
 
-def test_replicas_that_still_differ_at_the_last_moment_get_more_time() -> None:
-    async def look(target: SimulatedTarget) -> list[Snapshot]:
+def test_replicas_that_still_differ_in_the_last_snapshot_get_more_time() -> None:
+    async def scenario(target: SimulatedTarget) -> list[Snapshot]:
         await target.write("other", "value")
         written = await target.write("key", "value")
-        return [look async for look in replicas_after(target, {"key"}, written.ended_ms, (0, 10))]
+        return [snapshot async for snapshot in replicas_after(target, {"key"}, written.ended_ms, (0, 10))]
 
-    at_once, late = on_target(look, NetworkConditions(max_delay_ms=4000), write_quorum=1)
-    assert (at_once.moment_ms, at_once.equal) == (0, False)
-    assert (late.moment_ms, late.equal) == (10 + PATIENCE_MS, True)
+    at_once, late = on_target(scenario, NetworkConditions(max_delay_ms=4000), write_quorum=1)
+    assert (at_once.offset_ms, at_once.equal) == (0, False)
+    assert (late.offset_ms, late.equal) == (10 + GRACE_MS, True)
     assert late.leading.keys() == {"key"}
-    assert all(answered_ms >= late.asked_ms for _, answered_ms in late.followers.values())
+    assert all(responded_ms >= late.requested_ms for _, responded_ms in late.followers.values())
 
 
-def test_a_look_at_the_replicas_that_fails_leaves_nothing_running() -> None:
-    async def look(target: SimulatedTarget) -> None:
+def test_a_failed_snapshot_leaves_nothing_running() -> None:
+    async def scenario(target: SimulatedTarget) -> None:
         await target.do(Action.KILL, target.nodes[1])
         await target.do(Action.PAUSE, target.nodes[2])
         before = asyncio.all_tasks()
@@ -139,4 +139,4 @@ def test_a_look_at_the_replicas_that_fails_leaves_nothing_running() -> None:
             await anext(replicas_after(target, {"key"}, target.now_ms(), (0,)))
         assert asyncio.all_tasks() == before
 
-    on_target(look)
+    on_target(scenario)

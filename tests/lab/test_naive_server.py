@@ -1,4 +1,4 @@
-"""The example that is wrong on purpose: the laboratory has to find every fault of it and call it by its name."""
+"""The deliberately wrong example server: the lab must find and name each of its bugs."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from retinue.cluster.ports import free_ports
 from retinue.errors import EXIT_VIOLATION, ClusterError
 from retinue.lab.experiments.contract import Run
 from retinue.lab.experiments.faults import Faults, FaultsSettings
-from retinue.lab.experiments.faults_report import Course
+from retinue.lab.experiments.faults_report import TrialResult
 from retinue.lab.targets.opening import Where, open_target
 
 SERVER = Path(__file__).parents[2] / "examples" / "naive_server.py"
@@ -30,7 +30,7 @@ DELAY_MS = 300
 
 
 class Naive:
-    """A leader and its followers, all in one process. `where` leads the command line there."""
+    """A leader and its followers in one process. `where` has the options that point to it."""
 
     def __init__(self, process: subprocess.Popen[str], port: int) -> None:
         self.process = process
@@ -40,13 +40,13 @@ class Naive:
 
 @contextmanager
 def naive_cluster(quorum: int) -> Iterator[Naive]:
-    """Start it; it takes ports one after another."""
+    """Start the server on consecutive ports."""
     ports = free_ports(FOLLOWERS + 1)
     while ports[-1] != ports[0] + FOLLOWERS:
         ports = free_ports(FOLLOWERS + 1)
-    told = {"PORT": str(ports[0]), "WRITE_QUORUM": str(quorum), "MAX_DELAY_MS": str(DELAY_MS)}
+    environment = {"PORT": str(ports[0]), "WRITE_QUORUM": str(quorum), "MAX_DELAY_MS": str(DELAY_MS)}
     words = [sys.executable, str(SERVER)]
-    with subprocess.Popen(words, env=os.environ | told, stdout=subprocess.PIPE, text=True) as process:
+    with subprocess.Popen(words, env=os.environ | environment, stdout=subprocess.PIPE, text=True) as process:
         try:
             assert process.stdout is not None
             assert "leader on port" in process.stdout.readline()
@@ -55,8 +55,8 @@ def naive_cluster(quorum: int) -> Iterator[Naive]:
             process.kill()
 
 
-def look_for_faults(cluster: Naive, out: Path, capsys: pytest.CaptureFixture[str], *options: str) -> Any:
-    """What `retinue lab faults` says of it as JSON."""
+def run_faults(cluster: Naive, out: Path, capsys: pytest.CaptureFixture[str], *options: str) -> Any:
+    """The JSON output of `retinue lab faults` for the server."""
     capsys.readouterr()
     quick = ["--duration-s=1", "--quiet-s=1", "--probe-keys=30", f"--out={out}", "--json"]
     assert main(["lab", "faults", *cluster.where, *quick, *options]) == EXIT_VIOLATION
@@ -75,21 +75,21 @@ def test_the_command_finds_the_faults_and_names_what_was_lost(
         promised = re.search("surviv|one disk", json.dumps(summary))
         assert not promised, "it keeps everything in memory, and nothing was stopped"
 
-        told = look_for_faults(cluster, tmp_path, capsys)
-        assert {name: verdict["answer"] for name, verdict in told["summary"]["verdicts"].items()} == {
+        document = run_faults(cluster, tmp_path, capsys)
+        assert {name: verdict["answer"] for name, verdict in document["summary"]["verdicts"].items()} == {
             "acknowledged_writes_kept": "yes",
             "linearizable": "yes",
             "replicas_equal": "no",
             "promises_kept": "no",
         }
-        violations = told["summary"]["violations"]
-        assert {sentence.partition(": ")[0] for sentence in violations} >= {LOST_SENDS, RESURRECTED, LAST_ARRIVAL}
+        violations = document["summary"]["violations"]
+        assert {violation.partition(": ")[0] for violation in violations} >= {LOST_SENDS, RESURRECTED, LAST_ARRIVAL}
         assert "still lacks" in violations[0]
-        # Sends that are under way when the quorum is met still arrive: on a busy machine so many that it looks like 5.
-        told_quorum = r"written once, as if the quorum were [345]: the server stops sending once the quorum is met"
-        assert re.search(told_quorum, violations[0]), violations
+        # Sends in flight when the quorum is met still arrive; on a busy machine enough of them to resemble quorum 5.
+        apparent_quorum = r"written once, as if the quorum were [345]: the server stops sending once the quorum is met"
+        assert re.search(apparent_quorum, violations[0]), violations
 
-        [history] = Path(told["folder"]).glob("history-*.jsonl")
+        [history] = Path(document["folder"]).glob("history-*.jsonl")
         assert main(["verify", *cluster.where, "--quiet=0.5", f"--history={history}"]) == EXIT_VIOLATION
     shown = capsys.readouterr().out
     assert "Violation: lost remaining sends: " in shown
@@ -101,21 +101,21 @@ def test_when_all_must_confirm_nothing_is_missing_but_order_still_is(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with naive_cluster(quorum=5) as cluster:
-        violations = look_for_faults(cluster, tmp_path, capsys, "--quorum=5")["summary"]["violations"]
-    assert [sentence.partition(": ")[0] for sentence in violations] == [TOO_FEW_COPIES, RESURRECTED, LAST_ARRIVAL]
+        violations = run_faults(cluster, tmp_path, capsys, "--quorum=5")["summary"]["violations"]
+    assert [violation.partition(": ")[0] for violation in violations] == [TOO_FEW_COPIES, RESURRECTED, LAST_ARRIVAL]
 
 
-def test_a_server_that_dies_half_way_is_told_and_convicted_of_nothing() -> None:
+def test_a_server_that_dies_half_way_is_an_error_but_no_violation() -> None:
     settings = FaultsSettings(duration_s=0.5, quiet_s=0.5, settle_s=5, probe_keys=20)
 
-    async def measure(cluster: Naive, run: Run[Course]) -> None:
+    async def measure(cluster: Naive, run: Run[TrialResult]) -> None:
         where = Where(url=cluster.url, followers=tuple(cluster.followers), dialect="set")
         async with open_target(where, settings) as target:
             await Faults().measure(target, settings, run)
 
     with naive_cluster(quorum=1) as cluster:
-        run: Run[Course] = Run(lambda share, _: cluster.process.kill() if share else None)
+        run: Run[TrialResult] = Run(lambda share, _: cluster.process.kill() if share else None)
         with pytest.raises(ClusterError, match="Not all nodes could be compared: "):
             asyncio.run(measure(cluster, run))
-    assert [course.committed > 0 for course in run.samples] == [True]
+    assert [result.committed > 0 for result in run.samples] == [True]
     assert Faults().report(settings, run.samples).summary.violations == []

@@ -48,7 +48,7 @@ def test_a_write_is_acknowledged_when_all_earlier_ones_are() -> None:
     assert acknowledged_in_order(by_version) == [100, 110]
 
 
-def test_failures_are_left_out_and_told(samples: list[OrderingSample]) -> None:
+def test_failures_are_excluded_and_reported(samples: list[OrderingSample]) -> None:
     failed = OrderingSample(in_order=True, rate_per_s=20.0, sent_ms=0.0, latency_ms=9e9, version=0, acknowledged=False)
     summary = Ordering().report(SETTINGS, [*samples, failed]).summary
     assert rows_of(summary) == rows_of(Ordering().report(SETTINGS, samples).summary)
@@ -69,9 +69,9 @@ def test_the_network_is_as_before_afterwards() -> None:
     assert on_target(scenario, before) == before
 
 
-def test_pictures_of_a_run_that_ended_early(samples: list[OrderingSample]) -> None:
-    [picture] = Ordering().report(SETTINGS, samples[:1]).pictures
-    assert len(picture.figure.axes) == 2, "mean and p95"
+def test_plots_of_a_run_that_ended_early(samples: list[OrderingSample]) -> None:
+    [plot] = Ordering().report(SETTINGS, samples[:1]).plots
+    assert len(plot.figure.axes) == 2, "mean and p95"
 
 
 def test_low_rates_last_until_there_are_enough_writes() -> None:

@@ -1,4 +1,4 @@
-"""Programs of other engines: where they are kept, and who fetches them."""
+"""Executables of other engines: lookup, download location and locking."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def nothing_installed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", "")
 
 
-def test_who_waits_for_another_process_to_fetch_can_be_interrupted(tmp_path: Path) -> None:
+def test_waiting_for_another_download_can_be_interrupted(tmp_path: Path) -> None:
     (tmp_path / "programs").mkdir()
     with (tmp_path / "programs" / "valkey-server.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)

@@ -12,7 +12,7 @@ from tests.waiting import in_loop
 
 
 @in_loop
-async def test_pieces_arrive_in_order_and_never_early() -> None:
+async def test_chunks_arrive_in_order_and_never_early() -> None:
     accepted: asyncio.Queue[asyncio.StreamWriter] = asyncio.Queue()
     server = await asyncio.start_server(lambda _, writer: accepted.put_nowait(writer), HOST, 0)
     proxy = DelayProxy(at_distances([(2, 2.4)]), "replica1", server.sockets[0].getsockname()[1])

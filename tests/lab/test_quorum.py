@@ -1,4 +1,4 @@
-"""The experiment `quorum` on the simulated target, and what it says of given samples."""
+"""The `quorum` experiment on the simulated target, and its report of given samples."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def replica(quorum: int, moment: str, **more: Any) -> QuorumSample:
     )
 
 
-def test_the_classic_preset_follows_the_law_and_ends_with_equal_replicas(classic: list[QuorumSample]) -> None:
+def test_the_classic_preset_matches_theory_and_ends_with_equal_replicas(classic: list[QuorumSample]) -> None:
     summary = Quorum().report(CLASSIC, classic).summary
     assert {verdict.answer for verdict in summary.verdicts.values()} == {"yes"}
     assert summary.violations == []
@@ -117,27 +117,30 @@ def test_replicas_that_stay_different_are_a_violation() -> None:
 
 def test_failures_are_counted_by_outcome_and_do_not_count_as_latency() -> None:
     settings = QuorumSettings(quorums=(1, 2), max_delay_ms=100.0)
-    lost = {"outcome": "unknown", "detail": "No answer in time."}
+    lost = {"outcome": "unknown", "detail": "No response in time."}
     samples = [write(2, 10.0), write(2, 30.0), write(2, 5000.0, **lost), write(1, 5000.0, **lost)]
     summary = Quorum().report(settings, samples).summary
     none, some = rows_of(summary)
     assert (none["mean (ms)"], none["failed"], some["mean (ms)"], some["failed"]) == (None, 1, 20, 1)
-    assert summary.tables[1].rows == [[1, "unknown", 1, "No answer in time."], [2, "unknown", 1, "No answer in time."]]
+    assert summary.tables[1].rows == [
+        [1, "unknown", 1, "No response in time."],
+        [2, "unknown", 1, "No response in time."],
+    ]
     assert summary.verdicts["writes_acknowledged"].answer == "no"
-    assert list(Quorum().report(settings, samples[-1:]).pictures) == []
+    assert list(Quorum().report(settings, samples[-1:]).plots) == []
 
 
-def test_latency_that_delays_cannot_explain_is_told_with_its_likely_cause() -> None:
+def test_latency_that_delays_cannot_explain_is_reported_with_its_likely_cause() -> None:
     settings = QuorumSettings(quorums=(1,), writes=20)
     slow = [write(1, 1240.0 + number) for number in range(20)]
     name = MORE_THAN_WAITING.capitalize()
     assert name in " ".join(Quorum().report(settings, slow).summary.reading)
-    told = [msgspec.structs.replace(sample, drawn_ms=170.0) for sample in slow]
-    assert name not in " ".join(Quorum().report(settings, told).summary.reading)
+    with_delays = [msgspec.structs.replace(sample, drawn_ms=170.0) for sample in slow]
+    assert name not in " ".join(Quorum().report(settings, with_delays).summary.reading)
 
 
-def test_pictures_show_the_means_and_every_percent_of_the_writes(classic: list[QuorumSample]) -> None:
-    latency, cumulative = Quorum().report(CLASSIC, classic).pictures
+def test_plots_show_the_means_and_the_cumulative_distribution(classic: list[QuorumSample]) -> None:
+    latency, cumulative = Quorum().report(CLASSIC, classic).plots
     means = [row["mean (ms)"] for row in rows_of(Quorum().report(CLASSIC, classic).summary)]
     assert drawn(latency, "mean") == means
     assert len(cumulative.figure.axes[0].lines) == 2 * 5, "points and theory for each quorum"

@@ -1,4 +1,4 @@
-"""The folder of a run: files that round-trip, a page that needs nothing else, two runs side by side."""
+"""The run folder: files that round-trip, a self-contained page, and the comparison of two runs."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def test_no_run_gets_the_folder_of_another(tmp_path: Path) -> None:
     assert all(place.is_dir() and "-quorum" in place.name for place in made)
 
 
-def test_a_place_that_cannot_be_written_to_is_told_before_the_run(tmp_path: Path) -> None:
+def test_an_unwritable_folder_is_reported_before_the_run(tmp_path: Path) -> None:
     file = tmp_path / "file"
     file.touch()
     for place in (file, file / "below", Path("/proc/nowhere")):
@@ -100,7 +100,7 @@ def test_a_file_that_cannot_be_written_leaves_nothing_behind(tmp_path: Path) -> 
     assert [file.name for file in tmp_path.iterdir()] == ["taken"]
 
 
-def test_folders_without_a_run_are_told_plainly(tmp_path: Path) -> None:
+def test_folders_without_a_run_give_clear_errors(tmp_path: Path) -> None:
     with pytest.raises(SettingsError, match="lab list"):
         folder.read_record(tmp_path)
     (tmp_path / "results.json").write_text('{"experiment": "quorum"')
@@ -111,7 +111,7 @@ def test_folders_without_a_run_are_told_plainly(tmp_path: Path) -> None:
         folder.read_record(tmp_path)
 
 
-def test_samples_and_settings_of_another_version_are_told_plainly() -> None:
+def test_samples_and_settings_of_another_version_give_clear_errors() -> None:
     with pytest.raises(SettingsError, match="samples are of another version"):
         folder.from_table(QuorumSample, folder.Samples(["kind"], [[3]]))
     with pytest.raises(SettingsError, match="settings are of another version"):
@@ -131,26 +131,26 @@ def test_the_page_needs_nothing_but_itself(tmp_path: Path) -> None:
     [image] = found.all("img")
     content = base64.b64decode(str(image["src"]).removeprefix("data:image/png;base64,"))
     assert content == (tmp_path / "made.png").read_bytes()
-    assert not any("open" in details for details in found.all("details")), "it opens with the picture"
+    assert not any("open" in details for details in found.all("details")), "it opens with the plot"
 
 
-def test_whatever_a_server_said_stays_text(tmp_path: Path) -> None:
+def test_text_from_a_server_is_escaped(tmp_path: Path) -> None:
     table = Table(title=EVIL, columns=[EVIL], rows=[[EVIL]], notes=[EVIL])
     evil = {"title": EVIL, "target": EVIL, "command": EVIL, "note": EVIL, "state": folder.FAILED, "host": {EVIL: EVIL}}
-    shown = report(tmp_path, Summary(tables=[table], reading=[EVIL], violations=[EVIL]), **evil)
-    assert Page(shown).all("script") == []
-    assert "\x1b" not in text.shown(table)[0][0]
+    html = report(tmp_path, Summary(tables=[table], reading=[EVIL], violations=[EVIL]), **evil)
+    assert Page(html).all("script") == []
+    assert "\x1b" not in text.format_cells(table)[0][0]
 
 
-def test_what_is_wrong_or_missing_stands_above_the_picture(tmp_path: Path) -> None:
+def test_alerts_come_before_the_plot(tmp_path: Path) -> None:
     verdicts = {f"it_is_{answer}": Verdict(answer, f"Seen {answer}.") for answer in (YES, NO, UNDECIDED)}
     summary = Summary(tables=[], reading=[], verdicts=verdicts, violations=["Key x was lost."])
-    shown = report(tmp_path, summary, state=folder.INTERRUPTED, note="interrupted after 3 % of the run.")
-    above = shown[: shown.index("<img")]
-    for sentence in ("3 % of the run", "Key x was lost.", "Seen no.", "Seen undecided."):
-        assert sentence in above
+    html = report(tmp_path, summary, state=folder.INTERRUPTED, note="interrupted after 3 % of the run.")
+    above = html[: html.index("<img")]
+    for message in ("3 % of the run", "Key x was lost.", "Seen no.", "Seen undecided."):
+        assert message in above
     assert "Seen yes." not in above
-    assert "Seen yes." in shown
+    assert "Seen yes." in html
 
 
 def test_numbers_of_a_column_have_as_many_decimals_as_its_largest_needs() -> None:
@@ -159,7 +159,11 @@ def test_numbers_of_a_column_have_as_many_decimals_as_its_largest_needs() -> Non
         columns=["a", "b (ms)", "c", "d"],
         rows=[[1, 2.345, 1234567.5, "x"], [12345, None, 1.0, None], [0, 0.1, 0.0, "y"]],
     )
-    assert text.shown(table) == [["1", "2.3", "1,234,568", "x"], ["12,345", "-", "1", "-"], ["0", "0.1", "0", "y"]]
+    assert text.format_cells(table) == [
+        ["1", "2.3", "1,234,568", "x"],
+        ["12,345", "-", "1", "-"],
+        ["0", "0.1", "0", "y"],
+    ]
     assert text.lines_of(table) == [
         "T",
         "       a       b          c  d",
@@ -199,10 +203,10 @@ def test_two_runs_are_compared_row_by_row() -> None:
     assert figures.columns == ["quorum", "mean A (ms)", "mean B (ms)", "mean B/A (%)", "lost A", "lost B"]
     assert figures.rows == [[1, 100, 150, 150, 0, 1], [2, 200, 150, 75, 0, 2]]
     assert ["setting writes", "100", "7"] in how.rows
-    assert [picture.name for picture in page.draw_comparison(a, b)] == ["comparison"]
+    assert [made_plot.name for made_plot in page.draw_comparison(a, b)] == ["comparison"]
 
 
-def test_rows_about_no_number_are_compared_without_a_picture() -> None:
+def test_rows_with_non_numeric_keys_are_compared_without_a_plot() -> None:
     a, b = (run(label, [{"schedule": "leader-killed", "outage (ms)": ms}]) for label, ms in (("A", 10.0), ("B", 20.0)))
     assert page.compare(a, b)[0].rows == [["leader-killed", 10, 20, 200]]
     assert page.draw_comparison(a, b) == []
@@ -216,12 +220,12 @@ def test_runs_of_different_experiments_are_not_compared() -> None:
 
 
 def test_theory_shows_where_only_one_quorum_was_measured() -> None:
-    picture = plot("latency", "", Panel("", "quorum", "ms", [Series("mean", [(3, 114)], [(3, 104)])]))
-    theory, _ = picture.figure.axes[0].lines
+    made_plot = plot("latency", "", Panel("", "quorum", "ms", [Series("mean", [(3, 114)], [(3, 104)])]))
+    theory, _ = made_plot.figure.axes[0].lines
     assert theory.get_marker() == "_"
 
 
-def test_a_long_title_goes_on_in_the_next_line() -> None:
+def test_a_long_title_wraps() -> None:
     subject, setup = "Write latency by write quorum:", "5 followers, random delay 0 to 200 ms, links in order"
     table = Table(title=f"{subject} {setup}", columns=["quorum"], rows=[[1]])
     assert text.lines_of(table, 80)[:2] == [subject, setup]

@@ -19,7 +19,7 @@ def every_schedule() -> list[Schedule]:
 
 
 def most_broken(schedule: Schedule) -> int:
-    """Perform it on paper; the largest number of nodes that were broken at the same time."""
+    """Validate a schedule by a dry run; return the maximum number of concurrent faults."""
     broken: dict[str, Action] = {}
     most, before_ms = 0, 0.0
     for event in schedule.events:

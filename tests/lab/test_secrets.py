@@ -1,4 +1,4 @@
-"""No command of the laboratory prints, logs or stores a secret, whether it succeeds or fails."""
+"""No lab command prints, logs or stores a secret, whether it succeeds or fails."""
 
 import json
 import logging

@@ -1,4 +1,4 @@
-"""The simulated target: the law of the quorum on virtual time, what readers see, faults, and what it refuses."""
+"""The simulated target: quorum latency on virtual time, reads, faults, and errors."""
 
 from __future__ import annotations
 
@@ -19,56 +19,56 @@ from retinue.lab.targets.simulated import BrokenSimulation, SimulatedTarget
 from retinue.links.network import LinkConditions, Network
 from retinue.settings import Distribution
 from retinue.simulator.virtual_time import run_virtually
-from tests.lab.simulating import FOLLOWERS, PLAIN, on_target, write_all
+from tests.lab.simulating import FOLLOWERS, NO_DELAYS, on_target, write_all
 
 SLOW = NetworkConditions(max_delay_ms=1000)
-MOST_OVERHEAD_MS = 5.0
+MAX_OVERHEAD_MS = 5.0
 
 
 def written(writes: int, quorum: int, network: NetworkConditions = SLOW, seed: int = 1) -> list[Written]:
-    """The answers to this number of writes."""
+    """The results of this number of writes."""
     return on_target(lambda target: write_all(target, writes), network, seed=seed, write_quorum=quorum)
 
 
-def mean_ms(answers: list[Written]) -> float:
-    return statistics.mean(answer.latency_ms for answer in answers)
+def mean_ms(results: list[Written]) -> float:
+    return statistics.mean(result.latency_ms for result in results)
 
 
-# --- the law of the quorum ---
+# --- quorum latency ---
 
 
 @pytest.mark.parametrize("quorum", range(1, FOLLOWERS + 1))
 def test_a_write_takes_as_long_as_the_kth_smallest_delay(quorum: int) -> None:
-    answers = written(300, quorum)
-    assert {answer.outcome for answer in answers} == {Outcome.COMMITTED}
-    for answer in answers:
-        delays_ms = sorted((answer.delays_ms or {}).values())
+    results = written(300, quorum)
+    assert {result.outcome for result in results} == {Outcome.COMMITTED}
+    for result in results:
+        delays_ms = sorted((result.delays_ms or {}).values())
         assert len(delays_ms) == FOLLOWERS
-        assert 0 <= answer.latency_ms - delays_ms[quorum - 1] < MOST_OVERHEAD_MS
-        acked_ms = [acknowledgement.ms for acknowledgement in answer.acked_by]
+        assert 0 <= result.latency_ms - delays_ms[quorum - 1] < MAX_OVERHEAD_MS
+        acked_ms = [acknowledgement.ms for acknowledgement in result.acked_by]
         assert acked_ms == sorted(acked_ms)
         assert len(acked_ms) == quorum
-        assert acked_ms[-1] < answer.latency_ms
+        assert acked_ms[-1] < result.latency_ms
 
 
-def test_without_delays_there_are_none_to_tell() -> None:
-    answers = written(50, 3, PLAIN)
-    assert {answer.delays_ms for answer in answers} == {None}
-    assert all(0 < answer.latency_ms < MOST_OVERHEAD_MS for answer in answers)
+def test_without_delays_none_are_reported() -> None:
+    results = written(50, 3, NO_DELAYS)
+    assert {result.delays_ms for result in results} == {None}
+    assert all(0 < result.latency_ms < MAX_OVERHEAD_MS for result in results)
 
 
 @pytest.mark.parametrize("distribution", get_args(Distribution))
 def test_delays_are_those_that_a_real_leader_draws_with_the_seed(distribution: Distribution) -> None:
-    answers = written(
+    results = written(
         40, 2, NetworkConditions(delay_distribution=distribution, min_delay_ms=50, max_delay_ms=800), seed=7
     )
     real = Network(LinkConditions(distribution, 50, 800), seed=7)
-    for answer in sorted(answers, key=lambda answer: answer.version):
-        assert answer.delays_ms is not None
-        assert answer.delays_ms == {follower: real.draw_delay_ms(follower) for follower in answer.delays_ms}
+    for result in sorted(results, key=lambda result: result.version):
+        assert result.delays_ms is not None
+        assert result.delays_ms == {follower: real.draw_delay_ms(follower) for follower in result.delays_ms}
 
 
-# --- what readers see ---
+# --- reads ---
 
 
 def test_the_leader_shows_what_is_committed_and_followers_what_they_have() -> None:
@@ -139,14 +139,14 @@ def test_a_write_that_is_held_up_is_unknown_and_commits_later(fault: Action, nod
     on_target(scenario)
 
 
-def test_a_client_can_wait_shorter() -> None:
+def test_a_client_can_set_a_shorter_timeout() -> None:
     async def scenario(target: SimulatedTarget) -> Written:
         await target.do(Action.PAUSE, "leader")
         return await target.write("key", "value", timeout_ms=200)
 
-    answer = on_target(scenario)
-    assert answer.outcome is Outcome.UNKNOWN
-    assert 200 <= answer.latency_ms < 1500
+    result = on_target(scenario)
+    assert result.outcome is Outcome.UNKNOWN
+    assert 200 <= result.latency_ms < 1500
 
 
 def test_what_was_acknowledged_survives_the_leader() -> None:
@@ -156,16 +156,16 @@ def test_what_was_acknowledged_survives_the_leader() -> None:
         await asyncio.sleep(0.01)
         await target.do(Action.KILL, "leader")
         died = await asyncio.gather(*waiting)
-        assert {answer.outcome for answer in died} == {Outcome.UNKNOWN}
-        assert max(answer.latency_ms for answer in died) < 20
+        assert {result.outcome for result in died} == {Outcome.UNKNOWN}
+        assert max(result.latency_ms for result in died) < 20
         assert (await target.write("key", "value")).outcome is Outcome.NOT_WRITTEN
         assert await target.leader() is None
         await target.do(Action.PROMOTE, "follower2")
         assert await target.leader() == "follower2"
         assert (await target.write("key after", "value")).outcome is Outcome.COMMITTED
         shown = await target.dump("follower2")
-        assert {answer.outcome for answer in before.values()} == {Outcome.COMMITTED}
-        assert {key: shown[key].version for key in before} == {key: answer.version for key, answer in before.items()}
+        assert {result.outcome for result in before.values()} == {Outcome.COMMITTED}
+        assert {key: shown[key].version for key in before} == {key: result.version for key, result in before.items()}
         await target.do(Action.START, "leader")
         await asyncio.sleep(5)
         dumps = [await target.dump(node) for node in target.nodes]
@@ -181,14 +181,14 @@ def test_writes_follow_a_leader_that_another_client_has_promoted() -> None:
         assert (await target.write("key", "new")).outcome is Outcome.COMMITTED
         await target.do(Action.HEAL, "leader")
         await asyncio.sleep(3)
-        assert not (await target.read("leader", "key", level="strong")).answered
+        assert not (await target.read("leader", "key", level="strong")).responded
         await target.do(Action.PROMOTE, "leader")
         assert (await target.write("key", "newer")).outcome is Outcome.COMMITTED
 
     on_target(scenario)
 
 
-# --- what cannot be ---
+# --- errors ---
 
 
 def test_reads_never_raise() -> None:
@@ -201,15 +201,15 @@ def test_reads_never_raise() -> None:
             await target.read("follower5", "key"),
         ]
 
-    answers = on_target(scenario)
-    assert not any(answer.answered for answer in answers)
+    results = on_target(scenario)
+    assert not any(result.responded for result in results)
     words = ["follower", "follower", "", "not run"]
-    for answer, word in zip(answers, words, strict=True):
-        assert word in answer.detail
-        assert answer.detail.endswith(".")
+    for result, word in zip(results, words, strict=True):
+        assert word in result.detail
+        assert result.detail.endswith(".")
 
 
-def test_a_node_that_is_down_cannot_be_asked() -> None:
+def test_requests_to_a_node_that_is_down_fail() -> None:
     async def scenario(target: SimulatedTarget) -> None:
         await target.do(Action.KILL, "follower5")
         for request in (
@@ -241,14 +241,14 @@ def test_a_simulated_target_has_the_network_of_the_settings() -> None:
 
 def test_it_needs_the_loop_of_virtual_time() -> None:
     async def main() -> None:
-        async with SimulatedTarget(5, 1, PLAIN):
+        async with SimulatedTarget(5, 1, NO_DELAYS):
             pass
 
     with pytest.raises(RuntimeError, match="run_virtually"):
         asyncio.run(main())
 
 
-def test_a_broken_promise_is_told() -> None:
+def test_a_violated_guarantee_is_raised() -> None:
     async def scenario(target: SimulatedTarget) -> None:
         target._cluster.oracle.report("trust is final", "follower1 went back")
 

@@ -70,9 +70,9 @@ def test_a_server_that_is_further_behind_than_its_delays_is_noticed() -> None:
     assert summary.verdicts["stale_as_theory"].answer == NO
 
 
-def test_reads_without_an_answer_are_counted_apart() -> None:
+def test_reads_without_a_response_are_counted_separately() -> None:
     summary = Staleness().report(SETTINGS, [read(), read(answered=False, write=2)]).summary
-    assert summary.tables[0].notes == ["1 reads had no answer and are not counted."]
+    assert summary.tables[0].notes == ["1 reads got no response and are not counted."]
     assert rows_of(summary)[0]["quorum 1 (%)"] == 0
     assert set(summary.verdicts) == {"stale_as_theory"}, "a server without sessions is measured all the same"
     assert summary.reading[-1] == "To read a fresh value, read at the leader, or wait."
@@ -81,11 +81,11 @@ def test_reads_without_an_answer_are_counted_apart() -> None:
 def test_nothing_but_session_reads_is_summarized_too() -> None:
     summary = Staleness().report(SETTINGS, [read(session=True)]).summary
     assert (summary.violations, set(summary.verdicts)) == ([], {"session_reads_fresh"})
-    assert list(Staleness().report(SETTINGS, [read(session=True)]).pictures) == []
+    assert list(Staleness().report(SETTINGS, [read(session=True)]).plots) == []
 
 
-def test_pictures_show_what_was_measured(samples: list[ReadSample]) -> None:
-    over_time, over_readers = Staleness().report(SETTINGS, samples).pictures
+def test_plots_show_what_was_measured(samples: list[ReadSample]) -> None:
+    over_time, over_readers = Staleness().report(SETTINGS, samples).plots
     stale = [row["quorum 1 (%)"] for row in rows_of(Staleness().report(SETTINGS, samples).summary)]
     assert drawn(over_time, "quorum 1") == stale
     assert len(over_readers.figure.axes[0].lines) == 2 * 3, "points and theory for each quorum"

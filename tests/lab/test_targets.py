@@ -1,4 +1,4 @@
-"""Targets over HTTP: a cluster that runs, a cluster that is started for the experiment, and other people's servers."""
+"""HTTP targets: a running cluster, a cluster started for the experiment, and third-party servers."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def opened(url: str | None, **where: Any) -> AbstractAsyncContextManager[Target]
 
 
 def refused(url: str | None = None, **where: Any) -> str:
-    """What is said of a target that cannot be opened, after the name of the error."""
+    """The error type and message for a target that cannot be opened."""
 
     async def run() -> None:
         async with opened(url, **where):
@@ -65,7 +65,7 @@ async def test_a_cluster_is_found_through_any_of_its_nodes(cluster: Cluster, ent
 
 
 @in_loop
-async def test_followers_that_are_given_are_the_ones_that_are_asked(cluster: Cluster) -> None:
+async def test_only_the_given_followers_are_used(cluster: Cluster) -> None:
     async with opened(cluster.url("leader"), followers=(cluster.url("follower2"),)) as target:
         assert target.nodes == ("leader", "follower2")
 
@@ -85,16 +85,16 @@ async def test_writes_and_reads(cluster: Cluster, dialect: str | None) -> None:
             assert (await target.dump(node))["a/b é"] == Cell("blue", written.version)
         strong = await target.read("leader", "a/b é", level="strong")
         assert strong.cell == Cell("blue", written.version)
-        assert not (await target.read("follower1", "a/b é", level="strong")).answered
+        assert not (await target.read("follower1", "a/b é", level="strong")).responded
         deleted, absent = await target.write("a/b é", None), await target.write("a/b é", None)
         assert (deleted.outcome, deleted.version, deleted.absent) == (Outcome.COMMITTED, written.version + 1, False)
         assert (absent.outcome, absent.version, absent.absent) == (Outcome.COMMITTED, 0, True)
         gone = await target.read("follower1", "a/b é", session=deleted.session)
-        assert (gone.answered, gone.cell) == (True, None)
+        assert (gone.responded, gone.cell) == (True, None)
 
 
 @in_loop
-async def test_what_is_refused_says_why(cluster: Cluster) -> None:
+async def test_rejected_writes_have_a_reason(cluster: Cluster) -> None:
     async with opened(cluster.url("leader")) as target:
         for key, value in (("", "x"), ("k", "\ud800"), ("k" * 2000, "x")):
             written = await target.write(key, value)
@@ -107,13 +107,13 @@ async def test_what_is_refused_says_why(cluster: Cluster) -> None:
 
 @in_loop
 async def test_the_same_seed_draws_the_same_delays(cluster: Cluster) -> None:
-    law = NetworkConditions(min_delay_ms=1, max_delay_ms=9)
+    conditions = NetworkConditions(min_delay_ms=1, max_delay_ms=9)
     drawn = []
     async with opened(cluster.url("leader")) as target:
         for _ in range(2):
             assert target.network
-            await target.network.simulate(law)
-            assert target.conditions == law
+            await target.network.simulate(conditions)
+            assert target.conditions == conditions
             drawn.append([(await target.write("k", "v")).delays_ms or {} for _ in range(3)])
     assert drawn[0] == drawn[1]
     assert all(len(delays) == 2 and 1 <= min(delays.values()) <= max(delays.values()) <= 9 for delays in drawn[0])
@@ -125,7 +125,7 @@ async def test_writes_follow_the_leader(cluster: Cluster) -> None:
         await target.write("k", "before")
         cluster.request("follower1", "POST", "/promote", {})
         while (moved := await target.write("k", "after")).outcome is not Outcome.COMMITTED:
-            # The old leader may not have heard of the new one yet, or hear of it while it has the write.
+            # The old leader may not know the new one yet, or learn of it while the write is in flight.
             assert moved.outcome in (Outcome.NOT_WRITTEN, Outcome.UNKNOWN)
             await asyncio.sleep(0.02)
         assert await target.leader() == "follower1"
@@ -149,7 +149,8 @@ async def test_a_cluster_gets_back_its_quorum_and_the_network_of_each_node(
         return [cluster.request(node, "GET", "/config").json() for node in cluster.names]
 
     await until(
-        lambda: cluster.request("follower2", "GET", "/health").json()["leader"] is not None, "a leader is heard"
+        lambda: cluster.request("follower2", "GET", "/health").json()["leader"] is not None,
+        "the follower knows a leader",
     )
     cluster.request("follower2", "PATCH", "/config", {"max_delay_ms": 5.0})
     before = configurations()
@@ -163,7 +164,7 @@ async def test_a_cluster_gets_back_its_quorum_and_the_network_of_each_node(
     await until(lambda: configurations() == before, "followers have the write quorum, too")
 
 
-def test_a_client_that_may_only_write_asks_for_acknowledgements(tmp_path: Path) -> None:
+def test_a_client_that_may_only_write_requests_its_quorum_with_each_write(tmp_path: Path) -> None:
     file = tmp_path / "tokens"
     write_token, admin_token = tokens.create(file, "write"), tokens.create(file, "admin")
     settings = {"memory": "true", "write_quorum": "1", "failover_ms": "0", "token_file": str(file)}
@@ -176,7 +177,7 @@ def test_a_client_that_may_only_write_asks_for_acknowledgements(tmp_path: Path) 
                 written = await target.write("k", str(quorum), quorum)
                 assert written.outcome is Outcome.COMMITTED, written
                 assert len(written.acked_by) >= quorum
-            assert "asked for with each write" in target.description
+            assert "requested with each write" in target.description
 
     async def change(url: str, followers: tuple[str, ...]) -> None:
         async with opened(url, token=admin_token, named=followers) as target:
@@ -237,7 +238,7 @@ async def test_faults_of_a_cluster_of_its_own(tmp_path: Path) -> None:
         await target.do(Action.KILL, "leader")
         assert await target.leader() is None
         lost = await target.write("k", "nobody")
-        assert (lost.outcome, lost.detail) == (Outcome.NOT_WRITTEN, "leader did not answer: Connection refused.")
+        assert (lost.outcome, lost.detail) == (Outcome.NOT_WRITTEN, "leader did not respond: Connection refused.")
         await target.do(Action.PROMOTE, "follower1")
         written = await target.write("k", "moved")
         assert written.outcome is Outcome.COMMITTED, written
@@ -249,9 +250,9 @@ async def test_faults_of_a_cluster_of_its_own(tmp_path: Path) -> None:
     assert left_of_clusters_in(tmp_path) == []
 
 
-@pytest.mark.parametrize("patience_s", [0.05, 30.0], ids=["while it starts", "while it runs"])
+@pytest.mark.parametrize("timeout_s", [0.05, 30.0], ids=["while it starts", "while it runs"])
 @in_loop
-async def test_nothing_is_left_of_a_cluster_whose_experiment_is_cancelled(tmp_path: Path, patience_s: float) -> None:
+async def test_nothing_is_left_of_a_cluster_whose_experiment_is_cancelled(tmp_path: Path, timeout_s: float) -> None:
     async def experiment() -> None:
         async with local_cluster(ExperimentSettings(followers=2, memory=True), tmp_path):
             running.set()
@@ -260,11 +261,11 @@ async def test_nothing_is_left_of_a_cluster_whose_experiment_is_cancelled(tmp_pa
     running = asyncio.Event()
     task = asyncio.create_task(experiment())
     with suppress(TimeoutError):
-        await asyncio.wait_for(running.wait(), patience_s)
+        await asyncio.wait_for(running.wait(), timeout_s)
     task.cancel()
     with pytest.raises(asyncio.CancelledError):
         await task
-    assert running.is_set() == (patience_s > 1)
+    assert running.is_set() == (timeout_s > 1)
     assert left_of_clusters_in(tmp_path) == []
 
 
@@ -314,8 +315,8 @@ async def test_a_server_that_fails_leaves_the_outcome_open() -> None:
             written = await target.write("k", "v")
             assert (written.outcome, written.detail) == (Outcome.UNKNOWN, "boom")
             seen = await target.read("leader", "k")
-            assert (seen.answered, seen.detail) == (False, "boom")
-            with pytest.raises(ClusterError, match="leader does not show its keys at /dump"):
+            assert (seen.responded, seen.detail) == (False, "boom")
+            with pytest.raises(ClusterError, match="leader returned no dump at /dump"):
                 await target.dump("leader")
 
 
@@ -326,47 +327,49 @@ async def test_a_server_that_goes_away() -> None:
         async with opened(url, dialect="write") as target:
             server.close()
             lost = await target.write("k", "v")
-            assert (lost.outcome, lost.detail) == (Outcome.NOT_WRITTEN, "leader did not answer: Connection refused.")
-            assert not (await target.read("leader", "k")).answered
+            assert (lost.outcome, lost.detail) == (Outcome.NOT_WRITTEN, "leader did not respond: Connection refused.")
+            assert not (await target.read("leader", "k")).responded
             assert await target.leader() is None
-            with pytest.raises(ClusterError, match=r"leader at .* did not answer GET /dump"):
+            with pytest.raises(ClusterError, match=r"leader at .* did not respond to GET /dump"):
                 await target.dump("leader")
 
 
 @in_loop
 async def test_a_server_that_hangs_up_in_the_middle_of_a_write() -> None:
-    told = b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n"
-    async with rude_server(*[told] * 40, None) as server, opened(server.url, dialect="set") as target:
+    not_found = b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n"
+    async with rude_server(*[not_found] * 40, None) as server, opened(server.url, dialect="set") as target:
         while (written := await target.write("k", "v")).outcome is Outcome.NOT_WRITTEN:
             pass
     assert written.outcome is Outcome.UNKNOWN
-    assert "leader did not answer" in written.detail
+    assert "leader did not respond" in written.detail
 
 
 # --- what cannot be opened ---
 
 
 @pytest.mark.parametrize(
-    ("where", "sentence"),
+    ("where", "message"),
     [
         ({"url": "nonsense://x"}, "'nonsense://x' is not the address of a server"),
         ({"url": UNUSED, "token": "a\nb"}, "RETINUE_TOKEN"),
         ({"url": UNUSED, "simulated": True}, "exclude each other"),
         ({"followers": (UNUSED,)}, "--followers is about a running server"),
-        ({"url": "redis://127.0.0.1"}, "`retinue lab advice --url` says what write quorums would cost"),
+        ({"url": "redis://127.0.0.1"}, "`retinue lab advice --url` estimates what write quorums would cost"),
         ({"dialect": "set"}, "--dialect is about a running server"),
         ({"data_parent": Path("/proc/no")}, "The nodes cannot store their data in /proc/no"),
     ],
     ids=["address", "token", "two places", "followers alone", "other engine", "dialect alone", "folder"],
 )
-def test_what_is_asked_for_is_not_possible(where: dict[str, Any], sentence: str) -> None:
-    told = refused(**where)
-    assert told.startswith("SettingsError")
-    assert sentence in told
+def test_invalid_target_options(where: dict[str, Any], message: str) -> None:
+    error = refused(**where)
+    assert error.startswith("SettingsError")
+    assert message in error
 
 
 def test_no_server_listens() -> None:
-    unreachable = f"Unreachable: No server answers at {UNUSED} (Connection refused): start it, or give another address."
+    unreachable = (
+        f"Unreachable: No server responds at {UNUSED} (Connection refused): start it, or give another address."
+    )
     assert refused(UNUSED) == unreachable
     with serving(store_routes(*STORE)) as url:
         assert refused(url, followers=(UNUSED,), dialect="write") == unreachable
@@ -377,8 +380,8 @@ def test_a_follower_is_not_taken_for_the_leader() -> None:
         assert "it is a follower: give the leader's address" in refused(url, dialect="write")
 
 
-def test_followers_whose_names_are_not_known_here_are_asked_for(tmp_path: Path) -> None:
-    def answers() -> bool:
+def test_unresolvable_followers_need_explicit_addresses(tmp_path: Path) -> None:
+    def responds() -> bool:
         with suppress(Unreachable):
             return call(url, "GET", "/livez").status == 200
         return False
@@ -389,7 +392,7 @@ def test_followers_whose_names_are_not_known_here_are_asked_for(tmp_path: Path) 
     command = [sys.executable, "-m", "retinue", "serve", *options, "--followers", "http://follower1.invalid:8001"]
     process = spawn(command, dict(os.environ), tmp_path / "log")
     try:
-        wait_until(answers, "the leader answers")
+        wait_until(responds, "the leader responds")
         assert "follower1 at http://follower1.invalid:8001, a name that is not known here" in refused(url)
     finally:
         process.terminate()
@@ -397,14 +400,14 @@ def test_followers_whose_names_are_not_known_here_are_asked_for(tmp_path: Path) 
 
 
 @in_loop
-async def test_a_read_is_sent_as_the_dialect_says() -> None:
+async def test_a_read_uses_the_route_of_the_dialect() -> None:
     with serving({"POST /fetch": lambda _, body: (200, {"value": f"of {body['key']}"})}) as url:
         async with opened(url, dialect="POST /put, POST /fetch, GET /all") as target:
             assert (await target.read("leader", "k")).cell == Cell("of k", 0)
 
 
 @in_loop
-async def test_a_restart_that_is_not_told_the_quorum_is_refused() -> None:
+async def test_a_restart_command_without_the_quorum_is_refused() -> None:
     with pytest.raises(SettingsError, match="--restart would start the same server each time"):
         async with opened("http://127.0.0.1:1", restart="./restart.sh"):
             pass

@@ -1,4 +1,4 @@
-"""Every table of docs/theory.md, computed again: the page cannot say what the code does not."""
+"""Recompute every table of docs/theory.md, so that the page cannot disagree with the code."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from retinue.lab.experiments.consistency import ExpectedLag
 from retinue.lab.inference import allowed_ms
 from retinue.lab.theory import (
     Load,
-    answers_in_order,
-    delay_law,
-    latency_law,
+    acks_in_order,
+    delay_dist,
+    latency_dist,
     links_in_order,
     missed_by_readers,
     simulated,
@@ -26,7 +26,7 @@ PAGE = Path(__file__).parents[2] / "docs" / "theory.md"
 
 N = 5
 QUORUMS = range(1, N + 1)
-UNIFORM = delay_law("uniform", 0, 1000)
+UNIFORM = delay_dist("uniform", 0, 1000)
 
 Rows = list[list[str]]
 
@@ -62,23 +62,23 @@ def test_the_page_has_no_other_tables() -> None:
 
 
 def test_latency() -> None:
-    def line(law: Any) -> list[float]:
-        scatter = law.standard_deviation()
-        return [law.mean(), scatter, *(law.icdf(p) for p in (0.5, 0.95, 0.99)), scatter / 10]
+    def line(dist: Any) -> list[float]:
+        scatter = dist.standard_deviation()
+        return [dist.mean(), scatter, *(dist.icdf(p) for p in (0.5, 0.95, 0.99)), scatter / 10]
 
-    expected = rows(*(line(latency_law(UNIFORM, k, N)) for k in QUORUMS), form=".1f")
+    expected = rows(*(line(latency_dist(UNIFORM, k, N)) for k in QUORUMS), form=".1f")
     assert table(holding="scatter of the mean of 100 writes") == expected
 
 
-def test_latency_under_other_laws() -> None:
-    laws = {
-        "U[50, 800] ms": delay_law("uniform", 50, 800),
-        "U[0.1, 1] ms": delay_law("uniform", 0.1, 1),
-        "exponential from 0 ms, mean 500 ms": delay_law("exponential", 0, 500),
-        "lognormal from 0 ms, median 500 ms": delay_law("lognormal", 0, 1000),
-        "always 500 ms": delay_law("fixed", 0, 500),
+def test_latency_under_other_distributions() -> None:
+    dists = {
+        "U[50, 800] ms": delay_dist("uniform", 50, 800),
+        "U[0.1, 1] ms": delay_dist("uniform", 0.1, 1),
+        "exponential from 0 ms, mean 500 ms": delay_dist("exponential", 0, 500),
+        "lognormal from 0 ms, median 500 ms": delay_dist("lognormal", 0, 1000),
+        "always 500 ms": delay_dist("fixed", 0, 500),
     }
-    expected = [[name, *(f"{latency_law(law, k, N).mean():.2f}" for k in QUORUMS)] for name, law in laws.items()]
+    expected = [[name, *(f"{latency_dist(dist, k, N).mean():.2f}" for k in QUORUMS)] for name, dist in dists.items()]
     assert table(holding="law") == expected
 
 
@@ -94,24 +94,24 @@ def test_several_readers() -> None:
 
 
 def test_convergence() -> None:
-    # The pieces between uniform points are exchangeable: the last n - k are as long as the first n - k.
-    laws = [latency_law(UNIFORM, N - k, N) for k in range(1, N)]
-    lines = [[law.mean(), *(law.icdf(p) for p in (0.5, 0.95, 0.99))] for law in laws]
+    # The gaps between uniform points are exchangeable: the last n - k are as long as the first n - k.
+    dists = [latency_dist(UNIFORM, N - k, N) for k in range(1, N)]
+    lines = [[dist.mean(), *(dist.icdf(p) for p in (0.5, 0.95, 0.99))] for dist in dists]
     found = [rows for rows in tables() if rows[0] == ["k", "mean", "p50", "p95", "p99"]]
     assert [found[0][1:]] == [rows(*lines, [0.0] * 4, form=".1f")]
 
 
 def test_order() -> None:
     def line(k: int) -> list[float]:
-        answers = [answers_in_order(UNIFORM, k, N, rate).mean() for rate in (10, 100, 1000)]
+        acks = [acks_in_order(UNIFORM, k, N, rate).mean() for rate in (10, 100, 1000)]
         links = [links_in_order(UNIFORM, k, N, rate).mean() for rate in (10, 100, 1000)]
-        return [latency_law(UNIFORM, k, N).mean(), *answers, *links]
+        return [latency_dist(UNIFORM, k, N).mean(), *acks, *links]
 
     assert table(holding="independent") == rows(*(line(k) for k in QUORUMS), form=".0f")
 
 
 def test_overtaking() -> None:
-    # A copy arrives more than s after that of a later write: staleness with two followers, of which one is waited for.
+    # An entry arrives more than s after that of a later write: staleness with two followers at quorum 1.
     gaps = (0.0, 100.0, 250.0, 500.0, 750.0)
     computed = [stale_probability(UNIFORM, 1, 2, gap) for gap in gaps]
     assert computed == pytest.approx([(1 - gap / 1000) ** 2 / 2 for gap in gaps], abs=1e-3)
@@ -134,13 +134,13 @@ def test_numbers_in_the_text() -> None:
     text = " ".join(PAGE.read_text(encoding="utf-8").split())
     high = 100 * stats.binomtest(0, 10_000).proportion_ci(method="wilson").high
     assert f"0 stale reads out of 10,000: at most {high:.2f} %" in text
-    first = latency_law(UNIFORM, 1, N)
+    first = latency_dist(UNIFORM, 1, N)
     allowed = allowed_ms(first.mean(), first.standard_deviation() / 10)
     assert f"With 100 writes at $k = 1$ this is {allowed:.0f} ms." in text
     for clients in (1, 10):
         means = []
         for quorum in QUORUMS:
             load = Load(writes=320, quorum=quorum, followers=N, in_order=True, clients=clients)
-            drawn = simulated(delay_law("uniform", 0.0, 100.0), load)
-            means.append(f"{(drawn.answered_ms - drawn.begun_ms)[:, 20:].mean():.0f}")
+            drawn = simulated(delay_dist("uniform", 0.0, 100.0), load)
+            means.append(f"{(drawn.acked_ms - drawn.begun_ms)[:, 20:].mean():.0f}")
         assert f"{', '.join(means[:-1])} and {means[-1]} ms" in text

@@ -1,4 +1,4 @@
-"""The experiment `throughput`: on virtual time, on a real cluster through both doors, and what its samples say."""
+"""The `throughput` experiment: on virtual time, on a real cluster over both protocols, and on given samples."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ async def measured(target: Target, settings: ThroughputSettings) -> list[LoadSam
     return run.samples
 
 
-def test_a_real_cluster_is_measured_through_both_doors(tmp_path: Path) -> None:
+def test_a_real_cluster_is_measured_over_both_protocols(tmp_path: Path) -> None:
     settings = small(
         followers=2,
         memory=True,
@@ -118,11 +118,11 @@ def test_clients_whose_connection_breaks_are_counted() -> None:
     settings = small(quorums=(1,), clients=(3,), fractions=())
 
     async def main() -> list[LoadSample]:
-        answer = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}"
+        response = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}"
         where = {"dialect": "set", "write_quorum": 1}
         async with (
-            rude_server(answer) as follower,
-            rude_server(*[answer] * 150, None) as leader,
+            rude_server(response) as follower,
+            rude_server(*[response] * 150, None) as leader,
             open_target(Where(url=leader.url, followers=(follower.url,), **where), settings) as target,  # type: ignore[arg-type]
         ):
             return await measured(target, settings)
@@ -134,7 +134,7 @@ def test_clients_whose_connection_breaks_are_counted() -> None:
     assert summary.verdicts["requests_answered"].answer == NO
 
 
-def test_a_broken_connection_of_the_redis_protocol_answers_everything_that_waits() -> None:
+def test_a_broken_redis_connection_fails_all_commands_in_flight() -> None:
     async def hang_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readexactly(1)
         writer.close()
@@ -191,10 +191,10 @@ def test_the_summary_has_the_highest_rates_first() -> None:
     assert busy.verdicts["generator_had_reserves"].answer == NO
 
 
-def test_pictures_of_whole_and_of_broken_runs() -> None:
-    names = [picture.name for picture in Throughput().report(SETTINGS, SAMPLES).pictures]
+def test_plots_of_complete_and_partial_runs() -> None:
+    names = [plot.name for plot in Throughput().report(SETTINGS, SAMPLES).plots]
     assert names == ["throughput-over-clients", "throughput-over-rate"]
-    assert list(Throughput().report(SETTINGS, [measurement(count=0, p50_ms=0.0, p99_ms=0.0)]).pictures) == []
+    assert list(Throughput().report(SETTINGS, [measurement(count=0, p50_ms=0.0, p99_ms=0.0)]).plots) == []
     for samples in (SAMPLES[:1], SAMPLES[-1:]):
-        for picture in Throughput().report(SETTINGS, samples).pictures:
-            assert png(picture.figure).startswith(b"\x89PNG")
+        for plot in Throughput().report(SETTINGS, samples).plots:
+            assert png(plot.figure).startswith(b"\x89PNG")

@@ -1,4 +1,4 @@
-"""`retinue verify`: what it says of nodes that agree, differ or are silent, and of recorded histories."""
+"""`retinue verify` on nodes that agree, differ or do not respond, and on recorded histories."""
 
 from __future__ import annotations
 
@@ -36,9 +36,14 @@ def test_the_history_of_an_experiment_is_kept(cluster: Cluster, tmp_path: Path) 
 def test_nodes_that_agree_are_counted(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     cluster.request("leader", "PUT", "/kv/color", {"value": "blue"}).checked()
     assert verify(cluster, "--json") == EXIT_DONE
-    told = json.loads(capsys.readouterr().out)
-    assert (told["equal"], told["differences"], told["violations"], told["silent"]) == (True, [], [], {})
-    assert told["keys"] >= 1
+    document = json.loads(capsys.readouterr().out)
+    assert (document["equal"], document["differences"], document["violations"], document["silent"]) == (
+        True,
+        [],
+        [],
+        {},
+    )
+    assert document["keys"] >= 1
 
 
 def test_a_history_with_writes_that_are_not_there_is_a_violation(
@@ -46,8 +51,8 @@ def test_a_history_with_writes_that_are_not_there_is_a_violation(
 ) -> None:
     save_history(tmp_path / "history", [put(completed_ms=11)])
     assert verify(cluster, "--history", tmp_path / "history") == EXIT_VIOLATION
-    said = "Violation: acknowledged writes lost: 1 acknowledged write is gone, such as: 'gone' was acknowledged"
-    assert said in capsys.readouterr().out
+    message = "Violation: acknowledged writes lost: 1 acknowledged write is gone, such as: 'gone' was acknowledged"
+    assert message in capsys.readouterr().out
 
 
 def test_a_history_that_proves_nothing_is_undecided(
@@ -59,18 +64,18 @@ def test_a_history_that_proves_nothing_is_undecided(
     assert verdicts == {"replicas_equal": "yes", "acknowledged_writes_kept": "undecided", "linearizable": "yes"}
 
 
-def test_followers_are_not_convicted_of_what_the_leader_does_not_show() -> None:
+def test_an_unreadable_leader_is_not_a_violation_by_followers() -> None:
     routes = store_routes("POST /set", "GET /get/{key}", "GET /all")
-    answer: tuple[int, object] = (200, {"key": "value"})
-    with serving({**routes, "GET /all": lambda *_: answer}) as leader, serving(routes) as follower:
+    response: tuple[int, object] = (200, {"key": "value"})
+    with serving({**routes, "GET /all": lambda *_: response}) as leader, serving(routes) as follower:
         where = [f"--url={leader}", f"--followers={follower}", "--dialect=set"]
         words = ["verify", *where, "--timeout=0.3", "--quiet=0.2"]
         assert main(words) == EXIT_VIOLATION
-        answer = (500, {"error": "broken"})
+        response = (500, {"error": "broken"})
         assert main(words) == EXIT_FAILED
 
 
-def test_a_node_that_does_not_answer_is_no_agreement(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_unresponsive_node_does_not_count_as_agreement(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     cluster.kill("follower2")
     try:
         assert verify(cluster, "--quiet=0.3") in (EXIT_FAILED, EXIT_NOT_WRITTEN)
@@ -91,7 +96,7 @@ def test_a_file_that_is_no_history_is_refused(
     assert "recorded history" in capsys.readouterr().err
 
 
-def test_the_table_shows_both_sides_and_says_how_many_there_are() -> None:
+def test_the_table_shows_both_sides_and_the_total() -> None:
     differences = [
         Difference("a", State.OLDER, Cell("new", 7), Cell("old", 3)),
         Difference("b", State.MISSING, Cell("x" * 100, 8), None),

@@ -1,7 +1,7 @@
-"""What each write quorum would cost on a running cluster, and what it survives.
+"""Quorum advice: the latency and fault tolerance of each write quorum on a running cluster.
 
-A write with quorum k waits until k replicas have confirmed it. Probes (`retinue.lab.probes`) measure how long that
-takes for every k. They leave no data and change no setting.
+A write with quorum k waits for k replica acknowledgements. Probes (`retinue.lab.probes`) measure that latency for every
+k. They leave no data and change no setting.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import msgspec
 
 from retinue.checking.diagnosis import counted
 from retinue.errors import SettingsError
-from retinue.lab.probes import PATIENCE_MS, Choice, Probed
+from retinue.lab.probes import TIMEOUT_MS, Choice, Probed
 from retinue.lab.reports.figures import COLOURS, INK, QUIET, new_axes, new_figure
 from retinue.lab.reports.page import REPORT, write_page
 from retinue.lab.reports.text import lines_of, safe
@@ -29,57 +29,56 @@ KINDS = (
     | dict.fromkeys(("redis", "rediss", "valkey", "valkeys"), "redis")
     | dict.fromkeys(("postgres", "postgresql"), "postgresql")
 )
-"""The module of `retinue.lab.probes` for each scheme of an address."""
+"""The module in `retinue.lab.probes` for each URL scheme."""
 
 QUESTION = "What would it cost to survive more losses?"
 
 
 class QuorumAdvice(msgspec.Struct, frozen=True, kw_only=True):
-    """What a write quorum costs and gives in a cluster with this number of `nodes`.
-
-    `None`: replicas did not confirm in time, or the cluster has another number of nodes. `survives_losses`: how many
-    nodes can be lost at once while every acknowledged write is kept. `goes_on_without`: how many replicas can be down
-    while writes are still acknowledged.
-    """
+    """Latency and fault tolerance of one write quorum in a cluster of `nodes` nodes."""
 
     quorum: int
     nodes: int
     p50_ms: float | None
+    """`None` if the probes timed out, or the cluster has a different number of nodes. Likewise `p95_ms`."""
     p95_ms: float | None
     survives_losses: int
+    """Number of nodes that can fail at once without losing an acknowledged write."""
     goes_on_without: int
+    """Number of replicas that can be down while writes still succeed."""
 
 
 class Setting(msgspec.Struct, frozen=True, kw_only=True):
-    """How to get a write quorum: what the line does, and the line."""
+    """A command or configuration line that sets a write quorum, and its purpose."""
 
     purpose: str
     line: str
 
 
 class Advice(msgspec.Struct, frozen=True, kw_only=True):
-    """The answer to "what would a quorum cost here?". `settings` are for `quorum`.
-
-    `replicas`: the nearest first. `distances_ms`: how long a message to each and back takes, where the cluster tells.
-    `withheld`: why `settings` lacks a line. `lower_bound`: whether real writes take longer; `warnings` says why.
-    """
+    """The result of `retinue lab advice`."""
 
     cluster: str
     probes: int
     write_quorum: int | None
     quorums: list[QuorumAdvice]
     replicas: list[str]
+    """Nearest first."""
     distances_ms: list[float | None]
+    """Round-trip time to each replica, if the cluster reports it."""
     quorum: int
     settings: list[Setting]
+    """The lines that set `quorum`."""
     note: str
     withheld: str = ""
+    """Why a line is missing from `settings`."""
     warnings: list[str] = []
     lower_bound: bool = False
+    """Whether real writes are slower than the probes; `warnings` has the reason."""
 
     @property
     def nodes(self) -> int:
-        """How many nodes the cluster has."""
+        """Number of nodes in the cluster."""
         return len(self.replicas) + 1
 
     @property
@@ -89,19 +88,19 @@ class Advice(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def cautions(self) -> list[str]:
-        """What to read before changing anything."""
-        withheld = [f"{'A line is left out' if self.settings else 'No line to copy'}: {self.withheld}"]
+        """Warnings to read before changing anything."""
+        withheld = [f"{'One setting withheld' if self.settings else 'Settings withheld'}: {self.withheld}"]
         return [f"Warning: {warning}" for warning in self.warnings] + (withheld if self.withheld else [])
 
-    def is_now(self, row: QuorumAdvice) -> bool:
-        """Whether this quorum is in force."""
+    def is_current(self, row: QuorumAdvice) -> bool:
+        """Whether this is the current quorum."""
         return row.quorum == self.write_quorum and row.nodes == self.nodes
 
 
 async def advise(url: str, probes: int, quorum: int | None = None) -> Advice:
     """Probe the cluster at `url`. Raises `SettingsError`, `ClusterError`, and `Unauthorized`.
 
-    `quorum`: the one whose setting is wanted; `None` for a majority of the nodes, or the configured one if higher.
+    `quorum`: the quorum to suggest settings for; `None` means a majority, or the configured quorum if higher.
     """
     parts = database_url("--url", url.strip())
     kind = _kind(parts)
@@ -112,9 +111,9 @@ async def advise(url: str, probes: int, quorum: int | None = None) -> Advice:
 
 
 def _kind(url: SplitResult) -> str | None:
-    """The module that probes the cluster at this URL; `None` if the URL is of no use."""
+    """The name of the probe module for this URL; `None` if the URL is unusable."""
     if KINDS.get(url.scheme.partition("+")[0]) == "postgresql":
-        return "postgresql"  # SQLAlchemy adds a driver to the scheme. libpq takes no host, or several.
+        return "postgresql"  # SQLAlchemy appends a driver to the scheme. libpq accepts zero or several hosts.
     try:
         return KINDS.get(url.scheme) if url.hostname and url.port != 0 else None
     except ValueError:
@@ -122,7 +121,7 @@ def _kind(url: SplitResult) -> str | None:
 
 
 def advice_from(probed: Probed, quorum: int | None = None) -> Advice:
-    """What the probes say about every quorum."""
+    """Build the advice for every quorum from probe results."""
     nodes = len(probed.replicas) + 1
     possible = [choice.quorum for choice in probed.choices if choice.nodes == nodes and choice.quorum]
     chosen = max(nodes // 2, probed.configured) if quorum is None else quorum
@@ -140,7 +139,7 @@ def advice_from(probed: Probed, quorum: int | None = None) -> Advice:
     ]
     warnings = [*probed.warnings]
     if settings and chosen < probed.configured:
-        warnings.append(f"As you asked, this lowers the quorum from {probed.configured} to {chosen}.")
+        warnings.append(f"As requested, this lowers the quorum from {probed.configured} to {chosen}.")
     elif settings and row and not row.goes_on_without and all(each.nodes == nodes for each in rows):
         warnings.append(f"With quorum {chosen}, writes stop as soon as one more replica is down.")
     return Advice(
@@ -160,8 +159,8 @@ def advice_from(probed: Probed, quorum: int | None = None) -> Advice:
 
 
 def _rows(choices: Sequence[Choice]) -> list[QuorumAdvice]:
-    """The figures of each choice. A replica that is connected but does not confirm is no spare one."""
-    silent = sum(bool(choice.latencies_ms) and _quantile(choice.latencies_ms, 0.5) is None for choice in choices)
+    """The figures of each choice. A connected replica that never acknowledges does not count as a spare."""
+    unresponsive = sum(bool(choice.latencies_ms) and _quantile(choice.latencies_ms, 0.5) is None for choice in choices)
     return [
         QuorumAdvice(
             quorum=choice.quorum,
@@ -170,7 +169,7 @@ def _rows(choices: Sequence[Choice]) -> list[QuorumAdvice]:
             p95_ms=_quantile(choice.latencies_ms, 0.95),
             survives_losses=choice.quorum,
             goes_on_without=max(
-                0, (choice.nodes - 1 - choice.quorum if choice.spare is None else choice.spare) - silent
+                0, (choice.nodes - 1 - choice.quorum if choice.spare is None else choice.spare) - unresponsive
             ),
         )
         for choice in choices
@@ -178,33 +177,33 @@ def _rows(choices: Sequence[Choice]) -> list[QuorumAdvice]:
 
 
 def _why_writes_would_stall(row: QuorumAdvice | None, quorum: int, replicas: int) -> str:
-    """Why the quorum of this row must not be set now; empty if the probes reached it."""
+    """Why this row's quorum must not be set now; empty if the probes reached it."""
     if row is None:
         return f"The configured quorum is {quorum}, with only {counted(replicas, 'replica')} to confirm writes."
     if row.p95_ms is None:
-        return f"Probes with quorum {quorum} timed out after {PATIENCE_MS / 1000:g} s, so writes would stall too."
+        return f"Probes with quorum {quorum} timed out after {TIMEOUT_MS / 1000:g} s, so writes would stall too."
     return ""
 
 
 def _quantile(times_ms: Iterable[float], share: float) -> float | None:
-    """What this share of the times does not exceed; `None` if that is infinite, or if there are none."""
+    """The `share` quantile; `None` if it is infinite or there are no samples."""
     ordered = sorted(times_ms)
-    found = ordered[math.ceil(share * len(ordered)) - 1] if ordered else math.inf
-    return None if math.isinf(found) else found
+    value = ordered[math.ceil(share * len(ordered)) - 1] if ordered else math.inf
+    return None if math.isinf(value) else value
 
 
 def table_of(advice: Advice) -> Table:
-    """A row for each quorum; beside quorum k stands the replica that is usually the k-th to confirm.
+    """One row per quorum k, with the replica that is usually the k-th to acknowledge.
 
-    Where only another number of nodes gives another quorum, the rows begin with that number.
+    If the quorum depends on the cluster size, rows start with the number of members instead.
     """
     rows = []
     for row in advice.quorums:
-        last = _last_to_confirm(advice, row)
+        last = _last_to_ack(advice, row)
         name, number = ("quorum", row.quorum) if advice.is_chosen else ("members", row.nodes)
         rows.append(
             {
-                name: f"{number} (now)" if advice.is_now(row) else str(number),
+                name: f"{number} (now)" if advice.is_current(row) else str(number),
                 "p50 (ms)": row.p50_ms,
                 "p95 (ms)": row.p95_ms,
                 "survives": counted(row.survives_losses, "loss", "losses"),
@@ -218,14 +217,14 @@ def table_of(advice: Advice) -> Table:
 
 
 def summary_of(advice: Advice) -> list[str]:
-    """What the command prints."""
+    """The lines that the command prints."""
     width = max((len(setting.purpose) for setting in advice.settings), default=0)
     settings = [f"{setting.purpose.ljust(width)}  {setting.line}" for setting in advice.settings]
     return [*lines_of(table_of(advice)), *advice.cautions, *settings, advice.note]
 
 
-def _last_to_confirm(advice: Advice, row: QuorumAdvice) -> str | None:
-    """The replica that usually completes this quorum, and how far away it is; `None` where that is not known."""
+def _last_to_ack(advice: Advice, row: QuorumAdvice) -> str | None:
+    """The replica that usually completes this quorum, with its round-trip time; `None` if unknown."""
     if not row.quorum:
         return "no replica"
     if row.quorum > len(advice.replicas):
@@ -243,21 +242,21 @@ def _last_to_confirm(advice: Advice, row: QuorumAdvice) -> str | None:
 
 ROW_INCHES = 0.78
 BAR, ABOVE_BAR = 0.3, 0.37
-"""The height of a bar, and how far above its middle its heading stands; the distance between two bars is 1."""
+"""Bar height, and the offset of its heading above the bar's centre; bars are 1 apart."""
 PALE = "#a5cbe2"
-"""The bars beside that of the quorum in force."""
+"""Colour of all bars except the current quorum's."""
 
 
 def write_report(folder: Path, advice: Advice) -> Path:
-    """Write a page with the picture, the table and the settings, and the picture beside it. Returns the page."""
+    """Write the report page (plot, table, settings) and the plot's PNG. Returns the page's path."""
     settings = table(
         "How to change it", [{"": setting.purpose, "line to copy": setting.line} for setting in advice.settings]
     )
     write_page(
         folder,
-        [picture_of(advice)],
+        [plot_of(advice)],
         title="Write quorums of a running cluster",
-        question="What would a write take if it waited for more replicas?",
+        question="How long would a write take if it waited for more replicas?",
         reading=[advice.note],
         alerts=[("partial", caution) for caution in advice.cautions],
         tables=[*([settings] if advice.settings else []), table_of(advice)],
@@ -265,18 +264,18 @@ def write_report(folder: Path, advice: Advice) -> Path:
     return folder / REPORT
 
 
-def picture_of(advice: Advice) -> Plot:
-    """What each further loss that a write survives costs, and which replica makes the difference."""
+def plot_of(advice: Advice) -> Plot:
+    """Plot latency by number of failures survived, with the replica that decides it."""
     figure = new_figure(8.4, 1.9 + ROW_INCHES * len(advice.quorums))
     figure.set_layout_engine("constrained", w_pad=0.15, h_pad=0.15)
-    axes = new_axes(figure, "time until a write is answered (ms)")
+    axes = new_axes(figure, "write latency (ms)")
     axes.grid(visible=False)
     axes.spines["left"].set_visible(False)
     axes.set_yticks([])
     axes.set_ylim(len(advice.quorums) - 0.6, -0.7)
-    for place, row in enumerate(advice.quorums):
-        _draw_heading(axes, advice, row, place)
-        _draw_times(axes, advice, row, place)
+    for position, row in enumerate(advice.quorums):
+        _draw_heading(axes, advice, row, position)
+        _draw_times(axes, advice, row, position)
     longest_ms = max(row.p95_ms or row.p50_ms or 0.0 for row in advice.quorums)
     axes.set_xlim(0, 1.55 * longest_ms or 1)
     above: dict[str, Any] = {"xycoords": "axes fraction", "textcoords": "offset points", "color": INK}
@@ -284,43 +283,45 @@ def picture_of(advice: Advice) -> Plot:
     probes = f"{counted(advice.probes, 'probe')}{' each' if advice.is_chosen else ''}"
     probes += "; real writes take longer" if advice.lower_bound else ""
     axes.annotate(safe(f"{advice.cluster}, {probes}"), (0, 1), xytext=(0, 7), fontsize=11, **above)
-    return Plot("advice", "Bars: half of all writes are answered by then. Lines: 95 % of them.", figure)
+    return Plot("advice", "Bars: median latency. Lines: 95th percentile.", figure)
 
 
-def _draw_heading(axes: Any, advice: Advice, row: QuorumAdvice, place: int) -> None:
-    """What this quorum survives, and what it waits for."""
+def _draw_heading(axes: Any, advice: Advice, row: QuorumAdvice, position: int) -> None:
+    """Label a bar with the failures that its quorum survives and the replica that it waits for."""
     survives = f"Survives {counted(row.survives_losses, 'loss', 'losses') if row.survives_losses else 'no loss'}"
     if not advice.is_chosen:
         survives = f"{row.nodes} members: {survives.lower()}"
-    if advice.is_now(row):
+    if advice.is_current(row):
         survives += " (now)"
-    heading = axes.text(0, place - ABOVE_BAR, survives, color=INK, fontsize=11, fontweight="bold", va="center")
-    if last := _last_to_confirm(advice, row):
+    heading = axes.text(0, position - ABOVE_BAR, survives, color=INK, fontsize=11, fontweight="bold", va="center")
+    if last := _last_to_ack(advice, row):
         waits = f"waits for {safe(last)}{' too' if row.quorum > 1 else ''}"
         beside: dict[str, Any] = {"xycoords": heading, "xytext": (8, 0), "textcoords": "offset points", "va": "center"}
         axes.annotate(waits, (1, 0.5), color=QUIET, fontsize=10, **beside)
 
 
-def _draw_times(axes: Any, advice: Advice, row: QuorumAdvice, place: int) -> None:
-    """A bar up to the median, a line from there to 95 %, and both as numbers."""
-    colour = COLOURS[0] if advice.write_quorum is None or advice.is_now(row) else PALE
+def _draw_times(axes: Any, advice: Advice, row: QuorumAdvice, position: int) -> None:
+    """Draw a bar to p50, a line from there to p95, and both values."""
+    colour = COLOURS[0] if advice.write_quorum is None or advice.is_current(row) else PALE
     end_ms = row.p95_ms or row.p50_ms or 0.0
     if row.p50_ms is not None:
-        axes.barh(place, row.p50_ms, BAR, color=colour)
-        axes.plot([row.p50_ms, end_ms], [place, place], color=colour, linewidth=2.5, solid_capstyle="butt")
+        axes.barh(position, row.p50_ms, BAR, color=colour)
+        axes.plot([row.p50_ms, end_ms], [position, position], color=colour, linewidth=2.5, solid_capstyle="butt")
     beside: dict[str, Any] = {"xytext": (6 if end_ms else 0, 0), "textcoords": "offset points", "va": "center"}
-    axes.annotate(_times(advice, row), (end_ms, place), color=INK if end_ms else QUIET, fontsize=10, **beside)
+    axes.annotate(
+        _latency_label(advice, row), (end_ms, position), color=INK if end_ms else QUIET, fontsize=10, **beside
+    )
 
 
-def _times(advice: Advice, row: QuorumAdvice) -> str:
-    """How long a write with this quorum takes, in words."""
-    patience = f"{PATIENCE_MS / 1000:g} s"
+def _latency_label(advice: Advice, row: QuorumAdvice) -> str:
+    """The latency label of a row."""
+    timeout = f"{TIMEOUT_MS / 1000:g} s"
     if row.nodes != advice.nodes:
         return f"cannot be measured with {advice.nodes} members"
     if row.p50_ms is None:
-        return f"most are not answered within {patience}"
+        return f"most time out after {timeout}"
     if row.p95_ms is None:
-        return f"half within {_short(row.p50_ms)}, but some not within {patience}"
+        return f"half within {_short(row.p50_ms)}, but some not within {timeout}"
     return f"half within {_short(row.p50_ms)}, 95 % within {_short(row.p95_ms)}"
 
 

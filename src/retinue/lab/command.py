@@ -1,7 +1,7 @@
-"""`retinue lab`: run experiments, list and compare runs, make reports again.
+"""The `retinue lab` command: run experiments, list and compare runs, rebuild reports.
 
-The options of an experiment are made from its settings when its name is met on the command line, so that `retinue
---help` and `retinue lab list` load none of the packages that only measuring needs.
+An experiment's options are built from its settings only when it is named on the command line, so `retinue --help` and
+`retinue lab list` do not import the packages needed for measuring.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from retinue.lab.options import (
     preset,
 )
 from retinue.lab.reports import folder as folders
-from retinue.lab.reports.text import brief, lines_of, print_lines, print_table, told
+from retinue.lab.reports.text import brief, lines_of, print_lines, print_table, verdict_line
 from retinue.lab.results import Summary, Table
 from retinue.lab.urls import http_url, http_urls, refusal
 from retinue.redaction import redacted_errors
@@ -48,8 +48,8 @@ else:
 RUNS = Path("results")
 
 
-class _Verbs(SubParsers):
-    """The verbs of `retinue lab`. An experiment gets its options when it is chosen. Keeps the words after the verb."""
+class _Subcommands(SubParsers):
+    """Subparsers of `retinue lab`. Adds an experiment's options lazily, and records the raw arguments."""
 
     def __call__(
         self,
@@ -58,63 +58,65 @@ class _Verbs(SubParsers):
         values: str | Sequence[Any] | None,
         option_string: str | None = None,
     ) -> None:
-        """Add the options of the verb, then parse the rest with it."""
-        verb, *words = list(values or ())
-        if verb in EXPERIMENTS:
-            experiment, options = load(verb), self.choices[verb]
+        """Add the subcommand's options, then parse the remaining arguments with it."""
+        subcommand, *argv = list(values or ())
+        if subcommand in EXPERIMENTS:
+            experiment, options = load(subcommand), self.choices[subcommand]
             options.description = experiment.question
             _add_common(options)
             add_options(options, experiment.settings_type)
-        namespace.words = words
+        namespace.argv = argv
         super().__call__(parser, namespace, values, option_string)
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """The verbs of `retinue lab`."""
-    verbs = parser.add_subparsers(
-        title="experiments and verbs", metavar="NAME", dest="lab_verb", required=True, action=_Verbs
+    """Add the subcommands of `retinue lab`."""
+    subcommands = parser.add_subparsers(
+        title="experiments and subcommands", metavar="NAME", dest="lab_subcommand", required=True, action=_Subcommands
     )
-    for name, shows in EXPERIMENTS.items():
-        verbs.add_parser(name, help=shows).set_defaults(lab_run=_experiment)
-    verb = verbs.add_parser("presets", help="list the set-ups that have names")
-    verb.set_defaults(lab_run=_presets)
-    verb = verbs.add_parser("list", help="list the runs in a folder")
-    verb.add_argument("--out", type=Path, default=RUNS, metavar="DIR", help="folder of the runs (default results)")
-    verb.set_defaults(lab_run=_list)
-    verb = verbs.add_parser("compare", help="two runs side by side")
-    verb.add_argument("a", type=Path, metavar="A", help="folder of a run")
-    verb.add_argument("b", type=Path, metavar="B", help="folder of another run")
-    verb.add_argument("--out", type=Path, default=RUNS, metavar="DIR", help="where to write it (default results)")
-    verb.set_defaults(lab_run=_compare)
-    verb = verbs.add_parser("advice", help="what each write quorum would cost on your running cluster")
-    verb.add_argument(
-        "--url", required=True, help="its leader, as http://... (also of etcd), redis://... or postgresql://..."
+    for name, about in EXPERIMENTS.items():
+        subcommands.add_parser(name, help=about).set_defaults(lab_run=_experiment)
+    subcommand = subcommands.add_parser("presets", help="list the named set-ups")
+    subcommand.set_defaults(lab_run=_presets)
+    subcommand = subcommands.add_parser("list", help="list the runs in a folder")
+    subcommand.add_argument(
+        "--out", type=Path, default=RUNS, metavar="DIR", help="folder of the runs (default results)"
     )
-    verb.add_argument(
+    subcommand.set_defaults(lab_run=_list)
+    subcommand = subcommands.add_parser("compare", help="compare two runs side by side")
+    subcommand.add_argument("a", type=Path, metavar="A", help="folder of a run")
+    subcommand.add_argument("b", type=Path, metavar="B", help="folder of another run")
+    subcommand.add_argument("--out", type=Path, default=RUNS, metavar="DIR", help="output folder (default results)")
+    subcommand.set_defaults(lab_run=_compare)
+    subcommand = subcommands.add_parser("advice", help="estimate the latency of each write quorum on a running cluster")
+    subcommand.add_argument(
+        "--url", required=True, help="the leader: http://... (retinue, etcd), redis://... or postgresql://..."
+    )
+    subcommand.add_argument(
         "--probes",
         default="100",
         metavar="N",
-        help="how many for each quorum (default 100); probing ends after a minute",
+        help="probes per quorum (default 100); probing stops after a minute",
     )
-    verb.add_argument(
+    subcommand.add_argument(
         "--quorum",
         metavar="K",
-        help="the quorum whose setting to print (default: a majority, or the present one if higher)",
+        help="the quorum to print settings for (default: a majority, or the current quorum if higher)",
     )
-    verb.add_argument("--out", type=Path, default=RUNS, metavar="DIR", help="where to write it (default results)")
-    verb.set_defaults(lab_run=_advice)
-    verb = verbs.add_parser("loss", help="what becomes of an acknowledged write when the primary dies")
-    verb.add_argument("--on", required=True, metavar="ENGINE", help=f"start servers of it: {', '.join(PROMOTING)}")
-    verb.set_defaults(lab_run=_loss)
-    verb = verbs.add_parser("report", help="make a report again from results.json")
-    verb.add_argument("folder", type=Path, metavar="DIR", help="folder of the run")
-    verb.set_defaults(lab_run=_report)
-    for verb in verbs.choices.values():
-        verb.add_argument("--json", action="store_true", help="print JSON on standard output")
+    subcommand.add_argument("--out", type=Path, default=RUNS, metavar="DIR", help="output folder (default results)")
+    subcommand.set_defaults(lab_run=_advice)
+    subcommand = subcommands.add_parser("loss", help="show whether an acknowledged write survives a failover")
+    subcommand.add_argument("--on", required=True, metavar="ENGINE", help=f"engine to start: {', '.join(PROMOTING)}")
+    subcommand.set_defaults(lab_run=_loss)
+    subcommand = subcommands.add_parser("report", help="rebuild a report from results.json")
+    subcommand.add_argument("folder", type=Path, metavar="DIR", help="folder of the run")
+    subcommand.set_defaults(lab_run=_report)
+    for subcommand in subcommands.choices.values():
+        subcommand.add_argument("--json", action="store_true", help="print JSON on standard output")
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Run the verb; returns the exit code."""
+    """Run the subcommand and return its exit code."""
     try:
         with redacted_errors(arguments):
             return int(arguments.lab_run(arguments))
@@ -124,7 +126,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 def _add_common(parser: argparse.ArgumentParser) -> None:
     group = parser.add_argument_group("what to measure, and where")
-    group.add_argument("--preset", metavar="NAME", help="a set-up by name; see `retinue lab presets`")
+    group.add_argument("--preset", metavar="NAME", help="a named set-up; see `retinue lab presets`")
     group.add_argument("--url", help="leader of a running cluster or server, instead of starting a cluster here")
     group.add_argument(
         "--on", default="", metavar="ENGINE", help=f"start servers of another engine instead: {', '.join(ENGINES)}"
@@ -132,22 +134,21 @@ def _add_common(parser: argparse.ArgumentParser) -> None:
     group.add_argument(
         "--followers",
         metavar="N|URL,...",
-        help="how many followers the cluster has (default 5); or, with --url, their addresses, where the leader does "
-        "not tell them",
+        help="number of followers (default 5); or, with --url, their addresses if the leader does not report them",
     )
-    group.add_argument("--dialect", metavar="NAME", help="what the server at --url speaks (default: found out)")
+    group.add_argument("--dialect", metavar="NAME", help="HTTP API of the server at --url (default: detected)")
     group.add_argument(
-        "--write-quorum", metavar="K", help="the write quorum that a server at --url was set up with and cannot change"
+        "--write-quorum", metavar="K", help="the fixed write quorum that the server at --url was started with"
     )
     group.add_argument(
         "--restart",
         default="",
         metavar="COMMAND",
-        help="a command that starts the server at --url again, in the background, with the write quorum {quorum}",
+        help="a command that restarts the server at --url in the background with the write quorum {quorum}",
     )
     group.add_argument("--simulated", action="store_true", help="run in the simulator, on virtual time: takes seconds")
-    group.add_argument("--out", type=Path, default=RUNS, metavar="DIR", help="where to write it (default results)")
-    group.add_argument("--details", action="store_true", help="print everything that the report has, not 15 lines")
+    group.add_argument("--out", type=Path, default=RUNS, metavar="DIR", help="output folder (default results)")
+    group.add_argument("--details", action="store_true", help="print the whole report instead of a 15-line summary")
 
 
 def _experiment(arguments: argparse.Namespace) -> int:
@@ -158,14 +159,14 @@ def _experiment(arguments: argparse.Namespace) -> int:
     if arguments.json:
         _print_json(measured)
     else:
-        last = [ENGINES[arguments.on]] if arguments.on and arguments.lab_verb == "quorum" else []
-        last.append(f"The option --seed {measured.record.seed} draws the same again.")
+        last = [ENGINES[arguments.on]] if arguments.on and arguments.lab_subcommand == "quorum" else []
+        last.append(f"To repeat this run, pass --seed {measured.record.seed}.")
         last.append(f"Report: {measured.folder / 'report.html'}")
         if arguments.details:
             for table in summary.tables:
                 print_table(table)
-            print_lines(*(told(name, verdict) for name, verdict in summary.verdicts.items()))
-            print_lines(*(f"Violation: {sentence}" for sentence in summary.violations))
+            print_lines(*(verdict_line(name, verdict) for name, verdict in summary.verdicts.items()))
+            print_lines(*(f"Violation: {violation}" for violation in summary.violations))
             print_lines(*([f"Not complete: {measured.record.note}"] if measured.record.note else []), *last)
         else:
             print_lines(*brief(summary, last, measured.record.note))
@@ -175,33 +176,33 @@ def _experiment(arguments: argparse.Namespace) -> int:
 
 
 def _print_json(measured: Measured) -> None:
-    """Print the summary; an error that ended the run carries it instead, so that there is one JSON text only."""
+    """Print the summary, or attach it to the error that ended the run, so that stdout has one JSON document."""
     record = measured.record
-    shown: dict[str, Any] = {"folder": str(measured.folder), "state": record.state, "note": record.note}
-    shown |= {"experiment": record.experiment, "preset": record.preset, "settings": record.settings}
-    shown["summary"] = msgspec.to_builtins(record.summary)
+    output: dict[str, Any] = {"folder": str(measured.folder), "state": record.state, "note": record.note}
+    output |= {"experiment": record.experiment, "preset": record.preset, "settings": record.settings}
+    output["summary"] = msgspec.to_builtins(record.summary)
     if isinstance(measured.stopped_by, RetinueError):
-        measured.stopped_by.fields |= shown
+        measured.stopped_by.fields |= output
     else:
-        print(msgspec.json.encode(shown).decode())
+        print(msgspec.json.encode(output).decode())
 
 
 def _plan(arguments: argparse.Namespace) -> Plan:
     from retinue.lab.measuring import Plan
     from retinue.lab.targets.opening import Where
 
-    experiment = load(arguments.lab_verb)
+    experiment = load(arguments.lab_subcommand)
     values: dict[str, Any] = {}
     if arguments.preset is not None:
         values |= preset(arguments.preset, experiment.name).settings
     values |= (given := given_options(arguments, experiment.settings_type))
     if arguments.on:
-        usual = experiment.settings_type.on_engines
-        if usual is None:
+        defaults = experiment.settings_type.on_engines
+        if defaults is None:
             raise SettingsError(f"--on={arguments.on} is not possible with {experiment.name}: leave it out.")
         if given.get("delivery", Delivery.IN_ORDER) is not Delivery.IN_ORDER:
             raise SettingsError(f"--delivery={given['delivery']} and --on exclude each other: TCP delivers in order.")
-        values = {**usual, **values, "delivery": Delivery.IN_ORDER}
+        values = {**defaults, **values, "delivery": Delivery.IN_ORDER}
     count, urls = _followers(arguments.followers)
     if count is not None:
         values["followers"] = count
@@ -214,7 +215,7 @@ def _plan(arguments: argparse.Namespace) -> Plan:
             name: value for name, value in (("quorums", (write_quorum,)), ("quorum", write_quorum)) if name in names
         }
     settings = experiment.settings_type(**values)
-    words = arguments.words if "seed" in values else [*arguments.words, "--seed", str(settings.seed)]
+    argv = arguments.argv if "seed" in values else [*arguments.argv, "--seed", str(settings.seed)]
     return Plan(
         experiment=experiment,
         settings=settings,
@@ -230,14 +231,14 @@ def _plan(arguments: argparse.Namespace) -> Plan:
         ),
         given=frozenset(values),
         preset=arguments.preset or "",
-        command=shlex.join(["retinue", "lab", arguments.lab_verb, *words]),
+        command=shlex.join(["retinue", "lab", arguments.lab_subcommand, *argv]),
         out=arguments.out,
         quiet=arguments.json,
     )
 
 
 def _followers(text: str | None) -> tuple[int | None, tuple[str, ...]]:
-    """What `--followers` says: how many there are, and their addresses, if addresses were given."""
+    """Parse `--followers` into a count and, if given, addresses."""
     if text is None:
         return None, ()
     parts = http_urls("--followers", text)
@@ -252,21 +253,22 @@ def _followers(text: str | None) -> tuple[int | None, tuple[str, ...]]:
 
 def _presets(arguments: argparse.Namespace) -> int:
     rows = (
-        {"preset": name, "experiment": found.experiment, "what it is": found.says} for name, found in PRESETS.items()
+        {"preset": name, "experiment": found.experiment, "what it is": found.description}
+        for name, found in PRESETS.items()
     )
     return _show(arguments, "presets", rows)
 
 
 def _list(arguments: argparse.Namespace) -> int:
-    rows = [_described(file.parent) for file in sorted(arguments.out.glob(f"*/{folders.RESULTS}"))]
+    rows = [_run_row(file.parent) for file in sorted(arguments.out.glob(f"*/{folders.RESULTS}"))]
     if rows or arguments.json:
         return _show(arguments, "runs", rows)
-    print_lines(f"There are no runs in {arguments.out}: measure something, or name another folder with --out.")
+    print_lines(f"There are no runs in {arguments.out}: run an experiment, or name another folder with --out.")
     return EXIT_DONE
 
 
-def _described(folder: Path) -> dict[str, Any]:
-    """One run, as a row."""
+def _run_row(folder: Path) -> dict[str, Any]:
+    """The `lab list` row of one run."""
     row: dict[str, Any] = {"folder": folder.name, "experiment": "-", "preset": "-", "state": "cannot be read"}
     try:
         record = folders.read_record(folder)
@@ -279,12 +281,12 @@ def _described(folder: Path) -> dict[str, Any]:
 
 
 def _show(arguments: argparse.Namespace, name: str, rows: Iterable[Mapping[str, Any]]) -> int:
-    shown = list(rows)
+    output = list(rows)
     if arguments.json:
-        print(msgspec.json.encode({name: shown}).decode())
+        print(msgspec.json.encode({name: output}).decode())
     else:
-        columns = list(shown[0])
-        print_table(Table(title=name.capitalize(), columns=columns, rows=[[*row.values()] for row in shown]))
+        columns = list(output[0])
+        print_table(Table(title=name.capitalize(), columns=columns, rows=[[*row.values()] for row in output]))
     return EXIT_DONE
 
 
@@ -313,7 +315,7 @@ def _advice(arguments: argparse.Namespace) -> int:
     quorum = None if arguments.quorum is None else parse("--quorum", arguments.quorum, Count)
     folder = folders.create(arguments.out, "advice")
     if not arguments.json:
-        print(f"Probing {counted(probes, 'time')}, for about a minute at most ...", file=sys.stderr)
+        print(f"Probing {counted(probes, 'time')}; this takes at most about a minute ...", file=sys.stderr)
     try:
         advice = asyncio.run(advise(arguments.url, probes, quorum))
     except BaseException:
@@ -333,7 +335,7 @@ def _loss(arguments: argparse.Namespace) -> int:
     from retinue.lab.measuring import run_here
 
     if not arguments.json:
-        print("Starting two clusters, whose primaries will be killed: some 15 seconds ...", file=sys.stderr)
+        print("Starting two clusters and killing their primaries; this takes about 15 seconds ...", file=sys.stderr)
     with tempfile.TemporaryDirectory(prefix="retinue-loss-") as folder:
         losses = run_here(lose(arguments.on, Path(folder)))
     if arguments.json:

@@ -1,7 +1,7 @@
-"""Load on a target: `closed_loop` has clients that wait for their answers, `open_loop` starts writes at their times.
+"""Load generation: `closed_loop` clients wait for each response, `open_loop` starts requests on a schedule.
 
-Times come from the target's clock, so both work on virtual time. Neither leaves anything running when it ends, fails or
-is cancelled.
+Times come from the target's clock, so both work on virtual time. Neither leaves a task running when it returns, fails
+or is cancelled.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ IN_FLIGHT_LIMIT = 800
 T = TypeVar("T")
 
 
-def new_keys(target: Target) -> str:
-    """What the names of keys begin with that no earlier run wrote. On virtual time equal seeds give equal names."""
+def new_key_prefix(target: Target) -> str:
+    """A key prefix that no earlier run used. On virtual time it is constant, so equal seeds give equal names."""
     return f"lab-{'simulated' if target.virtual else uuid.uuid4().hex[:8]}-"
 
 
 async def closed_loop(requests: Iterable[T], clients: int, send: Callable[[T], Awaitable[object]]) -> None:
-    """Let this many clients `send` the requests, each the next one when its last is answered."""
+    """`send` the requests from this many clients, each with one request in flight."""
     waiting = iter(requests)
 
     async def client() -> None:
@@ -48,32 +48,32 @@ async def open_loop(
     poisson_seed: int | None = None,
     in_flight_limit: int = IN_FLIGHT_LIMIT,
 ) -> None:
-    """`send` the requests at a fixed rate, or as a Poisson process with `poisson_seed`, however long the answers take.
+    """`send` the requests at a fixed rate, or as a Poisson process with `poisson_seed`, regardless of responses.
 
-    `send` also gets the intended start in ms: latency counts from there, so that waiting is part of it. Beyond
-    `in_flight_limit` the next request waits for a free place. Event loops wake up within about a millisecond; the
-    intended starts are computed from the first one, so that this does not add up.
+    `send` also gets the scheduled start in ms. Latency counts from there, so it includes queueing (no coordinated
+    omission). At `in_flight_limit` the next request waits for a free slot. Event loops wake up to about a millisecond
+    late; all starts are computed from the first, so this error does not accumulate.
     """
-    places = asyncio.Semaphore(in_flight_limit)
+    slots = asyncio.Semaphore(in_flight_limit)
 
     async def send_one(request: T, intended_ms: float) -> None:
         try:
             await send(request, intended_ms)
         finally:
-            places.release()
+            slots.release()
 
     first_ms = target.now_ms()
     async with tasks() as group:
         for request, start_ms in zip(requests, _starts_ms(rate_per_s, poisson_seed), strict=False):
             await asyncio.sleep(max(0.0, first_ms + start_ms - target.now_ms()) / 1000)
-            await places.acquire()
+            await slots.acquire()
             group.create_task(send_one(request, first_ms + start_ms))
 
 
 def _starts_ms(rate_per_s: float, poisson_seed: int | None) -> Iterator[float]:
-    """The intended starts, in ms after the first."""
+    """The scheduled starts, in ms after the first."""
     gap_ms = 1000 / rate_per_s
     if poisson_seed is None:
         return (number * gap_ms for number in itertools.count())
-    dice = random.Random(f"{poisson_seed}/starts")
-    return itertools.accumulate((dice.expovariate(1 / gap_ms) for _ in itertools.count()), initial=0.0)
+    rng = random.Random(f"{poisson_seed}/starts")
+    return itertools.accumulate((rng.expovariate(1 / gap_ms) for _ in itertools.count()), initial=0.0)

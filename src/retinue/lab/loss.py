@@ -1,7 +1,7 @@
-"""What becomes of an acknowledged write when the primary dies: on another engine, and on a cluster of ours.
+"""`retinue lab loss`: whether an acknowledged write survives a failover, on another engine and on retinue.
 
-One of three replicas has the write when it is acknowledged: it is near the primary, and the others are far away. Then
-the primary is killed, and with it the copies that are on their way. It depends on the next primary who finds the write.
+One of three replicas has the write when it is acknowledged: it is near the primary, and the others are far away. The
+primary is then killed, along with its entries in flight. Whether the write survives depends on the next primary.
 """
 
 from __future__ import annotations
@@ -25,15 +25,15 @@ from retinue.lab.targets.servers import PromotingTarget
 from retinue.lab.tasks import tasks
 
 DISTANCES_MS = (0.0, 2000.0, 4000.0)
-"""Of the replicas. The far ones are so far away that no copy arrives before the primary is killed."""
+"""Replica delays. The far ones are long enough that no entry arrives before the primary is killed."""
 
-PATIENCE_MS, POLL_S = 30_000.0, 0.01
+TIMEOUT_MS, POLL_S = 30_000.0, 0.01
 
 KEY, BEFORE, ACKNOWLEDGED = "lab-loss", "before", "acknowledged"
 
 
-class Heir(enum.StrEnum):
-    """Which replica takes over."""
+class Successor(enum.StrEnum):
+    """The replica that is promoted."""
 
     SLOWEST = "the slowest replica"
     MOST_ADVANCED = "the most advanced replica"
@@ -41,40 +41,41 @@ class Heir(enum.StrEnum):
 
 
 class Fate(enum.StrEnum):
-    """What becomes of the write. `REFUSED`: no node takes over, because the write could be lost."""
+    """The outcome for the write."""
 
     KEPT = "kept"
     LOST = "lost"
     REFUSED = "take-over refused"
+    """No node takes over, because the write could be lost."""
 
 
 class Losses(msgspec.Struct, frozen=True, kw_only=True):
-    """What became of the write on the `engine` and on retinue, and what retinue said when it refused."""
+    """The outcomes on `engine` and on retinue, and retinue's error message if it refused a take-over."""
 
     engine: str
-    on_engine: dict[Heir, Fate]
-    on_retinue: dict[Heir, Fate]
+    on_engine: dict[Successor, Fate]
+    on_retinue: dict[Successor, Fate]
     refusal: str
 
 
 async def lose(engine: str, parent: Path) -> Losses:
-    """Start both clusters, their data below `parent`, and see. Raises `SettingsError` and `ClusterError`."""
+    """Run the scenario on both clusters, with their data below `parent`. Raises `SettingsError` and `ClusterError`."""
     if engine not in PROMOTING:
-        why = "it elects its leader itself, and none that lacks a write" if engine in ENGINES else "it is not known"
+        why = "it elects its own leader, and never one that lacks a write" if engine in ENGINES else "it is not known"
         raise SettingsError(f"--on={engine} is not possible: {why}. Choose one of {', '.join(PROMOTING)}.")
     module = importlib.import_module(f"retinue.lab.targets.{engine}")
     settings = ExperimentSettings(followers=len(DISTANCES_MS), distances_ms=DISTANCES_MS)
     in_order = msgspec.structs.replace(settings, delivery=Delivery.IN_ORDER)
     async with tasks() as group:
-        theirs = group.create_task(_on_engine(module.cluster(in_order, parent), in_order))
-        ours = group.create_task(_on_retinue(settings, parent))
-    name, on_engine = theirs.result()
-    on_retinue, refusal = ours.result()
+        engine_task = group.create_task(_on_engine(module.cluster(in_order, parent), in_order))
+        retinue_task = group.create_task(_on_retinue(settings, parent))
+    name, on_engine = engine_task.result()
+    on_retinue, refusal = retinue_task.result()
     return Losses(engine=name, on_engine=on_engine, on_retinue=on_retinue, refusal=refusal)
 
 
 async def _acknowledge(target: Target, settings: ExperimentSettings) -> None:
-    """Give all replicas a value, then write a second value, which only the nearest has when it is acknowledged."""
+    """Replicate one value everywhere, then write a second that only the nearest replica has when acknowledged."""
     await _write(target, BEFORE)
     for node in target.nodes[1:]:
         await _value_at(target, node)
@@ -89,11 +90,11 @@ async def _write(target: Target, value: str) -> None:
 
 
 async def _value_at(target: Target, node: str) -> str:
-    """What a node has, as soon as it has anything. It may have been started a moment ago."""
-    deadline_ms = target.now_ms() + PATIENCE_MS
+    """Wait until a node has a value, and return it. The node may have just started."""
+    deadline_ms = target.now_ms() + TIMEOUT_MS
     while (seen := await target.read(node, KEY)).cell is None:
         if target.now_ms() > deadline_ms:
-            raise ClusterError(f"{node} has nothing after {PATIENCE_MS / 1000:g} s: {seen.detail or 'no value'}")
+            raise ClusterError(f"{node} has nothing after {TIMEOUT_MS / 1000:g} s: {seen.detail or 'no value'}")
         await asyncio.sleep(POLL_S)
     return seen.cell.value
 
@@ -104,23 +105,27 @@ async def _fate_at(target: Target, node: str) -> Fate:
 
 async def _on_engine(
     started: AbstractAsyncContextManager[PromotingTarget], settings: ExperimentSettings
-) -> tuple[str, dict[Heir, Fate]]:
-    """Each replica takes over in turn, and knows nothing of the others."""
+) -> tuple[str, dict[Successor, Fate]]:
+    """Promote each replica in turn; none consults the others."""
     fates = {}
     async with started as target:
         primary, near, far, farthest = target.nodes
         await _acknowledge(target, settings)
         await target.kill(primary)
-        for heir, node in ((Heir.SLOWEST, farthest), (Heir.MOST_ADVANCED, near), (Heir.WITHOUT_IT, far)):
-            if heir is Heir.WITHOUT_IT:
+        for successor, node in (
+            (Successor.SLOWEST, farthest),
+            (Successor.MOST_ADVANCED, near),
+            (Successor.WITHOUT_IT, far),
+        ):
+            if successor is Successor.WITHOUT_IT:
                 await target.kill(near)
             await target.promote(node)
-            fates[heir] = await _fate_at(target, node)
+            fates[successor] = await _fate_at(target, node)
         return target.engine, fates
 
 
-async def _on_retinue(settings: ExperimentSettings, parent: Path) -> tuple[dict[Heir, Fate], str]:
-    """The most advanced follower is down at first, because a take-over gives the write to all others."""
+async def _on_retinue(settings: ExperimentSettings, parent: Path) -> tuple[dict[Successor, Fate], str]:
+    """The most advanced follower is down first, because a take-over replicates the write to all others."""
     fates, refusal = {}, ""
     async with local_cluster(ExperimentSettings(followers=settings.followers), parent, write_quorum=1) as target:
         leader, near, far, farthest = target.nodes
@@ -129,28 +134,32 @@ async def _on_retinue(settings: ExperimentSettings, parent: Path) -> tuple[dict[
         await target.do(Action.KILL, near)
         try:
             await target.do(Action.PROMOTE, far)
-            fates[Heir.WITHOUT_IT] = await _fate_at(target, far)
+            fates[Successor.WITHOUT_IT] = await _fate_at(target, far)
         except NoQuorum as error:
-            fates[Heir.WITHOUT_IT], refusal = Fate.REFUSED, error.detail
+            fates[Successor.WITHOUT_IT], refusal = Fate.REFUSED, error.detail
         await target.do(Action.START, near)
         await _value_at(target, near)
-        for heir, node in ((Heir.SLOWEST, farthest), (Heir.MOST_ADVANCED, near)):
+        for successor, node in ((Successor.SLOWEST, farthest), (Successor.MOST_ADVANCED, near)):
             await target.do(Action.PROMOTE, node)
-            fates[heir] = await _fate_at(target, node)
+            fates[successor] = await _fate_at(target, node)
     return fates, refusal
 
 
 def table_of(losses: Losses) -> Table:
-    """A row for each replica that may take over."""
+    """One row per replica that may be promoted."""
     rows = [
-        {"then takes over": heir, losses.engine: losses.on_engine[heir], "retinue": losses.on_retinue[heir]}
-        for heir in Heir
+        {
+            "then takes over": successor,
+            losses.engine: losses.on_engine[successor],
+            "retinue": losses.on_retinue[successor],
+        }
+        for successor in Successor
     ]
     return table("The primary dies when 1 of 3 replicas has confirmed a write. What becomes of it?", rows)
 
 
 def lesson_of(losses: Losses) -> list[str]:
-    """What the table shows, a sentence a line."""
-    lines = [f"{losses.engine} lets any replica take over as it is. An acknowledged write can be lost by that choice."]
-    lines.append("retinue asks so many nodes first that one of them has the write, and copies it to the new leader.")
-    return [*lines, f"Where too few answer, it refuses: {losses.refusal}"] if losses.refusal else lines
+    """The explanation of the table, one sentence per line."""
+    lines = [f"{losses.engine} promotes any replica as it is. That choice can lose an acknowledged write."]
+    lines.append("retinue first contacts enough nodes that one has the write, and replicates it to the new leader.")
+    return [*lines, f"If too few respond, it refuses: {losses.refusal}"] if losses.refusal else lines

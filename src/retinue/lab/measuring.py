@@ -1,4 +1,4 @@
-"""A run of an experiment: measures with a progress bar, keeps what was measured however it ends, writes its folder."""
+"""Experiment runner: measures with a progress bar, keeps the samples however the run ends, and writes its folder."""
 
 from __future__ import annotations
 
@@ -33,12 +33,13 @@ NETWORK_FIELDS = ("distribution", "min_delay_ms", "max_delay_ms", "distances_ms"
 
 
 class Plan(msgspec.Struct, kw_only=True):
-    """What to measure, where, and where to write it. `given` are the settings that the user chose, by name."""
+    """A run to perform: experiment, settings, target and output folder."""
 
     experiment: Experiment[Any, Any]
     settings: ExperimentSettings
     where: Where
     given: Collection[str]
+    """The names of the settings that the user chose."""
     preset: str
     command: str
     out: Path
@@ -46,52 +47,54 @@ class Plan(msgspec.Struct, kw_only=True):
 
 
 class Measured(msgspec.Struct):
-    """A finished run. `stopped_by` is what ended it early, to be raised once its results are shown."""
+    """A finished run."""
 
     folder: Path
     record: Record
     stopped_by: BaseException | None
+    """The error that ended it early; raise it after showing the results."""
 
 
-class _Kept(msgspec.Struct):
-    """What is known of a run when it ends, however it ends. `settings`: those in force."""
+class _RunState(msgspec.Struct):
+    """The state of a run that survives any error."""
 
     run: Run[Any]
     settings: ExperimentSettings
+    """The effective settings."""
     target: str = ""
 
 
 def measure(plan: Plan) -> Measured:
     """Run the experiment and write its folder.
 
-    An error or Ctrl-C before the first sample is raised, and leaves no folder. After the first sample, everything that
-    was measured is saved, whatever the error is, and only then summed up.
+    An error or Ctrl-C before the first sample is raised, and leaves no folder. After the first sample, all samples are
+    saved whatever the error, and only then summarized.
     """
     name = "-".join(part for part in (plan.experiment.name, plan.preset) if part)
     folder = folders.create(plan.out, name)
-    bar, begun = _Bar(quiet=plan.quiet), folders.utc_now()
-    kept = _Kept(Run(bar.show), plan.settings)
+    bar, begun = _ProgressBar(quiet=plan.quiet), folders.utc_now()
+    progress = _RunState(Run(bar.show), plan.settings)
     stopped_by: BaseException | None = None
     try:
         with bar:
-            _run(plan, kept)
+            _run(plan, progress)
     except asyncio.CancelledError:
         stopped_by = KeyboardInterrupt()
     except (Exception, KeyboardInterrupt) as error:
         stopped_by = error
     finally:
-        if not kept.run.samples:
+        if not progress.run.samples:
             folder.rmdir()
-    if stopped_by is not None and not kept.run.samples:
+    if stopped_by is not None and not progress.run.samples:
         raise stopped_by
-    with _undisturbed():
-        record = _record(plan, kept, begun, stopped_by)
-        write_record(folder, record, kept.run.attachments)
+    with _ignoring_sigint():
+        record = _record(plan, progress, begun, stopped_by)
+        write_record(folder, record, progress.run.attachments)
         try:
-            report(folder, record, plan.experiment, kept.settings, kept.run.samples)
+            report(folder, record, plan.experiment, progress.settings, progress.run.samples)
         except Exception:
             print(
-                f"The samples are saved, but there is no report of them. `retinue lab report {folder}` makes it again.",
+                f"The samples are saved, but the report failed. Rebuild it with `retinue lab report {folder}`.",
                 file=sys.stderr,
             )
             raise
@@ -105,16 +108,16 @@ def report(
     settings: ExperimentSettings,
     samples: Sequence[msgspec.Struct],
 ) -> None:
-    """Sum up the samples and write that beside them, then draw the pictures and write the page."""
-    summary, pictures = experiment.report(settings, samples)
+    """Summarize the samples and save the summary, then draw the plots and write the page."""
+    summary, plots = experiment.report(settings, samples)
     record.summary = msgspec.structs.replace(summary, key_figures=key_figures(experiment.name, settings, samples))
     write_record(folder, record)
-    write_report(folder, record, pictures)
+    write_report(folder, record, plots)
 
 
 @contextmanager
-def _undisturbed() -> Iterator[None]:
-    """Ignore Ctrl-C while results are written, which takes seconds: a second one must not undo what the first kept."""
+def _ignoring_sigint() -> Iterator[None]:
+    """Ignore Ctrl-C during the seconds it takes to write results: a second one must not discard the samples."""
     before = signal.signal(signal.SIGINT, signal.SIG_IGN)
     try:
         yield
@@ -122,15 +125,15 @@ def _undisturbed() -> Iterator[None]:
         signal.signal(signal.SIGINT, before)
 
 
-def _run(plan: Plan, kept: _Kept) -> None:
+def _run(plan: Plan, progress: _RunState) -> None:
     if plan.where.simulated:
-        run_virtually(_measure(plan, kept))
+        run_virtually(_measure(plan, progress))
     else:
-        run_here(_measure(plan, kept))
+        run_here(_measure(plan, progress))
 
 
 def run_here(experiment: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine that starts nodes or servers. Ctrl-C, SIGTERM and a closed terminal let it stop them."""
+    """Run a coroutine that starts nodes or servers. Ctrl-C, SIGTERM and SIGHUP cancel it, so that it stops them."""
     processes.allow_connections()
     for number in (signal.SIGTERM, signal.SIGHUP):
         if signal.getsignal(number) is not signal.SIG_IGN:
@@ -139,18 +142,18 @@ def run_here(experiment: Coroutine[Any, Any, T]) -> T:
         return runner.run(experiment)
 
 
-async def _measure(plan: Plan, kept: _Kept) -> None:
+async def _measure(plan: Plan, progress: _RunState) -> None:
     async with open_target(plan.where, plan.settings) as target:
-        kept.target = target.description
-        kept.settings = as_found(plan, target)
-        await plan.experiment.measure(target, kept.settings, kept.run)
+        progress.target = target.description
+        progress.settings = effective_settings(plan, target)
+        await plan.experiment.measure(target, progress.settings, progress.run)
 
 
-def as_found(plan: Plan, target: Target) -> ExperimentSettings:
-    """The settings with what a running cluster decides itself: its number of followers, its simulated network.
+def effective_settings(plan: Plan, target: Target) -> ExperimentSettings:
+    """The settings, adjusted to a running cluster's number of followers and simulated network.
 
-    Its network stays as it is, unless the user chose another one and it can be changed. Links behind proxies deliver in
-    order. Raises `SettingsError` if what was found does not fit the other settings.
+    The network is left as it is, unless the user chose another and it can be changed. Links behind proxies deliver in
+    order. Raises `SettingsError` if the cluster conflicts with the other settings.
     """
     changes: dict[str, Any] = {}
     if plan.where.engine and len(target.quorums) == 1 and "quorums" in plan.settings.__struct_fields__:
@@ -160,7 +163,7 @@ def as_found(plan: Plan, target: Target) -> ExperimentSettings:
                 "members, so choose --followers."
             )
         changes["quorums"] = tuple(target.quorums)
-    if target.pieces is not None:
+    if target.chunks is not None:
         changes["delivery"] = Delivery.IN_ORDER
     if plan.where.url is None:
         return msgspec.structs.replace(plan.settings, **changes)
@@ -173,7 +176,7 @@ def as_found(plan: Plan, target: Target) -> ExperimentSettings:
 
 
 def _network_found(plan: Plan, target: Target, chosen: set[str]) -> dict[str, Any]:
-    """The settings of the network that is there. Where the server cannot tell them, the user may have `chosen` them."""
+    """The settings of the existing network. If the server does not report them, the user may have `chosen` them."""
     found = target.conditions
     if found is not None:
         known = (found.delay_distribution, found.min_delay_ms, found.max_delay_ms, found.distances_ms, target.delivery)
@@ -190,12 +193,12 @@ def _network_found(plan: Plan, target: Target, chosen: set[str]) -> dict[str, An
     return {"delivery": delivery} | ({} if chosen - {"delivery"} else {"min_delay_ms": 0.0, "max_delay_ms": 0.0})
 
 
-def _record(plan: Plan, kept: _Kept, begun: str, stopped_by: BaseException | None) -> Record:
+def _record(plan: Plan, progress: _RunState, begun: str, stopped_by: BaseException | None) -> Record:
     state = folders.COMPLETE
     note = ""
     if stopped_by is not None:
         state = folders.INTERRUPTED if isinstance(stopped_by, KeyboardInterrupt) else folders.FAILED
-        run = kept.run
+        run = progress.run
         note = f"{state} after {run.share:.0%} of the run ({run.what}), with {len(run.samples):,} samples."
         if isinstance(stopped_by, RetinueError):
             note += f" {stopped_by.detail}"
@@ -206,22 +209,22 @@ def _record(plan: Plan, kept: _Kept, begun: str, stopped_by: BaseException | Non
         question=experiment.question,
         preset=plan.preset,
         command=plan.command,
-        settings=msgspec.to_builtins(kept.settings),
-        seed=kept.settings.seed,
-        target=kept.target,
+        settings=msgspec.to_builtins(progress.settings),
+        seed=progress.settings.seed,
+        target=progress.target,
         begun=begun,
         ended=folders.utc_now(),
         state=state,
         note=note,
-        samples=folders.as_table(experiment.sample_type, kept.run.samples),
+        samples=folders.as_table(experiment.sample_type, progress.run.samples),
         versions=describe_versions(),
         host=describe_host(),
-        attachments=[attachment.name for attachment in kept.run.attachments],
+        attachments=[attachment.name for attachment in progress.run.attachments],
     )
 
 
-class _Bar:
-    """A progress bar on standard error with the time left; where that is no terminal, a line for each stage."""
+class _ProgressBar:
+    """A progress bar with the remaining time on stderr; one line per stage if stderr is not a terminal."""
 
     def __init__(self, *, quiet: bool) -> None:
         self._terminal = sys.stderr.isatty() and not quiet
@@ -245,7 +248,7 @@ class _Bar:
         self._progress.stop()
 
     def show(self, share: float, what: str) -> None:
-        """Say how far the run is."""
+        """Update the progress."""
         if self._terminal:
             self._progress.update(self._task, completed=share, total=1, description=what)
         elif what != self._what and not self._quiet:

@@ -1,7 +1,7 @@
-"""What a user can choose: the settings that experiments share, their options, and presets, which are settings by name.
+"""Experiment settings, their command-line options, and presets (named sets of settings).
 
-msgspec turns the text of an option into a value and checks it. An option that was not given is `None`, so that it does
-not hide what a preset says.
+msgspec converts and validates an option's text. An option that was not given is `None`, so it does not override a
+preset.
 """
 
 from __future__ import annotations
@@ -22,26 +22,25 @@ from retinue.links.network import LARGEST_DRAW, Delay, LinkConditions, NetworkPa
 from retinue.parsing import BYTES, MILLISECONDS, SECONDS, number_items, quantity
 from retinue.settings import Distribution
 
-# A copy that is missing this long after the longest delay is not late but lost.
+# An entry still missing this long after the longest delay is lost, not late.
 SETTLING_MARGIN_MS = 1000.0
-# All of these are held in memory, so a larger number must be a typing error.
+# Everything counted is held in memory, so a larger number must be a typo.
 LARGEST = 1_000_000
 
 
 class Delivery(enum.StrEnum):
-    """How the links deliver what a write sends. It decides which theory applies.
-
-    `INDEPENDENT`: each entry has a delay of its own. `IN_ORDER`: as one TCP connection, so a late entry holds up the
-    next. `UNKNOWN`: the network is not simulated, so there is no theory.
-    """
+    """The delivery order of the links, which decides the theory that applies."""
 
     INDEPENDENT = "independent"
+    """Each entry has its own delay."""
     IN_ORDER = "in-order"
+    """Like one TCP connection: a late entry blocks the next."""
     UNKNOWN = "unknown"
+    """The network is not simulated, so no theory applies."""
 
     @classmethod
     def under(cls, conditions: LinkConditions | None) -> Delivery:
-        """How links under these conditions deliver."""
+        """The delivery order under these conditions."""
         return cls.UNKNOWN if conditions is None else cls.IN_ORDER if conditions.in_order_delivery else cls.INDEPENDENT
 
 
@@ -50,14 +49,14 @@ ENGINES = {
     "postgres": "PostgreSQL's log is one queue for each standby: no commit overtakes another.",
     "etcd": "On etcd a write waits for a majority: you choose the members, not the quorum.",
 }
-"""Other engines whose servers can be started, and what they teach. Each has a module in `retinue.lab.targets`."""
+"""Other engines that the lab can start, each with its main lesson and a module in `retinue.lab.targets`."""
 
 PROMOTING = ("valkey", "postgres")
-"""Those in which any replica can be made the primary. etcd elects its leader, and none that lacks a write."""
+"""Engines in which any replica can be promoted. etcd elects its leader, and never one that lacks a write."""
 
 
 class NetworkConditions(LinkConditions, frozen=True):
-    """What is simulated on the links to all followers: the same on each, or a fixed delay on each, in their order."""
+    """The simulated links to all followers: the same conditions on each, or one fixed delay per follower."""
 
     distances_ms: tuple[float, ...] = ()
 
@@ -67,7 +66,7 @@ class NetworkConditions(LinkConditions, frozen=True):
         return self.max_delay_ms > 0 or any(self.distances_ms)
 
     def patch(self, followers: Sequence[str]) -> NetworkPatch:
-        """The change of a `Network` that simulates this and nothing else, but for losses, which stay as they are."""
+        """A patch that makes a `Network` simulate exactly this; packet loss is left unchanged."""
         return NetworkPatch(
             delay_distribution=self.delay_distribution,
             min_delay_ms=self.min_delay_ms,
@@ -78,36 +77,35 @@ class NetworkConditions(LinkConditions, frozen=True):
 
 
 Count = Annotated[int, Meta(ge=1, le=LARGEST)]
-"""A number of things that are held in memory."""
+"""A count of items that are held in memory."""
 
 Followers = Annotated[int, Meta(ge=1, le=99, description="followers of the cluster")]
 
 LargestDelay = Annotated[
-    Delay, Meta(description="largest simulated delay of an entry; docs/settings.md has the other laws")
+    Delay, Meta(description="largest simulated delay of an entry; for other distributions see docs/settings.md")
 ]
 
 
 def draw_seed() -> int:
-    """The seed of a new run: six digits tell runs apart, and are easy to type."""
+    """A seed for a new run: six digits distinguish runs and are easy to type."""
     return secrets.randbelow(1_000_000)
 
 
 class ExperimentSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """What every experiment can be told. Each field is an option: `min_delay_ms` is `--min-delay-ms`.
+    """Settings shared by all experiments. Each field is an option: `min_delay_ms` is `--min-delay-ms`.
 
-    The types say what is allowed, and msgspec checks it where options and presets are read. `__post_init__` of each
-    class calls that of its base, checks how values fit together, and raises `SettingsError`.
-
-    `takes_distances`: whether `distances_ms` can be chosen. Experiments whose theory is about random delays refuse it.
-    `on_engines`: the defaults that differ on other engines; `None` if the experiment is not possible there.
+    msgspec checks the types' constraints when options and presets are read. Each `__post_init__` calls its base,
+    validates combinations of values, and raises `SettingsError`.
     """
 
     takes_distances: ClassVar[bool] = True
+    """Whether `distances_ms` is allowed. Experiments whose theory assumes random delays reject it."""
     on_engines: ClassVar[Mapping[str, Any] | None] = {}
+    """Defaults that differ on other engines; `None` if the experiment cannot run there."""
 
     followers: Followers = 5
     distribution: Annotated[
-        Distribution, Meta(description="law of the simulated delay: uniform, fixed, exponential or lognormal")
+        Distribution, Meta(description="distribution of the simulated delay: uniform, fixed, exponential or lognormal")
     ] = "uniform"
     min_delay_ms: Annotated[Delay, Meta(description="smallest simulated delay of an entry")] = 0.0
     max_delay_ms: LargestDelay = 0.0
@@ -125,7 +123,7 @@ class ExperimentSettings(msgspec.Struct, frozen=True, kw_only=True):
     memory: Annotated[bool, Meta(description="keep everything in memory: nothing is synced to disk")] = False
     seed: Annotated[
         int,
-        Meta(description="draw keys, delays and faults as the run with this seed did (default: a new one)"),
+        Meta(description="seed for keys, delays and faults (default: random)"),
     ] = msgspec.field(default_factory=draw_seed)
 
     def __post_init__(self) -> None:
@@ -138,7 +136,7 @@ class ExperimentSettings(msgspec.Struct, frozen=True, kw_only=True):
             self._check_distances()
 
     def _check_distances(self) -> None:
-        given = f"--distances-ms={','.join(map(_shown, self.distances_ms))}"
+        given = f"--distances-ms={','.join(map(_format, self.distances_ms))}"
         if not self.takes_distances:
             raise SettingsError(
                 f"{given} is not possible here, because the theory of this experiment is about random delays: choose "
@@ -151,7 +149,7 @@ class ExperimentSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def has_spread(self) -> bool:
-        """Whether delays are simulated that differ from each other."""
+        """Whether the simulated delays vary."""
         return self.distribution != "fixed" and self.max_delay_ms > self.min_delay_ms
 
     @property
@@ -167,14 +165,14 @@ class ExperimentSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def delays(self) -> str:
-        """The simulated delays in a few words, for headings."""
+        """A short description of the simulated delays, for headings."""
         return f"{self.simulated_delay}, links in order" if self.delivery is Delivery.IN_ORDER else self.simulated_delay
 
     @property
     def simulated_delay(self) -> str:
-        """One simulated delay in a few words."""
+        """A short description of one simulated delay."""
         if self.distances_ms:
-            return f"distances {', '.join(map(_shown, self.distances_ms))} ms"
+            return f"distances {', '.join(map(_format, self.distances_ms))} ms"
         low, high = f"{self.min_delay_ms:g}", f"{self.max_delay_ms:g}"
         if not self.has_spread:
             return f"delay {high} ms" if self.max_delay_ms else "no simulated delay"
@@ -184,35 +182,35 @@ class ExperimentSettings(msgspec.Struct, frozen=True, kw_only=True):
         return f"{self.distribution} delay from {low} ms, {middle} {high} ms"
 
     @property
-    def delay_law(self) -> Any:
-        """The law of one simulated delay, a distribution of scipy.stats. Distances have none."""
-        from retinue.lab.theory import delay_law  # loads scipy, which takes a second
+    def delay_dist(self) -> Any:
+        """The scipy.stats distribution of one simulated delay. Not defined for distances."""
+        from retinue.lab.theory import delay_dist  # loads scipy, which takes a second
 
-        return delay_law(self.distribution, self.min_delay_ms, self.max_delay_ms)
+        return delay_dist(self.distribution, self.min_delay_ms, self.max_delay_ms)
 
-    def latency_law(self, quorum: int) -> Any:
-        """The law of the latency at a write quorum, as far as simulated delays cause it, where they are independent."""
-        from retinue.lab.theory import delay_law, latency_law
+    def latency_dist(self, quorum: int) -> Any:
+        """The latency distribution at a write quorum, as caused by independent simulated delays."""
+        from retinue.lab.theory import delay_dist, latency_dist
 
         if self.distances_ms:
-            return delay_law("fixed", 0.0, sorted(self.distances_ms)[quorum - 1])
-        return latency_law(self.delay_law, quorum, self.followers)
+            return delay_dist("fixed", 0.0, sorted(self.distances_ms)[quorum - 1])
+        return latency_dist(self.delay_dist, quorum, self.followers)
 
     def longest_delay_ms(self, p: float = LARGEST_DRAW) -> float:
-        """The longest simulated delay; of laws without an end, what a fraction `p` of the draws does not exceed."""
+        """The longest simulated delay; for unbounded distributions, the `p` quantile."""
         if self.distances_ms:
             return max(self.distances_ms)
-        _, end_ms = self.delay_law.support()
-        return round(float(end_ms if math.isfinite(end_ms) else self.delay_law.icdf(p)), 3)
+        _, end_ms = self.delay_dist.support()
+        return round(float(end_ms if math.isfinite(end_ms) else self.delay_dist.icdf(p)), 3)
 
     @property
     def settled_ms(self) -> float:
-        """When, counted from the last acknowledgement, every copy must have arrived."""
+        """The time after the last acknowledgement by which every entry must have arrived."""
         return self.longest_delay_ms() + SETTLING_MARGIN_MS
 
 
 class SeveralQuorums(ExperimentSettings, frozen=True, kw_only=True):
-    """The settings of an experiment that measures one write quorum after another."""
+    """Settings of an experiment that measures several write quorums in turn."""
 
     quorums: Annotated[tuple[int, ...], Meta(description="write quorums (default: 1 to the number of followers)")] = ()
 
@@ -223,10 +221,10 @@ class SeveralQuorums(ExperimentSettings, frozen=True, kw_only=True):
     @property
     def chosen_quorums(self) -> tuple[int, ...]:
         """The write quorums to measure, in order."""
-        return self.quorums or self.usual_quorums
+        return self.quorums or self.default_quorums
 
     @property
-    def usual_quorums(self) -> tuple[int, ...]:
+    def default_quorums(self) -> tuple[int, ...]:
         """The write quorums that are measured by default."""
         return tuple(range(1, self.followers + 1))
 
@@ -237,7 +235,7 @@ def some_quorums(followers: int) -> tuple[int, ...]:
 
 
 def check_quorums(quorums: Sequence[int], option: str, followers: int) -> None:
-    """Raise `SettingsError` unless these are one or more write quorums of this number of followers."""
+    """Raise `SettingsError` unless these are one or more distinct write quorums that so many followers allow."""
     if not quorums or min(quorums) < 1 or len(set(quorums)) != len(quorums):
         given = ",".join(map(str, quorums)) or "nothing"
         raise SettingsError(f"{option}={given} is not allowed: give different write quorums from 1, such as 1,3,5.")
@@ -252,29 +250,29 @@ _LONGEST_RANGE = 1000
 _UNITS = {"ms": MILLISECONDS, "s": SECONDS, "duration": SECONDS, "bytes": BYTES}
 
 
-# What distances put in the place of defaults and presets. Many clients of near followers would measure the machine.
+# Distances override these defaults and presets. Many clients with near followers would measure the machine.
 _WITH_DISTANCES = {"distribution": "uniform", "min_delay_ms": 0.0, "max_delay_ms": 0.0, "concurrency": 1}
 
 
 def option_name(field: str) -> str:
-    """The option of a field of the settings, such as `--max-delay-ms`."""
+    """The option for a settings field, such as `--max-delay-ms`."""
     return f"--{field.replace('_', '-')}"
 
 
 def add_options(parser: argparse.ArgumentParser, settings_type: type[ExperimentSettings]) -> None:
-    """Add an option for each field, except `followers`, which has a meaning of its own."""
+    """Add an option for each field except `followers`, which also accepts addresses."""
     group = parser.add_argument_group("settings of the experiment")
     defaults = settings_type()
     for field in msgspec.structs.fields(settings_type):
         if field.name == "followers":
             continue
-        kind, about = _kind(field.type), _description(field.type).replace("%", "%%")
+        kind, about = _base_type(field.type), _description(field.type).replace("%", "%%")
         default = getattr(defaults, field.name)
         if kind is bool:
             group.add_argument(option_name(field.name), action=argparse.BooleanOptionalAction, default=None, help=about)
             continue
         if default not in ((), "") and "default" not in about:
-            about += f" (default {','.join(map(_shown, default)) if isinstance(default, tuple) else _shown(default)})"
+            about += f" (default {','.join(map(_format, default)) if isinstance(default, tuple) else _format(default)})"
         metavar = "N,N,..." if get_origin(kind) is tuple else "N" if kind in (int, float) else "NAME"
         if field.name == "distances_ms" and not settings_type.takes_distances:
             about = argparse.SUPPRESS
@@ -294,65 +292,65 @@ def given_options(parsed: argparse.Namespace, settings_type: type[ExperimentSett
     return given
 
 
-def parse(option: str, text: str | bool, wanted: Any) -> Any:
-    """The value that an option gives; `wanted` is its type. Lists are "1,2,3"; those of whole numbers also "1..5"."""
+def parse(option: str, text: str | bool, annotation: Any) -> Any:
+    """Parse an option's text as the type `annotation`. Lists are "1,2,3"; integer lists also "1..5"."""
     given: Any = text
     try:
-        if isinstance(text, str) and get_origin(_kind(wanted)) is tuple:
+        if isinstance(text, str) and get_origin(_base_type(annotation)) is tuple:
             given = [_without_unit(option, item) for part in number_items(text) for item in _range(str(part))]
         elif isinstance(text, str):
             given = _without_unit(option, text)
     except ValueError as error:
         raise SettingsError(f"{option}={text} is not allowed: {error}.") from None
     try:
-        return msgspec.convert(given, wanted, strict=False)
+        return msgspec.convert(given, annotation, strict=False)
     except msgspec.ValidationError as error:
         reason = str(error).partition(" - at")[0].replace("`int`", "a whole number").replace("`float`", "a number")
-        about = f" ({_description(wanted)})" if _description(wanted) else ""
+        about = f" ({_description(annotation)})" if _description(annotation) else ""
         raise SettingsError(f"{option}={text} is not allowed: {reason[:1].lower()}{reason[1:]}{about}.") from None
 
 
 def _without_unit(option: str, text: str) -> str:
-    """A duration or size as a number in the unit that the name of the option ends in; other text stays as it is."""
+    """Convert a duration or size to the unit in the option's name; other text is returned unchanged."""
     units = _UNITS.get(option.rpartition("-")[2])
     value = None if units is None or option.endswith("-per-s") else quantity(text, units, whole=units is BYTES)
     return text if value is None else f"{value.normalize():f}"
 
 
 def _range(part: str) -> list[str]:
-    """The numbers of "2..4"; any other text stays as it is, and so do ranges that are empty or very long."""
+    """Expand "2..4". Other text, and empty or very long ranges, are returned unchanged."""
     ends = _RANGE.fullmatch(part)
     if ends is None or not 0 <= int(ends[2]) - int(ends[1]) <= _LONGEST_RANGE:
         return [part]
     return [str(number) for number in range(int(ends[1]), int(ends[2]) + 1)]
 
 
-def _kind(wanted: Any) -> Any:
-    return get_args(wanted)[0] if get_origin(wanted) is Annotated else wanted
+def _base_type(annotation: Any) -> Any:
+    return get_args(annotation)[0] if get_origin(annotation) is Annotated else annotation
 
 
-def _description(wanted: Any) -> str:
-    """What the type of a field says about it, a few words."""
-    metas = get_args(wanted)[1:] if get_origin(wanted) is Annotated else ()
+def _description(annotation: Any) -> str:
+    """The description in a field's type annotation."""
+    metas = get_args(annotation)[1:] if get_origin(annotation) is Annotated else ()
     return next((meta.description for meta in reversed(metas) if meta.description), "")
 
 
-def _shown(value: object) -> str:
+def _format(value: object) -> str:
     return f"{value:g}" if isinstance(value, float) else str(value)
 
 
-# --- presets: the set-ups of five university laboratories, so that their numbers can be measured again ---
+# --- presets: the set-ups of five university labs, to reproduce their results ---
 
 
 class Preset(msgspec.Struct, frozen=True):
-    """A set-up of one experiment: the settings that differ from the usual, and what it is, one sentence."""
+    """A named set-up of one experiment: its non-default settings and a one-sentence description."""
 
     experiment: str
     settings: Mapping[str, Any]
-    says: str
+    description: str
 
 
-# In all five laboratories each copy of a write has a delay of its own.
+# In all five labs, each replicated entry has an independent delay.
 _DELAYS = {"delivery": Delivery.INDEPENDENT, "min_delay_ms": 0.0, "max_delay_ms": 1000.0}
 
 PRESETS = {
@@ -364,7 +362,7 @@ PRESETS = {
     "band": Preset(
         "quorum",
         {"writes": 100, "keys": 10, "concurrency": 10, **_DELAYS, "min_delay_ms": 50.0, "max_delay_ms": 800.0},
-        "100 writes on 10 keys, 10 at a time, delays 50 to 800 ms: no copy arrives at once.",
+        "100 writes on 10 keys, 10 at a time, delays 50 to 800 ms: no entry arrives immediately.",
     ),
     "bulk": Preset(
         "quorum",
@@ -395,12 +393,12 @@ PRESETS = {
 
 
 def preset(name: str, experiment: str) -> Preset:
-    """The preset of this name. Raises `SettingsError` if there is none, or it is of another experiment."""
+    """Look up a preset. Raises `SettingsError` if it is unknown or belongs to another experiment."""
     found = PRESETS.get(name)
     if found is None:
         raise SettingsError(f"There is no preset {name}: choose one of {', '.join(PRESETS)}.")
     if found.experiment != experiment:
         raise SettingsError(
-            f"The preset {name} is one of {found.experiment}: call `retinue lab {found.experiment} --preset {name}`."
+            f"The preset {name} belongs to {found.experiment}: run `retinue lab {found.experiment} --preset {name}`."
         )
     return found

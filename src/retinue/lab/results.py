@@ -1,9 +1,9 @@
-"""The words that experiments and reports share: samples by group, latencies, tables, verdicts, summaries, pictures.
+"""Result types shared by experiments and reports: grouped samples, latencies, tables, verdicts, summaries, plots.
 
-A summary is a walk over groups that makes one row of each; a picture shows points of these rows with theory beside
-them. To add a column to an experiment, add an entry to its rows: the report, `--details` and `lab compare` show it.
+A summary has one row per group of samples; a plot shows points from these rows next to theory. To add a column to an
+experiment, add an entry to its rows: the report, `--details` and `lab compare` pick it up.
 
-Nothing here loads numpy or matplotlib before it needs them: `retinue lab list` does without.
+numpy and matplotlib are imported lazily here, so that `retinue lab list` works without them.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ Row = dict[str, Any]
 
 
 def grouped(samples: Iterable[T], *fields: str) -> dict[Any, list[T]]:
-    """The samples by the value of a field, or by the values of several as a tuple; in ascending order."""
+    """Group samples by one field's value, or by a tuple of several, in ascending order."""
     groups: dict[Any, list[T]] = {}
     for sample in samples:
         values = tuple(getattr(sample, field) for field in fields)
@@ -37,14 +37,12 @@ def grouped(samples: Iterable[T], *fields: str) -> dict[Any, list[T]]:
 
 
 class Latency(msgspec.Struct, frozen=True):
-    """The usual figures of some latencies, in ms. `error_ms`: half the 95 % confidence interval of the mean.
-
-    All are NaN where there is nothing to tell them from; tables leave such cells empty.
-    """
+    """Latency statistics in ms. A value is NaN if there are too few samples; tables leave such cells empty."""
 
     count: int
     mean_ms: float
     error_ms: float
+    """Half the width of the mean's 95 % confidence interval."""
     p50_ms: float
     p95_ms: float
     p99_ms: float
@@ -52,7 +50,7 @@ class Latency(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, latencies_ms: Iterable[float]) -> Latency:
-        """The figures of these latencies."""
+        """Compute the statistics of these latencies."""
         import numpy as np
         from scipy import special
 
@@ -66,82 +64,82 @@ class Latency(msgspec.Struct, frozen=True):
         return cls(ms.size, float(ms.mean()), error_ms, p50_ms, p95_ms, p99_ms, float(ms.max()))
 
 
-# --- what a run says ---
+# --- the summary of a run ---
 
 
 class Attachment(msgspec.Struct, frozen=True):
-    """A further file for the folder of the run, such as a recorded history."""
+    """An extra file for the run folder, such as a recorded history."""
 
     name: str
     content: bytes
 
 
 class Table(msgspec.Struct, frozen=True, kw_only=True):
-    """A table of the summary; `table` makes one from rows.
-
-    A unit stands in brackets at the end of a column's name. `notes` explain, one sentence each. The first `keys`
-    columns say what a row is about: `retinue lab compare` sets rows with equal keys side by side. Of the first table
-    the command prints `printed` columns, or as many as fit.
-    """
+    """A table of the summary; build one from rows with `table`."""
 
     title: str
     columns: list[str]
+    """A unit goes in parentheses at the end of the name."""
     rows: list[list[TableCell]]
     notes: list[str] = []
+    """Explanations, one sentence each."""
     keys: int = 1
+    """The number of leading columns that identify a row; `retinue lab compare` matches rows by them."""
     printed: int | None = None
+    """For the first table: how many columns the command prints; `None` for as many as fit."""
 
 
 class Verdict(msgspec.Struct, frozen=True):
-    """The answer to one question about a run, and why: what was seen, one or two sentences.
-
-    `answer` is `YES`, `NO` or `UNDECIDED`. Questions are asked so that a healthy cluster deserves a yes.
-    """
+    """The result of one check of a run. Checks are phrased so that a healthy cluster gets `YES`."""
 
     answer: str
+    """`YES`, `NO` or `UNDECIDED`."""
     why: str
+    """The evidence, in one or two sentences."""
 
 
 def answer_to(judgement: bool | None) -> str:
-    """A judgement as the answer of a verdict; `None`: it could not be made."""
+    """Convert a boolean to a verdict's `answer`; `None` is `UNDECIDED`."""
     return UNDECIDED if judgement is None else YES if judgement else NO
 
 
 def all_of(answers: Iterable[str]) -> str:
-    """One answer for several cases: one `NO` is enough for no; a yes needs at least one case, and a `YES` of each."""
+    """Combine answers: any `NO` gives `NO`; `YES` needs at least one case, and all of them `YES`."""
     found = set(answers)
     return NO if NO in found else YES if found == {YES} else UNDECIDED
 
 
 class Summary(msgspec.Struct, frozen=True, kw_only=True):
-    """What a run says.
-
-    `tables`: the first one is what the command prints and what two runs are compared by, so it has few columns; its
-    title says what was measured, and how. The report has them all.
-    `reading`: two sentences on the first picture; with `conclusion` they open the report. `conclusion`: one sentence,
-    printed below the first table: what that does not show.
-    `verdicts`: by name, such as `replicas_equal`; only questions that this run asked. `violations`: broken promises,
-    one sentence each; any of them ends the command with exit code 7. `key_figures`: see the module of that name.
-    """
+    """The findings of a run."""
 
     tables: list[Table]
+    """The report shows all. The first is printed and used to compare runs, so it has few columns.
+
+    Its title states what was measured, and how.
+    """
     reading: list[str]
+    """Two sentences that explain the first plot; with `conclusion` they open the report."""
     conclusion: str = ""
+    """One sentence, printed below the first table, on what the table does not show."""
     verdicts: dict[str, Verdict] = {}
+    """By name, such as `replicas_equal`; only the checks that this run made."""
     violations: list[str] = []
+    """Violated guarantees, one sentence each. Any violation gives exit code 7."""
     key_figures: dict[str, float | None] = {}
+    """See the module of that name."""
 
 
 class Plot(msgspec.Struct, frozen=True):
-    """A figure with the sentence that stands under it. `name` is its file name without extension."""
+    """A figure and its caption."""
 
     name: str
+    """The file name without extension."""
     caption: str
     figure: Figure
 
 
 def name_and_unit(column: str) -> tuple[str, str]:
-    """The name and the unit of a column: "mean" and "ms" of "mean (ms)"."""
+    """Split a column title into name and unit: "mean (ms)" gives "mean" and "ms"."""
     name, _, unit = column.partition(" (")
     return name, unit.removesuffix(")")
 
@@ -149,11 +147,11 @@ def name_and_unit(column: str) -> tuple[str, str]:
 def table(
     name: str, rows: Iterable[Mapping[str, TableCell]], *notes: str, keys: int = 1, printed: int | None = None
 ) -> Table:
-    """A table from one mapping a row, column -> cell. `Table` says what the rest means.
+    """Build a table from one mapping of column to cell per row; see `Table` for the other arguments.
 
-    A unit stands in brackets at the end of a column's name: "mean (ms)". Columns without any value are left out.
+    A unit goes in parentheses at the end of a column's name: "mean (ms)". Columns without any value are omitted.
     """
-    given = [{column: _plain(cell) for column, cell in row.items()} for row in rows]
+    given = [{column: _normalize(cell) for column, cell in row.items()} for row in rows]
     columns = [
         column
         for column in dict.fromkeys(column for row in given for column in row)
@@ -163,23 +161,23 @@ def table(
     return Table(title=name, columns=columns, rows=cells, notes=list(notes), keys=keys, printed=printed)
 
 
-def _plain(cell: TableCell) -> TableCell:
-    """NaN as an empty cell, and numbers of numpy as Python's."""
+def _normalize(cell: TableCell) -> TableCell:
+    """Convert NaN to an empty cell, and numpy floats to Python floats."""
     if isinstance(cell, float):
         return None if math.isnan(cell) else float(cell)
     return cell
 
 
 def judged(answers: Iterable[bool | None], *, yes: str, no: str, undecided: str) -> Verdict:
-    """One verdict for several cases, and the reason for each answer; `None` is a case that is undecided.
+    """Combine several cases into a verdict, given the reason for each answer; `None` is an undecided case.
 
-    One no is enough for no. A yes needs at least one case, and a yes of each.
+    One false case gives `NO`. `YES` needs at least one case, and all of them true.
     """
     answer = all_of(map(answer_to, answers))
     return Verdict(answer, {YES: yes, NO: no, UNDECIDED: undecided}[answer])
 
 
 def all_succeeded(done: int, sent: int, what: str) -> Verdict:
-    """Whether all requests succeeded; `what` goes on after their number, such as "writes were acknowledged"."""
+    """Whether all requests succeeded; `what` follows their count, such as "writes were acknowledged"."""
     seen = f"{done:,} of {sent:,} {what}."
     return judged([done == sent] if sent else [], yes=seen, no=seen, undecided=seen)

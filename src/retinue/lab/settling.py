@@ -1,4 +1,4 @@
-"""What the nodes have after a load: at chosen moments, or when nothing changes any more."""
+"""Replica snapshots after a load: at chosen times, or once the nodes have settled."""
 
 from __future__ import annotations
 
@@ -16,20 +16,20 @@ from retinue.lab.targets.contract import Target
 from retinue.lab.tasks import tasks
 
 POLL_S = 0.1
-PATIENCE_MS = 5000.0
-"""If replicas differ when every copy should have arrived, they are compared once more after this time."""
+GRACE_MS = 5000.0
+"""If replicas differ when every entry should have arrived, they are compared once more after this time."""
 
 
 class Snapshot(NamedTuple):
-    """What all nodes had under the keys of a load, `moment_ms` after its last acknowledgement.
+    """The keys of a load on all nodes at one time."""
 
-    The nodes were asked at `asked_ms`. `followers`: what each of them had, and when it had answered.
-    """
-
-    moment_ms: float
-    asked_ms: float
+    offset_ms: float
+    """The scheduled time, relative to the last acknowledgement."""
+    requested_ms: float
+    """When the dumps were requested."""
     leading: Dump
     followers: dict[str, tuple[Dump, float]]
+    """Each follower's dump, and when it responded."""
 
     @property
     def equal(self) -> bool:
@@ -38,61 +38,59 @@ class Snapshot(NamedTuple):
 
 
 async def replicas_after(
-    target: Target, keys: Collection[str], ended_ms: float, moments_ms: Sequence[float]
+    target: Target, keys: Collection[str], ended_ms: float, offsets_ms: Sequence[float]
 ) -> AsyncIterator[Snapshot]:
-    """Look at all nodes at these moments after `ended_ms`. If they differ at the last one, it is put off once."""
-    for moment_ms in moments_ms:
-        snapshot = await _snapshot(target, keys, ended_ms, moment_ms)
-        if moment_ms == moments_ms[-1] and not snapshot.equal:
-            snapshot = await _snapshot(target, keys, ended_ms, moment_ms + PATIENCE_MS)
+    """Snapshot all nodes at these offsets after `ended_ms`. The last one is retried once, later, if they differ."""
+    for offset_ms in offsets_ms:
+        snapshot = await _snapshot(target, keys, ended_ms, offset_ms)
+        if offset_ms == offsets_ms[-1] and not snapshot.equal:
+            snapshot = await _snapshot(target, keys, ended_ms, offset_ms + GRACE_MS)
         yield snapshot
 
 
-async def _snapshot(target: Target, keys: Collection[str], ended_ms: float, moment_ms: float) -> Snapshot:
+async def _snapshot(target: Target, keys: Collection[str], ended_ms: float, offset_ms: float) -> Snapshot:
     async def dump(node: str) -> tuple[Dump, float]:
         cells = await target.dump(node)  # a running cluster may hold other keys, too
         return {key: cell for key, cell in cells.items() if key in keys}, target.now_ms()
 
-    await asyncio.sleep(max(0.0, ended_ms + moment_ms - target.now_ms()) / 1000)
-    asked_ms = target.now_ms()
-    # The leader is asked for at the same time, because asking first would delay the comparison.
+    await asyncio.sleep(max(0.0, ended_ms + offset_ms - target.now_ms()) / 1000)
+    requested_ms = target.now_ms()
+    # Look up the leader concurrently, because doing it first would delay the comparison.
     async with tasks() as group:
         dumps = {node: group.create_task(dump(node)) for node in target.nodes}
         leader = await target.leader()
     followers = {node: dumped.result() for node, dumped in dumps.items()}
     leading, _ = followers.pop(leader or target.nodes[0])
-    return Snapshot(moment_ms, asked_ms, leading, followers)
+    return Snapshot(offset_ms, requested_ms, leading, followers)
 
 
 class Watch:
-    """Looks at all nodes again and again, and remembers each change of each key: what replicas went through.
-
-    `changes[node][key]`: the cells that the node had one after another, `None` for an absent key.
-    """
+    """Polls all nodes and records every change of every key."""
 
     def __init__(self, target: Target, prefix: str = "") -> None:
         self.dumps: dict[str, Dump] = {}
         self.silent: dict[str, str] = {}
         self.changes: dict[str, dict[str, list[Cell | None]]] = {node: {} for node in target.nodes}
+        """`changes[node][key]`: the successive cells on that node, `None` for an absent key."""
         self.changed_ms = target.now_ms()
         self._target = target
         self._prefix = prefix
 
-    async def look(self) -> None:
-        """Ask every node once."""
-        looked = await asyncio.gather(*(self._look_at(node) for node in self._target.nodes))
-        if any(looked):
+    async def poll(self) -> None:
+        """Dump every node once."""
+        changed = await asyncio.gather(*(self._poll_node(node) for node in self._target.nodes))
+        if any(changed):
             self.changed_ms = self._target.now_ms()
 
-    async def _look_at(self, node: str) -> bool:
-        """Ask one node; whether it has something else than before."""
+    async def _poll_node(self, node: str) -> bool:
+        """Dump one node; return whether it changed."""
         try:
             everything = await self._target.dump(node)
         except RetinueError as error:
-            spoke = node not in self.silent
+            was_reachable = node not in self.silent
             self.silent[node] = error.detail
             self.dumps.pop(node, None)
-            return spoke
+            return was_reachable
         self.silent.pop(node, None)
         dump = {key: cell for key, cell in everything.items() if key.startswith(self._prefix)}
         before, self.dumps[node] = self.dumps.get(node), dump
@@ -106,7 +104,7 @@ class Watch:
         return True
 
     def settled(self, leader: str, waited_ms: float) -> Settled:
-        """What was seen last, compared with the leader."""
+        """The latest dumps, compared with the leader's."""
         first = self.dumps.get(leader)
         others = [] if first is None else [node for node in self.changes if node in self.dumps and node != leader]
         return Settled(
@@ -120,10 +118,10 @@ class Watch:
 
 
 async def settle(target: Target, watch: Watch, *, timeout_ms: float, quiet_ms: float = float("inf")) -> Settled:
-    """Look until all nodes hold the same, until nothing has changed for `quiet_ms`, or until the time is over."""
+    """Poll until all nodes are equal, nothing has changed for `quiet_ms`, or the timeout expires."""
     begun_ms = watch.changed_ms = target.now_ms()
     while True:
-        await watch.look()
+        await watch.poll()
         settled = watch.settled(await leader_of(target), target.now_ms() - begun_ms)
         if settled.equal or settled.quiet_ms >= quiet_ms or settled.waited_ms >= timeout_ms:
             return settled
@@ -131,8 +129,8 @@ async def settle(target: Target, watch: Watch, *, timeout_ms: float, quiet_ms: f
 
 
 async def leader_of(target: Target) -> str:
-    """The node that leads; the first one where no node says so."""
-    with suppress(RetinueError):  # a node that does not answer shows as silent
+    """The current leader; the first node if none claims to lead."""
+    with suppress(RetinueError):  # an unresponsive node is reported in `Settled.silent`
         return await target.leader() or target.nodes[0]
     return target.nodes[0]
 
@@ -140,8 +138,8 @@ async def leader_of(target: Target) -> str:
 KEPT, LINEARIZABLE, EQUAL = "acknowledged_writes_kept", "linearizable", "replicas_equal"
 
 
-def answers_on(settled: Settled, history: Iterable[Operation], judgement: Judgement) -> dict[str, str]:
-    """Whether all replicas are equal, every acknowledged write is kept, and one order explains the history."""
+def verdicts_on(settled: Settled, history: Iterable[Operation], judgement: Judgement) -> dict[str, str]:
+    """Whether all replicas are equal, every acknowledged write is kept, and the history is linearizable."""
     differ = any(settled.differences.values())
     known = settled.leader in settled.dumps and any(op.is_write and op.ok for op in history)
     return {

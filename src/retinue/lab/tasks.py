@@ -1,4 +1,4 @@
-"""A task group that cancels all its tasks when a task fails. `asyncio.gather` would let them run on."""
+"""A task group that cancels all its tasks when one fails. `asyncio.gather` would leave them running."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 
 @asynccontextmanager
 async def tasks() -> AsyncIterator[asyncio.TaskGroup]:
-    """Tasks that end with the block. The first error of any of them is raised, and ends the others."""
+    """Tasks that end with the block. The first error cancels the others and is raised unwrapped."""
     try:
         async with asyncio.TaskGroup() as group:
             yield group

@@ -1,11 +1,11 @@
-"""What probability says of quorums: latency, staleness, and the price of order.
+"""Probability theory of quorums: latency, staleness, and the cost of ordering.
 
-The model: every entry takes an independent delay of one law to each of n followers, nothing is lost, and nothing else
-takes time. A write is acknowledged when the k-th of its n copies arrives. docs/theory.md derives the formulas. Where
-writes wait for each other there are few formulas, so `simulated` draws the writes alone many times: no nodes, only
-delays.
+The model: every entry takes an independent, identically distributed delay to each of n followers, nothing is lost, and
+nothing else takes time. A write is acknowledged when it reaches the k-th follower. docs/theory.md derives the formulas.
+There are few formulas for writes that wait for each other, so `simulated` runs a Monte Carlo simulation of the delays
+alone, without nodes.
 
-A law is a distribution of scipy.stats: `mean()`, `standard_deviation()`, `cdf(t)`, `icdf(p)`. All times are in ms.
+Distributions have the scipy.stats methods `mean()`, `standard_deviation()`, `cdf(t)`, `icdf(p)`. Times are in ms.
 """
 
 from __future__ import annotations
@@ -25,23 +25,23 @@ from retinue.links.network import LOGNORMAL_SIGMA
 
 Array = NDArray[np.float64]
 
-# scipy has no law without spread. A nanosecond is none, and all formulas hold.
+# scipy has no degenerate distribution. A spread of one nanosecond is negligible, and all formulas hold.
 NO_SPREAD_MS = 1e-6
 
 # With more followers, rounding spoils the sixth digit of the alternating sum of `links_in_order`.
-MOST_IN_ORDER_LINKS = 24
+MAX_IN_ORDER_LINKS = 24
 
 _Exponential = stats.make_distribution(stats.expon)
 _Lognormal = stats.make_distribution(stats.lognorm)
 
-# Probabilities at which laws are tabulated: dense at both ends, where latencies of extreme quorums lie.
+# Probabilities at which distributions are tabulated: dense in both tails, where extreme quorums' latencies lie.
 _LEVELS = special.ndtr(np.linspace(-6, 6, 2001))
 _MIDDLES = (np.arange(2000) + 0.5) / 2000
 
 
 @functools.lru_cache(maxsize=64)
-def delay_law(distribution: str, min_ms: float, max_ms: float) -> Any:
-    """The law of one simulated delay; `retinue.links.network` defines what the names and limits mean."""
+def delay_dist(distribution: str, min_ms: float, max_ms: float) -> Any:
+    """The distribution of one simulated delay; `retinue.links.network` defines the names and limits."""
     if distribution == "fixed" or min_ms == max_ms:
         return stats.Uniform(a=max_ms, b=max_ms + NO_SPREAD_MS)
     width_ms = max_ms - min_ms
@@ -53,7 +53,7 @@ def delay_law(distribution: str, min_ms: float, max_ms: float) -> Any:
 
 
 @functools.lru_cache(maxsize=256)
-def latency_law(delay: Any, k: int, n: int) -> Any:
+def latency_dist(delay: Any, k: int, n: int) -> Any:
     """The latency of a write at quorum k: the k-th smallest of n delays (David and Nagaraja, 2003)."""
     return stats.order_statistic(delay, r=k, n=n)
 
@@ -63,10 +63,10 @@ def stale_probability(delay: Any, k: int, n: int, t_ms: Any) -> Any:
 
     A follower lacks it if its own delay exceeds the k-th smallest of the n - 1 others by more than t.
     """
-    times_ms = np.maximum(t_ms, 1e-3)  # so that copies without spread count as arrived
+    times_ms = np.maximum(t_ms, 1e-3)  # so that entries with a fixed delay count as arrived
     if k >= n:
         return np.zeros_like(times_ms)
-    others_ms = latency_law(delay, k, n - 1).icdf(_MIDDLES)
+    others_ms = latency_dist(delay, k, n - 1).icdf(_MIDDLES)
     return delay.ccdf(times_ms[..., None] + others_ms).mean(axis=-1)
 
 
@@ -80,14 +80,14 @@ def missed_by_readers(k: int, n: int, readers: int) -> float:
 
 
 class Tabulated:
-    """A law that is known by its probabilities at some times."""
+    """A distribution given by a table of its CDF."""
 
     def __init__(self, times_ms: Array, probabilities: Array) -> None:
         self._times_ms = times_ms
         self._probabilities = np.maximum.accumulate(np.clip(probabilities, 0.0, 1.0))
 
     def mean(self) -> float:
-        """The mean: the integral of what is left."""
+        """The mean: the integral of the survival function."""
         return float(self._times_ms[0] + np.trapezoid(1 - self._probabilities, self._times_ms))
 
     def cdf(self, t: Any) -> Any:
@@ -95,25 +95,25 @@ class Tabulated:
         return np.interp(t, self._times_ms, self._probabilities, left=0.0, right=1.0)
 
     def icdf(self, p: Any) -> Any:
-        """What a fraction `p` does not exceed."""
+        """The `p` quantile."""
         return np.interp(p, self._probabilities, self._times_ms)
 
 
-def tabulated(law: Any) -> Tabulated:
-    """The same law as a table, which answers millions of questions in a moment."""
-    return Tabulated(law.icdf(_LEVELS), _LEVELS)
+def tabulated(dist: Any) -> Tabulated:
+    """Tabulate a distribution, for millions of fast evaluations."""
+    return Tabulated(dist.icdf(_LEVELS), _LEVELS)
 
 
-def answers_in_order(delay: Any, k: int, n: int, writes_per_s: float) -> Tabulated:
-    """The latency of a write that is answered no sooner than those before it, with Poisson writes.
+def acks_in_order(delay: Any, k: int, n: int, writes_per_s: float) -> Tabulated:
+    """The latency of a write that is acknowledged no sooner than earlier ones, with Poisson writes.
 
-    P(L <= t) = F_k(t) exp(-lambda * integral from t of 1 - F_k): an earlier write, s before, is still in the way with
+    P(L <= t) = F_k(t) exp(-lambda * integral from t of 1 - F_k): a write that began s earlier is still pending with
     probability 1 - F_k(t + s), and the number of such writes is Poisson.
     """
     times_ms = np.unique(delay.icdf(_LEVELS))
-    law = latency_law(delay, k, n)
-    until_ms = cumulative_trapezoid(law.ccdf(times_ms), times_ms, initial=0)
-    return Tabulated(times_ms, law.cdf(times_ms) * np.exp(-writes_per_s / 1000 * (until_ms[-1] - until_ms)))
+    dist = latency_dist(delay, k, n)
+    until_ms = cumulative_trapezoid(dist.ccdf(times_ms), times_ms, initial=0)
+    return Tabulated(times_ms, dist.cdf(times_ms) * np.exp(-writes_per_s / 1000 * (until_ms[-1] - until_ms)))
 
 
 def links_in_order(delay: Any, k: int, n: int, writes_per_s: float) -> Tabulated:
@@ -124,78 +124,76 @@ def links_in_order(delay: Any, k: int, n: int, writes_per_s: float) -> Tabulated
     (-1)^(j-k) C(j-1, k-1) C(n, j) A_j (Feller, An Introduction to Probability Theory and Its Applications, volume 1,
     1968, section IV.5). Raises `SettingsError` for more than 24 followers, where rounding spoils that sum.
     """
-    if n > MOST_IN_ORDER_LINKS:
+    if n > MAX_IN_ORDER_LINKS:
         raise SettingsError(
-            f"The theory of in-order links is computed for at most {MOST_IN_ORDER_LINKS} followers, not {n}."
+            f"The theory of in-order links is computed for at most {MAX_IN_ORDER_LINKS} followers, not {n}."
         )
     times_ms = np.unique(delay.icdf(_LEVELS))
     total = np.zeros(times_ms.shape)
     for j in range(k, n + 1):
-        merge_changes = answers_in_order(delay, j, j, writes_per_s).cdf(times_ms)
-        total += (-1) ** (j - k) * math.comb(j - 1, k - 1) * math.comb(n, j) * merge_changes
+        all_delivered = acks_in_order(delay, j, j, writes_per_s).cdf(times_ms)
+        total += (-1) ** (j - k) * math.comb(j - 1, k - 1) * math.comb(n, j) * all_delivered
     return Tabulated(times_ms, total)
 
 
 # --- writes that wait for each other ---
 
-# The most writes for which the theory of links in order is drawn: by then it does not change any more.
-MOST_DRAWN_WRITES = 5000
-MOST_DRAWS = 2000
-MOST_COPIES = 4_000_000
+# The maximum number of writes simulated for in-order links; the result has converged by then.
+MAX_DRAWN_WRITES = 5000
+MAX_DRAWS = 2000
+MAX_ARRIVALS = 4_000_000
 
 
 class Load(msgspec.Struct, frozen=True, kw_only=True):
-    """Writes to simulate at the write quorum `quorum`.
-
-    `clients`: each begins its next write when its last is answered; 0 for a write every `gap_ms`. `in_order`: on each
-    link no write overtakes another.
-    """
+    """Writes to simulate at the write quorum `quorum`."""
 
     writes: int
     quorum: int
     followers: int
     in_order: bool = False
+    """No write overtakes another on a link."""
     clients: int = 0
+    """Closed-loop clients; 0 for one write every `gap_ms`."""
     gap_ms: float = 0.0
 
 
 class Simulated(NamedTuple):
-    """Many draws of the writes of a load: draws x writes, `arrived_ms` draws x writes x followers."""
+    """Monte Carlo draws of a load: draws x writes; `arrived_ms` is draws x writes x followers."""
 
     begun_ms: Array
-    answered_ms: Array
+    acked_ms: Array
     arrived_ms: Array
 
 
 @functools.lru_cache(maxsize=32)
 def simulated(delay: Any, load: Load) -> Simulated:
-    """Draw the writes of a load, all draws at once."""
-    draws = max(20, min(MOST_DRAWS, MOST_COPIES // (load.writes * load.followers)))
+    """Simulate the writes of a load, vectorized over all draws."""
+    draws = max(20, min(MAX_DRAWS, MAX_ARRIVALS // (load.writes * load.followers)))
     rng, rows = np.random.default_rng(1), np.arange(draws)
     arrived_ms = np.round(delay.icdf(rng.random((draws, load.writes, load.followers))), 3)
     begun_ms = np.tile(np.arange(load.writes) * load.gap_ms, (draws, 1))
-    answered_ms, free_ms = np.zeros_like(begun_ms), np.zeros((draws, max(load.clients, 1)))
+    acked_ms, free_ms = np.zeros_like(begun_ms), np.zeros((draws, max(load.clients, 1)))
     for write in range(load.writes):
         if load.clients:
             client = free_ms.argmin(axis=1)
             begun_ms[:, write] = free_ms[rows, client]
-        copies_ms = arrived_ms[:, write]
-        copies_ms += begun_ms[:, write, None]
+        arrivals_ms = arrived_ms[:, write]
+        arrivals_ms += begun_ms[:, write, None]
         if load.in_order and write:
-            np.maximum(copies_ms, arrived_ms[:, write - 1], out=copies_ms)
-        answered_ms[:, write] = np.partition(copies_ms, load.quorum - 1, axis=1)[:, load.quorum - 1]
+            np.maximum(arrivals_ms, arrived_ms[:, write - 1], out=arrivals_ms)
+        acked_ms[:, write] = np.partition(arrivals_ms, load.quorum - 1, axis=1)[:, load.quorum - 1]
         if load.clients:
-            free_ms[rows, client] = answered_ms[:, write]
-    return Simulated(begun_ms, answered_ms, arrived_ms)
+            free_ms[rows, client] = acked_ms[:, write]
+    return Simulated(begun_ms, acked_ms, arrived_ms)
 
 
 class DrawnLatency(Tabulated):
-    """The law of the latencies of a run in which writes wait for each other; `latencies_ms`: draws x writes."""
+    """The latency distribution of writes that wait for each other; `latencies_ms`: draws x writes."""
 
     def __init__(self, latencies_ms: Array) -> None:
         super().__init__(np.quantile(latencies_ms, _LEVELS), _LEVELS)
         self._latencies_ms = latencies_ms
 
     def standard_deviation(self) -> float:
-        """That of independent latencies whose mean would scatter as much as the mean of these."""
+        """The standard deviation of independent latencies whose mean would have the same standard error."""
         return float(self._latencies_ms.mean(axis=1).std() * math.sqrt(self._latencies_ms.shape[1]))

@@ -1,4 +1,4 @@
-"""URLs as users give them. Credentials are separated here, so that no part of them is taken for a host or a path."""
+"""Parsing of user-supplied URLs. Credentials are split off here, so that none are mistaken for a host or path."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def _ambiguous(option: str, url: str) -> SettingsError:
 
 
 def _split_credentials(option: str, url: str) -> tuple[str, str, str]:
-    """The scheme with its slashes, the credentials, and the rest. Raises `SettingsError` if that is ambiguous."""
+    """Split a URL into scheme with slashes, credentials, and the rest. Raises `SettingsError` if ambiguous."""
     scheme = re.match(r"[A-Za-z][\w+.-]*://", url)
     start = scheme[0] if scheme else ""
     credentials, _, rest = url.removeprefix(start).rpartition("@")
@@ -29,7 +29,7 @@ def _split_credentials(option: str, url: str) -> tuple[str, str, str]:
 
 
 def http_url(option: str, url: str) -> str:
-    """A URL without its credentials, for a server that is sent none. Raises `SettingsError`."""
+    """Strip the credentials from a URL, for a server that is sent none. Raises `SettingsError`."""
     scheme, _, rest = _split_credentials(option, url.strip())
     if redact_arguments([scheme + rest]) != [scheme + rest]:
         raise refusal(option, url, "give an address such as http://127.0.0.1:8000, and a token in RETINUE_TOKEN.")
@@ -37,7 +37,7 @@ def http_url(option: str, url: str) -> str:
 
 
 def http_urls(option: str, text: str) -> tuple[str, ...]:
-    """The same for URLs that are separated by commas. A password may have commas too."""
+    """Like `http_url`, for comma-separated URLs. A password may contain commas too."""
     try:
         urls: list[str] = []
         for part in re.split(r"(?i),\s*(?=https?://)", text):
@@ -54,8 +54,8 @@ def http_urls(option: str, text: str) -> tuple[str, ...]:
 def database_url(option: str, url: str) -> SplitResult:
     """The parts of a URL that may have credentials. Raises `SettingsError` unless it is clear where they end."""
     # An @ in a query that follows a path, as in /shop?user=me@example, does not end credentials.
-    plain = re.match(r"([\w+.-]+://(?:[^/?#@]*@)?[^/?#@]*/[^?#@:]*)(\?\w+=.*)", url)
-    location, query = plain.groups() if plain else (url, "")
+    with_query = re.match(r"([\w+.-]+://(?:[^/?#@]*@)?[^/?#@]*/[^?#@:]*)(\?\w+=.*)", url)
+    location, query = with_query.groups() if with_query else (url, "")
     scheme, credentials, rest = _split_credentials(option, location)
     if not url.isprintable():
         raise _ambiguous(option, url)

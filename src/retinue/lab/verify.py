@@ -1,9 +1,9 @@
-"""`retinue verify`: compare all nodes of a running cluster when nothing changes any more.
+"""The `retinue verify` command: compare all nodes of a running cluster once they have settled.
 
-It also checks recorded histories against what is there.
+It also checks recorded histories against the final state.
 
-Exit code 0: all nodes agree; 1: undecided, because a node does not answer or the search of an order gave up on a key;
-7: they differ, or the history was not kept.
+Exit code 0: all nodes agree. 1: undecided, because a node does not respond or the linearizability search gave up on a
+key. 7: the nodes differ, or the history has a violation.
 """
 
 from __future__ import annotations
@@ -29,18 +29,18 @@ from retinue.errors import EXIT_DONE, EXIT_FAILED, EXIT_VIOLATION, ClusterError,
 from retinue.lab.options import ExperimentSettings
 from retinue.lab.reports.text import print_lines, print_table
 from retinue.lab.results import UNDECIDED, YES, Table
-from retinue.lab.settling import EQUAL, KEPT, Watch, answers_on, settle
+from retinue.lab.settling import EQUAL, KEPT, Watch, settle, verdicts_on
 from retinue.lab.targets.opening import Where, open_target
 from retinue.lab.urls import http_urls
 from retinue.redaction import redact, redacted_errors
 
 SHOWN_DIFFERENCES = 20
-SHOWN_SENTENCES = 20
+SHOWN_VIOLATIONS = 20
 SHOWN_VALUE = 40
 
 
 class Findings(msgspec.Struct, frozen=True):
-    """What was compared: the nodes in the end, and the judgement on the history, if there was a history."""
+    """The final state of the nodes, and the judgement on the history if one was given."""
 
     target: str
     settled: Settled
@@ -48,7 +48,7 @@ class Findings(msgspec.Struct, frozen=True):
     judgement: Judgement | None = None
 
     def sentences(self) -> list[str]:
-        """All that is wrong, one sentence each; nodes that do not answer are not among them."""
+        """One message per violation. Unresponsive nodes are not violations."""
         lost = [str(loss) for loss in self.judgement.lost] if self.judgement else []
         known = known_from(self.history, self.settled)
         facts = Facts(
@@ -58,25 +58,27 @@ class Findings(msgspec.Struct, frozen=True):
             lost=tuple(lost),
         )
         broken = self.judgement.violations if self.judgement else []
-        return [fault.sentence for fault in diagnose(facts)] + [f"{sentence}." for sentence in broken]
+        return [fault.sentence for fault in diagnose(facts)] + [f"{message}." for message in broken]
 
     def verdicts(self) -> dict[str, str]:
-        """What was asked, and the answers, as in `results.json` of the experiment `faults`."""
-        answers = answers_on(self.settled, self.history, self.judgement or Judgement())
-        return answers if self.judgement else {EQUAL: answers[EQUAL]}
+        """The verdicts by name, as in `results.json` of the `faults` experiment."""
+        verdicts = verdicts_on(self.settled, self.history, self.judgement or Judgement())
+        return verdicts if self.judgement else {EQUAL: verdicts[EQUAL]}
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """The options of `retinue verify`."""
+    """Add the options of `retinue verify`."""
     parser.add_argument(
         "--url",
         help=f"the leader (default: RETINUE_URL, else the local cluster that runs, else {DEFAULT_URL}); a token is "
         "taken from RETINUE_TOKEN",
     )
-    parser.add_argument("--followers", default="", metavar="URL,...", help="followers, where the leader does not tell")
-    parser.add_argument("--dialect", metavar="NAME", help="what the server speaks (default: found out)")
     parser.add_argument(
-        "--timeout", type=float, default=60.0, metavar="S", help="longest time to wait until all agree (60)"
+        "--followers", default="", metavar="URL,...", help="followers, if the leader does not report them"
+    )
+    parser.add_argument("--dialect", metavar="NAME", help="HTTP API of the server (default: detected)")
+    parser.add_argument(
+        "--timeout", type=float, default=60.0, metavar="S", help="maximum wait for all nodes to agree (60)"
     )
     parser.add_argument(
         "--quiet", type=float, default=5.0, metavar="S", help="give up when nothing has changed for so long (5)"
@@ -87,14 +89,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         action="append",
         default=[],
         metavar="FILE",
-        help="also check a history recorded by `retinue lab faults`: nothing acknowledged may be lost. Nobody else may "
+        help="also check a history recorded by `retinue lab faults` for lost acknowledged writes; no other client may "
         "have written to its keys",
     )
     parser.add_argument("--json", action="store_true", help="print JSON")
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Compare, say what differs, and return the exit code. Raises `ClusterError` when a node does not answer."""
+    """Compare, print the differences, and return the exit code. Raises `ClusterError` if a node does not respond."""
     with redacted_errors(arguments):
         return _run(arguments)
 
@@ -102,7 +104,7 @@ def run(arguments: argparse.Namespace) -> int:
 def _run(arguments: argparse.Namespace) -> int:
     history = [operation for file in arguments.history for operation in _load(file)]
     if arguments.history and not history:
-        raise SettingsError("--history names no operation at all: give a file that `retinue lab faults` recorded.")
+        raise SettingsError("--history contains no operations: give a file that `retinue lab faults` recorded.")
     followers = http_urls("--followers", arguments.followers)
     given = http_urls("--url" if arguments.url else "RETINUE_URL", arguments.url or os.environ.get("RETINUE_URL", ""))
     named = addresses(",".join(given), os.environ)
@@ -112,7 +114,7 @@ def _run(arguments: argparse.Namespace) -> int:
         findings = asyncio.run(verify(where, history, arguments.timeout, arguments.quiet))
     sentences = findings.sentences()
     if arguments.json:
-        print(json.dumps(_as_plain(findings, sentences), ensure_ascii=False, indent=2))
+        print(json.dumps(_as_json(findings, sentences), ensure_ascii=False, indent=2))
     else:
         _show(findings, sentences)
     silent = findings.settled.silent
@@ -152,10 +154,10 @@ def _show(findings: Findings, sentences: Sequence[str]) -> None:
     table = differences_table(settled)
     if table.rows:
         print_table(table)
-    for sentence in sentences[:SHOWN_SENTENCES]:
-        print_lines(f"Violation: {sentence}")
-    if len(sentences) > SHOWN_SENTENCES:
-        print_lines(f"and {counted(len(sentences) - SHOWN_SENTENCES, 'more violation')}")
+    for violation in sentences[:SHOWN_VIOLATIONS]:
+        print_lines(f"Violation: {violation}")
+    if len(sentences) > SHOWN_VIOLATIONS:
+        print_lines(f"and {counted(len(sentences) - SHOWN_VIOLATIONS, 'more violation')}")
     for why in settled.silent.values():
         print_lines(f"Not compared: {why}")
     keys = len(settled.dumps.get(settled.leader, {}))
@@ -165,10 +167,10 @@ def _show(findings: Findings, sentences: Sequence[str]) -> None:
     if verdicts.get(KEPT) == YES:
         print_lines(f"None of the acknowledged writes in {counted(len(findings.history), 'operation')} is lost.")
     elif verdicts.get(KEPT) == UNDECIDED:
-        print_lines("Undecided: the history has no acknowledged write, or the leader does not show what it has.")
+        print_lines("Undecided: the history has no acknowledged write, or the leader could not be read.")
     if findings.judgement and findings.judgement.undecided:
         undecided = counted(findings.judgement.undecided, "key")
-        print_lines(f"Undecided: the search of an order that explains all answers gave up on {undecided}.")
+        print_lines(f"Undecided: the linearizability search gave up on {undecided}.")
 
 
 def differences_table(settled: Settled) -> Table:
@@ -197,7 +199,7 @@ def _shortened(text: str) -> str:
     return text if len(text) <= SHOWN_VALUE else f"{text[: SHOWN_VALUE - 3]}..."
 
 
-def _as_plain(findings: Findings, sentences: Sequence[str]) -> dict[str, object]:
+def _as_json(findings: Findings, sentences: Sequence[str]) -> dict[str, object]:
     settled = findings.settled
     return {
         "target": findings.target,

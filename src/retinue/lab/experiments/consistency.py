@@ -1,8 +1,8 @@
-"""The experiment `consistency`: every replica compared with the leader, from the last acknowledgement on.
+"""The `consistency` experiment: replication lag and convergence after the last acknowledgement.
 
-A burst of writes runs at each write quorum. When its last write is acknowledged all nodes are dumped and compared, then
-again while the rest of the copies arrive, and once more when all must have arrived. What differs at first and heals is
-lag: the price of a small quorum. What still differs at the end is divergence, and a fault.
+A burst of writes runs at each write quorum. All nodes are dumped and compared when its last write is acknowledged,
+repeatedly while the remaining entries arrive, and once more when all must have arrived. Differences that disappear are
+lag, the cost of a small quorum. Differences that remain are divergence, a violation.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from retinue.checking.replicas import difference
 from retinue.core.events import Outcome
 from retinue.errors import SettingsError
 from retinue.lab.experiments.contract import Experiment, Report, Run, check_target, choose_quorum, simulate_network
-from retinue.lab.loads import closed_loop, new_keys
+from retinue.lab.loads import closed_loop, new_key_prefix
 from retinue.lab.options import LARGEST, Count, Delivery, LargestDelay, SeveralQuorums
 from retinue.lab.reports.figures import INK, Panel, Series, curve, new_figure, plot
 from retinue.lab.results import Latency, Plot, Row, Summary, Verdict, grouped, judged, table
@@ -31,26 +31,26 @@ from retinue.lab.settling import Snapshot, replicas_after
 from retinue.lab.targets.contract import Target, Unsuitable, Written
 from retinue.lab.theory import Array, Load, simulated
 
-# With shorter delays the replicas are equal before all nodes have been read.
+# With shorter delays, replicas converge before all nodes have been read.
 SHORTEST_SETTLING_MS = 20.0
 
 EQUAL = "equal"
-BEHIND, FOR_GOOD = "cells behind", "different for good"
+BEHIND, DIVERGED = "cells behind", "different for good"
 
 
 class ConsistencySettings(SeveralQuorums, frozen=True, kw_only=True):
-    """What `retinue lab consistency` can be told."""
+    """Settings of `retinue lab consistency`."""
 
     takes_distances = False
     max_delay_ms: LargestDelay = 1000.0
-    keys: Annotated[Count, Meta(description="keys of a burst")] = 10
-    writes_per_key: Annotated[Count, Meta(description="writes to each key")] = 10
-    concurrency: Annotated[Count, Meta(description="writes under way at a time")] = 10
+    keys: Annotated[Count, Meta(description="keys per burst")] = 10
+    writes_per_key: Annotated[Count, Meta(description="writes per key")] = 10
+    concurrency: Annotated[Count, Meta(description="writes in flight at a time")] = 10
     order: Annotated[
         Literal["by-key", "mixed"],
         Meta(description="order of the writes: by-key (all of one key, then the next) or mixed"),
     ] = "by-key"
-    deletes: Annotated[int, Meta(ge=0, description="keys, the last ones, that are deleted at the end of a burst")] = 0
+    deletes: Annotated[int, Meta(ge=0, description="delete this many keys, the last ones, at the end of a burst")] = 0
     rounds: Annotated[Count, Meta(description="bursts at each quorum")] = 2
     moments: Annotated[int, Meta(ge=2, le=1000, description="comparisons while settling")] = 10
 
@@ -65,8 +65,8 @@ class ConsistencySettings(SeveralQuorums, frozen=True, kw_only=True):
             raise SettingsError(f"--deletes={self.deletes} is above the number of keys ({self.keys}): give fewer.")
 
     @property
-    def moments_ms(self) -> tuple[float, ...]:
-        """When all nodes are compared, counted from the last acknowledgement."""
+    def offsets_ms(self) -> tuple[float, ...]:
+        """Times at which all nodes are compared, relative to the last acknowledgement."""
         settling_ms = self.longest_delay_ms(0.999)
         if settling_ms < SHORTEST_SETTLING_MS:
             return (0.0, self.settled_ms)
@@ -83,7 +83,7 @@ class ConsistencySettings(SeveralQuorums, frozen=True, kw_only=True):
 
     @property
     def deleted_keys(self) -> list[str]:
-        """The keys that are deleted, all at once, when the last put is acknowledged."""
+        """The keys that are deleted concurrently once the last put is acknowledged."""
         return self.key_names[self.keys - self.deletes :]
 
     @property
@@ -92,7 +92,7 @@ class ConsistencySettings(SeveralQuorums, frozen=True, kw_only=True):
         return [f"key{number:0{len(str(self.keys))}d}" for number in range(1, self.keys + 1)]
 
     def expected(self, quorum: int) -> ExpectedLag | None:
-        """The lag after a burst at this write quorum; `None` where it is not known how the links deliver."""
+        """The expected lag after a burst at this write quorum; `None` if the delivery order is unknown."""
         if self.delivery is Delivery.UNKNOWN:
             return None
         keys = self.written_keys
@@ -103,18 +103,19 @@ class ConsistencySettings(SeveralQuorums, frozen=True, kw_only=True):
             in_order=self.delivery is Delivery.IN_ORDER,
             clients=self.concurrency,
         )
-        return ExpectedLag(self.delay_law, keys, load, self.deleted_keys)
+        return ExpectedLag(self.delay_dist, keys, load, self.deleted_keys)
 
 
 class ExpectedLag:
-    """The lag after a burst of writes, from many draws of it. `keys`: the key of each write, in their order.
+    """Monte Carlo estimate of the replication lag after a burst of writes.
 
-    The keys in `deleted` are deleted together when all writes are acknowledged.
+    `keys`: the key of each write, in order. The keys in `deleted` are deleted together once all writes are
+    acknowledged.
     """
 
     def __init__(self, delay: Any, keys: Sequence[str], load: Load, deleted: Sequence[str] = ()) -> None:
         drawn = simulated(delay, load)
-        arrived_ms, ended_ms = drawn.arrived_ms, drawn.answered_ms.max(axis=1)[:, None, None]
+        arrived_ms, ended_ms = drawn.arrived_ms, drawn.acked_ms.max(axis=1)[:, None, None]
         if deleted:
             shares = np.random.default_rng(2).random((len(arrived_ms), len(deleted), load.followers))
             arrived_ms = np.concatenate([arrived_ms, ended_ms + delay.icdf(shares)], axis=1)
@@ -122,7 +123,7 @@ class ExpectedLag:
                 arrived_ms = np.maximum.accumulate(arrived_ms, axis=1)
             ended_ms = np.sort(arrived_ms[:, len(keys) :], axis=2)[:, :, load.quorum - 1].max(axis=1)[:, None, None]
         last_writes = list({key: number for number, key in enumerate([*keys, *deleted])}.values())
-        # When each cell gets its last write, from the last acknowledgement on: draws x keys x followers.
+        # When each cell gets its last write, relative to the last acknowledgement: draws x keys x followers.
         self._left_ms = arrived_ms[:, last_writes] - ended_ms
 
     def cells_behind(self, times_ms: Sequence[float] | Array) -> Array:
@@ -131,7 +132,7 @@ class ExpectedLag:
         return np.asarray((ordered.size - np.searchsorted(ordered, times_ms, side="right")) / len(self._left_ms))
 
     def interval(self, bursts: int) -> tuple[float, float]:
-        """Where the mean number of cells behind at the last acknowledgement lies in 95 of 100 runs of `bursts`."""
+        """The 95 % interval of the mean number of cells behind at the last acknowledgement, over `bursts` bursts."""
         counts = (self._left_ms > 0).sum(axis=(1, 2))
         means = np.random.default_rng(1).choice(counts, size=(4000, bursts)).mean(axis=1)
         low, high = np.quantile(means, [0.025, 0.975])
@@ -144,24 +145,24 @@ class ExpectedLag:
 
 
 class CellSample(msgspec.Struct, frozen=True, kw_only=True):
-    """One key at one follower at one moment, compared with the leader.
-
-    `moment_ms`: when it was to be compared, from the last acknowledgement on; `taken_ms`: when the follower had
-    answered. `state`: equal, missing, older, newer, different or extra. Versions are 0 for absent keys, and where the
-    server tells none. `unacknowledged`: writes of this burst that failed, or whose outcome is unknown.
-    """
+    """One key on one follower at one point in time, compared with the leader."""
 
     quorum: int
     round: int
     moment_ms: float
+    """Scheduled time of the comparison, relative to the last acknowledgement."""
     taken_ms: float
+    """When the follower responded, on the same scale."""
     node: str
     key: str
     state: str
+    """One of equal, missing, older, newer, different, extra."""
     leader_version: int
+    """0 if the key is absent or the server reports no versions. Likewise `node_version`."""
     node_version: int
     versioned: bool
     unacknowledged: int
+    """Writes of this burst that failed or have an unknown outcome."""
 
 
 class Consistency(Experiment[ConsistencySettings, CellSample]):
@@ -174,12 +175,12 @@ class Consistency(Experiment[ConsistencySettings, CellSample]):
     sample_type = CellSample
 
     async def measure(self, target: Target, settings: ConsistencySettings, run: Run[CellSample]) -> None:
-        """Write bursts and compare; see the module."""
+        """Write bursts and compare the replicas after each."""
         check_target(target, settings.chosen_quorums, "--quorums")
         if settings.deletes and not target.deletes:
             raise Unsuitable("This server cannot delete keys: leave out --deletes.")
         await simulate_network(target, settings)
-        means_ms = [settings.latency_law(quorum).mean() for quorum in settings.chosen_quorums]
+        means_ms = [settings.latency_dist(quorum).mean() for quorum in settings.chosen_quorums]
         writing_ms = [len(settings.written_keys) / settings.concurrency * mean_ms for mean_ms in means_ms]
         run.expect(settings.rounds * sum(ms + settings.settled_ms for ms in writing_ms))
         for quorum, expected_ms in zip(settings.chosen_quorums, writing_ms, strict=True):
@@ -192,12 +193,12 @@ class Consistency(Experiment[ConsistencySettings, CellSample]):
                 run.begin(f"{what}, settling", settings.settled_ms)
                 async for snapshot in burst.replicas():
                     run.samples += burst.samples(snapshot)
-                    run.at(snapshot.moment_ms / settings.settled_ms)
+                    run.at(snapshot.offset_ms / settings.settled_ms)
 
     def report(self, settings: ConsistencySettings, samples: Sequence[CellSample]) -> Report:
-        """A row for each quorum, and how far each follower was behind."""
+        """One row per quorum, and the lag of each follower."""
         quorums = grouped(samples, "quorum")
-        return Report(_summary(settings, samples, quorums), _pictures(settings, quorums))
+        return Report(_summary(settings, samples, quorums), _plots(settings, quorums))
 
 
 def _summary(
@@ -223,8 +224,8 @@ def _summary(
         reading=[
             (
                 f"{first[BEHIND]:,.1f} of {first['cells']} cells are behind after the last write at write quorum "
-                f"{first['quorum']}, and {last[BEHIND]:,.1f} at {last['quorum']}: their copies are on the way. "
-                "A larger quorum makes writes slower and leaves less behind."
+                f"{first['quorum']}, and {last[BEHIND]:,.1f} at {last['quorum']}: their entries are in flight. A "
+                "larger quorum makes writes slower and reduces the lag."
             )
         ],
         conclusion=equality.why,
@@ -233,24 +234,24 @@ def _summary(
     )
 
 
-def _pictures(settings: ConsistencySettings, quorums: Mapping[int, Sequence[CellSample]]) -> Iterator[Plot]:
-    """How fast the followers catch up, where that takes time, and every cell of one burst."""
-    *looks_ms, _ = settings.moments_ms
-    times_ms = np.linspace(0, looks_ms[-1], 200)
+def _plots(settings: ConsistencySettings, quorums: Mapping[int, Sequence[CellSample]]) -> Iterator[Plot]:
+    """Plot the lag over time, if there is any, and every cell of one burst."""
+    *polls_ms, _ = settings.offsets_ms
+    times_ms = np.linspace(0, polls_ms[-1], 200)
     series = [
         Series(
             f"quorum {quorum}",
             [
                 (moment_ms, len(_differing(at, moment_ms)) / len(grouped(at, "round")))
                 for moment_ms, at in grouped(here, "moment_ms").items()
-                if moment_ms in looks_ms
+                if moment_ms in polls_ms
             ],
             curve(times_ms, lag.cells_behind(times_ms)) if lag else (),
         )
         for quorum, here in quorums.items()
         for lag in [settings.expected(quorum)]
     ]
-    if len(looks_ms) > 1:
+    if len(polls_ms) > 1:
         yield plot(
             "consistency-over-time",
             "Cells (key x follower) that differ from the leader, mean per burst. Lines: simulated bursts.",
@@ -265,7 +266,7 @@ def _pictures(settings: ConsistencySettings, quorums: Mapping[int, Sequence[Cell
 
 
 def _row(settings: ConsistencySettings, quorum: int, samples: Sequence[CellSample]) -> Row:
-    """What was measured at one quorum. Each entry is a column."""
+    """The row of one quorum. Each entry is a column."""
     bursts, lag = grouped(samples, "round"), settings.expected(quorum)
     at_first = _differing(samples, 0.0)
     states = Counter(sample.state for sample in at_first)
@@ -278,7 +279,7 @@ def _row(settings: ConsistencySettings, quorum: int, samples: Sequence[CellSampl
         BEHIND: len(at_first) / len(bursts),
         "expected": float(lag.cells_behind([0.0])[0]) if lag else None,
         "equal after (ms)": equal_ms.mean_ms,
-        FOR_GOOD: len(diverged_cells(settings, samples)) if settled else None,
+        DIVERGED: len(diverged_cells(settings, samples)) if settled else None,
         "expected equal (ms)": lag and lag.equal_ms,
         "expected, lowest": low,
         "expected, highest": high,
@@ -295,42 +296,42 @@ def _row(settings: ConsistencySettings, quorum: int, samples: Sequence[CellSampl
 def _notes(settings: ConsistencySettings, samples: Sequence[CellSample]) -> list[str]:
     notes = [
         "Cells behind: keys of a follower that differ from the leader's after the last write, mean of all bursts.",
-        "In 95 of 100 runs this mean lies between the lowest and the highest that is expected.",
+        "In 95 % of runs this mean lies between the expected lowest and highest.",
         "Missing, older and other are sums over all bursts.",
-        f"Equal after: the first comparison, one every {settings.moments_ms[1]:g} ms, from which on nothing differed.",
-        "If sends were dropped: what differs for good in a system that stops sending once the quorum has answered.",
+        f"Equal after: the first comparison (one every {settings.offsets_ms[1]:g} ms) from which on nothing differed.",
+        "If sends were dropped: the divergence in a system that stops replicating once the quorum is met.",
         "A university laboratory published such numbers: 40, 29, 20, 10 and 0 cells of 50 for quorum 1 to 5.",
     ]
     if not all(sample.versioned for sample in samples):
-        notes.append("This server tells no versions, so older values cannot be told from other ones.")
+        notes.append("This server reports no versions, so older values cannot be distinguished from other differences.")
     return notes
 
 
 def _equality(settings: ConsistencySettings, rows: Sequence[Row]) -> Verdict:
     """Whether the replicas were equal after every burst."""
     writes = settings.rounds * (len(settings.written_keys) + settings.deletes)
-    left = sum(row[FOR_GOOD] or 0 for row in rows)
+    left = sum(row[DIVERGED] or 0 for row in rows)
     return judged(
         (
             False
-            if row[FOR_GOOD]
+            if row[DIVERGED]
             else (row["bursts settled"] == settings.rounds and row["failed writes"] < writes) or None
             for row in rows
         ),
         yes="All replicas ended up equal: what was behind was lag, not divergence.",
-        no=f"{counted(left, 'cell')} differed for good: that is divergence, not lag.",
+        no=f"{counted(left, 'cell')} differed permanently: that is divergence, not lag.",
         undecided="Not every burst was written and watched until it had settled.",
     )
 
 
 def _divergence(settings: ConsistencySettings, quorum: int, left: Sequence[CellSample]) -> str:
-    """The differences that stay, and the usual cause of such a pattern."""
-    # A key that a follower should have deleted is one of which it has an older state.
+    """Describe the remaining differences and their usual cause."""
+    # A key that a follower should have deleted counts as an older state.
     deleted = set(settings.deleted_keys)
     states = {"older" if sample.state == "extra" and sample.key in deleted else sample.state for sample in left}
     causes = []
     if states & {"missing", "older"}:
-        causes.append(f"{LOST_SENDS}, copies that are not delivered once the quorum is met")
+        causes.append(f"{LOST_SENDS}, entries that are not delivered once the quorum is met")
     if "extra" in states:
         causes.append(f"{LOST_WRITES} by the leader")
     if states & {"newer", "different"}:
@@ -338,7 +339,7 @@ def _divergence(settings: ConsistencySettings, quorum: int, left: Sequence[CellS
         causes.append(f"{LAST_ARRIVAL}, not the newest version{also}")
     return (
         f"Divergence at quorum {quorum}: after settling {left[0].key} at {left[0].node} is {left[0].state}, one of "
-        f"{counted(len(left), 'cell')}; this looks like {'; and like '.join(causes)}."
+        f"{counted(len(left), 'cell')}; likely cause: {'; and '.join(causes)}."
     )
 
 
@@ -347,7 +348,7 @@ def _differing(samples: Iterable[CellSample], moment_ms: float) -> list[CellSamp
 
 
 def diverged_cells(settings: ConsistencySettings, samples: Sequence[CellSample]) -> list[CellSample]:
-    """The cells that differ at the last look, of bursts that had time to settle."""
+    """The cells that differ in the last snapshot of each burst that had time to settle."""
     left = []
     for burst in grouped(samples, "round").values():
         last_ms = max(sample.moment_ms for sample in burst)
@@ -356,13 +357,13 @@ def diverged_cells(settings: ConsistencySettings, samples: Sequence[CellSample])
 
 
 def _equal_from_ms(burst: Sequence[CellSample]) -> float | None:
-    """The first moment from which on all replicas were equal; `None` if that was not seen."""
-    moments_ms = sorted({sample.moment_ms for sample in burst})
+    """The time from which all replicas stayed equal; `None` if they never were."""
+    offsets_ms = sorted({sample.moment_ms for sample in burst})
     unequal_ms = max((sample.moment_ms for sample in burst if sample.state != EQUAL), default=-1.0)
-    return next((moment_ms for moment_ms in moments_ms if moment_ms > unequal_ms), None)
+    return next((moment_ms for moment_ms in offsets_ms if moment_ms > unequal_ms), None)
 
 
-LOOKS = {
+CELL_STYLES = {
     EQUAL: ("#f0f0f0", ""),
     "missing": ("#0072B2", "x"),
     "older": ("#E69F00", "_"),
@@ -370,9 +371,9 @@ LOOKS = {
     "different": ("#D55E00", "d"),
     "extra": ("#CC79A7", "*"),
 }
-"""The colour of a cell in each state, and the mark on it, so that grey is enough."""
+"""Colour and marker of each cell state; the markers keep the grid readable in greyscale."""
 
-MOST_KEYS_SHOWN = 24
+MAX_KEYS_SHOWN = 24
 
 
 def _grid(settings: ConsistencySettings, quorums: Mapping[int, Sequence[CellSample]]) -> Plot:
@@ -383,23 +384,23 @@ def _grid(settings: ConsistencySettings, quorums: Mapping[int, Sequence[CellSamp
     for row, (quorum, samples) in zip(panels, quorums.items(), strict=True):
         moments = grouped(next(iter(grouped(samples, "round").values())), "moment_ms")
         halfway_ms = min(moments, key=lambda ms: abs(ms - settings.longest_delay_ms(0.999) / 3))
-        looks_ms = sorted({min(moments), halfway_ms, max(moments)})
-        for axes, moment_ms in zip(row, looks_ms, strict=False):
+        polls_ms = sorted({min(moments), halfway_ms, max(moments)})
+        for axes, moment_ms in zip(row, polls_ms, strict=False):
             _draw_cells(axes, moments[moment_ms])
             seen |= {cell.state for cell in moments[moment_ms]}
             if quorum == min(quorums):
                 when = f"{moment_ms:,g} ms later" if moment_ms else "at the last acknowledgement"
                 axes.set_title(when, fontsize=10, color=INK)
-        for axes in row[len(looks_ms) :]:
+        for axes in row[len(polls_ms) :]:
             axes.set_axis_off()
         row[0].set_ylabel(f"quorum {quorum}", fontsize=10, color=INK)
     marks = [
         Line2D([], [], linestyle="", marker="s", markersize=9, color=colour, label=state)
-        for state, (colour, _) in LOOKS.items()
+        for state, (colour, _) in CELL_STYLES.items()
         if state in seen
     ]
-    axes_told = "columns: keys; rows: followers"
-    figure.legend(handles=marks, loc="outside lower center", ncols=len(marks), frameon=False, title=axes_told)
+    axes_legend = "columns: keys; rows: followers"
+    figure.legend(handles=marks, loc="outside lower center", ncols=len(marks), frameon=False, title=axes_legend)
     heading = f"Cells that differ from the leader's, {settings.delays}"
     figure.suptitle(heading, x=0.01, ha="left", color=INK, fontsize=12, fontweight="bold")
     caption = "One burst of each quorum: every key (across) at every follower (down), compared with the leader."
@@ -407,31 +408,31 @@ def _grid(settings: ConsistencySettings, quorums: Mapping[int, Sequence[CellSamp
 
 
 def _draw_cells(axes: Any, cells: Sequence[CellSample]) -> None:
-    states = list(LOOKS)
-    by_node = {node: here[:MOST_KEYS_SHOWN] for node, here in grouped(cells, "node").items()}
+    states = list(CELL_STYLES)
+    by_node = {node: here[:MAX_KEYS_SHOWN] for node, here in grouped(cells, "node").items()}
     wide = max(map(len, by_node.values()))
     matrix = np.full((len(by_node), wide), np.nan)
     for y, here in enumerate(by_node.values()):
         for x, cell in enumerate(here):
             matrix[y, x] = states.index(cell.state)
-            axes.plot(x, y, LOOKS[cell.state][1] or "None", color="white", markersize=5)
-    colours = ListedColormap([colour for colour, _ in LOOKS.values()])
-    axes.pcolormesh(matrix, cmap=colours, vmin=-0.5, vmax=len(LOOKS) - 0.5, edgecolors="white", shading="nearest")
+            axes.plot(x, y, CELL_STYLES[cell.state][1] or "None", color="white", markersize=5)
+    colours = ListedColormap([colour for colour, _ in CELL_STYLES.values()])
+    axes.pcolormesh(matrix, cmap=colours, vmin=-0.5, vmax=len(CELL_STYLES) - 0.5, edgecolors="white", shading="nearest")
     axes.invert_yaxis()
     axes.set(xticks=[], yticks=[], frame_on=False)
 
 
 class _Burst:
-    """A burst of writes to new keys, and the replicas after it."""
+    """A burst of writes to new keys, and snapshots of the replicas after it."""
 
     def __init__(self, target: Target, settings: ConsistencySettings, quorum: int, number: int) -> None:
         self._target = target
         self._settings = settings
         self._quorum = quorum
         self._number = number
-        fresh = new_keys(target)
-        self._names = {short: f"{fresh}{quorum}-{number}-{short}" for short in settings.key_names}
-        self._answers: list[Written] = []
+        prefix = new_key_prefix(target)
+        self._names = {short: f"{prefix}{quorum}-{number}-{short}" for short in settings.key_names}
+        self._results: list[Written] = []
 
     async def write(self, run: Run[CellSample]) -> None:
         """Write all keys, then delete some."""
@@ -439,42 +440,42 @@ class _Burst:
 
         async def put(numbered: tuple[int, str]) -> None:
             number, key = numbered
-            self._answers.append(await self._target.write(self._names[key], f"{key} write {number}", self._quorum))
-            run.at(len(self._answers) / len(keys))
+            self._results.append(await self._target.write(self._names[key], f"{key} write {number}", self._quorum))
+            run.at(len(self._results) / len(keys))
 
         async def delete(key: str) -> None:
-            self._answers.append(await self._target.write(self._names[key], None, self._quorum))
+            self._results.append(await self._target.write(self._names[key], None, self._quorum))
 
         await closed_loop(enumerate(keys, 1), self._settings.concurrency, put)
         await closed_loop(self._settings.deleted_keys, self._settings.deletes, delete)
 
     def replicas(self) -> AsyncIterator[Snapshot]:
-        """All nodes at all moments."""
-        return replicas_after(self._target, {*self._names.values()}, self._ended_ms, self._settings.moments_ms)
+        """Snapshots of all nodes at each scheduled time."""
+        return replicas_after(self._target, {*self._names.values()}, self._ended_ms, self._settings.offsets_ms)
 
     def samples(self, snapshot: Snapshot) -> Iterator[CellSample]:
         """Every key at every follower, compared with the leader."""
         dumps = [snapshot.leading, *(dump for dump, _ in snapshot.followers.values())]
         versioned = any(cell.version for dump in dumps for cell in dump.values())
-        failures = sum(answer.outcome is not Outcome.COMMITTED for answer in self._answers)
-        for node, (dump, answered_ms) in snapshot.followers.items():
+        failures = sum(written.outcome is not Outcome.COMMITTED for written in self._results)
+        for node, (dump, responded_ms) in snapshot.followers.items():
             for short, name in self._names.items():
-                ours, theirs = snapshot.leading.get(name), dump.get(name)
-                state = difference(ours, theirs)
+                leader_cell, follower_cell = snapshot.leading.get(name), dump.get(name)
+                state = difference(leader_cell, follower_cell)
                 yield CellSample(
                     quorum=self._quorum,
                     round=self._number,
-                    moment_ms=snapshot.moment_ms,
-                    taken_ms=round(answered_ms - self._ended_ms, 3),
+                    moment_ms=snapshot.offset_ms,
+                    taken_ms=round(responded_ms - self._ended_ms, 3),
                     node=node,
                     key=short,
                     state=EQUAL if state is None else state.value,
-                    leader_version=ours.version if ours else 0,
-                    node_version=theirs.version if theirs else 0,
+                    leader_version=leader_cell.version if leader_cell else 0,
+                    node_version=follower_cell.version if follower_cell else 0,
                     versioned=versioned,
                     unacknowledged=failures,
                 )
 
     @property
     def _ended_ms(self) -> float:
-        return max(answer.ended_ms for answer in self._answers)
+        return max(written.ended_ms for written in self._results)

@@ -1,8 +1,7 @@
-"""The contract of an experiment: settings in, samples out, and what to make of them.
+"""The experiment interface: settings in, samples out, and a report built from them.
 
-An experiment is one module with one class. `measure` fills a `Run`; `report` is a function of settings and samples
-alone, so a report can be made again from `results.json`. No experiment knows how its cluster was started, and none
-writes files.
+An experiment is one module with one class. `measure` fills a `Run`. `report` depends only on settings and samples, so a
+report can be rebuilt from `results.json`. Experiments do not know how their cluster was started, and write no files.
 """
 
 from __future__ import annotations
@@ -18,16 +17,16 @@ from retinue.lab.results import Attachment, Plot, Summary
 from retinue.lab.targets.contract import Target, Unsuitable
 
 NO_THEORY = (
-    "There is no theory to compare with, because it is not known how the links of this server deliver: say it with "
-    "--delivery=independent or --delivery=in-order."
+    "No theory applies, because the delivery order of this server's links is unknown: pass --delivery=independent or "
+    "--delivery=in-order."
 )
 
 
 class Report(NamedTuple):
-    """What samples say. The pictures are drawn as they are asked for; the first one opens the report."""
+    """Summary and plots of a run. Plots are drawn lazily; the first one heads the report."""
 
     summary: Summary
-    pictures: Iterator[Plot]
+    plots: Iterator[Plot]
 
 
 SettingsT = TypeVar("SettingsT", bound=ExperimentSettings)
@@ -35,40 +34,42 @@ SampleT = TypeVar("SampleT", bound=msgspec.Struct)
 
 
 class Run(Generic[SampleT]):
-    """What an experiment has measured so far, and how far it has come. It outlives an experiment that is interrupted.
+    """The samples and progress of an experiment. It survives an interruption of the experiment.
 
-    `share` is the part that is done, from 0 to 1, and `what` what happens now, a few words. `show` is told of changes.
+    `show` is called with `share` and `what` whenever they change.
     """
 
     def __init__(self, show: Callable[[float, str], None] = lambda share, what: None) -> None:
         self.samples: list[SampleT] = []
         self.attachments: list[Attachment] = []
         self.share = 0.0
+        """The completed fraction, from 0 to 1."""
         self.what = "starting"
+        """A short description of the current stage."""
         self._show = show
         self._stage = ""
         self._total = 1.0
         self._begun = self._length = 0.0
 
     def expect(self, total: float) -> None:
-        """Say how long all stages take together, in any unit."""
+        """Set the total length of all stages, in any unit."""
         self._total = total
 
     def begin(self, what: str, length: float) -> None:
-        """End the present stage and begin the next."""
+        """End the current stage and begin the next."""
         self._begun += self._length
         self._stage, self._length = what, length
         self.at(0.0)
 
     def at(self, share: float, detail: str = "") -> None:
-        """Tell how much of this stage is done, and maybe what happens in it."""
+        """Report the completed fraction of this stage, with an optional detail."""
         self.share = max(self.share, (self._begun + min(share, 1.0) * self._length) / self._total)
         self.what = f"{self._stage}: {detail}" if detail else self._stage
         self._show(self.share, self.what)
 
 
 class Experiment(ABC, Generic[SettingsT, SampleT]):
-    """One experiment. Samples are structs: each is a row of `results.csv`, so they are small."""
+    """Base class of experiments. Each sample is a struct and one row of `results.csv`, so keep it small."""
 
     name: ClassVar[str]
     title: ClassVar[str]
@@ -78,20 +79,20 @@ class Experiment(ABC, Generic[SettingsT, SampleT]):
 
     @abstractmethod
     async def measure(self, target: Target, settings: SettingsT, run: Run[SampleT]) -> None:
-        """Put samples into `run`. Raises `Unsuitable` before anything is written, and what the target raises."""
+        """Add samples to `run`. Raises `Unsuitable` before anything is written, and any error of the target."""
 
     @abstractmethod
     def report(self, settings: SettingsT, samples: Sequence[SampleT]) -> Report:
-        """Make summary and pictures of these samples, complete or not; there is at least one."""
+        """Build summary and plots from at least one sample; the run may be incomplete."""
 
 
-# --- before an experiment measures ---
+# --- preparing the target ---
 
 
 def check_target(target: Target, quorums: Sequence[int], option: str, *, compares: bool = True) -> None:
-    """Raise `Unsuitable` or `SettingsError` when this target cannot be measured at these quorums.
+    """Raise `Unsuitable` or `SettingsError` if the target cannot be measured at these quorums.
 
-    `compares`: the experiment needs the followers, so their addresses have to be known.
+    `compares`: the experiment reads from followers, so their addresses must be known.
     """
     if len(target.nodes) > 1:
         check_quorums(quorums, option, len(target.nodes) - 1)
@@ -99,18 +100,18 @@ def check_target(target: Target, quorums: Sequence[int], option: str, *, compare
         raise Unsuitable("No follower of this server is known: give their addresses with --followers.")
     if not (set(quorums) <= set(target.quorums) if target.quorums else len(quorums) == 1):
         raise Unsuitable(
-            "The write quorum of this server cannot be changed from here: set it there and give it as --write-quorum, "
-            "or give the command that starts the server with another one as --restart."
+            "The lab cannot change this server's write quorum: set it on the server and pass it as --write-quorum, "
+            "or pass a command that restarts the server with another quorum as --restart."
         )
 
 
 async def choose_quorum(target: Target, quorum: int) -> None:
-    """Make this the target's own write quorum, where that can be changed. Writes ask for it too."""
+    """Set the target's write quorum, if it can be changed. Each write also requests it."""
     if target.settings is not None:
         await target.settings.set_quorum(quorum)
 
 
 async def simulate_network(target: Target, settings: ExperimentSettings) -> None:
-    """Let the target simulate the network of the settings. A target that cannot is assumed to have it already."""
+    """Apply the settings' simulated network. A target that cannot change its network is assumed to have it."""
     if target.network is not None and target.conditions != settings.conditions:
         await target.network.simulate(settings.conditions)

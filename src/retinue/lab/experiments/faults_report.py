@@ -1,4 +1,4 @@
-"""What the experiment `faults` has seen of each schedule, its course, and what that says: in words and in pictures."""
+"""Samples, tables and plots of the `faults` experiment: one `TrialResult` per schedule."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ if TYPE_CHECKING:
 
 
 NO_FAULTS = "no faults"
-"""The name of a course on a cluster whose nodes cannot be broken."""
+"""The schedule name of a trial without fault injection."""
 
 BIN_MS = 200.0
-"""The length of a bin, in which writes are counted."""
+"""The width of the bins in which writes are counted."""
 
-MOST_COMPLAINTS = 8
+MAX_ERRORS_LISTED = 8
 
 OUTCOMES = (
     ("committed", "committed", COLOURS[0], ""),
@@ -38,7 +38,7 @@ OUTCOMES = (
     ("unknown", "unknown", COLOURS[3], "xxx"),
     ("waiting", "waited through", "#d9d9d9", ""),
 )
-"""The counts of a bin from the bottom up, with label, colour and hatch."""
+"""The stacked counts of a bin, bottom up: field, label, colour, hatch."""
 
 MARKS = {
     Action.KILL: ("v", INK),
@@ -49,98 +49,102 @@ MARKS = {
     Action.HEAL: ("X", "white"),
     Action.PROMOTE: ("*", COLOURS[1]),
 }
-"""What was done to a node, as a mark: faults are filled, repairs are hollow."""
+"""The marker of each action: faults are filled, repairs hollow."""
 
 AVAILABLE = LinearSegmentedColormap.from_list("available", ["#7a2b00", COLOURS[3], "#f4d9c6", "#eef4f9"])
-"""From nothing committed (dark) to everything (nearly white): the darker, the worse, also in grey."""
+"""From nothing committed (dark) to everything (nearly white); darker is worse, also in greyscale."""
 
 BIN_S = BIN_MS / 1000
 
 
-# --- what is seen; times are in ms since the schedule began ---
+# --- samples; times are in ms since the schedule began ---
 
 
 class Bin(NamedTuple):
-    """The attempts that ended in a bin of `BIN_MS`, by outcome; `at_ms` is its begin.
-
-    `waiting`: attempts that were open during the whole bin, and for longer than twice the median.
-    """
+    """Counts by outcome of the attempts that ended in the `BIN_MS` from `at_ms`."""
 
     at_ms: float
     committed: int = 0
     not_written: int = 0
     unknown: int = 0
     waiting: int = 0
+    """Attempts that were in flight during the whole bin, and for longer than twice the median."""
 
     @property
     def available(self) -> float | None:
-        """The share that was committed; `None` when nothing ended and nothing waited."""
+        """The committed fraction; `None` if no attempt ended or waited."""
         total = sum(self[1:])
         return self.committed / total if total else None
 
 
-class Complaint(msgspec.Struct, frozen=True):
-    """An answer to writes that did not commit, and how many writes got it."""
+class FailureCount(msgspec.Struct, frozen=True):
+    """An error returned to writes that did not commit, and how often it occurred."""
 
     times: int
     outcome: str
     detail: str
 
 
-class Ending(msgspec.Struct, frozen=True, kw_only=True):
-    """What was true when everything was healed and nothing changed any more.
-
-    `waited_ms`: the time until all replicas were equal, or until that was given up; `quiet_s`: for how long nothing had
-    changed then. `nodes`: on how many keys each follower differed. `lost`, `broken`: acknowledged writes that are gone,
-    and other broken promises, one sentence each. `undecided`: keys for which the search of an order gave up.
-    `compared`: the leader told what it has. `answers`: see `answers_on`. `once`: keys that were written exactly once.
-    """
+class FinalState(msgspec.Struct, frozen=True, kw_only=True):
+    """The state after all faults were healed and the replicas settled. Field names are stored in results."""
 
     waited_ms: float
+    """Time until all replicas were equal, or until the wait ended."""
     quiet_s: float
+    """How long nothing had changed by then."""
     nodes: list[NodeFacts]
+    """The number of differing keys of each follower."""
     lost: list[str]
+    """One message per lost acknowledged write."""
     broken: list[str]
+    """One message per other violation."""
     undecided: int
+    """Keys for which the linearizability search gave up."""
     compared: bool
+    """Whether the leader's dump was available."""
     answers: dict[str, str]
+    """See `verdicts_on`."""
     once: int
+    """Keys that were written exactly once."""
     few_copies: int
 
 
-class Course(msgspec.Struct, frozen=True, kw_only=True):
-    """One schedule from its begin to its end. `ending` is `None` if it was broken off."""
+class TrialResult(msgspec.Struct, frozen=True, kw_only=True):
+    """The sample of one schedule. Field names are stored in results."""
 
     schedule: str
     quorum: int
     deeds: list[ActionRecord] = []
+    """The actions performed."""
     bins: list[Bin] = []
     longest_outage_ms: float = 0.0
-    complaints: list[Complaint] = []
+    complaints: list[FailureCount] = []
+    """The errors of writes that did not commit."""
     committed: int = 0
     refused: int = 0
     unknown: int = 0
     operations: int = 0
-    ending: Ending | None = None
+    ending: FinalState | None = None
+    """`None` if the schedule was aborted."""
 
     @property
     def available(self) -> float | None:
-        """The mean share of committed writes, over all bins in which a client wanted to write."""
+        """The mean committed fraction, over all bins with a write attempt."""
         shares = [share for each in self.bins if (share := each.available) is not None]
         return sum(shares) / len(shares) if shares else None
 
     def answer(self, question: str) -> str:
-        """The answer to `EQUAL`, `KEPT` or `LINEARIZABLE`."""
+        """The verdict on `EQUAL`, `KEPT` or `LINEARIZABLE`."""
         return self.ending.answers[question] if self.ending else UNDECIDED
 
 
-# --- in words ---
+# --- tables and verdicts ---
 
 
-def named_faults(courses: Sequence[Course]) -> list[NamedFault]:
-    """What the differences and losses of all schedules together point to."""
-    endings = [course.ending for course in courses if course.ending]
-    quorums = {course.quorum for course in courses if course.ending}
+def named_faults(results: Sequence[TrialResult]) -> list[NamedFault]:
+    """Diagnose the differences and losses of all schedules together."""
+    endings = [result.ending for result in results if result.ending]
+    quorums = {result.quorum for result in results if result.ending}
     return diagnose(
         Facts(
             nodes=summed(node for ending in endings for node in ending.nodes),
@@ -153,108 +157,110 @@ def named_faults(courses: Sequence[Course]) -> list[NamedFault]:
     )
 
 
-def summarize(courses: Sequence[Course]) -> Summary:
-    """Tables, reading and verdicts."""
-    faults = named_faults(courses)
-    broken = [f"{course.schedule}: {each}." for course in courses if course.ending for each in course.ending.broken]
+def summarize(results: Sequence[TrialResult]) -> Summary:
+    """Build tables, explanation and verdicts."""
+    faults = named_faults(results)
+    broken = [f"{result.schedule}: {each}." for result in results if result.ending for each in result.ending.broken]
     violations = [fault.sentence for fault in faults] + broken
-    verdicts = _verdicts(courses, bool(violations))
-    complaints = Counter[tuple[str, str]]()
-    for course in courses:
-        for complaint in course.complaints:
-            complaints[complaint.outcome, complaint.detail] += complaint.times
+    verdicts = _verdicts(results, bool(violations))
+    failures = Counter[tuple[str, str]]()
+    for result in results:
+        for failure in result.complaints:
+            failures[failure.outcome, failure.detail] += failure.times
     tables = [
         table(
-            _heading(courses),
-            [_quorum_row(quorum, found) for quorum, found in grouped(courses, "quorum").items()],
-            "Available: the share of attempts to write that committed, per 200 ms, the mean over the schedules.",
+            _heading(results),
+            [_quorum_row(quorum, found) for quorum, found in grouped(results, "quorum").items()],
+            "Available: the fraction of write attempts that committed, per 200 ms, averaged over the schedules.",
             printed=6,
         ),
         table(
             "Schedules",
-            [_row(course) for course in courses],
+            [_row(result) for result in results],
             "Refused: not written (includes deletes of missing keys). Unknown: may have been written.",
             "Recovery: from the last repair in an outage until a write was committed again, the longest of a schedule.",
         ),
         table(
             "Times after a repair",
-            _times(courses),
+            _times(results),
             "Caught up: the node has all that had been acknowledged when it was repaired.",
         ),
         table(
             "What clients were told when a write did not commit",
             [
                 {"answer": detail, "outcome": outcome, "times": times}
-                for (outcome, detail), times in complaints.most_common(MOST_COMPLAINTS)
+                for (outcome, detail), times in failures.most_common(MAX_ERRORS_LISTED)
             ],
             keys=2,
         ),
-        table("Keys on which followers differ from the leader for good", _differences(courses)),
+        table("Keys on which followers differ from the leader for good", _differences(results)),
         table("Faults found", [{"fault": fault.name, "seen": fault.seen, "cure": fault.cure} for fault in faults]),
     ]
     return Summary(
         tables=[made for made in tables if made.rows],
-        reading=_reading(courses),
+        reading=_reading(results),
         conclusion=" ".join(verdicts[name].why for name in (KEPT, LINEARIZABLE) if verdicts[name].answer == YES),
         verdicts=verdicts,
         violations=violations,
     )
 
 
-def _heading(courses: Sequence[Course]) -> str:
-    if courses[0].schedule == NO_FAULTS:
+def _heading(results: Sequence[TrialResult]) -> str:
+    if results[0].schedule == NO_FAULTS:
         return "Writes without faults, to a cluster that was not started here"
-    struck = sum(deed.action in REPAIRS for course in courses for deed in course.deeds)
-    return f"Writes while nodes fail: {counted(struck, 'fault')} in {counted(len(courses), 'schedule')}"
+    injected = sum(record.action in REPAIRS for result in results for record in result.deeds)
+    return f"Writes while nodes fail: {counted(injected, 'fault')} in {counted(len(results), 'schedule')}"
 
 
-def _quorum_row(quorum: int, courses: Sequence[Course]) -> Row:
-    shares = [course.available for course in courses if course.available is not None]
+def _quorum_row(quorum: int, results: Sequence[TrialResult]) -> Row:
+    shares = [result.available for result in results if result.available is not None]
     return {
         "quorum": quorum or "as configured",
-        "schedules": len(courses),
-        "committed": sum(course.committed for course in courses),
+        "schedules": len(results),
+        "committed": sum(result.committed for result in results),
         "available (%)": round(100 * sum(shares) / len(shares)) if shares else None,
-        "longest outage (ms)": round(max(course.longest_outage_ms for course in courses)),
-        "lost": sum(len(course.ending.lost) for course in courses if course.ending),
+        "longest outage (ms)": round(max(result.longest_outage_ms for result in results)),
+        "lost": sum(len(result.ending.lost) for result in results if result.ending),
     }
 
 
-def _row(course: Course) -> Row:
-    ending, recoveries = course.ending, [deed.writes_again_ms for deed in course.deeds if deed.writes_again_ms]
+def _row(result: TrialResult) -> Row:
+    ending, recoveries = result.ending, [record.writes_again_ms for record in result.deeds if record.writes_again_ms]
     return {
-        "schedule": course.schedule,
-        "quorum": course.quorum or None,
-        "faults": sum(deed.action in REPAIRS for deed in course.deeds),
-        "take-overs": sum(deed.action is Action.PROMOTE and not deed.detail for deed in course.deeds),
-        "committed": course.committed,
-        "refused": course.refused,
-        "unknown": course.unknown,
-        "available (%)": None if course.available is None else round(100 * course.available),
-        "longest outage (ms)": round(course.longest_outage_ms),
+        "schedule": result.schedule,
+        "quorum": result.quorum or None,
+        "faults": sum(record.action in REPAIRS for record in result.deeds),
+        "take-overs": sum(record.action is Action.PROMOTE and not record.detail for record in result.deeds),
+        "committed": result.committed,
+        "refused": result.refused,
+        "unknown": result.unknown,
+        "available (%)": None if result.available is None else round(100 * result.available),
+        "longest outage (ms)": round(result.longest_outage_ms),
         "recovery (ms)": round(max(recoveries)) if recoveries else None,
         "lost": len(ending.lost) if ending and ending.compared else None,
-        "one order": course.answer(LINEARIZABLE),
-        "replicas equal": course.answer(EQUAL),
+        "one order": result.answer(LINEARIZABLE),
+        "replicas equal": result.answer(EQUAL),
         "after (s)": ending.waited_ms / 1000 if ending else None,
     }
 
 
-def _times(courses: Sequence[Course]) -> list[Row]:
+def _times(results: Sequence[TrialResult]) -> list[Row]:
     rows = []
-    deeds = [deed for course in courses for deed in course.deeds]
+    records = [record for result in results for record in result.deeds]
     for action in (*REPAIRS.values(), Action.PROMOTE):
         for what in ("caught_up_ms", "writes_again_ms"):
-            times_ms = [ms for deed in deeds if deed.action is action and (ms := getattr(deed, what)) is not None]
+            times_ms = [
+                ms for record in records if record.action is action and (ms := getattr(record, what)) is not None
+            ]
             if times_ms:
-                said = what.removesuffix("_ms").replace("_", " ")
-                row = {"after": f"{action.value}: {said}", "times": len(times_ms)}
+                label = what.removesuffix("_ms").replace("_", " ")
+                row = {"after": f"{action.value}: {label}", "times": len(times_ms)}
                 rows.append(row | {"median (ms)": round(median(times_ms)), "longest (ms)": round(max(times_ms))})
     return rows
 
 
-def _differences(courses: Sequence[Course]) -> list[Row]:
-    nodes = summed(node for course in courses if course.ending for node in course.ending.nodes)
+def _differences(results: Sequence[TrialResult]) -> list[Row]:
+    nodes = summed(node for result in results if result.ending for node in result.ending.nodes)
     if not any(node.missing or node.outdated or node.undeleted for node in nodes):
         return []
     return [
@@ -263,32 +269,32 @@ def _differences(courses: Sequence[Course]) -> list[Row]:
     ]
 
 
-def _verdicts(courses: Sequence[Course], violated: bool) -> dict[str, Verdict]:
-    """The verdicts on all schedules together. For an unfinished schedule they are undecided."""
-    endings = [course.ending for course in courses if course.ending]
-    committed, operations = sum(c.committed for c in courses), sum(c.operations for c in courses)
+def _verdicts(results: Sequence[TrialResult], violated: bool) -> dict[str, Verdict]:
+    """The verdicts on all schedules together. An unfinished schedule leaves them undecided."""
+    endings = [result.ending for result in results if result.ending]
+    committed, operations = sum(c.committed for c in results), sum(c.operations for c in results)
     lost, undecided = sum(len(ending.lost) for ending in endings), sum(ending.undecided for ending in endings)
-    broken_off = len(courses) - len(endings)
-    unjudged = f" {counted(broken_off, 'schedule')} ended early and had no verdict." if broken_off else ""
+    aborted = len(results) - len(endings)
+    unjudged = f" {counted(aborted, 'schedule')} ended early and had no verdict." if aborted else ""
     silent = sum(not ending.compared for ending in endings)
-    unread = f" The leader did not show what it has after {counted(silent, 'schedule')}." if silent else ""
-    unstopped = " No node was stopped." if courses[0].schedule == NO_FAULTS else ""
-    order = all_of(course.answer(LINEARIZABLE) for course in courses)
+    unread = f" The leader could not be read after {counted(silent, 'schedule')}." if silent else ""
+    unstopped = " No node was stopped." if results[0].schedule == NO_FAULTS else ""
+    order = all_of(result.answer(LINEARIZABLE) for result in results)
     orders = {
-        YES: f"One order explains all {counted(operations, 'operation')}.",
-        NO: "No order explains what all clients were told.",
-        UNDECIDED: f"Whether one order explains what all clients were told is open for {counted(undecided, 'key')}.",
+        YES: f"The history of {counted(operations, 'operation')} is linearizable.",
+        NO: "The history is not linearizable.",
+        UNDECIDED: f"Linearizability is undecided for {counted(undecided, 'key')}.",
     }
     found = {
         KEPT: Verdict(
-            all_of(course.answer(KEPT) for course in courses),
+            all_of(result.answer(KEPT) for result in results),
             f"{counted(committed, 'write')} acknowledged, {lost:,} lost.{unread}{unjudged}{unstopped}",
         ),
         LINEARIZABLE: Verdict(order, orders[order]),
         EQUAL: Verdict(
-            all_of(course.answer(EQUAL) for course in courses),
-            f"All nodes were equal after {sum(course.answer(EQUAL) == YES for course in courses)} of "
-            f"{counted(len(courses), 'schedule')}.",
+            all_of(result.answer(EQUAL) for result in results),
+            f"All nodes were equal after {sum(result.answer(EQUAL) == YES for result in results)} of "
+            f"{counted(len(results), 'schedule')}.",
         ),
     }
     overall = NO if violated else all_of(verdict.answer for verdict in found.values())
@@ -300,101 +306,101 @@ def _verdicts(courses: Sequence[Course], violated: bool) -> dict[str, Verdict]:
     return found | {"promises_kept": Verdict(overall, why[overall])}
 
 
-def _reading(courses: Sequence[Course]) -> list[str]:
-    if courses[0].schedule == NO_FAULTS:
-        return ["The cluster was only written to; some of the writes were overwritten or deleted at once."]
+def _reading(results: Sequence[TrialResult]) -> list[str]:
+    if results[0].schedule == NO_FAULTS:
+        return ["No faults were injected; some writes were overwritten or deleted while in flight."]
     return [
-        "Of the schedule with the longest outage: attempts to write by outcome, and what was done to which node.",
-        "A small quorum keeps writes going with more followers away, but a take-over then needs more of them.",
+        "The schedule with the longest outage: write attempts by outcome, and the actions on each node.",
+        "A small quorum tolerates more failed followers for writes, but needs more live nodes for a take-over.",
     ]
 
 
-# --- in pictures ---
+# --- plots ---
 
 
-def draw(courses: Sequence[Course]) -> Iterator[Plot]:
-    """All pictures that these courses are enough for."""
-    worst = max(courses, key=lambda course: (course.longest_outage_ms, course.schedule))
+def draw(results: Sequence[TrialResult]) -> Iterator[Plot]:
+    """All plots for which there is enough data."""
+    worst = max(results, key=lambda result: (result.longest_outage_ms, result.schedule))
     if any(sum(each[1:]) for each in worst.bins):
         yield _outcomes(worst)
-    if len(courses) > 1:
-        yield _overview(courses)
+    if len(results) > 1:
+        yield _overview(results)
 
 
-def _outcomes(course: Course) -> Plot:
-    """Writes of one schedule by outcome, with what was done to the nodes above them."""
-    figure = new_figure(9.5, 4.4 + 0.16 * len(course.deeds))
+def _outcomes(result: TrialResult) -> Plot:
+    """Plot one schedule's writes by outcome, with the actions above them."""
+    figure = new_figure(9.5, 4.4 + 0.16 * len(result.deeds))
     axes = new_axes(figure, "time since the schedule began (s)", f"writes per {BIN_MS:.0f} ms")
-    top = _stack(axes, course.bins)
+    top = _stack(axes, result.bins)
     step = 0.062 * top
-    for number, deed in enumerate(course.deeds):
-        at_s, height = deed.at_ms / 1000, top * 1.04 + step * (len(course.deeds) - number)
+    for number, record in enumerate(result.deeds):
+        at_s, height = record.at_ms / 1000, top * 1.04 + step * (len(result.deeds) - number)
         axes.vlines(at_s, 0, height, color=INK, linewidth=0.6, linestyle=(0, (2, 2)), zorder=3)
-        _mark(axes, deed, height)
-        said = f"{deed.action.value} {deed.node}{' (failed)' if deed.detail else ''}"
-        axes.annotate(said, (at_s, height), (6, 0), textcoords="offset points", va="center", fontsize=8.5, color=INK)
-    axes.set_xlim(0, course.bins[-1].at_ms / 1000 + BIN_S)
-    axes.set_ylim(0, top * 1.08 + step * (len(course.deeds) + 0.5))
+        _mark(axes, record, height)
+        label = f"{record.action.value} {record.node}{' (failed)' if record.detail else ''}"
+        axes.annotate(label, (at_s, height), (6, 0), textcoords="offset points", va="center", fontsize=8.5, color=INK)
+    axes.set_xlim(0, result.bins[-1].at_ms / 1000 + BIN_S)
+    axes.set_ylim(0, top * 1.08 + step * (len(result.deeds) + 0.5))
     axes.set_yticks([tick for tick in axes.get_yticks() if 0 <= tick <= top * 1.05])
-    title(axes, f"Writes by outcome: {course.schedule}{f', quorum {course.quorum}' if course.quorum else ''}")
+    title(axes, f"Writes by outcome: {result.schedule}{f', quorum {result.quorum}' if result.quorum else ''}")
     figure.legend(loc="outside lower center", ncols=len(OUTCOMES), frameon=False, fontsize=9.5)
     return Plot(
         "outcomes",
-        "Attempts to write, counted when they end. Waited through: open during the whole bar, longer than usual.",
+        "Write attempts, counted when they end. Waited through: in flight during the whole bar, and unusually slow.",
         figure,
     )
 
 
 def _stack(axes: Axes, found: Sequence[Bin]) -> float:
-    """Bars of all outcomes, one upon another; the height of the highest."""
+    """Draw stacked bars of all outcomes and return the greatest height."""
     starts_s, below = [each.at_ms / 1000 for each in found], [0.0] * len(found)
     for outcome, label, colour, hatch in OUTCOMES:
         heights = [float(getattr(each, outcome)) for each in found]
         if any(heights):
-            look = {"color": colour, "hatch": hatch, "edgecolor": "white", "linewidth": 0.3, "label": label}
-            axes.bar(starts_s, heights, BIN_S, bottom=below, align="edge", **look)  # type: ignore[arg-type]
+            style = {"color": colour, "hatch": hatch, "edgecolor": "white", "linewidth": 0.3, "label": label}
+            axes.bar(starts_s, heights, BIN_S, bottom=below, align="edge", **style)  # type: ignore[arg-type]
         below = [one + other for one, other in zip(below, heights, strict=True)]
     return max(below) or 1.0
 
 
-def _mark(axes: Axes, deed: ActionRecord, y: float) -> None:
-    shape, face = MARKS[deed.action]
-    # A rim of the other shade, so that a mark can be seen on light and on dark.
+def _mark(axes: Axes, record: ActionRecord, y: float) -> None:
+    marker, face = MARKS[record.action]
+    # A contrasting edge keeps the marker visible on light and dark backgrounds.
     rim = "white" if face == INK else INK
-    size = 8.5 if shape == "*" else 6
-    axes.plot(deed.at_ms / 1000, y, shape, markersize=size, mfc=face, mec=rim, markeredgewidth=0.7, zorder=4)
+    size = 8.5 if marker == "*" else 6
+    axes.plot(record.at_ms / 1000, y, marker, markersize=size, mfc=face, mec=rim, markeredgewidth=0.7, zorder=4)
 
 
-def _overview(courses: Sequence[Course]) -> Plot:
-    """A row for each schedule: the share of writes that committed, and what was done to the nodes."""
-    figure = new_figure(9.5, 1.6 + 0.24 * len(courses))
+def _overview(results: Sequence[TrialResult]) -> Plot:
+    """Plot one row per schedule: the fraction of writes that committed, and the actions."""
+    figure = new_figure(9.5, 1.6 + 0.24 * len(results))
     axes = new_axes(figure, "time since the schedule began (s)")
-    for row, course in enumerate(courses):
-        for each in course.bins:
+    for row, result in enumerate(results):
+        for each in result.bins:
             if each.available is not None:
                 axes.barh(row, BIN_S, left=each.at_ms / 1000, height=0.82, color=AVAILABLE(each.available), linewidth=0)
-        for deed in course.deeds:
-            _mark(axes, deed, row)
-    names = [f"{course.schedule}, quorum {course.quorum}" for course in courses]
-    axes.set_yticks(range(len(courses)), names, fontsize=8.5, color=INK)
-    axes.set_ylim(len(courses) - 0.4, -0.6)
-    axes.set_xlim(0, max(course.bins[-1].at_ms for course in courses) / 1000 + BIN_S)
+        for record in result.deeds:
+            _mark(axes, record, row)
+    names = [f"{result.schedule}, quorum {result.quorum}" for result in results]
+    axes.set_yticks(range(len(results)), names, fontsize=8.5, color=INK)
+    axes.set_ylim(len(results) - 0.4, -0.6)
+    axes.set_xlim(0, max(result.bins[-1].at_ms for result in results) / 1000 + BIN_S)
     axes.grid(visible=False)
     title(axes, "Share of writes committed, by schedule")
     shades = [
         Patch(facecolor=AVAILABLE(share), edgecolor=QUIET, linewidth=0.4, label=label)
         for share, label in ((1.0, "all committed"), (0.5, "half"), (0.0, "none"))
     ]
-    seen = {deed.action for course in courses for deed in course.deeds}
+    seen = {record.action for result in results for record in result.deeds}
     marks = [
-        Line2D([], [], marker=shape, mfc=face, mec=INK, markersize=6, linestyle="", label=action.value)
-        for action, (shape, face) in MARKS.items()
+        Line2D([], [], marker=marker, mfc=face, mec=INK, markersize=6, linestyle="", label=action.value)
+        for action, (marker, face) in MARKS.items()
         if action in seen
     ]
     figure.legend(handles=[*shades, *marks], loc="outside lower center", ncols=10, frameon=False, fontsize=8.5)
     return Plot(
         "availability",
-        "Each row is a schedule; the darker, the fewer of the writes of 200 ms were committed. Filled marks take a "
-        "node away, hollow ones give it back, a star makes another node the leader.",
+        "Each row is a schedule; darker means fewer committed writes per 200 ms. Filled markers are faults, hollow "
+        "ones are repairs, and a star is a promotion.",
         figure,
     )

@@ -1,4 +1,4 @@
-"""`key_figures` of a summary: the main numbers of a run under names that never change, for programs.
+"""Key figures: a run's main numbers under stable names, for scripts (`summary.key_figures`).
 
 Tables are for reading, and their columns may be renamed.
 """
@@ -11,7 +11,7 @@ from typing import Any
 
 from retinue.core.events import Outcome
 from retinue.lab.experiments import consistency, ordering, quorum, throughput
-from retinue.lab.experiments.faults_report import Course, summarize
+from retinue.lab.experiments.faults_report import TrialResult, summarize
 from retinue.lab.experiments.staleness import ReadSample
 from retinue.lab.options import ExperimentSettings
 from retinue.lab.results import Latency, grouped
@@ -20,7 +20,7 @@ Figures = Iterator[tuple[str, float]]
 
 
 def key_figures(experiment: str, settings: ExperimentSettings, samples: Sequence[Any]) -> dict[str, float]:
-    """The key figures of a run. What was not measured is left out."""
+    """The key figures of a run; those not measured are omitted."""
     figures = _EXPERIMENTS.get(experiment)
     return {name: float(value) for name, value in figures(settings, samples)} if figures else {}
 
@@ -37,7 +37,7 @@ def _quorum(settings: ExperimentSettings, samples: Sequence[quorum.QuorumSample]
         if overheads_ms := [write.latency_ms - write.drawn_ms for write in done if write.drawn_ms is not None]:
             yield f"mean overhead {place} (ms)", fmean(overheads_ms)
         elif settings.max_delay_ms:
-            yield f"mean overhead {place} (ms)", latency.mean_ms - settings.latency_law(size).mean()
+            yield f"mean overhead {place} (ms)", latency.mean_ms - settings.latency_dist(size).mean()
         took_ms = max(write.begun_ms + write.latency_ms for write in writes) - min(write.begun_ms for write in writes)
         yield f"throughput {place} (writes/s)", 1000 * len(done) / max(took_ms, 1e-3)
         yield f"success {place} (%)", 100 * len(done) / len(writes)
@@ -78,18 +78,18 @@ def _ordering(_: ExperimentSettings, samples: Sequence[ordering.OrderingSample])
             yield f"mean at {rate:g}/s, {ordering.ACKNOWLEDGED} (ms)", fmean(ordering.acknowledged_in_order(here))
 
 
-def _faults(_: ExperimentSettings, courses: Sequence[Course]) -> Figures:
-    endings = [course.ending for course in courses if course.ending]
+def _faults(_: ExperimentSettings, results: Sequence[TrialResult]) -> Figures:
+    endings = [result.ending for result in results if result.ending]
     yield "acknowledged writes lost", sum(len(ending.lost) for ending in endings)
-    yield "violations", len(summarize(courses).violations)
+    yield "violations", len(summarize(results).violations)
     yield "keys undecided", sum(ending.undecided for ending in endings)
-    yield "writes committed", sum(course.committed for course in courses if course.ending)
-    if shares := [course.available for course in courses if course.available is not None]:
+    yield "writes committed", sum(result.committed for result in results if result.ending)
+    if shares := [result.available for result in results if result.available is not None]:
         yield "available, mean (%)", 100 * fmean(shares)
-    deeds = [deed for course in courses for deed in course.deeds]
-    if recoveries_ms := [deed.writes_again_ms for deed in deeds if deed.writes_again_ms is not None]:
+    records = [record for result in results for record in result.deeds]
+    if recoveries_ms := [record.writes_again_ms for record in records if record.writes_again_ms is not None]:
         yield "recovery, median (ms)", median(recoveries_ms)
-    if catch_ups_ms := [deed.caught_up_ms for deed in deeds if deed.caught_up_ms is not None]:
+    if catch_ups_ms := [record.caught_up_ms for record in records if record.caught_up_ms is not None]:
         yield "catch-up, median (ms)", median(catch_ups_ms)
 
 

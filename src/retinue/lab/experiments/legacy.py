@@ -1,7 +1,7 @@
-"""Results of earlier releases, read as today's experiments would have saved them.
+"""Migration of results saved by earlier releases to the current settings and samples.
 
-The files keep the samples as they were measured. When the settings or samples of an experiment change in a way that a
-default does not cover, their conversion belongs here; tests/releases has a result of each release.
+The files keep their samples as measured. When an experiment's settings or samples change in a way that a default does
+not cover, add the conversion here; tests/releases has a result of each release.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _DIFFERENCES = ("missing", "outdated", "undeleted")
 
 
 class Restored(NamedTuple):
-    """A saved run in today's types."""
+    """A saved run, converted to the current types."""
 
     experiment: Experiment[Any, Any]
     settings: ExperimentSettings
@@ -43,7 +43,7 @@ def restore(record: Record) -> Restored:
         if record.experiment == "quorum" and "older" in samples.columns:
             samples = _table([_quorum_sample(row) for row in _rows(samples)])
         if record.experiment == "faults" and "sort" in samples.columns:
-            samples = _table([_course(rows) for rows in _grouped(_rows(samples), "schedule").values()])
+            samples = _table([_trial_result(rows) for rows in _grouped(_rows(samples), "schedule").values()])
     except (KeyError, TypeError, ValueError) as error:
         raise SettingsError(f"The samples are damaged ({error!r}): measure again.") from None
     settings_type, sample_type = experiment.settings_type, experiment.sample_type
@@ -51,7 +51,7 @@ def restore(record: Record) -> Restored:
 
 
 def comparable(record: Record) -> Record:
-    """The record with today's tables, if its summary is from before the verdicts: the columns had other names then."""
+    """The record with rebuilt tables if its summary has no verdicts: that format has other column names."""
     if record.summary.verdicts or not record.samples.rows:
         return record
     experiment, settings, samples = restore(record)
@@ -78,51 +78,51 @@ def _quorum_sample(row: Row) -> Row:
     return row | {"outcome": outcome, "differing": row["missing"] + row["older"] + row["other"]}
 
 
-def _course(rows: Sequence[Row]) -> Row:
-    """The one sample of a schedule of faults, which was a row for each observation."""
-    found = _grouped(rows, "sort")
-    verdict = found["verdict"][0] if found["verdict"] else None
+def _trial_result(rows: Sequence[Row]) -> Row:
+    """Merge the legacy rows of a fault schedule, one per observation, into one sample."""
+    by_sort = _grouped(rows, "sort")
+    verdict = by_sort["verdict"][0] if by_sort["verdict"] else None
     return {
         "schedule": rows[0]["schedule"],
         "quorum": rows[0]["quorum"],
-        "deeds": [_deed(event, found) for event in found["event"]],
+        "deeds": [_action_record(event, by_sort) for event in by_sort["event"]],
         "bins": [
             (row["at_ms"], row["committed"], row["refused"], row["unknown"] + row["failed"], row["waiting"])
-            for row in found["bin"]
+            for row in by_sort["bin"]
         ],
-        "longest_outage_ms": max((row["ms"] for row in found["outage"]), default=0.0),
+        "longest_outage_ms": max((row["ms"] for row in by_sort["outage"]), default=0.0),
         "complaints": [
             {"times": row["count"], "outcome": _OUTCOMES.get(row["what"], row["what"]), "detail": row["detail"]}
-            for row in found["answer"]
+            for row in by_sort["answer"]
         ],
         **{name: verdict[name] if verdict else 0 for name in ("committed", "refused", "unknown", "operations")},
-        "ending": _ending(verdict, found) if verdict else None,
+        "ending": _ending(verdict, by_sort) if verdict else None,
     }
 
 
-def _deed(event: Row, found: Mapping[str, Sequence[Row]]) -> Row:
+def _action_record(event: Row, by_sort: Mapping[str, Sequence[Row]]) -> Row:
     at_ms, action, node = event["at_ms"], event["what"], event["node"]
-    caught_up = (row["ms"] for row in found["catch-up"] if (row["at_ms"], row["node"]) == (at_ms, node))
-    # An outage names the last repair in it, and how long before its end that was.
+    caught_up = (row["ms"] for row in by_sort["catch-up"] if (row["at_ms"], row["node"]) == (at_ms, node))
+    # An outage row has its last repair, and the time from that repair to its end.
     writes_again = (
         row["recovery_ms"]
-        for row in found["outage"]
+        for row in by_sort["outage"]
         if row["what"] == f"{action} {node}" and abs(row["at_ms"] + row["ms"] - row["recovery_ms"] - at_ms) < 1e-3
     )
     times = {"caught_up_ms": next(caught_up, None), "writes_again_ms": next(writes_again, None)}
     return {"at_ms": at_ms, "action": action, "node": node, "detail": event["detail"], **times}
 
 
-def _ending(verdict: Row, found: Mapping[str, Sequence[Row]]) -> Row:
-    nodes = [{name: row[name] for name in NodeFacts.__struct_fields__} for row in found["node"]]
+def _ending(verdict: Row, by_sort: Mapping[str, Sequence[Row]]) -> Row:
+    nodes = [{name: row[name] for name in NodeFacts.__struct_fields__} for row in by_sort["node"]]
     differ = any(node[name] for node in nodes for name in _DIFFERENCES)
-    compared = bool(nodes) or verdict["equal"]  # Followers were only compared with a leader that answered.
-    lost = [row["detail"] for row in found["loss"]]
+    compared = bool(nodes) or verdict["equal"]  # Followers were compared only if the leader responded.
+    lost = [row["detail"] for row in by_sort["loss"]]
     return {
         "waited_ms": verdict["ms"],
         "nodes": nodes,
         "lost": lost,
-        "broken": [row["detail"] for row in found["broken"]],
+        "broken": [row["detail"] for row in by_sort["broken"]],
         "compared": compared,
         "answers": {
             EQUAL: NO if differ else YES if verdict["equal"] else UNDECIDED,

@@ -1,7 +1,7 @@
-"""The experiment `ordering`: what it costs when messages must arrive, or be acknowledged, in the order they were sent.
+"""The `ordering` experiment: the cost of in-order delivery and in-order acknowledgement (head-of-line blocking).
 
-The same Poisson writes run twice: over links where entries overtake each other, and over links that deliver in order.
-From the first run a third latency follows, without further writes: that of a server which acknowledges writes in order.
+The same Poisson writes run twice: over links where entries overtake each other, and over in-order links. The first run
+also yields a third latency, without more writes: that of a server which acknowledges writes in order.
 """
 
 from __future__ import annotations
@@ -18,24 +18,24 @@ from retinue.core.events import Outcome
 from retinue.errors import SettingsError
 from retinue.lab.experiments.contract import Experiment, Report, Run, check_target, choose_quorum
 from retinue.lab.inference import allowed_ms, latency_verdict, standard_error_in_order
-from retinue.lab.loads import IN_FLIGHT_LIMIT, new_keys, open_loop
+from retinue.lab.loads import IN_FLIGHT_LIMIT, new_key_prefix, open_loop
 from retinue.lab.options import LARGEST, Count, ExperimentSettings, LargestDelay, check_quorums
 from retinue.lab.reports.figures import Panel, Series, plot, points
 from retinue.lab.results import Latency, Plot, Row, Summary, all_succeeded, grouped, table
 from retinue.lab.targets.contract import Target, Unsuitable
-from retinue.lab.theory import answers_in_order, links_in_order
+from retinue.lab.theory import acks_in_order, links_in_order
 
 INDEPENDENT, ACKNOWLEDGED, LINKS = KINDS = ("independent delays", "acknowledged in order", "links in order")
 
 KEYS = 100
-# At a low rate the run is extended until it has this many writes, because the mean of fewer scatters too much.
-FEWEST_WRITES = 200
-# Each write under way has a connection of its own. A cluster that is started for the experiment takes 5000 of them.
+# At low rates the run is extended to this many writes, because the mean of fewer is too noisy.
+MIN_WRITES = 200
+# Each write in flight needs its own connection. A cluster started for the experiment accepts 5000.
 OWN_IN_FLIGHT_LIMIT = 4000
 
 
 class OrderingSettings(ExperimentSettings, frozen=True, kw_only=True):
-    """What `retinue lab ordering` can be told."""
+    """Settings of `retinue lab ordering`."""
 
     takes_distances = False
     on_engines = None  # TCP delivers in order.
@@ -43,10 +43,10 @@ class OrderingSettings(ExperimentSettings, frozen=True, kw_only=True):
     quorum: Annotated[Count, Meta(description="write quorum")] = 3
     rates: Annotated[
         tuple[Annotated[float, Meta(gt=0, le=100_000)], ...],
-        Meta(min_length=1, description="rates of the writes, per second"),
+        Meta(min_length=1, description="write rates, per second"),
     ] = (10, 100, 1000)
     duration_s: Annotated[
-        float, Meta(ge=0.1, description="how long each rate lasts, for each kind of delivery, or longer for 200 writes")
+        float, Meta(ge=0.1, description="duration of each rate and delivery order; extended to reach 200 writes")
     ] = 8.0
 
     def __post_init__(self) -> None:
@@ -60,26 +60,26 @@ class OrderingSettings(ExperimentSettings, frozen=True, kw_only=True):
 
     def writes(self, rate_per_s: float) -> int:
         """How many writes are sent at this rate."""
-        return max(FEWEST_WRITES, round(rate_per_s * self.duration_s))
+        return max(MIN_WRITES, round(rate_per_s * self.duration_s))
 
 
 class OrderingSample(msgspec.Struct, frozen=True, kw_only=True):
-    """One acknowledged write. `in_order`: over links that deliver in order. `sent_ms`: from the first write of the run.
-
-    `version`: 0 where the server does not tell. Writes that were not acknowledged have `latency_ms` as the time until
-    that was known, and `acknowledged` false.
-    """
+    """One write."""
 
     in_order: bool
+    """Whether the links delivered in order."""
     rate_per_s: float
     sent_ms: float
+    """Relative to the first write of the run."""
     latency_ms: float
+    """For an unacknowledged write, the time until it failed."""
     version: int
+    """0 if the server reports none."""
     acknowledged: bool
 
 
 class Ordering(Experiment[OrderingSettings, OrderingSample]):
-    """Independent delays against links, and acknowledgements, in order."""
+    """Independent delays compared with in-order links and in-order acknowledgements."""
 
     name = "ordering"
     title = "The price of order"
@@ -88,12 +88,12 @@ class Ordering(Experiment[OrderingSettings, OrderingSample]):
     sample_type = OrderingSample
 
     async def measure(self, target: Target, settings: OrderingSettings, run: Run[OrderingSample]) -> None:
-        """Write at each rate over both kinds of links; the network is as it was before at the end."""
+        """Write at each rate over both kinds of links, then restore the network."""
         check_target(target, (settings.quorum,), "--quorum")
         if target.network is None:
             raise Unsuitable(
-                "The links of this cluster cannot be changed between independent delays and delivery in order: start "
-                "one of our own, without --url."
+                "This cluster's links cannot be switched between independent delays and in-order delivery: omit "
+                "--url to start a local cluster."
             )
         _check_in_flight(target, settings)
         before = target.conditions
@@ -113,9 +113,9 @@ class Ordering(Experiment[OrderingSettings, OrderingSample]):
             await target.network.simulate(before or settings.conditions)
 
     def report(self, settings: OrderingSettings, samples: Sequence[OrderingSample]) -> Report:
-        """A row for each kind of order and each rate; the picture shows them."""
+        """One row per kind of order and rate, and a plot of them."""
         rows = _rows(settings, samples)
-        return Report(_summary(settings, samples, rows), _pictures(settings, rows))
+        return Report(_summary(settings, samples, rows), _plots(settings, rows))
 
 
 def _summary(settings: OrderingSettings, samples: Sequence[OrderingSample], rows: Sequence[Row]) -> Summary:
@@ -131,14 +131,14 @@ def _summary(settings: OrderingSettings, samples: Sequence[OrderingSample], rows
                 f"Latency at write quorum {settings.quorum} by order and rate, {settings.simulated_delay}",
                 rows,
                 "Writes arrive at random (Poisson); latency counts from the intended start.",
-                "Acknowledged in order: the run with independent delays, if writes were answered in their order.",
+                "Acknowledged in order: the run with independent delays, as if writes were acknowledged in order.",
                 keys=2,
                 printed=6,
             )
         ],
         reading=[
-            "With independent delays a write waits for its own copies only, at any rate of writes.",
-            "Where a link delivers in order, as one TCP connection does, a late entry holds up all that follow.",
+            "With independent delays a write waits only for its own entries, at any write rate.",
+            "On an in-order link, such as one TCP connection, a late entry blocks all later ones.",
         ],
         conclusion=f"At {highest:,g} writes/s the mean latency is {compared}." if compared else acknowledged.why,
         verdicts={
@@ -150,15 +150,15 @@ def _summary(settings: OrderingSettings, samples: Sequence[OrderingSample], rows
     )
 
 
-def _pictures(settings: OrderingSettings, rows: Sequence[Row]) -> Iterator[Plot]:
-    """Mean and p95 over the rate."""
+def _plots(settings: OrderingSettings, rows: Sequence[Row]) -> Iterator[Plot]:
+    """Plot mean and p95 latency by rate."""
     if not rows:
         return
     rates = np.geomspace(min(settings.rates) / 1.5, max(settings.rates) * 1.5, 25)
-    laws = {kind: [(float(rate), _law(settings, kind, float(rate))) for rate in rates] for kind in KINDS}
+    dists = {kind: [(float(rate), _dist(settings, kind, float(rate))) for rate in rates] for kind in KINDS}
     figures: Sequence[tuple[str, str, Callable[[Any], float]]] = (
-        ("Mean latency", "mean (ms)", lambda law: law.mean()),
-        ("p95 latency", "p95 (ms)", lambda law: float(law.icdf(0.95))),
+        ("Mean latency", "mean (ms)", lambda dist: dist.mean()),
+        ("p95 latency", "p95 (ms)", lambda dist: float(dist.icdf(0.95))),
     )
     yield plot(
         "ordering-latency-over-rate",
@@ -172,7 +172,7 @@ def _pictures(settings: OrderingSettings, rows: Sequence[Row]) -> Iterator[Plot]
                     Series(
                         kind,
                         points([row for row in rows if row["order"] == kind], "writes/s", column),
-                        [(rate, expected(law)) for rate, law in laws[kind]],
+                        [(rate, expected(dist)) for rate, dist in dists[kind]],
                     )
                     for kind in KINDS
                 ],
@@ -193,49 +193,49 @@ def _rows(settings: OrderingSettings, samples: Sequence[OrderingSample]) -> list
             if in_order != (kind == LINKS):
                 continue
             latencies_ms = acknowledged_in_order(writes) if kind == ACKNOWLEDGED else [w.latency_ms for w in writes]
-            seen, law = Latency.of(latencies_ms), _law(settings, kind, rate_per_s)
+            seen, dist = Latency.of(latencies_ms), _dist(settings, kind, rate_per_s)
             found.append(
                 {
                     "order": kind,
                     "writes/s": rate_per_s,
                     "mean (ms)": seen.mean_ms,
-                    "expected (ms)": law.mean(),
+                    "expected (ms)": dist.mean(),
                     "p95 (ms)": seen.p95_ms,
-                    "expected p95 (ms)": float(law.icdf(0.95)),
-                    "allowed ± (ms)": allowed_ms(law.mean(), standard_error_in_order(np.array(latencies_ms))),
+                    "expected p95 (ms)": float(dist.icdf(0.95)),
+                    "allowed ± (ms)": allowed_ms(dist.mean(), standard_error_in_order(np.array(latencies_ms))),
                     "writes": seen.count,
                 }
             )
     return found
 
 
-def _law(settings: OrderingSettings, kind: str, rate_per_s: float) -> Any:
-    """What theory says of one kind of order; Poisson writes at this rate."""
+def _dist(settings: OrderingSettings, kind: str, rate_per_s: float) -> Any:
+    """The theoretical latency distribution for one kind of order, with Poisson writes at this rate."""
     if kind == INDEPENDENT:
-        return settings.latency_law(settings.quorum)
-    law = answers_in_order if kind == ACKNOWLEDGED else links_in_order
-    return law(settings.delay_law, settings.quorum, settings.followers, rate_per_s)
+        return settings.latency_dist(settings.quorum)
+    model = acks_in_order if kind == ACKNOWLEDGED else links_in_order
+    return model(settings.delay_dist, settings.quorum, settings.followers, rate_per_s)
 
 
 def acknowledged_in_order(samples: Sequence[OrderingSample]) -> list[float]:
-    """The latencies if each write were answered only when all before it are answered, too, in ms."""
+    """The latencies in ms if each write were acknowledged only after all earlier ones."""
     ordered = sorted(samples, key=lambda sample: (sample.version, sample.sent_ms))
-    answered = itertools.accumulate((sample.sent_ms + sample.latency_ms for sample in ordered), max)
-    return [answered_ms - sample.sent_ms for sample, answered_ms in zip(ordered, answered, strict=True)]
+    acked_times = itertools.accumulate((sample.sent_ms + sample.latency_ms for sample in ordered), max)
+    return [acked_ms - sample.sent_ms for sample, acked_ms in zip(ordered, acked_times, strict=True)]
 
 
 def _check_in_flight(target: Target, settings: OrderingSettings) -> None:
-    """Refuse rates at which more writes would be under way than a node takes connections: they would wait outside."""
-    most, limit = round(max(settings.rates) * settings.longest_delay_ms() / 1000), _in_flight_limit(target)
-    if most > limit:
+    """Reject rates that need more writes in flight than a node accepts connections: they would queue."""
+    needed, limit = round(max(settings.rates) * settings.longest_delay_ms() / 1000), _in_flight_limit(target)
+    if needed > limit:
         raise SettingsError(
-            f"--rates={max(settings.rates):g} is not possible with these delays: up to {most} writes would be under "
-            f"way, and at most {limit} may; give a lower rate, shorter delays, or --simulated."
+            f"--rates={max(settings.rates):g} is not possible with these delays: up to {needed} writes would be in "
+            f"flight, and the limit is {limit}; give a lower rate, shorter delays, or --simulated."
         )
 
 
 def _in_flight_limit(target: Target) -> int:
-    """How many writes may be under way at once; simulated ones need no connections."""
+    """The maximum number of writes in flight; simulated writes need no connections."""
     if target.virtual:
         return LARGEST
     return OWN_IN_FLIGHT_LIMIT if target.faults else IN_FLIGHT_LIMIT
@@ -244,11 +244,11 @@ def _in_flight_limit(target: Target) -> int:
 async def _write(
     target: Target, settings: OrderingSettings, rate_per_s: float, in_order: bool, run: Run[OrderingSample]
 ) -> None:
-    fresh, writes, first_ms, answered = new_keys(target), settings.writes(rate_per_s), target.now_ms(), 0
+    prefix, writes, first_ms, completed = new_key_prefix(target), settings.writes(rate_per_s), target.now_ms(), 0
 
     async def write(number: int, intended_ms: float) -> None:
-        nonlocal answered
-        written = await target.write(f"{fresh}{number % KEYS}", f"write {number}", settings.quorum)
+        nonlocal completed
+        written = await target.write(f"{prefix}{number % KEYS}", f"write {number}", settings.quorum)
         run.samples.append(
             OrderingSample(
                 in_order=in_order,
@@ -259,8 +259,8 @@ async def _write(
                 acknowledged=written.outcome is Outcome.COMMITTED,
             )
         )
-        answered += 1
-        run.at(answered / writes)
+        completed += 1
+        run.at(completed / writes)
 
     limit = _in_flight_limit(target)
     await open_loop(target, range(writes), rate_per_s, write, poisson_seed=settings.seed, in_flight_limit=limit)

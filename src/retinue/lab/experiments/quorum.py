@@ -1,9 +1,9 @@
-"""The experiment `quorum`: how long writes take, by the number of followers that must confirm them.
+"""The `quorum` experiment: write latency by the number of followers that must acknowledge.
 
-At each write quorum a closed loop writes to a few keys. When its last write is acknowledged all replicas are compared,
-and again when every copy must have arrived; only then does the next quorum begin, so none disturbs another.
+At each write quorum a closed loop writes to a few keys. All replicas are compared when its last write is acknowledged,
+and again when every entry must have arrived. Only then does the next quorum start, so quorums do not interfere.
 
-A column is an entry in what `_row` returns; `__init__.py` in this folder has an example.
+Each entry that `_row` returns is a column; this package's `__init__.py` has an example.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from retinue.lab.experiments.contract import (
     choose_quorum,
     simulate_network,
 )
-from retinue.lab.inference import allowed_ms, latency_verdict, law_p_value, law_verdict, standard_error_in_order
+from retinue.lab.inference import allowed_ms, fit_p_value, fit_verdict, latency_verdict, standard_error_in_order
 from retinue.lab.loads import closed_loop
 from retinue.lab.options import LARGEST, PRESETS, Count, Delivery, LargestDelay, SeveralQuorums
 from retinue.lab.reports.figures import Panel, Series, curve, plot, points
@@ -51,118 +51,120 @@ from retinue.lab.results import (
 )
 from retinue.lab.settling import replicas_after
 from retinue.lab.targets.contract import Target, Written
-from retinue.lab.theory import MOST_DRAWN_WRITES, DrawnLatency, Load, links_in_order, simulated
+from retinue.lab.theory import MAX_DRAWN_WRITES, DrawnLatency, Load, links_in_order, simulated
 
 WRITE, READ, REPLICA, PASSED_ON = "write", "read", "replica", "passed on"
 AT_ONCE, SETTLED = "at once", "settled"
-ANSWERED = "answered"
-FOR_GOOD = "different for good"
+RESPONDED = "answered"
+DIVERGED = "different for good"
 
-# What a write costs without delays, for the estimate of the time left only.
+# Cost of a write without delays; used only to estimate the remaining time.
 ORDINARY_WRITE_MS = 2.0
-# After this many failures in a row for each client, the run asks whether there is still a leader.
+# After this many consecutive failures per client, the run checks that there is still a leader.
 FAILURES_IN_A_ROW = 3
 
 PUBLISHED_MEANS_MS = (209.5, 367.0, 520.0, 657.9, 838.7)
 PUBLISHED_DIFFERING = (40, 29, 20, 10, 0)
-"""What a university laboratory published for the preset `classic`: mean latency, and cells of 50 that were missing or
-stale after the last write, for write quorum 1 to 5."""
+"""A university lab's published results for the preset `classic`, at write quorums 1 to 5.
+
+Mean latency, and the cells out of 50 that were missing or stale after the last write.
+"""
 
 
 BURST_SHARE = 0.15
-"""How much further a mean may be off theory where writes share pieces. Clients that are answered together also write
-together, and theory has pieces come at random."""
+"""Extra tolerance of a mean when writes share chunks.
+
+Clients that are acknowledged together also write together, whereas theory assumes that chunks come at random.
+"""
 
 
 class QuorumSettings(SeveralQuorums, frozen=True, kw_only=True):
-    """What `retinue lab quorum` can be told."""
+    """Settings of `retinue lab quorum`."""
 
     on_engines = MappingProxyType({"concurrency": 1, "max_delay_ms": 200.0, "memory": True})
     max_delay_ms: LargestDelay = 1000.0
     writes: Annotated[Count, Meta(description="writes at each quorum")] = 100
-    keys: Annotated[Count, Meta(description="keys that are written")] = 10
-    concurrency: Annotated[Count, Meta(description="writes under way at a time")] = 10
+    keys: Annotated[Count, Meta(description="number of keys to write")] = 10
+    concurrency: Annotated[Count, Meta(description="writes in flight at a time")] = 10
     order: Annotated[
         Literal["mixed", "by-key"],
         Meta(description="order of the writes: mixed, or by-key (all of one key, then the next)"),
     ] = "mixed"
     value_bytes: Annotated[Count, Meta(description="size of a value")] = 100
-    warm_up: Annotated[int, Meta(ge=0, le=LARGEST, description="writes before the first that counts")] = 10
+    warm_up: Annotated[int, Meta(ge=0, le=LARGEST, description="unmeasured writes at the start")] = 10
     readers: Annotated[int, Meta(ge=0, le=1000, description="clients that read at all nodes while others write")] = 0
 
     @property
     def is_classic(self) -> bool:
-        """Whether this is the set-up that the published numbers are of."""
+        """Whether this is the set-up of the published results."""
         classic = {"followers": 5, "distribution": "uniform", **PRESETS["classic"].settings}
         return all(getattr(self, name) == value for name, value in classic.items())
 
     def written_keys(self) -> list[str]:
         """The key of each write at a quorum, those of the warm-up first."""
-        dice = random.Random(f"{self.seed}/keys")
-        numbers = [dice.randrange(self.keys) for _ in range(self.warm_up + self.writes)]
+        rng = random.Random(f"{self.seed}/keys")
+        numbers = [rng.randrange(self.keys) for _ in range(self.warm_up + self.writes)]
         if self.order == "by-key":
             numbers = [0] * self.warm_up + [write * self.keys // self.writes for write in range(self.writes)]
-        return [f"lab-key{number}" for number in numbers]  # a running cluster may have keys of its own
+        return [f"lab-key{number}" for number in numbers]  # a running cluster may hold other keys
 
-    def theory(self, quorum: int, pieces_per_s: float | None = None) -> Any | None:
-        """The law of the latency, as far as delays cause it; `None` without delays, or where too little is known.
+    def theory(self, quorum: int, chunks_per_s: float | None = None) -> Any | None:
+        """The latency distribution caused by the delays; `None` without delays, or if the delivery order is unknown.
 
-        `pieces_per_s`: what was passed on to each replica, where that was counted; see `Target.pieces`.
+        `chunks_per_s`: the rate of chunks forwarded to each replica, if counted; see `Target.chunks`.
         """
         if not self.conditions.delayed or self.delivery is Delivery.UNKNOWN:
             return None
-        if self.distances_ms or self.delivery is Delivery.INDEPENDENT:  # what takes the same time stays in order
-            return self.latency_law(quorum)
-        if pieces_per_s is not None and self.shares_pieces:
-            return links_in_order(self.delay_law, quorum, self.followers, pieces_per_s)
+        if self.distances_ms or self.delivery is Delivery.INDEPENDENT:  # fixed delays cannot reorder entries
+            return self.latency_dist(quorum)
+        if chunks_per_s is not None and self.shares_chunks:
+            return links_in_order(self.delay_dist, quorum, self.followers, chunks_per_s)
         load = Load(
-            writes=self.warm_up + min(self.writes, MOST_DRAWN_WRITES),
+            writes=self.warm_up + min(self.writes, MAX_DRAWN_WRITES),
             quorum=quorum,
             followers=self.followers,
             in_order=True,
             clients=self.concurrency,
         )
-        drawn = simulated(self.delay_law, load)
-        return DrawnLatency((drawn.answered_ms - drawn.begun_ms)[:, self.warm_up :])
+        drawn = simulated(self.delay_dist, load)
+        return DrawnLatency((drawn.acked_ms - drawn.begun_ms)[:, self.warm_up :])
 
     @property
-    def shares_pieces(self) -> bool:
-        """Whether theory has to heed that several writes may share a piece."""
+    def shares_chunks(self) -> bool:
+        """Whether theory must account for several writes sharing a chunk."""
         return self.concurrency > 1 and not self.distances_ms
 
     def expected_ms(self, quorum: int) -> float:
-        """About how long the writes at one quorum take."""
-        each_ms = ORDINARY_WRITE_MS + self.latency_law(quorum).mean()
+        """Estimated duration of the writes at one quorum."""
+        each_ms = ORDINARY_WRITE_MS + self.latency_dist(quorum).mean()
         return float((self.writes + self.warm_up) / self.concurrency * each_ms)
 
 
 class QuorumSample(msgspec.Struct, frozen=True, kw_only=True):
-    """A write, a read, or a comparison of one follower with the leader, as `kind` says. Times from the first write on.
-
-    `drawn_ms`: the smallest latency that the delays of this write allow, the k-th smallest of those drawn.
-    `acked_by`, `acked_ms`: the followers that had the write when it was answered, and when. Of a comparison: `moment`
-    is "at once" (after the last acknowledgement) or "settled" (when every copy must have arrived), `cells` the keys of
-    the leader, and `differing` how many of them the follower lacks or has otherwise.
-
-    A sample of the kind "passed on" tells how many `pieces` each replica was sent while the writes of this quorum were
-    measured, which took `latency_ms`; see `Target.pieces`.
-    """
+    """A write, a read, a comparison of one follower with the leader, or a chunk count, according to `kind`."""
 
     kind: str
     quorum: int
     begun_ms: float
+    """Relative to the first write."""
     latency_ms: float
     key: str = ""
     node: str = ""
     outcome: str = ""
     drawn_ms: float | None = None
+    """The lowest latency that this write's simulated delays allow: the k-th smallest of them."""
     version: int = 0
     acked_by: list[str] = []
+    """The followers that had the write when it was acknowledged; `acked_ms` has their times."""
     acked_ms: list[float] = []
     moment: str = ""
+    """Of a comparison: `AT_ONCE` (after the last acknowledgement) or `SETTLED` (every entry must have arrived)."""
     cells: int = 0
+    """Of a comparison: the leader's keys."""
     differing: int = 0
+    """Of a comparison: how many of those are missing or different on the follower."""
     pieces: int = 0
+    """Of `PASSED_ON`: chunks sent to each replica during this quorum's `latency_ms`; see `Target.chunks`."""
     detail: str = ""
 
 
@@ -176,10 +178,10 @@ class Quorum(Experiment[QuorumSettings, QuorumSample]):
     sample_type = QuorumSample
 
     async def measure(self, target: Target, settings: QuorumSettings, run: Run[QuorumSample]) -> None:
-        """Measure one quorum after the other; see the module."""
+        """Measure each quorum in turn."""
         check_target(target, settings.chosen_quorums, "--quorums", compares=False)
-        if target.pieces is not None:
-            settings.theory(1, 0.0)  # refuses more followers than it can compute
+        if target.chunks is not None:
+            settings.theory(1, 0.0)  # rejects more followers than theory can compute
         await simulate_network(target, settings)
         run.expect(sum(settings.expected_ms(k) + settings.settled_ms for k in settings.chosen_quorums))
         for quorum in settings.chosen_quorums:
@@ -191,9 +193,9 @@ class Quorum(Experiment[QuorumSettings, QuorumSample]):
             await load.compare()
 
     def report(self, settings: QuorumSettings, samples: Sequence[QuorumSample]) -> Report:
-        """A row for each quorum; verdicts and pictures are taken from these rows."""
+        """One row per quorum; verdicts and plots are derived from the rows."""
         rows = [_row(settings, quorum, here) for quorum, here in grouped(samples, "quorum").items()]
-        return Report(_summary(settings, samples, rows), _pictures(settings, samples, rows))
+        return Report(_summary(settings, samples, rows), _plots(settings, samples, rows))
 
 
 def _summary(settings: QuorumSettings, samples: Sequence[QuorumSample], rows: Sequence[Row]) -> Summary:
@@ -211,16 +213,16 @@ def _summary(settings: QuorumSettings, samples: Sequence[QuorumSample], rows: Se
         conclusion=_conclusion(rows, verdicts["replicas_equal"]),
         verdicts=verdicts,
         violations=[
-            f"{counted(row[FOR_GOOD], 'cell')} still differed from the leader's after settling at write quorum "
+            f"{counted(row[DIVERGED], 'cell')} still differed from the leader's after settling at write quorum "
             f"{row['quorum']}: replicas must end up equal."
             for row in rows
-            if row[FOR_GOOD]
+            if row[DIVERGED]
         ],
     )
 
 
-def _pictures(settings: QuorumSettings, samples: Sequence[QuorumSample], rows: Sequence[Row]) -> Iterator[Plot]:
-    """Latency by quorum, and the share of writes that were answered within a time."""
+def _plots(settings: QuorumSettings, samples: Sequence[QuorumSample], rows: Sequence[Row]) -> Iterator[Plot]:
+    """Plot latency by quorum, and its cumulative distribution."""
     acknowledged = grouped(_acknowledged(samples), "quorum")
     latencies = {quorum: [write.latency_ms for write in done] for quorum, done in acknowledged.items()}
     if not latencies:
@@ -244,19 +246,19 @@ def _pictures(settings: QuorumSettings, samples: Sequence[QuorumSample], rows: S
     )
     yield plot(
         "cumulative",
-        "The share of writes that were answered within a time. Each point is a twentieth of the writes.",
+        "The fraction of writes acknowledged within a given time. Each point is 5 % of the writes.",
         Panel(
-            f"How soon a write is answered, {settings.delays}",
+            f"Cumulative distribution of write latency, {settings.delays}",
             "latency (ms)",
-            "writes answered by then (%)",
+            "writes acknowledged by then (%)",
             [
                 Series(
                     f"quorum {quorum}",
                     curve(np.quantile(ms, shares), 100 * shares),
-                    curve(times_ms, 100 * law.cdf(times_ms)) if law else (),
+                    curve(times_ms, 100 * dist.cdf(times_ms)) if dist else (),
                 )
                 for quorum, ms in latencies.items()
-                for law in [theory[quorum]]
+                for dist in [theory[quorum]]
             ],
             top=100,
         ),
@@ -264,12 +266,12 @@ def _pictures(settings: QuorumSettings, samples: Sequence[QuorumSample], rows: S
 
 
 def _row(settings: QuorumSettings, quorum: int, samples: Sequence[QuorumSample]) -> Row:
-    """What was measured at one quorum. Each entry is a column: of the report, of `--details`, of `lab compare`."""
+    """The row of one quorum. Each entry is a column of the report, of `--details` and of `lab compare`."""
     writes = [sample for sample in samples if sample.kind == WRITE]
     done = _acknowledged(samples)
     seen = Latency.of(write.latency_ms for write in done)
-    pieces_per_s = _pieces_per_s(samples)
-    theory, independent = settings.theory(quorum, pieces_per_s), settings.delivery is Delivery.INDEPENDENT
+    chunks_per_s = _chunks_per_s(samples)
+    theory, independent = settings.theory(quorum, chunks_per_s), settings.delivery is Delivery.INDEPENDENT
     overhead = Latency.of(write.latency_ms - write.drawn_ms for write in done if independent and write.drawn_ms)
     published = settings.is_classic
     return {
@@ -278,20 +280,20 @@ def _row(settings: QuorumSettings, quorum: int, samples: Sequence[QuorumSample])
         "expected (ms)": theory and theory.mean(),
         "p95 (ms)": seen.p95_ms,
         "cells behind": _differing(samples, AT_ONCE),
-        FOR_GOOD: _differing(samples, SETTLED),
+        DIVERGED: _differing(samples, SETTLED),
         "mean ± (ms)": seen.error_ms,
-        "allowed ± (ms)": theory and _allowed_ms(settings, theory, done, pieces_per_s),
+        "allowed ± (ms)": theory and _allowed_ms(settings, theory, done, chunks_per_s),
         "expected p95 (ms)": theory and theory.icdf(0.95),
         "p50 (ms)": seen.p50_ms,
         "p99 (ms)": seen.p99_ms,
         "max (ms)": seen.max_ms,
         "overhead p50 (ms)": overhead.p50_ms,
         "overhead p95 (ms)": overhead.p95_ms,
-        "p of the law": law_p_value([write.latency_ms for write in done], theory) if theory and independent else None,
+        "p of the law": fit_p_value([write.latency_ms for write in done], theory) if theory and independent else None,
         "writes": len(writes),
         "failed": len(writes) - len(done),
         "writes/s": _per_second(done),
-        "pieces/s": pieces_per_s,
+        "pieces/s": chunks_per_s,
         "published mean (ms)": PUBLISHED_MEANS_MS[quorum - 1] if published else None,
         "published cells": PUBLISHED_DIFFERING[quorum - 1] if published else None,
     }
@@ -299,43 +301,43 @@ def _row(settings: QuorumSettings, quorum: int, samples: Sequence[QuorumSample])
 
 def _notes(settings: QuorumSettings, rows: Sequence[Row]) -> list[str]:
     notes = [
-        "Expected is theory for the simulated delays alone. Means may differ by chance and a little (allowed ±).",
+        "Expected: theory for the simulated delays alone. Allowed ±: tolerance for sampling error and overhead.",
         "Cells (key x follower) are behind after the last acknowledgement, and different for good after settling.",
     ]
     if settings.delivery is Delivery.INDEPENDENT:
         notes += [
             "Overhead is latency minus the simulated delay that the write had to wait for.",
-            "p of the law: how often chance alone spreads latencies as far from the law as here.",
+            "p of the law: the p-value of a Kolmogorov-Smirnov test against the predicted distribution.",
         ]
     if any(row["pieces/s"] is not None for row in rows):
-        notes.append("Pieces: what was sent to each replica. Several writes may share one.")
-        if settings.shares_pieces:
+        notes.append("Pieces: chunks sent to each replica. Several writes may share one.")
+        if settings.shares_chunks:
             notes.append(
-                f"Expected is theory at this rate of pieces. It may be {BURST_SHARE:.0%} off, because clients that are "
-                "answered together also write together."
+                f"Expected is theory at this chunk rate. It may be {BURST_SHARE:.0%} off, because clients that are "
+                "acknowledged together also write together."
             )
     if settings.is_classic:
         notes.append(
-            "Published: the numbers of a university laboratory. Its cells differ for good, because that system stops "
-            "sending once the quorum has answered."
+            "Published: the results of a university lab. Its cells differ permanently, because that system stops "
+            "replicating once the quorum is met."
         )
     return notes
 
 
 def _allowed_ms(
-    settings: QuorumSettings, law: Any, writes: Sequence[QuorumSample], pieces_per_s: float | None
+    settings: QuorumSettings, dist: Any, writes: Sequence[QuorumSample], chunks_per_s: float | None
 ) -> float:
-    """How far the mean latency may be from that of the law."""
-    expected_ms = float(law.mean())
+    """The tolerance of the mean latency around the distribution's mean."""
+    expected_ms = float(dist.mean())
     seen_ms = standard_error_in_order(np.array([write.latency_ms for write in writes])) if writes else math.inf
-    if pieces_per_s is not None and settings.shares_pieces:
+    if chunks_per_s is not None and settings.shares_chunks:
         return allowed_ms(expected_ms, seen_ms) + BURST_SHARE * expected_ms
-    chance_ms = float(law.standard_deviation()) / max(len(writes), 1) ** 0.5
-    return allowed_ms(expected_ms, chance_ms if pieces_per_s is None else max(chance_ms, seen_ms))
+    chance_ms = float(dist.standard_deviation()) / max(len(writes), 1) ** 0.5
+    return allowed_ms(expected_ms, chance_ms if chunks_per_s is None else max(chance_ms, seen_ms))
 
 
-def _pieces_per_s(samples: Sequence[QuorumSample]) -> float | None:
-    """What was passed on to each replica; `None` where it was not counted."""
+def _chunks_per_s(samples: Sequence[QuorumSample]) -> float | None:
+    """The rate of chunks forwarded to each replica; `None` if they were not counted."""
     counted = [sample for sample in samples if sample.kind == PASSED_ON]
     return counted[0].pieces / counted[0].latency_ms * 1000 if counted else None
 
@@ -343,14 +345,14 @@ def _pieces_per_s(samples: Sequence[QuorumSample]) -> float | None:
 def _read_rows(reads: Sequence[QuorumSample]) -> list[Row]:
     rows = []
     for quorum, here in grouped(reads, "quorum").items():
-        answered = [read for read in here if read.outcome == ANSWERED]
-        seen = Latency.of(read.latency_ms for read in answered)
+        responded = [read for read in here if read.outcome == RESPONDED]
+        seen = Latency.of(read.latency_ms for read in responded)
         rows.append(
             {
                 "quorum": quorum,
                 "reads": len(here),
-                "failed": len(here) - len(answered),
-                "reads/s": _per_second(answered),
+                "failed": len(here) - len(responded),
+                "reads/s": _per_second(responded),
                 "mean (ms)": seen.mean_ms,
                 "p50 (ms)": seen.p50_ms,
                 "p95 (ms)": seen.p95_ms,
@@ -377,15 +379,15 @@ def _verdicts(settings: QuorumSettings, rows: Sequence[Row]) -> dict[str, Verdic
         verdicts["latency_as_theory"] = Verdict(UNDECIDED, NO_THEORY)
     elif delayed:
         compared = [(row["mean (ms)"], row["expected (ms)"], row["allowed ± (ms)"]) for row in known]
-        if settings.distances_ms:  # Of followers that are too near to tell, only a difference counts.
+        if settings.distances_ms:  # Followers too near to measure count only if they disagree with theory.
             compared = [one for one in compared if max(one[1], abs(one[0] - one[1])) > one[2]] or compared
         verdicts["latency_as_theory"] = latency_verdict(compared)
     if settings.has_spread and settings.delivery is Delivery.INDEPENDENT:
-        verdicts["latencies_follow_the_law"] = law_verdict([row["p of the law"] for row in known])
+        verdicts["latencies_follow_the_law"] = fit_verdict([row["p of the law"] for row in known])
     verdicts["replicas_equal"] = judged(
-        (None if row[FOR_GOOD] is None else not row[FOR_GOOD] for row in rows),
+        (None if row[DIVERGED] is None else not row[DIVERGED] for row in rows),
         yes="All replicas ended up equal.",
-        no=f"{counted(sum(row[FOR_GOOD] or 0 for row in rows), 'cell')} differed for good.",
+        no=f"{counted(sum(row[DIVERGED] or 0 for row in rows), 'cell')} differed permanently.",
         undecided="Not all replicas were compared after settling.",
     )
     return verdicts
@@ -394,14 +396,14 @@ def _verdicts(settings: QuorumSettings, rows: Sequence[Row]) -> dict[str, Verdic
 def _reading(settings: QuorumSettings, rows: Sequence[Row]) -> list[str]:
     known = [row for row in rows if row["writes"] > row["failed"]]
     if not known:
-        return ["No write was acknowledged; the table of failed writes says why."]
+        return ["No write was acknowledged; see the table of failed writes."]
     first, last = known[0], known[-1]
     seen = f"A write takes {first['mean (ms)']:,.1f} ms at write quorum {first['quorum']}"
     if last is not first:
         seen += f" and {last['mean (ms)']:,.1f} ms at {last['quorum']}"
     explained = "The leader sends to all followers at once; a larger quorum waits for a slower one of them"
     if settings.delivery is Delivery.IN_ORDER and settings.conditions.max_delay_ms:
-        explained += ", and a late write holds up all that follow it on its link"
+        explained += ", and a late write blocks all later ones on its link"
     return [
         f"{seen}.",
         f"{explained}.",
@@ -417,7 +419,7 @@ def _likely_cause(settings: QuorumSettings, rows: Sequence[Row]) -> list[str]:
         if settings.conditions.delayed and math.isnan(row["overhead p50 (ms)"]):
             fault = slower_than_all(row["quorum"], row["mean (ms)"] - row["mean ± (ms)"], slowest_ms)
             if fault is not None:
-                return [f"{fault.name.capitalize()}: {fault.seen}. Likely {fault.cause}. Cure: {fault.cure}."]
+                return [f"{fault.name.capitalize()}: {fault.seen}. Likely {fault.cause}. Fix: {fault.cure}."]
     return []
 
 
@@ -434,13 +436,13 @@ def _acknowledged(samples: Sequence[QuorumSample]) -> list[QuorumSample]:
 
 
 def _differing(samples: Sequence[QuorumSample], moment: str) -> int | None:
-    """Cells of all followers that differed from the leader's; `None` where there was nothing to compare."""
+    """The number of follower cells that differed from the leader's; `None` if there was nothing to compare."""
     compared = [sample for sample in samples if sample.kind == REPLICA and sample.moment == moment]
     return sum(sample.differing for sample in compared) if any(sample.cells for sample in compared) else None
 
 
 def _per_second(samples: Sequence[QuorumSample]) -> float:
-    """Answers per second, from the first request to the last answer."""
+    """Responses per second, from the first request to the last response."""
     if not samples:
         return 0.0
     ended_ms = max(sample.begun_ms + sample.latency_ms for sample in samples)
@@ -457,14 +459,14 @@ class _Load:
         self._run = run
         self._keys = settings.written_keys()
         self._origin_ms = self._ended_ms = target.now_ms()
-        self._answered = 0
+        self._completed = 0
         self._failed_in_a_row = 0
 
     async def write(self) -> None:
-        """Let connections open and caches fill, then write while others read."""
+        """Warm up connections and caches, then write while the readers run."""
         numbered, warm_up = [*enumerate(self._keys)], self._settings.warm_up
         await closed_loop(numbered[:warm_up], self._settings.concurrency, self._put)
-        self._origin_ms, passed_on = self._target.now_ms(), self._target.pieces
+        self._origin_ms, forwarded = self._target.now_ms(), self._target.chunks
         readers = [asyncio.ensure_future(self._read(number)) for number in range(self._settings.readers)]
         try:
             await closed_loop(numbered[warm_up:], self._settings.concurrency, self._measure)
@@ -472,12 +474,12 @@ class _Load:
             for reader in readers:
                 reader.cancel()
             await asyncio.gather(*readers, return_exceptions=True)
-        if passed_on is not None and self._target.pieces is not None:
-            self._run.samples.append(self._passed_on(self._target.pieces - passed_on))
+        if forwarded is not None and self._target.chunks is not None:
+            self._run.samples.append(self._chunk_sample(self._target.chunks - forwarded))
 
-    def _passed_on(self, pieces: int) -> QuorumSample:
+    def _chunk_sample(self, chunks: int) -> QuorumSample:
         took_ms = round(self._target.now_ms() - self._origin_ms, 4)
-        return QuorumSample(kind=PASSED_ON, quorum=self._quorum, begun_ms=0.0, latency_ms=took_ms, pieces=pieces)
+        return QuorumSample(kind=PASSED_ON, quorum=self._quorum, begun_ms=0.0, latency_ms=took_ms, pieces=chunks)
 
     async def _put(self, numbered: tuple[int, str]) -> Written:
         number, key = numbered
@@ -487,26 +489,26 @@ class _Load:
     async def _measure(self, numbered: tuple[int, str]) -> None:
         written = await self._put(numbered)
         self._ended_ms = max(self._ended_ms, written.ended_ms)
-        self._answered += 1
+        self._completed += 1
         self._run.samples.append(self._sample(numbered[1], written))
-        self._run.at(self._answered / self._settings.writes)
+        self._run.at(self._completed / self._settings.writes)
         await self._check_alive(written)
 
     async def compare(self) -> None:
-        """Compare the replicas now, and when every copy must have arrived."""
+        """Compare the replicas now, and again when every entry must have arrived."""
         if len(self._target.nodes) == 1:
             return
-        moments_ms = (0.0, self._settings.settled_ms)
-        async for snapshot in replicas_after(self._target, {*self._keys}, self._ended_ms, moments_ms):
-            for node, (dump, answered_ms) in snapshot.followers.items():
+        offsets_ms = (0.0, self._settings.settled_ms)
+        async for snapshot in replicas_after(self._target, {*self._keys}, self._ended_ms, offsets_ms):
+            for node, (dump, responded_ms) in snapshot.followers.items():
                 self._run.samples.append(
                     QuorumSample(
                         kind=REPLICA,
                         quorum=self._quorum,
                         node=node,
-                        moment=SETTLED if snapshot.moment_ms else AT_ONCE,
-                        begun_ms=round(snapshot.asked_ms - self._origin_ms, 4),
-                        latency_ms=round(answered_ms - snapshot.asked_ms, 4),
+                        moment=SETTLED if snapshot.offset_ms else AT_ONCE,
+                        begun_ms=round(snapshot.requested_ms - self._origin_ms, 4),
+                        latency_ms=round(responded_ms - snapshot.requested_ms, 4),
                         cells=len(snapshot.leading),
                         differing=len(compare(snapshot.leading, dump)),
                     )
@@ -529,17 +531,17 @@ class _Load:
         )
 
     async def _check_alive(self, written: Written) -> None:
-        """Stop a run whose cluster is gone, instead of noting one failure after another."""
+        """Abort the run if the cluster is gone, instead of recording failure after failure."""
         self._failed_in_a_row = 0 if written.outcome is Outcome.COMMITTED else self._failed_in_a_row + 1
         if self._failed_in_a_row < FAILURES_IN_A_ROW * self._settings.concurrency:
             return
         self._failed_in_a_row = 0
         if await self._target.leader() is None:
             detail = f": {written.detail}" if written.detail else "."
-            raise ClusterError(f"The cluster stopped answering at write quorum {self._quorum}{detail}")
+            raise ClusterError(f"The cluster stopped responding at write quorum {self._quorum}{detail}")
 
     async def _read(self, number: int) -> None:
-        """Read one key after another, at one node after another, until cancelled."""
+        """Read keys and nodes round-robin until cancelled."""
         keys, nodes = sorted({*self._keys}), self._target.nodes
         for turn in itertools.count(number):
             key, node = keys[turn % len(keys)], nodes[turn % len(nodes)]
@@ -552,10 +554,10 @@ class _Load:
                     node=node,
                     begun_ms=round(seen.begun_ms - self._origin_ms, 4),
                     latency_ms=round(seen.ended_ms - seen.begun_ms, 4),
-                    outcome=ANSWERED if seen.answered else Outcome.UNKNOWN.value,
+                    outcome=RESPONDED if seen.responded else Outcome.UNKNOWN.value,
                     version=seen.cell.version if seen.cell else 0,
                     detail=seen.detail,
                 )
             )
             if seen.ended_ms <= seen.begun_ms:
-                await asyncio.sleep(0.001)  # on virtual time a read may take none, and time must go on
+                await asyncio.sleep(0.001)  # a read may take no virtual time, and the clock must advance

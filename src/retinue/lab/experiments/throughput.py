@@ -1,9 +1,9 @@
-"""The experiment `throughput`: how many requests a second, and what happens to latency on the way there.
+"""The `throughput` experiment: requests per second, and latency as the load grows.
 
-Closed loop: each client sends its next request when the last is answered, so more clients mean more load until the
-machine is busy. Open loop: requests come at a fixed rate whatever happens, so above the capacity a queue grows.
+Closed loop: each client sends its next request after the previous response, so more clients add load until the machine
+saturates. Open loop: requests arrive at a fixed rate, so a queue grows above the capacity.
 
-In the simulator computing takes no time, so nothing is ever busy: what is left is concurrency against delay.
+In the simulator computation is free and nothing saturates, so only concurrency and delay remain.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from retinue.checking.diagnosis import counted
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError
 from retinue.lab.experiments.contract import Experiment, Report, Run, check_target, choose_quorum, simulate_network
-from retinue.lab.loads import closed_loop, new_keys, open_loop
+from retinue.lab.loads import closed_loop, new_key_prefix, open_loop
 from retinue.lab.options import SeveralQuorums, some_quorums
 from retinue.lab.reports.figures import Panel, Series, plot, points
 from retinue.lab.results import NO, YES, Latency, Plot, Row, Summary, Verdict, all_succeeded, grouped, table
@@ -36,15 +36,15 @@ KEYS = 100
 WARM_UP_S = 0.3
 MAX_CLIENTS = 4096
 FAILURE_PAUSE_S = 0.01
-"""After a failure a client waits: refusals come at once, and must not become a busy loop."""
+"""Client backoff after a failure: rejections are immediate, and must not cause a busy loop."""
 
 MAX_OPEN_LOOP_WRITES = 200_000
 MAX_VIRTUAL_REQUESTS = 1000
 VIRTUAL_REQUESTS_PER_CLIENT = 8
-"""On virtual time each request costs real time, so a measurement ends after the larger of these two numbers."""
+"""Simulated requests cost real time, so a measurement ends after the larger of these two counts."""
 
 BUSY = 0.85
-"""From this share of a processor on, the load generator itself may be the limit."""
+"""From this fraction of a CPU on, the load generator may be the bottleneck."""
 
 LINEAR_RANGE = 20
 """Latencies that differ by more than this factor are drawn on a logarithmic axis."""
@@ -52,49 +52,45 @@ LINEAR_RANGE = 20
 CLOSED, OPEN = "closed", "open"
 WRITE, READ = "write", "read"
 
-Door = Literal["http", "resp"]
+ClientProtocol = Literal["http", "resp"]
 HTTP: Final = "http"
 RESP: Final = "resp"
 
 
 class ThroughputSettings(SeveralQuorums, frozen=True, kw_only=True):
-    """What `retinue lab throughput` can be told. Of options with several values all combinations are measured."""
+    """Settings of `retinue lab throughput`. All combinations of multi-valued options are measured."""
 
     quick: Annotated[
         bool, Meta(description="measure only writes, with 1 and with 64 clients, at the middle write quorum")
     ] = False
     quorums: Annotated[
         tuple[int, ...],
-        Meta(
-            description="write quorums, the open loop takes the middle one (default: smallest, middle and largest one)"
-        ),
+        Meta(description="write quorums; the open loop uses the middle one (default: smallest, middle and largest)"),
     ] = ()
     clients: Annotated[
         tuple[Annotated[int, Meta(ge=1, le=MAX_CLIENTS)], ...],
         Meta(description="clients of the closed loop (default: 1,4,16,64,256)"),
     ] = ()
     door: Annotated[
-        tuple[Door, ...],
-        Meta(min_length=1, description="how clients ask: http, resp (the Redis protocol), or both"),
+        tuple[ClientProtocol, ...],
+        Meta(min_length=1, description="client protocol: http, resp (the Redis protocol), or both"),
     ] = (HTTP,)
     pipeline: Annotated[
         tuple[Annotated[int, Meta(ge=1, le=1000)], ...],
-        Meta(min_length=1, description="requests under way on each connection of the Redis protocol"),
+        Meta(min_length=1, description="requests in flight per Redis protocol connection"),
     ] = (1,)
     value_bytes: Annotated[
         tuple[Annotated[int, Meta(ge=1, le=1 << 20)], ...], Meta(min_length=1, description="sizes of the values")
     ] = (100,)
-    duration_s: Annotated[
-        float, Meta(ge=0.1, le=3600, description="how long each number of clients and each rate lasts")
-    ] = 2.0
+    duration_s: Annotated[float, Meta(ge=0.1, le=3600, description="duration of each measurement")] = 2.0
     fractions: Annotated[
         tuple[Annotated[float, Meta(gt=0, le=10)], ...],
         Meta(description="rates of the open loop, as fractions of the highest rate of the closed loop"),
     ] = (0.25, 0.5, 0.75, 0.9, 1.1)
 
     @property
-    def usual_quorums(self) -> tuple[int, ...]:
-        """The smallest, the middle and the largest; only the middle one if it has to be quick."""
+    def default_quorums(self) -> tuple[int, ...]:
+        """The smallest, the middle and the largest; only the middle one with `quick`."""
         usual = some_quorums(self.followers)
         return (_middle(usual),) if self.quick else usual
 
@@ -110,12 +106,12 @@ class ThroughputSettings(SeveralQuorums, frozen=True, kw_only=True):
 
     def cases(self) -> Iterator[Case]:
         """The requests of the closed loop. Only the Redis protocol has pipelines, and reads have no quorum."""
-        for value_bytes, door in itertools.product(self.value_bytes, self.door):
-            for pipeline in self.pipeline if door == RESP else (1,):
+        for value_bytes, protocol in itertools.product(self.value_bytes, self.door):
+            for pipeline in self.pipeline if protocol == RESP else (1,):
                 for quorum in self.chosen_quorums:
-                    yield Case(WRITE, quorum, door, pipeline, value_bytes)
+                    yield Case(WRITE, quorum, protocol, pipeline, value_bytes)
                 if not self.quick:
-                    yield Case(READ, 0, door, pipeline, value_bytes)
+                    yield Case(READ, 0, protocol, pipeline, value_bytes)
 
 
 def _middle(quorums: Sequence[int]) -> int:
@@ -123,48 +119,54 @@ def _middle(quorums: Sequence[int]) -> int:
 
 
 class Case(msgspec.Struct, frozen=True):
-    """One sort of requests. `quorum`: 0 for reads, which need none."""
+    """One kind of request."""
 
     kind: str
     quorum: int = 0
-    door: Door = HTTP
+    """0 for reads."""
+    door: ClientProtocol = HTTP
+    """The protocol; named after the option `--door`."""
     pipeline: int = 1
     value_bytes: int = 100
 
     @property
     def name(self) -> str:
-        """The case in a few words; default values are left out."""
+        """A short label; default values are omitted."""
         quorum = f", quorum {self.quorum}" if self.quorum else ""
-        door = ", Redis protocol" if self.door == RESP else ""
+        protocol = ", Redis protocol" if self.door == RESP else ""
         pipeline = f", pipeline {self.pipeline}" if self.pipeline > 1 else ""
         size = f", {self.value_bytes:,} B" if self.value_bytes != 100 else ""
-        return f"{self.kind}s{quorum}{door}{pipeline}{size}"
+        return f"{self.kind}s{quorum}{protocol}{pipeline}{size}"
 
 
 class LoadSample(Case, frozen=True, kw_only=True):
-    """One measurement: all requests of one number of clients (closed loop) or one rate (open loop).
+    """One measurement: all requests at one client count (closed loop) or one rate (open loop).
 
-    `clients` is 0 in the open loop, `rate_per_s` 0 in the closed one. Latencies are of the `count` requests that
-    succeeded, 0 without any; in the open loop they count from the intended start. `first_failure`: why the first of the
-    `failures` had no success. `client_cpu`: what share of one processor the load generator itself used; 0 on virtual
-    time (`virtual`). `failure_kinds`: how many there were of each `Failure.kind`.
+    Latencies cover the successful requests, and are 0 if there are none. In the open loop they count from the scheduled
+    start.
     """
 
     mode: str
     clients: int = 0
+    """0 in the open loop."""
     rate_per_s: float = 0.0
+    """0 in the closed loop."""
     duration_s: float
     count: int = 0
+    """Successful requests."""
     failures: int = 0
     first_failure: str = ""
+    """The error message of the first failure."""
     mean_ms: float = 0.0
     p50_ms: float = 0.0
     p95_ms: float = 0.0
     p99_ms: float = 0.0
     max_ms: float = 0.0
     client_cpu: float = 0.0
+    """The fraction of one CPU that the load generator used; 0 on virtual time."""
     virtual: bool = False
     failure_kinds: tuple[tuple[str, int], ...] = ()
+    """The number of failures of each `Failure.kind`."""
 
     @property
     def per_second(self) -> float:
@@ -183,10 +185,10 @@ NO_RESPONSE = "no answer"
 _REDIS_ERROR = re.compile(r"^([A-Z]{3,})\b")
 
 Rows = Mapping[str, Sequence[Row]]
-"""Measurements of the closed loop, by sort of requests."""
+"""Closed-loop measurements by kind of request."""
 
 Request = Callable[[], Coroutine[Any, Any, float | Failure]]
-"""Sends one request; its latency in ms, or why it did not succeed."""
+"""Sends one request; returns its latency in ms, or the failure."""
 
 
 class Throughput(Experiment[ThroughputSettings, LoadSample]):
@@ -194,7 +196,7 @@ class Throughput(Experiment[ThroughputSettings, LoadSample]):
 
     name = "throughput"
     title = "Throughput and latency under load"
-    question = "How many requests a second does the cluster take, and what does latency do on the way there?"
+    question = "How many requests per second does the cluster handle, and how does latency grow with the load?"
     settings_type = ThroughputSettings
     sample_type = LoadSample
 
@@ -226,13 +228,11 @@ class Throughput(Experiment[ThroughputSettings, LoadSample]):
                 run.samples.append(await meter.open(settings.open_case, fraction * capacity))
 
     def report(self, settings: ThroughputSettings, samples: Sequence[LoadSample]) -> Report:
-        """The highest rate of each sort of requests, then all measurements."""
-        closed = {name: [_row(sample) for sample in found] for name, found in _closed(samples).items()}
+        """The highest rate of each kind of request, then all measurements."""
+        closed = {name: [_row(sample) for sample in results] for name, results in _closed(samples).items()}
         opened = [_row(sample) for sample in samples if sample.mode == OPEN]
         virtual = any(sample.virtual for sample in samples)
-        return Report(
-            _summary(settings, samples, virtual, closed, opened), _pictures(settings, virtual, closed, opened)
-        )
+        return Report(_summary(settings, samples, virtual, closed, opened), _plots(settings, virtual, closed, opened))
 
 
 def _summary(
@@ -243,20 +243,20 @@ def _summary(
     tables = [
         table(
             f"Highest rates: {counted(settings.followers, 'follower')}, {where}",
-            [_best(name, found) for name, found in _closed(samples).items()],
+            [_best(name, results) for name, results in _closed(samples).items()],
             printed=5,
         ),
         table(
             "Closed loop: each client sends the next request when the last is answered",
-            [row for found in closed.values() for row in found],
+            [row for results in closed.values() for row in results],
             "Reads go to all nodes in turn, and with --door resp to the leader.",
-            "Generator CPU: what share of one processor the sending program itself used.",
+            "Generator CPU: the share of one processor that the load generator used.",
             keys=2,
         ),
         table(
             "Open loop: writes come at a fixed rate",
             opened,
-            "Latency counts from the intended start of a write, so waiting to be sent is part of it.",
+            "Latency counts from the scheduled start of a write, so it includes queueing.",
             keys=2,
         ),
     ]
@@ -268,68 +268,70 @@ def _summary(
     )
 
 
-def _pictures(settings: ThroughputSettings, virtual: bool, closed: Rows, opened: Sequence[Row]) -> Iterator[Plot]:
-    """Throughput and latency over clients, latency over rate; of measurements in which a request succeeded."""
-    closed = {name: answered for name, rows in closed.items() if (answered := _answered(rows))}
-    opened = _answered(opened)
+def _plots(settings: ThroughputSettings, virtual: bool, closed: Rows, opened: Sequence[Row]) -> Iterator[Plot]:
+    """Plot throughput and latency by clients, and latency by rate, for measurements with a successful request."""
+    closed = {name: succeeded for name, rows in closed.items() if (succeeded := _with_successes(rows))}
+    opened = _with_successes(opened)
     if closed:
-        yield _clients_picture(closed, virtual)
+        yield _clients_plot(closed, virtual)
     if opened:
         quantiles = [
             Series(name, points(opened, "offered (1/s)", f"{name} (ms)"), joined=True) for name in ("p50", "p95", "p99")
         ]
         heading = f"Latency at fixed rates: {settings.open_case.name}"
-        caption = "Writes that come at a fixed rate: close to the highest rate of the closed loop a queue grows."
-        panel = Panel(heading, "offered writes per second", "latency (ms)", quantiles, log=_wide(quantiles))
+        caption = "Writes at a fixed rate: a queue builds up near the highest rate of the closed loop."
+        panel = Panel(heading, "offered writes per second", "latency (ms)", quantiles, log=_log_axis(quantiles))
         yield plot("throughput-over-rate", caption, panel)
 
 
-def _answered(rows: Sequence[Row]) -> list[Row]:
+def _with_successes(rows: Sequence[Row]) -> list[Row]:
     return [row for row in rows if row["answered (1/s)"]]
 
 
-def _clients_picture(closed: Rows, virtual: bool) -> Plot:
+def _clients_plot(closed: Rows, virtual: bool) -> Plot:
     rates, latencies = (
         [Series(name, points(rows, "clients", column), joined=True) for name, rows in closed.items()]
         for column in ("answered (1/s)", "p99 (ms)")
     )
     counts = sorted({row["clients"] for rows in closed.values() for row in rows})
-    caption = "Each client sends its next request when the last is answered: above some number they only wait longer."
+    caption = (
+        "Each client waits for its response before the next request: past saturation, more clients only wait longer."
+    )
     log = "x"
     if virtual:
-        caption, log = "On virtual time nothing is ever busy, so the rate grows with the clients.", "xy"
+        caption, log = "On virtual time nothing saturates, so the rate grows with the clients.", "xy"
     return plot(
         "throughput-over-clients",
         caption,
         Panel("Throughput", "clients", "requests per second", rates, counts, log),
-        Panel("p99 latency", "clients", "latency (ms)", latencies, counts, f"x{_wide(latencies)}"),
+        Panel("p99 latency", "clients", "latency (ms)", latencies, counts, f"x{_log_axis(latencies)}"),
     )
 
 
-# --- what the samples say ---
+# --- tables and verdicts ---
 
 
 def _closed(samples: Sequence[LoadSample]) -> dict[str, list[LoadSample]]:
-    """The samples of the closed loop by sort of requests: in the order of measuring, reads last."""
+    """The closed-loop samples by kind of request, in the order measured, reads last."""
     closed = sorted((sample for sample in samples if sample.mode == CLOSED), key=lambda sample: sample.kind == READ)
     names = dict.fromkeys(sample.name for sample in closed)
     return {name: sorted(grouped(closed, "name")[name], key=lambda sample: sample.clients) for name in names}
 
 
-def _best(name: str, found: Sequence[LoadSample]) -> Row:
+def _best(name: str, results: Sequence[LoadSample]) -> Row:
     """The measurement with the highest rate, beside the latency of the fewest clients."""
-    best = max(found, key=lambda sample: sample.per_second)
+    best = max(results, key=lambda sample: sample.per_second)
     return {
         "requests": name,
         "per second": round(best.per_second),
         "clients": best.clients,
         "p99 (ms)": best.p99_ms,
-        f"p50 of {counted(found[0].clients, 'client')} (ms)": found[0].p50_ms,
+        f"p50 of {counted(results[0].clients, 'client')} (ms)": results[0].p50_ms,
     }
 
 
-def _wide(series: Sequence[Series]) -> str:
-    """Which axis is logarithmic: y, if a linear one would flatten the small values, else none."""
+def _log_axis(series: Sequence[Series]) -> str:
+    """The logarithmic axis: "y" if a linear one would flatten the small values, else none."""
     values = [y for each in series for _, y in each.points]
     return "y" if max(values) > LINEAR_RANGE * min(values) else ""
 
@@ -352,27 +354,25 @@ def _row(sample: LoadSample) -> Row:
 
 
 def _verdicts(samples: Sequence[LoadSample], virtual: bool) -> dict[str, Verdict]:
-    failures, answered = sum(sample.failures for sample in samples), sum(sample.count for sample in samples)
-    found = {"requests_answered": all_succeeded(answered, answered + failures, "requests succeeded")}
+    failures, succeeded = sum(sample.failures for sample in samples), sum(sample.count for sample in samples)
+    verdicts = {"requests_answered": all_succeeded(succeeded, succeeded + failures, "requests succeeded")}
     if not virtual:
         busiest = max((sample.client_cpu for sample in samples), default=0.0)
         why = f"The load generator used up to {100 * busiest:.0f} % of one processor"
         if busiest >= BUSY:
-            found["generator_had_reserves"] = Verdict(NO, f"{why}: it was probably the limit, not the cluster.")
+            verdicts["generator_had_reserves"] = Verdict(NO, f"{why}: it was probably the bottleneck, not the cluster.")
         else:
-            found["generator_had_reserves"] = Verdict(YES, f"{why}.")
-    return found
+            verdicts["generator_had_reserves"] = Verdict(YES, f"{why}.")
+    return verdicts
 
 
 def _reading(virtual: bool, opened: Sequence[Row]) -> list[str]:
     if virtual:
         return [
-            "These are not the rates of any machine: on virtual time computing costs nothing, so nothing is ever busy.",
-            "What it shows is concurrency against delay, by Little's law: rate = clients / latency.",
+            "These are not the rates of any machine: on virtual time computation is free, so nothing saturates.",
+            "They show only concurrency against delay, by Little's law: rate = clients / latency.",
         ]
-    reading = [
-        "One client waits for every answer; many share the work, such as each sync of a disk, until something is busy."
-    ]
+    reading = ["One client waits for every response; many share work such as disk syncs, until a resource saturates."]
     if opened:
         first, last = opened[0], opened[-1]
         reading.append(
@@ -386,9 +386,9 @@ def _reading(virtual: bool, opened: Sequence[Row]) -> list[str]:
 
 
 class Meter:
-    """Sends requests to keys of its own, and measures them; on virtual time each measurement has few requests.
+    """Load generator: sends requests to its own keys and measures them. On virtual time the request count is capped.
 
-    `readers`: the nodes to which reads over HTTP go in turn; all by default.
+    `readers`: the nodes that get HTTP reads, round-robin; all by default.
     """
 
     def __init__(
@@ -398,52 +398,52 @@ class Meter:
         self._readers = readers or target.nodes
         self._target = target
         self._duration_s = duration_s
-        fresh = new_keys(target)
-        self._keys = [f"{fresh}{number}" for number in range(KEYS)]
-        self._turns = itertools.count()
+        prefix = new_key_prefix(target)
+        self._keys = [f"{prefix}{number}" for number in range(KEYS)]
+        self._sequence = itertools.count()
 
     async def fill(self, case: Case) -> None:
         """Write every key once, so that reads find something."""
         await closed_loop(self._keys, 10, lambda key: self._target.write(key, "x" * case.value_bytes))
 
     async def closed(self, case: Case, clients: int) -> LoadSample:
-        """Let this many clients send, each its next request when the last is answered."""
+        """Measure a closed loop with this many clients."""
         with ExitStack() as opened:
-            lanes = [self._http(case)] * clients
+            workers = [self._http(case)] * clients
             if case.door == RESP:
                 assert self._target.redis is not None
                 connections = [opened.enter_context(closing(await self._target.redis())) for _ in range(clients)]
-                lanes = [self._resp(case, connection) for connection in connections for _ in range(case.pipeline)]
-            most = math.inf
+                workers = [self._resp(case, connection) for connection in connections for _ in range(case.pipeline)]
+            max_requests = math.inf
             if self._target.virtual:
-                most = max(MAX_VIRTUAL_REQUESTS, clients * VIRTUAL_REQUESTS_PER_CLIENT)
+                max_requests = max(MAX_VIRTUAL_REQUESTS, clients * VIRTUAL_REQUESTS_PER_CLIENT)
             else:
-                await _run(lanes, self._warm_up_s, math.inf)
+                await _run(workers, self._warm_up_s, math.inf)
             begun_ms, cpu_s = self._target.now_ms(), time.process_time()
-            found = await _run(lanes, self._duration_s, most)
-        return self._sample(case, found, begun_ms, cpu_s, mode=CLOSED, clients=clients)
+            results = await _run(workers, self._duration_s, max_requests)
+        return self._sample(case, results, begun_ms, cpu_s, mode=CLOSED, clients=clients)
 
     async def open(self, case: Case, rate_per_s: float) -> LoadSample:
         """Write at a fixed rate."""
-        most = MAX_VIRTUAL_REQUESTS if self._target.virtual else MAX_OPEN_LOOP_WRITES
-        count = min(max(1, round(rate_per_s * self._duration_s)), most)
+        max_requests = MAX_VIRTUAL_REQUESTS if self._target.virtual else MAX_OPEN_LOOP_WRITES
+        count = min(max(1, round(rate_per_s * self._duration_s)), max_requests)
         begun_ms, cpu_s = self._target.now_ms(), time.process_time()
-        found: list[float | Failure] = []
+        results: list[float | Failure] = []
 
         async def write(number: int, intended_ms: float) -> None:
             written = await self._target.write(self._keys[number % KEYS], "x" * case.value_bytes, case.quorum)
-            found.append(_latency_ms(written, intended_ms))
+            results.append(_latency_ms(written, intended_ms))
 
         await open_loop(self._target, range(count), rate_per_s, write)
-        return self._sample(case, found, begun_ms, cpu_s, mode=OPEN, rate_per_s=round(rate_per_s, 2))
+        return self._sample(case, results, begun_ms, cpu_s, mode=OPEN, rate_per_s=round(rate_per_s, 2))
 
     def _sample(
-        self, case: Case, found: Sequence[float | Failure], begun_ms: float, cpu_s: float, **known: Any
+        self, case: Case, results: Sequence[float | Failure], begun_ms: float, cpu_s: float, **known: Any
     ) -> LoadSample:
-        """The sample of the requests since `begun_ms` on the target's clock and `cpu_s` of processor time."""
+        """Build the sample of the requests since `begun_ms` (target clock) and `cpu_s` (process CPU time)."""
         duration_s, cpu_s = (self._target.now_ms() - begun_ms) / 1000, time.process_time() - cpu_s
-        latencies_ms = [each for each in found if not isinstance(each, Failure)]
-        failures = [each for each in found if isinstance(each, Failure)]
+        latencies_ms = [each for each in results if not isinstance(each, Failure)]
+        failures = [each for each in results if isinstance(each, Failure)]
         seen = Latency.of(latencies_ms or [0.0])
         return LoadSample(
             **msgspec.structs.asdict(case),
@@ -459,26 +459,26 @@ class Meter:
         )
 
     def _http(self, case: Case) -> Request:
-        """Sends the next request by the target's own way."""
+        """A function that sends the next request with the target's own `read` or `write`."""
         target, value = self._target, "x" * case.value_bytes
 
         async def request() -> float | Failure:
-            turn = next(self._turns)
-            key = self._keys[turn % KEYS]
+            number = next(self._sequence)
+            key = self._keys[number % KEYS]
             if case.kind == READ:
-                seen = await target.read(self._readers[turn % len(self._readers)], key)
-                return seen.ended_ms - seen.begun_ms if seen.answered else _http_failure(seen)
+                seen = await target.read(self._readers[number % len(self._readers)], key)
+                return seen.ended_ms - seen.begun_ms if seen.responded else _http_failure(seen)
             written = await target.write(key, value, case.quorum)
             return _latency_ms(written, written.begun_ms)
 
         return request
 
     def _resp(self, case: Case, connection: RedisConnection) -> Request:
-        """Sends the next request over this connection."""
+        """A function that sends the next request over this connection."""
         words = ("GET",) if case.kind == READ else ("SET", "x" * case.value_bytes)
 
         async def request() -> float | Failure:
-            key = self._keys[next(self._turns) % KEYS]
+            key = self._keys[next(self._sequence) % KEYS]
             begun_ms = self._target.now_ms()
             try:
                 await connection.ask(words[0], key, *words[1:])
@@ -491,7 +491,7 @@ class Meter:
 
 
 def _latency_ms(written: Written, begun_ms: float) -> float | Failure:
-    """How long a write took since then, or why it did not commit."""
+    """The write's latency since `begun_ms`, or the failure."""
     return written.ended_ms - begun_ms if written.outcome is Outcome.COMMITTED else _http_failure(written)
 
 
@@ -499,20 +499,20 @@ def _http_failure(response: Seen | Written) -> Failure:
     return Failure(str(response.status or NO_RESPONSE), response.detail)
 
 
-async def _run(lanes: Sequence[Request], duration_s: float, most: float) -> list[float | Failure]:
-    """Let all lanes send for this time, or until `most` requests are sent. Returns a latency or an error for each."""
+async def _run(workers: Sequence[Request], duration_s: float, max_requests: float) -> list[float | Failure]:
+    """Run all workers for this long, or up to `max_requests`. Returns a latency or failure for each request."""
     loop = asyncio.get_running_loop()
     until_s = loop.time() + duration_s
-    found: list[float | Failure] = []
+    results: list[float | Failure] = []
     sent = 0
 
     async def client(request: Request) -> None:
         nonlocal sent
-        while loop.time() < until_s and sent < most:
+        while loop.time() < until_s and sent < max_requests:
             sent += 1
-            found.append(await request())
-            if isinstance(found[-1], Failure):
+            results.append(await request())
+            if isinstance(results[-1], Failure):
                 await asyncio.sleep(FAILURE_PAUSE_S)
 
-    await closed_loop(lanes, len(lanes), client)
-    return found
+    await closed_loop(workers, len(workers), client)
+    return results

@@ -1,6 +1,6 @@
-"""Probes of running clusters: how long replicas take to confirm a write. Each kind of cluster has a module.
+"""Latency probes for running clusters: how long replicas take to acknowledge a write. One module per engine.
 
-A probe leaves no data. `probe` in each module takes the address and the number of probes, and returns `Probed`.
+A probe leaves no data. Each module's `probe` takes the address and the number of probes, and returns `Probed`.
 """
 
 from __future__ import annotations
@@ -14,77 +14,78 @@ from typing import NamedTuple
 
 import msgspec
 
-PATIENCE_MS = 2000
-"""How long a probe waits for replicas."""
+TIMEOUT_MS = 2000
+"""Timeout of a probe that waits for replicas."""
 
-SILENT_AFTER_S = 5.0
-"""How long a server may take to answer what needs no replica."""
+RESPONSE_TIMEOUT_S = 5.0
+"""Timeout of a request that needs no replica."""
 
 PAUSE_S = 0.02
-"""The pause after each probe, so that probes hardly ever wait for each other."""
+"""The pause after each probe, so that probes rarely queue behind each other."""
 
 LONGEST_S = 60.0
-"""No probe begins later than this: with a replica that hangs, each would take as long as the patience."""
+"""No probe starts later than this: with a hanging replica, each one would take the full timeout."""
 
 NEVER_MS = math.inf
-"""The latency of a probe that replicas did not confirm within the patience."""
+"""The latency of a probe that timed out."""
 
 
 LIGHT_LOAD = "For light load: clients that write at the same time wait longer."
 LIGHT_LOAD_AND_PROMOTION = 'For light load. "Survives" holds if the most advanced replica is promoted.'
-"""The note on a cluster that does not itself see to it that the replica that has most becomes the next primary."""
+"""The note for a cluster that does not itself promote the most advanced replica."""
 
 
 class Choice(NamedTuple):
-    """A write quorum that a cluster can have, and the number of its nodes then.
-
-    `latencies_ms`: how long the probes took. Empty where the cluster would need another number of nodes.
-    `spare`: how many more replicas can stop while writes go on; `None` for all that the quorum does not need.
-    """
+    """A possible write quorum, and the cluster size that goes with it."""
 
     quorum: int
     nodes: int
     latencies_ms: list[float]
+    """The probe latencies. Empty if the cluster would need a different number of nodes."""
     spare: int | None = None
+    """How many more replicas can fail while writes succeed; `None` means all that the quorum does not need."""
 
 
 class Probed(msgspec.Struct, frozen=True, kw_only=True):
-    """What the probes of a cluster saw.
-
-    `replicas`: those that confirm soonest come first. `distances_ms`: how long a message to each replica and back
-    takes, where the cluster tells. `write_quorum`: the one in force; `None` where each write chooses, or where no
-    choice describes the configuration. `configured`: the number in the setting that `settings` would replace.
-    `settings`: ways to set another quorum; each is what it does, and a line to copy. Both are format strings with the
-    field `quorum`, so names in them go through `literal`. `withheld`: why a line is missing that might not be safe.
-    `warnings`: what is wrong or special in this cluster. `lower_bound`: whether real writes take longer than the
-    probes. `note`: what the figures always leave out.
-    """
+    """The results of probing a cluster."""
 
     cluster: str
     choices: list[Choice]
     replicas: list[str]
+    """Fastest to acknowledge first."""
     settings: tuple[tuple[str, str], ...]
+    """Pairs of purpose and command that set another quorum.
+
+    Both are format strings with the field `quorum`, so escape names in them with `literal`.
+    """
     note: str
+    """What the figures never cover."""
     distances_ms: list[float | None] = []
+    """Round-trip time to each replica, if the cluster reports it."""
     write_quorum: int | None = None
+    """The current quorum; `None` if each write chooses its own, or no choice describes the configuration."""
     configured: int = 0
+    """The number in the setting that `settings` would replace."""
     withheld: str = ""
+    """Why a possibly unsafe line is missing from `settings`."""
     warnings: list[str] = []
+    """Problems and peculiarities of this cluster."""
     lower_bound: bool = False
+    """Whether real writes are slower than the probes."""
 
 
 def literal(text: str) -> str:
-    """Text as part of a format string."""
+    """Escape text for use in a format string."""
     return text.replace("{", "{{").replace("}", "}}")
 
 
 def every_quorum(latencies_ms: Sequence[list[float]]) -> list[Choice]:
-    """The choices where a write can wait for any number of replicas; the latencies are those of quorum 0, 1, ..."""
+    """The choices if a write can wait for any number of replicas, given the latencies of quorum 0, 1, ..."""
     return [Choice(quorum, len(latencies_ms), of_quorum_ms) for quorum, of_quorum_ms in enumerate(latencies_ms)]
 
 
 def rounds(probes: int) -> Iterator[int]:
-    """So many rounds of probes, or as many as begin in time, and at least one."""
+    """Yield up to `probes` round numbers, stopping after `LONGEST_S`; always at least one."""
     ends_s = time.monotonic() + LONGEST_S
     for number in range(probes):
         yield number
@@ -97,7 +98,7 @@ async def probe_each(
 ) -> tuple[list[Choice], list[str]]:
     """Probe every quorum in each round, one probe at a time. Returns `choices` and `replicas` of `Probed`.
 
-    `probe` takes the quorum, and tells its latency in ms and which replicas had confirmed by then.
+    `probe` takes the quorum, and returns its latency in ms and the replicas that had acknowledged by then.
     """
     latencies_ms: list[list[float]] = [[] for _ in range(len(replicas) + 1)]
     confirmed: Counter[str] = Counter()

@@ -1,11 +1,11 @@
-"""Probes of etcd: the deletion of a key that does not exist.
+"""etcd probe: delete a key that does not exist.
 
-All members store it in their logs as they store a write, and it changes no key and no revision. A linearizable read
-would be faster than a write, because it waits for no disk.
+Every member logs it like a write, but it changes no key and no revision. A linearizable read would be faster than a
+write, because it does not wait for the disk.
 
-A write waits for a majority of the members. Only another number of members gives another quorum, and what that would
-take depends on where the members are. So there is a choice for each usual number of members, and a time for the present
-one. The leader tells how far away the members are.
+A write waits for a majority. The quorum changes only with the cluster size, and its latency then depends on where the
+members are. So each usual size is a choice, but only the current one has latencies. The leader reports the round-trip
+times to the members.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from urllib.parse import SplitResult, unquote
 
 from retinue.client.exchange import tls_context
 from retinue.errors import ClusterError, QuorumTimeout, SettingsError, Unauthorized
-from retinue.lab.probes import NEVER_MS, PATIENCE_MS, PAUSE_S, Choice, Probed, literal, rounds
+from retinue.lab.probes import NEVER_MS, PAUSE_S, TIMEOUT_MS, Choice, Probed, literal, rounds
 from retinue.lab.targets.etcd import Gateway, in_base64
 from retinue.lab.urls import http_url
 
@@ -36,7 +36,7 @@ NOTE = "For light load. Other members, or another leader, have other distances. 
 
 
 def present_certificate() -> None:
-    """Take the certificates that etcdctl takes from the environment. Raises `SettingsError`."""
+    """Load the certificates named in etcdctl's environment variables. Raises `SettingsError`."""
     context = tls_context()
     try:
         if authority := os.environ.get("ETCDCTL_CACERT"):
@@ -56,7 +56,7 @@ async def probe(url: SplitResult, probes: int) -> Probed:
             await leader.log_in(unquote(url.username), unquote(url.password or ""))
         with _needing("the role root, without which this version does not show its status."):
             status = await leader.status()
-            members = (await leader.ask("/v3/cluster/member/list", {}))["members"]
+            members = (await leader.request("/v3/cluster/member/list", {}))["members"]
         voters = [member for member in members if not member.get("isLearner")]
         _check(leader.url, status, voters)
         with _needing(f"this permission: etcdctl role grant-permission ROLE --prefix=true write {KEY_PREFIX}"):
@@ -90,7 +90,7 @@ def _name(member: Mapping[str, Any]) -> str:
 
 @contextmanager
 def _needing(right: str) -> Iterator[None]:
-    """Say which right is missing when etcd denies a request of the block."""
+    """Name the missing permission if etcd denies a request in the block."""
     try:
         yield
     except ClusterError as error:
@@ -103,8 +103,8 @@ def _why_no_new_member(members: Sequence[Mapping[str, Any]], down: Sequence[Mapp
     """Why adding a member might not be safe now; empty if it is."""
     if down:
         return (
-            f"The leader has no connection to {', '.join(map(_name, down))}, and the table allows for that. Repair or "
-            "remove what is down first: a new member can raise the majority."
+            f"The leader has no connection to {', '.join(map(_name, down))}; the table accounts for that. Repair or "
+            "remove those members first: a new member can raise the majority."
         )
     if not known:
         return "The leader does not serve /metrics, so it is unknown whether all members run. The table assumes so."
@@ -114,7 +114,7 @@ def _why_no_new_member(members: Sequence[Mapping[str, Any]], down: Sequence[Mapp
 
 
 def _lines(url: str, members: Sequence[Mapping[str, Any]], *, needs_user: bool) -> tuple[tuple[str, str], ...]:
-    """How to add a member. It begins as a learner: one that votes before it runs could cost the majority."""
+    """Commands that add a member. It starts as a learner: a voter that is not running could cost the majority."""
     tls = any(address.startswith("https:") for member in members for address in member.get("peerURLs", ()))
     etcdctl = f"etcdctl --endpoints={literal(shlex.quote(url))}{' --user=root' if needs_user else ''}"
     return (
@@ -124,7 +124,7 @@ def _lines(url: str, members: Sequence[Mapping[str, Any]], *, needs_user: bool) 
 
 
 def _check(url: str, status: Mapping[str, Any], voters: Sequence[Mapping[str, Any]]) -> None:
-    """Raise `ClusterError` for a member that does not lead, and for a cluster that takes no writes."""
+    """Raise `ClusterError` if the member is not the leader, or the cluster rejects writes."""
     if alarms := re.findall(r"alarm:(\w+)", " ".join(status.get("errors", ()))):
         # With NOSPACE, deletions still work, so the probes would look normal.
         raise ClusterError(
@@ -135,18 +135,18 @@ def _check(url: str, status: Mapping[str, Any], voters: Sequence[Mapping[str, An
     if leader == status["header"]["member_id"]:
         return
     addresses = [address for member in voters if member["ID"] == leader for address in member.get("clientURLs", ())]
-    known = addresses[0] if addresses else "which no member knows at the moment"
+    known = addresses[0] if addresses else "which is currently unknown"
     raise ClusterError(f"The member at {url} does not lead: give the address of the leader, {known}.")
 
 
 async def _probe(leader: Gateway, probes: int) -> list[float]:
-    """How long each probe took."""
+    """Return the latency of each probe."""
     latencies_ms = []
     nothing = {"key": in_base64(f"{KEY_PREFIX}{secrets.token_hex(8)}")}
     for _ in rounds(probes):
         begun_s = time.perf_counter()
         try:
-            await leader.ask("/v3/kv/deleterange", nothing, PATIENCE_MS / 1000)
+            await leader.request("/v3/kv/deleterange", nothing, TIMEOUT_MS / 1000)
             latencies_ms.append((time.perf_counter() - begun_s) * 1000)
         except QuorumTimeout:
             latencies_ms.append(NEVER_MS)

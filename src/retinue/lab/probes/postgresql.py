@@ -1,9 +1,9 @@
-"""Probes of PostgreSQL: a message in the write-ahead log, which standbys store as they store a write, and no table has.
+"""PostgreSQL probe: a WAL message, which standbys flush like a write but which touches no table.
 
-The message is committed locally. Then `pg_stat_replication` is asked again and again which standbys have flushed it: a
-commit that waits for standbys waits for the same. Each probe serves all quorums, because it sees every standby.
+The message is committed locally. `pg_stat_replication` is then polled for the standbys that have flushed it, which is
+what a synchronous commit waits for. One probe covers all quorums, because it observes every standby.
 
-No statement changes the session. Behind a pooler such as PgBouncer, the application's next transaction inherits it.
+No statement changes session state: behind a pooler such as PgBouncer, the application would inherit it.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ from retinue.errors import ClusterError, SettingsError
 from retinue.lab.probes import (
     LIGHT_LOAD_AND_PROMOTION,
     NEVER_MS,
-    PATIENCE_MS,
     PAUSE_S,
-    SILENT_AFTER_S,
+    RESPONSE_TIMEOUT_S,
+    TIMEOUT_MS,
     Probed,
     every_quorum,
     rounds,
@@ -35,9 +35,9 @@ from retinue.lab.probes import (
 from retinue.lab.probes.standby_names import Receiver, Replication, Role
 from retinue.lab.targets.postgres import ask, connect
 
-LOOK_LEAST_S = 0.0005
-LOOK_SHARE = 0.05
-"""The pause between two looks is this share of the time since the probe began, so that the error stays small."""
+MIN_POLL_S = 0.0005
+POLL_FRACTION = 0.05
+"""The poll interval is this fraction of the time since the probe began, which keeps the relative error small."""
 
 _RECEIVERS = """
 SELECT pid, application_name, state, flush_lsn IS NOT NULL, replay_lsn IS NOT NULL,
@@ -65,7 +65,7 @@ async def probe(url: SplitResult, probes: int) -> Probed:
     """Probe the primary at `url`. Raises `ClusterError`, and `SettingsError` for a URL that libpq cannot read."""
     address = f"postgresql://{url.netloc}{url.path}?{url.query}"  # `geturl` drops the slashes before an empty host
     given = _parameters(address)
-    defaults: dict[str, object] = {"connect_timeout": SILENT_AFTER_S}
+    defaults: dict[str, object] = {"connect_timeout": RESPONSE_TIMEOUT_S}
     if "," in str(given.get("host", "")):
         defaults["target_session_attrs"] = "primary"
     options = {name: value for name, value in defaults.items() if name not in given}
@@ -75,7 +75,7 @@ async def probe(url: SplitResult, probes: int) -> Probed:
 
 
 def _parameters(address: str) -> Mapping[str, object]:
-    """What libpq reads in a URL. Its complaints are not passed on: they quote parts of passwords."""
+    """Parse a URL with libpq. Its error messages are dropped, because they quote parts of passwords."""
     with suppress(psycopg.Error, UnicodeError):
         given: Mapping[str, object] = conninfo_to_dict(address)
         if re.fullmatch(r"[\d,]*", str(given.get("port", ""))) and "@" not in str(given.get("host", "")):
@@ -87,25 +87,25 @@ def _parameters(address: str) -> Mapping[str, object]:
 
 
 async def _query(connection: Any, query: str, *values: object) -> list[Any]:
-    """The rows of a statement. Raises `ClusterError`, also when the server does not respond in time.
+    """Run a statement and return its rows. Raises `ClusterError`, also on a timeout.
 
-    The timeout shuts the socket down. Cancelling the task would not do: psycopg then waits for the server to confirm.
+    The timeout shuts the socket down. Cancelling the task is not enough: psycopg would wait for the server to confirm.
     """
     expired = False
 
     def expire() -> None:
         nonlocal expired
         expired = True
-        with suppress(OSError, psycopg.Error), socket.socket(fileno=os.dup(connection.fileno())) as copy:
-            copy.shutdown(socket.SHUT_RDWR)
+        with suppress(OSError, psycopg.Error), socket.socket(fileno=os.dup(connection.fileno())) as duplicate:
+            duplicate.shutdown(socket.SHUT_RDWR)
 
-    timer = asyncio.get_running_loop().call_later(SILENT_AFTER_S, expire)
+    timer = asyncio.get_running_loop().call_later(RESPONSE_TIMEOUT_S, expire)
     try:
         return await ask(connection, query, *values)
     except ClusterError:
         if expired:
             raise ClusterError(
-                f"PostgreSQL did not respond within {SILENT_AFTER_S:g} s: check its load and the network."
+                f"PostgreSQL did not respond within {RESPONSE_TIMEOUT_S:g} s: check its load and the network."
             ) from None
         raise
     finally:
@@ -118,8 +118,8 @@ async def _probe_all(connection: Any, probes: int) -> Probed:
     latencies_ms: list[list[float]] = [[] for _ in range(len(standbys) + 1)]
     total_ms = dict.fromkeys(standbys, 0.0)
     for _ in rounds(probes):
-        alone_ms, flushed_ms = await _probe(connection, standbys)
-        for quorum, latency_ms in enumerate([alone_ms, *sorted(flushed_ms.values())]):
+        local_ms, flushed_ms = await _probe(connection, standbys)
+        for quorum, latency_ms in enumerate([local_ms, *sorted(flushed_ms.values())]):
             latencies_ms[quorum].append(latency_ms)
         for pid, latency_ms in flushed_ms.items():
             total_ms[pid] += latency_ms
@@ -143,7 +143,7 @@ async def _probe_all(connection: Any, probes: int) -> Probed:
 
 
 async def _replication(connection: Any) -> Replication:
-    """How the primary replicates. Raises `ClusterError` if there is no standby to see."""
+    """Read the primary's replication state. Raises `ClusterError` if no standby is visible."""
     ((in_recovery, user),) = await _query(connection, "SELECT pg_is_in_recovery(), quote_ident(current_user)")
     if in_recovery:
         raise ClusterError("This PostgreSQL server is a standby: give the address of its primary.")
@@ -169,23 +169,23 @@ def _role(state: str, flushes: bool, replays: bool, logical: bool) -> Role:
 
 
 async def _probe(connection: Any, standbys: Mapping[int, str]) -> tuple[float, dict[int, float]]:
-    """One message: the ms until it was committed locally, and until each standby had flushed it."""
+    """Send one message; return the ms until it committed locally, and until each standby had flushed it."""
     begun_s = time.perf_counter()
 
-    def passed_ms() -> float:
+    def elapsed_ms() -> float:
         return (time.perf_counter() - begun_s) * 1000
 
     await _query(connection, _MESSAGE)
-    alone_ms = passed_ms()
+    local_ms = elapsed_ms()
     flushed_ms = dict.fromkeys(standbys, NEVER_MS)
     lsn = (await _query(connection, "SELECT pg_current_wal_flush_lsn()::text"))[0][0]
-    earlier_ms = alone_ms
-    while NEVER_MS in flushed_ms.values() and earlier_ms < PATIENCE_MS:
-        looked = await _query(connection, "SELECT pid FROM pg_stat_replication WHERE flush_lsn >= %s::pg_lsn", lsn)
-        looked_ms = passed_ms()
-        for (pid,) in looked:
+    earlier_ms = local_ms
+    while NEVER_MS in flushed_ms.values() and earlier_ms < TIMEOUT_MS:
+        flushed = await _query(connection, "SELECT pid FROM pg_stat_replication WHERE flush_lsn >= %s::pg_lsn", lsn)
+        polled_ms = elapsed_ms()
+        for (pid,) in flushed:
             if flushed_ms.get(pid) == NEVER_MS:
-                flushed_ms[pid] = (earlier_ms + looked_ms) / 2  # It was between the two looks.
-        earlier_ms = looked_ms
-        await asyncio.sleep(max(LOOK_LEAST_S, LOOK_SHARE * looked_ms / 1000))
-    return alone_ms, flushed_ms
+                flushed_ms[pid] = (earlier_ms + polled_ms) / 2  # It flushed between the two polls.
+        earlier_ms = polled_ms
+        await asyncio.sleep(max(MIN_POLL_S, POLL_FRACTION * polled_ms / 1000))
+    return local_ms, flushed_ms

@@ -1,7 +1,7 @@
-"""Probes of Redis and Valkey: a message to a channel without subscribers is replicated as a write is, and not stored.
+"""Redis and Valkey probe: a message to a channel without subscribers, replicated like a write but not stored.
 
-Each quorum is probed by itself, with `PUBLISH` and `WAIT k` sent at once. Several `WAIT` after one message would be
-faster and wrong: up to Redis 7.0, each also waits for what the one before has asked of the replicas.
+Each quorum is probed separately, with `PUBLISH` and `WAIT k` pipelined. Several `WAIT`s after one message would be
+faster but wrong: up to Redis 7.0, each also waits for the acknowledgements that the previous one requested.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from retinue.errors import ClusterError, Unauthorized
 from retinue.lab.probes import (
     LIGHT_LOAD_AND_PROMOTION,
     NEVER_MS,
-    PATIENCE_MS,
-    SILENT_AFTER_S,
+    RESPONSE_TIMEOUT_S,
+    TIMEOUT_MS,
     Probed,
     probe_each,
 )
@@ -38,23 +38,25 @@ SETTINGS = (WAIT_LINE, MINIMUM_LINE)
 
 MINIMUM_UNKNOWN = (
     "min-replicas-to-write is set, and this user cannot read it with CONFIG GET. A new value might lower it, and "
-    "writes may stop sooner than the table says."
+    "writes may stop sooner than the table shows."
 )
 
 
 async def probe(url: SplitResult, probes: int) -> Probed:
     """Probe the primary at `url`. Raises `ClusterError`, and `Unauthorized` without the password or rights it needs."""
-    connection = await _in_time(url, _connect(url))
+    connection = await _with_timeout(url, _connect(url))
     with closing(connection), _explained_refusals():
-        told = await _in_time(url, info(connection))
-        replicas = list(_offsets(told))
-        _check(url, told, replicas)
-        minimum = await _in_time(url, _minimum(connection, told))
-        disk = await _in_time(url, _disk_warnings(connection, told))
-        choices, nearest = await probe_each(replicas, probes, lambda quorum: _in_time(url, _probe(connection, quorum)))
-    name, version = ("Valkey", "valkey_version") if "valkey_version" in told else ("Redis", "redis_version")
+        fields = await _with_timeout(url, info(connection))
+        replicas = list(_offsets(fields))
+        _check(url, fields, replicas)
+        minimum = await _with_timeout(url, _minimum(connection, fields))
+        disk = await _with_timeout(url, _disk_warnings(connection, fields))
+        choices, nearest = await probe_each(
+            replicas, probes, lambda quorum: _with_timeout(url, _probe(connection, quorum))
+        )
+    name, version = ("Valkey", "valkey_version") if "valkey_version" in fields else ("Redis", "redis_version")
     return Probed(
-        cluster=f"{name} {told.get(version, '')} at {url.hostname}:{url.port or DEFAULT_PORT}",
+        cluster=f"{name} {fields.get(version, '')} at {url.hostname}:{url.port or DEFAULT_PORT}",
         choices=[choice._replace(spare=len(replicas) - max(choice.quorum, minimum or 0)) for choice in choices],
         replicas=nearest,
         settings=(WAIT_LINE,) if minimum is None else SETTINGS,
@@ -67,7 +69,7 @@ async def probe(url: SplitResult, probes: int) -> Probed:
 
 
 async def _setting(connection: RedisConnection, name: str) -> str | None:
-    """A setting of the server; `None` where `CONFIG` is forbidden or renamed, as on most managed servers."""
+    """Read a server setting; `None` if `CONFIG` is forbidden or renamed, as on most managed servers."""
     try:
         reply = await connection.ask("CONFIG", "GET", name)
     except ClusterError:
@@ -76,7 +78,7 @@ async def _setting(connection: RedisConnection, name: str) -> str | None:
 
 
 async def _minimum(connection: RedisConnection, fields: dict[str, str]) -> int | None:
-    """With fewer replicas than this the server refuses writes; `None` if there is such a limit and it is unknown."""
+    """The value of min-replicas-to-write; `None` if it is set but cannot be read."""
     if "min_slaves_good_slaves" not in fields:
         return 0
     value = await _setting(connection, "min-replicas-to-write")
@@ -84,7 +86,7 @@ async def _minimum(connection: RedisConnection, fields: dict[str, str]) -> int |
 
 
 async def _disk_warnings(connection: RedisConnection, fields: dict[str, str]) -> list[str]:
-    """What the probes miss on a server with an append-only file, to which `PUBLISH` is not written."""
+    """Warnings for a server with an append-only file, which `PUBLISH` bypasses."""
     if fields.get("aof_enabled") != "1":
         return []
     policy = await _setting(connection, "appendfsync")
@@ -99,7 +101,7 @@ async def _disk_warnings(connection: RedisConnection, fields: dict[str, str]) ->
 
 @contextmanager
 def _explained_refusals() -> Iterator[None]:
-    """Turn the server's refusals for a missing password or missing rights into errors that say what is needed."""
+    """Convert NOAUTH and NOPERM replies into errors that name the missing password or permissions."""
     try:
         yield
     except ClusterError as error:
@@ -115,13 +117,13 @@ def _explained_refusals() -> Iterator[None]:
         raise
 
 
-async def _in_time(url: SplitResult, answer: Awaitable[T]) -> T:
-    """The answer. Raises `ClusterError` when it does not come."""
+async def _with_timeout(url: SplitResult, reply: Awaitable[T]) -> T:
+    """Await a reply. Raises `ClusterError` on a timeout."""
     try:
-        async with asyncio.timeout(PATIENCE_MS / 1000 + SILENT_AFTER_S):
-            return await answer
+        async with asyncio.timeout(TIMEOUT_MS / 1000 + RESPONSE_TIMEOUT_S):
+            return await reply
     except TimeoutError:
-        raise ClusterError(f"The server at {url.hostname} does not answer: look whether it is a Redis.") from None
+        raise ClusterError(f"The server at {url.hostname} does not respond: check that it is a Redis server.") from None
 
 
 async def _connect(url: SplitResult) -> RedisConnection:
@@ -139,35 +141,35 @@ async def _connect(url: SplitResult) -> RedisConnection:
     return connection
 
 
-def _offsets(told: dict[str, str]) -> dict[str, int]:
-    """Up to which byte of the replication stream each connected replica has confirmed, by its address."""
+def _offsets(fields: dict[str, str]) -> dict[str, int]:
+    """The replication offset that each connected replica has acknowledged, by address."""
     found = {}
-    for number in range(int(told.get("connected_slaves", 0))):
-        replica = dict(part.split("=", 1) for part in told.get(f"slave{number}", "").split(",") if "=" in part)
+    for number in range(int(fields.get("connected_slaves", 0))):
+        replica = dict(part.split("=", 1) for part in fields.get(f"slave{number}", "").split(",") if "=" in part)
         if replica.get("state") == "online":
             address = f"{replica['ip']}:{replica['port']}"  # Replicas behind one gateway have the same.
             found[f"{address} (replica {number + 1})" if address in found else address] = int(replica["offset"])
     return found
 
 
-def _check(url: SplitResult, told: dict[str, str], replicas: Sequence[str]) -> None:
+def _check(url: SplitResult, fields: dict[str, str], replicas: Sequence[str]) -> None:
     """Raise `ClusterError` for a server that cannot be probed."""
-    if "retinue_version" in told:
+    if "retinue_version" in fields:
         raise ClusterError(
             f"The server at {url.hostname} is a retinue node: give its HTTP address, as http://HOST:PORT."
         )
-    if "sentinel" in (told.get("redis_mode"), told.get("server_mode")):
+    if "sentinel" in (fields.get("redis_mode"), fields.get("server_mode")):
         watched = [
-            re.search(r"address=([^,]+)", text) for name, text in told.items() if re.fullmatch(r"master\d+", name)
+            re.search(r"address=([^,]+)", text) for name, text in fields.items() if re.fullmatch(r"master\d+", name)
         ]
         primaries = " or ".join(f"redis://{found[1]}" for found in watched if found) or "of which it monitors none"
         raise ClusterError(f"The server at {url.hostname} is a Sentinel: give the address of a primary, {primaries}.")
-    if told.get("role") == "slave":
-        primary = f"redis://{told.get('master_host')}:{told.get('master_port')}"
+    if fields.get("role") == "slave":
+        primary = f"redis://{fields.get('master_host')}:{fields.get('master_port')}"
         raise ClusterError(f"The server at {url.hostname} is a replica: give the address of its primary, {primary}.")
-    if told.get("cluster_enabled") == "1":
+    if fields.get("cluster_enabled") == "1":
         raise ClusterError(
-            f"The server at {url.hostname} runs in cluster mode, where messages to channels do not take the way of "
+            f"The server at {url.hostname} runs in cluster mode, where channel messages are not replicated like "
             "writes: it cannot be probed without leaving data."
         )
     if not replicas:
@@ -175,15 +177,15 @@ def _check(url: SplitResult, told: dict[str, str], replicas: Sequence[str]) -> N
 
 
 async def _probe(connection: RedisConnection, quorum: int) -> tuple[float, list[str]]:
-    """One message: the ms until this number of replicas had it, and which these were."""
+    """Send one message; return the ms until `quorum` replicas had it, and those replicas."""
     begun_s = time.perf_counter()
 
     async def wait() -> float:
-        message, wait_for = ("PUBLISH", CHANNEL, ""), ("WAIT", str(quorum), str(PATIENCE_MS))
-        _, confirmed = await connection.ask_at_once(message, wait_for)
+        message, wait_for = ("PUBLISH", CHANNEL, ""), ("WAIT", str(quorum), str(TIMEOUT_MS))
+        _, confirmed = await connection.execute_many(message, wait_for)
         latency_ms = (time.perf_counter() - begun_s) * 1000
         return latency_ms if isinstance(confirmed, int) and confirmed >= quorum else NEVER_MS
 
-    latency_ms, told = await asyncio.gather(wait(), info(connection, "replication"))
-    offsets = _offsets(told)
+    latency_ms, fields = await asyncio.gather(wait(), info(connection, "replication"))
+    offsets = _offsets(fields)
     return latency_ms, sorted(offsets, key=offsets.__getitem__, reverse=True)[:quorum]

@@ -1,4 +1,4 @@
-"""Probes of a retinue cluster: writes of one key with every quorum. The key is deleted at the end."""
+"""retinue probe: write one key with every quorum, and delete it at the end."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from urllib.parse import SplitResult
 from retinue import tokens
 from retinue.client.asynchronous import AsyncClient
 from retinue.errors import ClusterError, KeyNotFound, QuorumTimeout, RetinueError
-from retinue.lab.probes import LIGHT_LOAD, NEVER_MS, PATIENCE_MS, Probed, literal, probe_each
+from retinue.lab.probes import LIGHT_LOAD, NEVER_MS, TIMEOUT_MS, Probed, literal, probe_each
 from retinue.lab.urls import http_url
 
 
@@ -24,7 +24,7 @@ async def probe(url: SplitResult, probes: int) -> Probed:
         async def write(quorum: int) -> tuple[float, list[str]]:
             begun_s = time.perf_counter()
             try:
-                receipt = await client.put(key, "", w=quorum, timeout_ms=PATIENCE_MS)
+                receipt = await client.put(key, "", w=quorum, timeout_ms=TIMEOUT_MS)
             except QuorumTimeout:
                 return NEVER_MS, []
             latency_ms = (time.perf_counter() - begun_s) * 1000
@@ -53,7 +53,7 @@ async def _followers(client: AsyncClient, address: str) -> tuple[list[str], list
     """The followers that can acknowledge writes now, the voters that cannot, and the write quorum."""
     status = await client.status()
     if status["role"] != "leader":
-        leader = status["leader_url"] or "which no node knows at the moment"
+        leader = status["leader_url"] or "which is currently unknown"
         raise ClusterError(f"The node at {address} does not lead: give the address of the leader, {leader}.")
     followers = [each["name"] for each in status["followers"] if each["voter"] and each["state"] == "live"]
     if not followers:
@@ -68,4 +68,4 @@ async def _delete(client: AsyncClient, key: str) -> None:
     except KeyNotFound:
         pass  # no probe was written
     except RetinueError as error:
-        raise ClusterError(f"The key {key} of the probes is left: delete it. {error.detail}") from None
+        raise ClusterError(f"Could not delete the probe key {key}: delete it yourself. {error.detail}") from None

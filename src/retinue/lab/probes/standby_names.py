@@ -1,7 +1,7 @@
-"""What PostgreSQL's `synchronous_standby_names` means on one primary, and whether a new value can be suggested.
+"""Analysis of PostgreSQL's `synchronous_standby_names` on one primary, and whether a new value is safe to suggest.
 
-A line is suggested only where it changes nothing but the number: the setting is empty, or it waits for any of exactly
-the standbys that stream now. Every other value may express an intent that cannot be seen from here.
+A line is suggested only if it changes nothing but the number: the setting is empty, or is `ANY k` of exactly the
+streaming standbys. Any other value may express an intent that is not visible from here.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _NOT_WAITING = ("off", "local", "false", "no", "0")
 
 
 class Role(enum.Enum):
-    """What a receiver of WAL is. Any of them can confirm a commit if its name matches; only a standby can take over."""
+    """The kind of a WAL receiver. Any can confirm a commit if its name matches; only a standby can be promoted."""
 
     STANDBY = "a standby"
     STARTING = "not streaming yet"
@@ -29,10 +29,11 @@ class Role(enum.Enum):
 
 
 class Receiver(NamedTuple):
-    """A row of `pg_stat_replication`. `name`: its `application_name`."""
+    """A row of `pg_stat_replication`."""
 
     pid: int
     name: str
+    """Its `application_name`."""
     role: Role
 
     def __str__(self) -> str:
@@ -62,18 +63,17 @@ class StandbyNames(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class Replication:
-    """How a primary replicates.
-
-    `setting`: `synchronous_standby_names`. `level`: the server's `synchronous_commit`; `None` if this connection has
-    its own, which hides it. `overrides`: its values for single roles or databases. `fixed`: whether `ALTER SYSTEM`
-    cannot change the setting.
-    """
+    """The replication state of a primary."""
 
     receivers: list[Receiver]
     setting: str
+    """`synchronous_standby_names`."""
     level: str | None
+    """The server's `synchronous_commit`; `None` if this connection overrides it, which hides it."""
     overrides: list[str]
+    """The values of `synchronous_commit` for individual roles or databases."""
     fixed: bool
+    """Whether `ALTER SYSTEM` cannot change the setting."""
 
     @property
     def standbys(self) -> list[Receiver]:
@@ -92,7 +92,7 @@ class Replication:
 
     @property
     def write_quorum(self) -> int | None:
-        """For how many of all standbys a commit waits; `None` if that does not describe what it waits for."""
+        """The k if commits wait for any k of all standbys; `None` if they wait for something else."""
         wanted = self.wanted
         if self.level in _NOT_WAITING or not wanted.names:
             return 0
@@ -103,7 +103,7 @@ class Replication:
         return wanted.needed
 
     def warnings(self) -> list[str]:
-        """Where commits behave otherwise than the table suggests."""
+        """Ways in which commits behave differently from what the table suggests."""
         found = []
         others = [receiver for receiver in self.receivers if receiver.role is not Role.STANDBY]
         if self.level is None:
@@ -186,14 +186,14 @@ class Replication:
         return ""
 
     def lines(self) -> tuple[tuple[str, str], ...]:
-        """The statements that make commits wait for any `{quorum}` standbys. Sent as one, they would be refused."""
+        """Statements that make commits wait for any `{quorum}` standbys. They must be sent separately."""
         names = ", ".join('"{}"'.format(standby.name.replace('"', '""')) for standby in self.standbys)
         escaped = literal(names.replace("\\", "\\\\").replace("'", "''"))
         prefix = "E" if "\\" in names else ""  # means the same with any standard_conforming_strings
         value = f"{prefix}'ANY {{quorum}} ({escaped})'"
         return (
             ("Wait for {quorum}:", f"ALTER SYSTEM SET synchronous_standby_names = {value};"),
-            ("Then put it in force:", "SELECT pg_reload_conf();"),
+            ("Then reload:", "SELECT pg_reload_conf();"),
         )
 
 

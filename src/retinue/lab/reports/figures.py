@@ -1,8 +1,7 @@
-"""The style of all figures, and plots: points with theory beside them.
+"""Plot style and helpers: measured points next to theory lines.
 
-Figures are light and labelled with units; series are told apart by colour, marker and dash, so grey is enough.
-
-Figures are made without `pyplot`, which keeps state of its own, and drawn by Agg, which needs no screen.
+Figures are light and labelled with units. Series differ in colour, marker and dash, so they work in greyscale. Figures
+avoid `pyplot`, which has global state, and are rendered by Agg, which needs no display.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from matplotlib.ticker import FixedLocator, FuncFormatter, LogLocator, NullLocat
 
 from retinue.lab.results import Plot
 
-# Labels hold names that users chose, such as $POD_$ZONE: they are text, not formulas.
+# Labels contain user-chosen names, such as $POD_$ZONE: treat them as text, not formulas.
 matplotlib.rcParams.update({"text.parse_math": False, "text.usetex": False})
 
 DPI = 160
@@ -30,24 +29,24 @@ INK = "#222222"
 QUIET = "#6b6b6b"
 GRID = "#e4e4e4"
 
-# The colours of Okabe and Ito (2008), ordered so that neighbours also differ in grey; the yellow is left out: it
-# cannot be seen on white.
+# The palette of Okabe and Ito (2008), ordered so that neighbours also differ in greyscale. Yellow is omitted, because
+# it is invisible on white.
 COLOURS = ("#0072B2", "#E69F00", "#009E73", "#D55E00", "#56B4E9", "#CC79A7", "#000000")
 MARKERS = ("o", "s", "^", "D", "v", "P", "X")
 DASHES: tuple[Any, ...] = ("-", (0, (6, 2)), (0, (2, 1.5)), (0, (6, 2, 1.5, 2)), (0, (1, 1)), (0, (9, 3)), (0, (4, 1)))
 
 
-class Look(NamedTuple):
-    """How one of several series looks."""
+class SeriesStyle(NamedTuple):
+    """The style of one series."""
 
     colour: str
     marker: str
     dash: Any
 
 
-def look(number: int) -> Look:
-    """The look of series `number` (from 0); looks repeat after seven."""
-    return Look(COLOURS[number % len(COLOURS)], MARKERS[number % len(MARKERS)], DASHES[number % len(DASHES)])
+def look(number: int) -> SeriesStyle:
+    """The style of series `number` (from 0); styles repeat after seven."""
+    return SeriesStyle(COLOURS[number % len(COLOURS)], MARKERS[number % len(MARKERS)], DASHES[number % len(DASHES)])
 
 
 def new_figure(width: float, height: float) -> Figure:
@@ -60,7 +59,7 @@ def new_figure(width: float, height: float) -> Figure:
 def new_axes(
     figure: Figure, x_label: str, y_label: str = "", position: tuple[int, int, int] = (1, 1, 1), **options: Any
 ) -> Axes:
-    """Axes in the style of the house. `position` is (rows, columns, number from 1); `options` are matplotlib's."""
+    """Add axes in the lab's style. `position` is (rows, columns, index from 1); `options` go to matplotlib."""
     axes: Axes = figure.add_subplot(*position, **options)
     axes.set_xlabel(x_label, color=INK, fontsize=11)
     axes.set_ylabel(y_label, color=INK, fontsize=11)
@@ -75,12 +74,12 @@ def new_axes(
 
 
 def title(axes: Axes, text: str) -> None:
-    """What the axes show, at their upper left."""
+    """Set the title of the axes, at their upper left."""
     axes.set_title(text, loc="left", color=INK, fontsize=12, fontweight="bold", pad=10)
 
 
 def png(figure: Figure) -> bytes:
-    """The figure as a PNG. It carries no time and no version, so equal samples give equal files."""
+    """Render the figure as a PNG without timestamp or version, so equal samples give equal files."""
     buffer = io.BytesIO()
     figure.savefig(buffer, format="png", dpi=DPI, metadata={"Software": None})
     return buffer.getvalue()
@@ -91,52 +90,52 @@ def png(figure: Figure) -> bytes:
 Points = Sequence[tuple[float, float]]
 
 WIDE_RANGE = 500
-"""A logarithmic axis over a larger factor has a number at each power of ten, a shorter one also at 2 and 5."""
+"""A logarithmic axis that spans a larger factor has ticks only at powers of ten; others also at 2 and 5."""
 
 
 def points(rows: Sequence[Mapping[str, Any]], x: str, y: str) -> Points:
-    """Two columns of the rows of a table, as points for a picture."""
+    """Two columns of a table's rows, as points for a plot."""
     return curve(*([row[column] for row in rows] for column in (x, y)))
 
 
 def curve(x: Iterable[float], y: Iterable[float | None]) -> Points:
-    """Points; places without a value are left out."""
+    """Pair up coordinates, omitting missing values."""
     return [(at, value) for at, value in zip(x, y, strict=True) if value is not None and not math.isnan(value)]
 
 
 class Series(NamedTuple):
-    """Measured points under one name, and theory as a line in the same colour.
-
-    `intervals`: for each point the lowest and the highest value that chance allows. `joined`: connect the points, for
-    what no theory describes.
-    """
+    """A named set of measured points, with theory as a line in the same colour."""
 
     name: str
     points: Points
     theory: Points = ()
     intervals: Points = ()
+    """The confidence interval of each point."""
     joined: bool = False
+    """Connect the points; for data without a theory."""
 
 
 class Panel(NamedTuple):
-    """One pair of axes. `ticks`: the only places on the x axis that have a number; `log`: such as "x" or "xy"."""
+    """One pair of axes."""
 
     heading: str
     x_label: str
     y_label: str
     series: Sequence[Series]
     ticks: Sequence[float] = ()
+    """If given, the only labelled positions on the x axis."""
     log: str = ""
+    """The logarithmic axes, such as "x" or "xy"."""
     top: float | None = None
 
 
 def plot(name: str, caption: str, *panels: Panel) -> Plot:
-    """A picture of one panel, or of several side by side. `name` is its file name without extension."""
+    """Plot one panel, or several side by side. `name` is the file name without extension."""
     figure = new_figure(8.4 if len(panels) == 1 else 5.2 * len(panels), 4.8)
     for number, panel in enumerate(panels, 1):
         axes = new_axes(figure, panel.x_label, panel.y_label, (1, len(panels), number))
-        for place, series in enumerate(panel.series):
-            _draw(axes, series, place)
+        for index, series in enumerate(panel.series):
+            _draw(axes, series, index)
         _scale(axes, panel)
         title(axes, panel.heading)
     _legend(figure, "points: measured; lines: theory" if any(s.theory for p in panels for s in p.series) else None)
@@ -145,16 +144,16 @@ def plot(name: str, caption: str, *panels: Panel) -> Plot:
 
 def _legend(figure: Any, heading: str | None) -> None:
     """One legend for all panels, below them: each series once."""
-    shown: dict[str, Any] = {}
+    handles: dict[str, Any] = {}
     for axes in figure.axes:
         for handle, name in zip(*axes.get_legend_handles_labels(), strict=True):
-            shown.setdefault(name, handle)
-    columns = min(len(shown), 6)
-    figure.legend(shown.values(), shown, loc="outside lower center", ncols=columns, frameon=False, title=heading)
+            handles.setdefault(name, handle)
+    columns = min(len(handles), 6)
+    figure.legend(handles.values(), handles, loc="outside lower center", ncols=columns, frameon=False, title=heading)
 
 
-def _draw(axes: Any, series: Series, place: int) -> None:
-    style = look(place)
+def _draw(axes: Any, series: Series, index: int) -> None:
+    style = look(index)
     marks = {"color": style.colour, "marker": style.marker, "markersize": 7, "markeredgecolor": "white"}
     if series.theory:
         stroke = {"color": style.colour, "linestyle": style.dash, "linewidth": 1.6}
@@ -172,7 +171,7 @@ def _draw(axes: Any, series: Series, place: int) -> None:
 
 
 def _scale(axes: Any, panel: Panel) -> None:
-    """Linear axes begin at 0; numbers are written out, also on logarithmic ones."""
+    """Linear axes start at 0. Tick labels avoid exponents, also on logarithmic axes."""
     for name, axis in (("x", axes.xaxis), ("y", axes.yaxis)):
         if name in panel.log:
             axes.set(**{f"{name}scale": "log"})

@@ -1,7 +1,7 @@
-"""The folder of a run: `results.json`, `results.csv`, pictures and `report.html`, made from samples.
+"""The run folder: `results.json`, `results.csv`, plots and `report.html`.
 
-`results.json` holds everything, so the rest can be made again from it. Files appear whole or not at all, and no run
-writes into the folder of another.
+`results.json` holds everything needed to rebuild the rest. Files are written atomically, and no run writes into another
+run's folder.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from retinue.lab.results import Attachment, Summary
 from retinue.redaction import redact, redact_command
 
 RECORDED_PACKAGES = ("httptools", "matplotlib", "msgspec", "numpy", "scipy", "uvloop")
-"""Their versions are part of a record."""
+"""Packages whose versions are recorded with a run."""
 
 RESULTS = "results.json"
 FORMAT = 1
@@ -38,54 +38,55 @@ FAILED = "failed"
 
 
 class Samples(msgspec.Struct):
-    """The samples as a table, which is a third of the size of objects."""
+    """The samples as a table, a third of the size of a list of objects."""
 
     columns: list[str]
     rows: list[list[Any]]
 
 
 class Record(msgspec.Struct, kw_only=True):
-    """What `results.json` holds.
-
-    `command`: the words that make the same run again, without secrets. `state`: `complete`, `interrupted` or
-    `failed`; `note` says how far the run came and why it ended. Times are UTC, ISO 8601. `settings` are those in force.
-    `summary` is empty until something was made of the samples.
-    """
+    """The contents of `results.json`."""
 
     experiment: str
     title: str
     question: str
     command: str
+    """The command line that repeats the run, without secrets."""
     settings: dict[str, Any]
+    """The effective settings."""
     seed: int
     target: str
     begun: str
+    """UTC, ISO 8601. Likewise `ended`."""
     ended: str
     state: str
+    """`complete`, `interrupted` or `failed`."""
     samples: Samples
     versions: dict[str, str]
     host: Mapping[str, str | int | None]
     summary: Summary = Summary(tables=[], reading=[])
+    """Empty until the samples have been summarized."""
     preset: str = ""
     note: str = ""
+    """How far an incomplete run got, and why it ended."""
     attachments: list[str] = []
     format: int = FORMAT
 
     def __post_init__(self) -> None:
-        # Also runs when a record is read: earlier releases stored the command line with its passwords.
+        # Also runs when a record is read, because records of earlier releases may contain passwords.
         self.command = redact_command(self.command)
         self.target, self.note = redact(self.target), redact(self.note)
 
 
 def utc_now() -> str:
-    """This moment as ISO 8601, whole seconds."""
+    """The current time as ISO 8601, in whole seconds."""
     return datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
 def create(parent: Path, name: str) -> Path:
-    """A new folder `parent/<time>-<name>`. Raises `SettingsError` where none can be made.
+    """Create the folder `parent/<time>-<name>`. Raises `SettingsError` on failure.
 
-    It is made before anything is measured, so that a run is not lost for want of a permission.
+    Call it before measuring, so that a missing permission does not cost a run.
     """
     stamp = datetime.now(UTC).strftime("%Y%m%dT%H%M%SZ")
     for attempt in range(1, 1000):
@@ -103,12 +104,12 @@ def create(parent: Path, name: str) -> Path:
 
 
 def not_writable(place: Path, error: OSError) -> SettingsError:
-    """The sentence for a folder that results cannot be written to."""
+    """The error for a folder that results cannot be written to."""
     return SettingsError(f"--out={place} cannot be written to ({error.strerror}): name another folder, or free it.")
 
 
 def write_file(folder: Path, name: str, content: bytes) -> None:
-    """Write a file that appears whole or not at all. Raises `SettingsError`."""
+    """Write a file atomically. Raises `SettingsError`."""
     temporary = folder / f".{name}.part"
     try:
         with temporary.open("wb") as file:
@@ -122,7 +123,7 @@ def write_file(folder: Path, name: str, content: bytes) -> None:
 
 
 def write_record(folder: Path, record: Record, attachments: Iterable[Attachment] = ()) -> None:
-    """Write `results.json`, `results.csv` and further files."""
+    """Write `results.json`, `results.csv` and the attachments."""
     write_file(folder, RESULTS, msgspec.json.encode(record) + b"\n")
     write_file(folder, "results.csv", as_csv(record.samples))
     for attachment in attachments:
@@ -130,7 +131,7 @@ def write_record(folder: Path, record: Record, attachments: Iterable[Attachment]
 
 
 def read_record(folder: Path) -> Record:
-    """The record in a folder of a run. Raises `SettingsError` if it is missing or damaged."""
+    """Read the record in a run folder. Raises `SettingsError` if it is missing or damaged."""
     try:
         content = (folder / RESULTS).read_bytes()
     except OSError as error:
@@ -155,16 +156,16 @@ def as_table(sample_type: type[msgspec.Struct], samples: Sequence[msgspec.Struct
 
 
 def from_table(sample_type: type[Any], table: Samples) -> list[Any]:
-    """The samples again. Raises `SettingsError` if they are not of this type."""
-    plain = [dict(zip(table.columns, row, strict=False)) for row in table.rows]
+    """Convert a table back to samples. Raises `SettingsError` if they do not match this type."""
+    rows = [dict(zip(table.columns, row, strict=False)) for row in table.rows]
     try:
-        return [msgspec.convert(sample, sample_type) for sample in plain]
+        return [msgspec.convert(sample, sample_type) for sample in rows]
     except msgspec.ValidationError as error:
         raise _of_another_version("samples", error) from None
 
 
 def settings_from(settings_type: type[ExperimentSettings], document: dict[str, Any]) -> ExperimentSettings:
-    """The settings of a record again. Raises `SettingsError` if they are of another version of the experiment."""
+    """Convert a record's settings. Raises `SettingsError` if they are from another version of the experiment."""
     try:
         return msgspec.convert(document, settings_type)
     except msgspec.ValidationError as error:
@@ -176,7 +177,7 @@ def _of_another_version(what: str, error: msgspec.ValidationError) -> SettingsEr
 
 
 def as_csv(samples: Samples) -> bytes:
-    """The samples as RFC 4180 text: lists are joined by spaces, records are JSON, nothing is an empty field."""
+    """The samples as RFC 4180 text: lists are joined by spaces, structs are JSON, `None` is an empty field."""
     buffer = io.StringIO()
     writer = csv.writer(buffer)
     writer.writerow(samples.columns)
@@ -193,11 +194,11 @@ def _field(value: Any) -> Any:
     return "" if value is None else value
 
 
-# --- what a measurement ran on ---
+# --- the environment of a run ---
 
 
 def describe_host() -> dict[str, str | int]:
-    """The machine: cores that this process may use, model of the CPU, memory and kernel."""
+    """Describe the machine: usable cores, CPU model, memory and kernel."""
     model = re.search(r"^model name\s*: (.+)$", Path("/proc/cpuinfo").read_text(encoding="utf-8"), re.MULTILINE)
     return {
         "cores": len(os.sched_getaffinity(0)),

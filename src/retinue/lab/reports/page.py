@@ -1,4 +1,4 @@
-"""`report.html`: one file that opens from disk, on a phone and on paper, without network and without scripts."""
+"""The HTML report: one self-contained file that works offline, on a phone and in print, without scripts."""
 
 from __future__ import annotations
 
@@ -14,27 +14,31 @@ import jinja2
 from retinue.errors import SettingsError
 from retinue.lab.reports.figures import Panel, Series, plot, png
 from retinue.lab.reports.folder import COMPLETE, Record, write_file
-from retinue.lab.reports.text import numeric, shown, told
+from retinue.lab.reports.text import format_cells, numeric, verdict_line
 from retinue.lab.results import NO, YES, Plot, Table, TableCell, name_and_unit, table
 
 REPORT = "report.html"
-MOST_PANELS = 2
-MOST_TICKS = 10
+MAX_PANELS = 2
+MAX_TICKS = 10
 
 
-def write_report(folder: Path, record: Record, pictures: Iterable[Plot]) -> None:
-    """Write the pictures and the page of a run, whose record has its summary."""
+def write_report(folder: Path, record: Record, plots: Iterable[Plot]) -> None:
+    """Write the plots and the page of a run whose record has a summary."""
     summary = record.summary
     alerts = [("partial", f"Not complete: {record.note}")] if record.state != COMPLETE else []
-    alerts += [(NO, f"Broken promise: {sentence}") for sentence in summary.violations]
-    alerts += [(found.answer, told(name, found)) for name, found in summary.verdicts.items() if found.answer != YES]
+    alerts += [(NO, f"Violation: {violation}") for violation in summary.violations]
+    alerts += [
+        (verdict.answer, verdict_line(name, verdict))
+        for name, verdict in summary.verdicts.items()
+        if verdict.answer != YES
+    ]
     verdicts: list[list[TableCell]] = [
-        [name.replace("_", " "), found.answer, found.why] for name, found in summary.verdicts.items()
+        [name.replace("_", " "), verdict.answer, verdict.why] for name, verdict in summary.verdicts.items()
     ]
     where: dict[str, object] = {"target": record.target, "begun": record.begun, "ended": record.ended, **record.host}
     write_page(
         folder,
-        pictures,
+        plots,
         title=record.title,
         question=record.question,
         alerts=alerts,
@@ -52,7 +56,7 @@ def write_report(folder: Path, record: Record, pictures: Iterable[Plot]) -> None
 
 def write_page(
     folder: Path,
-    pictures: Iterable[Plot],
+    plots: Iterable[Plot],
     *,
     title: str,
     question: str,
@@ -62,24 +66,26 @@ def write_page(
     command: str = "",
     files: Sequence[str] = (),
 ) -> None:
-    """Write pictures, and a page with them. `alerts` stand above everything, each after its kind."""
-    drawn = []
-    for picture in pictures:
-        image = png(picture.figure)
-        write_file(folder, f"{picture.name}.png", image)
-        drawn.append({"caption": picture.caption, "base64": base64.b64encode(image).decode("ascii")})
-    shown = {"title": title, "question": question, "tables": tables, "alerts": alerts, "reading": reading}
-    page = _template().render(pictures=drawn, command=command, files=files, **shown)
+    """Write the plots, and a page that embeds them. `alerts` are (kind, text) pairs, shown at the top."""
+    rendered = []
+    for item in plots:
+        image = png(item.figure)
+        write_file(folder, f"{item.name}.png", image)
+        rendered.append({"caption": item.caption, "base64": base64.b64encode(image).decode("ascii")})
+    context = {"title": title, "question": question, "tables": tables, "alerts": alerts, "reading": reading}
+    page = _template().render(plots=rendered, command=command, files=files, **context)
     write_file(folder, REPORT, page.encode())
 
 
 def facts(title: str, entries: Mapping[str, object]) -> Table:
     """A table of names and values."""
-    return Table(title=title, columns=["", "value"], rows=[[name, plain(value)] for name, value in entries.items()])
+    return Table(
+        title=title, columns=["", "value"], rows=[[name, format_value(value)] for name, value in entries.items()]
+    )
 
 
-def plain(value: object) -> TableCell:
-    """A value of a setting as text."""
+def format_value(value: object) -> TableCell:
+    """Format a setting's value."""
     if isinstance(value, list | tuple):
         return ", ".join(map(str, value)) or "all"
     if isinstance(value, bool):
@@ -89,11 +95,11 @@ def plain(value: object) -> TableCell:
 
 @functools.cache
 def _template() -> jinja2.Template:
-    """The template. It escapes whatever it shows, so that nothing a server said can become part of the page."""
+    """The template, with autoescaping, so that text from a server cannot inject markup."""
     environment = jinja2.Environment(
         autoescape=True, undefined=jinja2.StrictUndefined, loader=jinja2.FileSystemLoader(Path(__file__).parent)
     )
-    environment.globals.update(numeric=numeric, shown=shown)
+    environment.globals.update(numeric=numeric, format_cells=format_cells)
     return environment.get_template("page.html.jinja")
 
 
@@ -115,7 +121,7 @@ class Compared(NamedTuple):
 
 
 def compare(a: Compared, b: Compared) -> list[Table]:
-    """The first tables side by side, then what differs in how they were measured. Raises `SettingsError`."""
+    """Tables that compare the two runs' first tables, then their set-ups. Raises `SettingsError`."""
     ours, theirs = a.rows, b.rows
     shared = [key for key in ours if key in theirs]
     if a.record.experiment != b.record.experiment or not shared:
@@ -141,7 +147,7 @@ def compare(a: Compared, b: Compared) -> list[Table]:
 
 
 def _compared(a: Compared, b: Compared) -> list[str]:
-    """The columns of numbers that are not the same in both runs."""
+    """The numeric columns that differ between the runs."""
     first = a.record.summary.tables[0]
     cells = [(row, b.rows[key]) for key, row in a.rows.items() if key in b.rows]
     return [
@@ -153,28 +159,28 @@ def _compared(a: Compared, b: Compared) -> list[str]:
 
 
 def draw_comparison(a: Compared, b: Compared) -> list[Plot]:
-    """One picture of the first columns that differ, over the last key; none where that key is no number."""
+    """Plot the first differing columns over the last key; nothing if that key is not numeric."""
     first = a.record.summary.tables[0]
     if any(not isinstance(key[-1], int | float) for key in a.rows):
         return []
     panels = []
-    ticks: Any = [*dict.fromkeys(key[-1] for key in a.rows)] if len(a.rows) <= MOST_TICKS else ()
-    for column in _compared(a, b)[:MOST_PANELS]:
+    ticks: Any = [*dict.fromkeys(key[-1] for key in a.rows)] if len(a.rows) <= MAX_TICKS else ()
+    for column in _compared(a, b)[:MAX_PANELS]:
         series: dict[str, list[tuple[Any, Any]]] = {}
         for run in (a, b):
             for key, row in run.rows.items():
                 if row.get(column) is not None:
                     name = ", ".join(map(str, (run.label, *key[:-1])))
                     series.setdefault(name, []).append((key[-1], row[column]))
-        drawn = [Series(name, points, joined=True) for name, points in series.items()]
+        rendered = [Series(name, points, joined=True) for name, points in series.items()]
         heading = name_and_unit(column)[0].capitalize()
-        panels.append(Panel(heading, first.columns[first.keys - 1], column, drawn, ticks))
+        panels.append(Panel(heading, first.columns[first.keys - 1], column, rendered, ticks))
     caption = f"A: {a.folder.name}; B: {b.folder.name}."
     return [plot("comparison", caption, *panels)] if panels else []
 
 
 def _differences(a: Record, b: Record) -> list[list[TableCell]]:
-    """Where they were measured, and every setting or fact that is not the same."""
+    """Rows for the runs' targets, and for every setting or fact that differs."""
     rows: list[list[TableCell]] = [
         [name, getattr(a, name) or "-", getattr(b, name) or "-"] for name in ("preset", "target", "begun", "state")
     ]
@@ -186,7 +192,7 @@ def _differences(a: Record, b: Record) -> list[list[TableCell]]:
         for name in sorted({*ours, *theirs}):
             one, other = (dict(given).get(name) for given in (ours, theirs))
             if one != other:
-                rows.append([f"{kind} {name}", plain(one), plain(other)])
+                rows.append([f"{kind} {name}", format_value(one), format_value(other)])
     for name, verdict in a.summary.verdicts.items():
         if name in b.summary.verdicts:
             rows.append([name.replace("_", " "), verdict.answer, b.summary.verdicts[name].answer])

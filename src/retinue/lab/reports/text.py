@@ -1,4 +1,4 @@
-"""Tables and numbers as text, for the terminal and for the page."""
+"""Text formatting of tables and numbers, for the terminal and the HTML report."""
 
 from __future__ import annotations
 
@@ -8,19 +8,19 @@ from collections.abc import Sequence
 from retinue.lab.results import YES, Summary, Table, TableCell, Verdict, name_and_unit
 
 WIDTH = 80
-MOST_LINES = 15
-"""What a run prints without `--details`."""
+MAX_LINES = 15
+"""The output limit of a run without `--details`."""
 
-_MOST_SENTENCES = 4
+_MAX_MESSAGES = 4
 
 
-def shown(table: Table) -> list[list[str]]:
-    """The cells as a person reads them: groups of thousands, a dash for nothing.
+def format_cells(table: Table) -> list[list[str]]:
+    """Format the cells: thousands separators, and a dash for `None`.
 
-    All numbers of a column have as many decimals as its largest one needs.
+    All numbers in a column get as many decimals as its largest one needs.
     """
     decimals = [_decimals([row[column] for row in table.rows]) for column in range(len(table.columns))]
-    return [[_shown(cell, places) for cell, places in zip(row, decimals, strict=True)] for row in table.rows]
+    return [[_format_cell(cell, places) for cell, places in zip(row, decimals, strict=True)] for row in table.rows]
 
 
 def _decimals(cells: Sequence[TableCell]) -> int:
@@ -30,7 +30,7 @@ def _decimals(cells: Sequence[TableCell]) -> int:
     return 0 if max(numbers) >= 100 else 1 if max(numbers) >= 1 else 3
 
 
-def _shown(cell: TableCell, decimals: int) -> str:
+def _format_cell(cell: TableCell, decimals: int) -> str:
     if cell is None:
         return "-"
     if isinstance(cell, str):
@@ -39,12 +39,12 @@ def _shown(cell: TableCell, decimals: int) -> str:
 
 
 def safe(text: str) -> str:
-    """Text without control characters, which a server's answer may hold and a terminal would obey."""
+    """Escape control characters, which a server's response may contain and a terminal would interpret."""
     return "".join(char if char.isprintable() else char.encode("unicode_escape").decode("ascii") for char in text)
 
 
 def numeric(table: Table) -> list[bool]:
-    """For each column, whether it holds numbers, which stand to the right."""
+    """For each column, whether it is numeric and therefore right-aligned."""
     return [
         all(not isinstance(row[column], str) for row in table.rows)
         and any(row[column] is not None for row in table.rows)
@@ -53,10 +53,10 @@ def numeric(table: Table) -> list[bool]:
 
 
 def lines_of(table: Table, width: int | None = None) -> list[str]:
-    """A table as aligned lines, its title first; with a `width` only its columns that are `printed`, and that fit."""
+    """Format a table as aligned lines, title first. With a `width`, only the `printed` columns that fit."""
     columns, lines = [], [""] * (len(table.rows) + 1)
     chosen = table.columns if width is None else table.columns[: table.printed]
-    for name, right, cells in zip(chosen, numeric(table), zip(*shown(table), strict=True), strict=False):
+    for name, right, cells in zip(chosen, numeric(table), zip(*format_cells(table), strict=True), strict=False):
         heading, unit = name_and_unit(name) if right else (name, "")
         columns.append([safe(heading), *(f"{cell} {unit}" if unit and cell != "-" else cell for cell in cells)])
         longest = max(map(len, columns[-1]))
@@ -77,18 +77,21 @@ def _title_lines(title: str, width: int | None) -> list[str]:
 
 
 def brief(summary: Summary, last: Sequence[str], note: str = "") -> list[str]:
-    """What a run prints: the first table, what went wrong, `last`. At most 15 lines, and 80 columns but for a path."""
-    sentences = [f"Violation: {sentence}" for sentence in summary.violations]
-    sentences += [told(name, verdict) for name, verdict in summary.verdicts.items() if verdict.answer != YES]
-    sentences = [*([f"Not complete: {note}"] if note else []), *sentences]
-    if len(sentences) > _MOST_SENTENCES:
-        sentences = [*sentences[: _MOST_SENTENCES - 1], "There is more to say: see the report, or give --details."]
-    below = [textwrap.shorten(safe(sentence), WIDTH, placeholder=" ...") for sentence in sentences]
+    """A run's short output: first table, problems, `last`. At most 15 lines, and 80 columns except for a path."""
+    messages = [f"Violation: {message}" for message in summary.violations]
+    messages += [verdict_line(name, verdict) for name, verdict in summary.verdicts.items() if verdict.answer != YES]
+    messages = [*([f"Not complete: {note}"] if note else []), *messages]
+    if len(messages) > _MAX_MESSAGES:
+        messages = [*messages[: _MAX_MESSAGES - 1], "There are more findings: see the report, or give --details."]
+    below = [textwrap.shorten(safe(message), WIDTH, placeholder=" ...") for message in messages]
     below = textwrap.wrap(safe(summary.conclusion), WIDTH)[:2] + below + list(last)
     above = lines_of(summary.tables[0], WIDTH) if summary.tables else []
-    room = MOST_LINES - len(below)
-    if len(above) > room:
-        above = [*above[: room - 1], f"  ... and {len(above) - room + 1} more rows: see the report, or give --details."]
+    available = MAX_LINES - len(below)
+    if len(above) > available:
+        above = [
+            *above[: available - 1],
+            f"  ... and {len(above) - available + 1} more rows: see the report, or give --details.",
+        ]
     return above + below
 
 
@@ -97,12 +100,12 @@ def print_table(table: Table) -> None:
     print("\n".join([*lines_of(table), *map(safe, table.notes)]), end="\n\n")
 
 
-def told(name: str, verdict: Verdict) -> str:
-    """A verdict as a line, such as "Replicas equal: yes. ..."."""
+def verdict_line(name: str, verdict: Verdict) -> str:
+    """Format a verdict as a line, such as "Replicas equal: yes. ..."."""
     return f"{name.replace('_', ' ').capitalize()}: {verdict.answer}. {verdict.why}"
 
 
 def print_lines(*lines: str) -> None:
-    """Print lines on standard output; whatever a server said stays text."""
+    """Print lines on standard output, with control characters escaped."""
     for line in lines:
         print(safe(line))

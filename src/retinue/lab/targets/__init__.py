@@ -1,1 +1,1 @@
-"""What an experiment measures: a cluster behind its public doors, or a simulated one."""
+"""Targets of experiments: a real cluster behind its public API, or a simulated one."""

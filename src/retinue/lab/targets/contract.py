@@ -1,10 +1,10 @@
-"""The contract between an experiment and the cluster that it measures.
+"""The target interface between an experiment and the cluster that it measures.
 
-An experiment sees nothing but a `Target`. Three parts are optional, and `None` where a cluster lacks them: `settings`,
-`network` and `faults`. An experiment checks that the target has the parts that it needs.
+An experiment sees only a `Target`. Three parts are optional, and `None` if a cluster lacks them: `settings`, `network`
+and `faults`. An experiment checks for the parts that it needs.
 
-An experiment runs in an event loop and takes the time from `Target.now_ms`; to wait it uses `asyncio.sleep`. On a
-simulated target both are virtual, so the same code takes seconds there instead of minutes.
+An experiment runs in an event loop, reads the time from `Target.now_ms` and waits with `asyncio.sleep`. On a simulated
+target both are virtual, so the same code takes seconds instead of minutes.
 """
 
 from __future__ import annotations
@@ -34,155 +34,151 @@ class Unsuitable(RetinueError):
 
 
 class Acknowledgement(NamedTuple):
-    """A follower that confirmed the write before it was answered, and how many ms after the version was assigned."""
+    """A follower that acknowledged a write before the response, and how many ms after the version was assigned."""
 
     node: str
     ms: float
 
 
 class Written(msgspec.Struct, frozen=True, kw_only=True):
-    """The answer to a write (a put or a delete), with the times on the target's clock. `None`, 0 and "": not told.
-
-    `outcome`: never `ACCEPTED`, and `NOT_WRITTEN` only if the write certainly had no effect.
-    `absent`: there was no key to delete, which counts as committed.
-    `acked_by`: in order of arrival. `delays_ms`: the simulated delay that was drawn for each follower.
-    `session`: the token with which a read sees this write. `detail`: what a failure said, one sentence.
-    `status`: the HTTP status of the response.
-    """
+    """The result of a put or delete, with times on the target's clock. `None`, 0 and "" mean not reported."""
 
     outcome: Outcome
+    """Never `ACCEPTED`; `NOT_WRITTEN` only if the write certainly had no effect."""
     begun_ms: float
     ended_ms: float
     version: int = 0
     absent: bool = False
+    """There was no key to delete, which counts as committed."""
     acked_by: tuple[Acknowledgement, ...] = ()
+    """In order of arrival."""
     delays_ms: Mapping[str, float] | None = None
+    """The simulated delay drawn for each follower."""
     session: str = ""
+    """The session token with which a read sees this write."""
     detail: str = ""
+    """The error message of a failure."""
     status: int = 0
+    """The HTTP status of the response."""
 
     @property
     def latency_ms(self) -> float:
-        """What the client waited."""
+        """The latency that the client observed."""
         return self.ended_ms - self.begun_ms
 
 
 class Seen(msgspec.Struct, frozen=True, kw_only=True):
-    """The answer to a read. `cell` is `None` for an absent key; `answered` is false when the node gave no answer.
-
-    `session`: the token with which later reads see at least this, where the target has sessions.
-    `status`: the HTTP status of a failure.
-    """
+    """The result of a read."""
 
     begun_ms: float
     ended_ms: float
-    answered: bool
+    responded: bool
+    """False if the read failed."""
     cell: Cell | None = None
+    """`None` for an absent key."""
     session: str = ""
+    """The session token with which later reads see at least this, if the target has sessions."""
     detail: str = ""
     status: int = 0
+    """The HTTP status of a failure."""
 
 
 class Action(enum.Enum):
-    """What can be done to a node. Each value is the word for it in tables and pictures.
-
-    `KILL` ends the process at once, `START` starts it again on its data. `PAUSE` stops the process without ending it,
-    `RESUME` lets it go on. `CUT_OFF` lets nothing pass between the node and all others, `HEAL` ends that. `PROMOTE`
-    makes the node the leader.
-    """
+    """A fault or repair on a node. Each value is its label in tables and plots."""
 
     KILL = "kill"
+    """End the process immediately."""
     START = "start"
+    """Restart it on its data."""
     PAUSE = "pause"
+    """Suspend the process until `RESUME`."""
     RESUME = "resume"
     CUT_OFF = "cut off"
+    """Partition the node from all others until `HEAL`."""
     HEAL = "heal"
     PROMOTE = "promote"
+    """Make the node the leader."""
 
 
 class QuorumControl(Protocol):
-    """The part `settings`: the target's own write quorum can be changed."""
+    """`Target.settings`: changes the target's write quorum."""
 
     async def set_quorum(self, quorum: int) -> None:
-        """From now on, answer a write when `quorum` followers have it."""
+        """From now on, acknowledge a write once `quorum` followers have it."""
 
 
 class DelayControl(Protocol):
-    """The part `network`: the simulated network can be changed."""
+    """`Target.network`: changes the simulated network."""
 
     async def simulate(self, conditions: NetworkConditions) -> None:
         """Simulate this network from now on."""
 
 
 class FaultControl(Protocol):
-    """The part `faults`: nodes can be broken and mended."""
+    """`Target.faults`: injects and heals faults."""
 
     @property
     def actions(self) -> frozenset[Action]:
-        """The actions that the target has."""
+        """The actions that the target supports."""
 
     async def do(self, action: Action, node: str) -> None:
-        """Do this to a node. A started node may not serve yet when this returns."""
+        """Perform an action on a node. A started node may not serve yet when this returns."""
 
 
 class Target(ABC):
     """A cluster as its clients see it.
 
-    `write` and `read` never raise: what goes wrong is in the answer. The others raise a `RetinueError` with one
-    sentence: `ClusterError` when the cluster cannot be reached (any more), `Unsuitable` for what it cannot do.
-
-    What it is:
-
-    * `description`: one line for the report, such as "6 local processes, in memory".
-    * `nodes`: the names of all nodes. `leader` tells which of them leads.
-    * `quorums`: the write quorums that a write can ask for now; empty where the only one is not known.
-    * `conditions`: the simulated network in force; `None` where the target cannot tell.
-    * `virtual`: time is virtual. `deletes`: keys can be deleted. `sessions`: reads heed a session token.
-    * `idempotent`: a write that is sent again under its `request_id` takes effect only once.
-    * `hides_undecided`: a follower shows a write only when it has heard that the write is committed.
-
-    The optional parts:
-
-    * `settings` changes the write quorum, if this client may.
-    * `network` changes the simulated network, if there is one and this client may.
-    * `faults` breaks nodes, in a cluster that was started for the experiment.
-    * `redis` opens a connection to the leader's Redis-protocol door, if it has one.
+    `write` and `read` never raise: failures are in the result. The other methods raise a `RetinueError`: `ClusterError`
+    if the cluster is unreachable, `Unsuitable` for what it does not support.
     """
 
     description: str
+    """One line for the report, such as "6 local processes, in memory"."""
     nodes: tuple[str, ...]
+    """The names of all nodes; `leader` returns the one that leads."""
     quorums: Sequence[int]
+    """The write quorums that a write can request now; empty if the only one is unknown."""
     conditions: NetworkConditions | None = None
+    """The current simulated network; `None` if the target does not report it."""
     virtual = False
+    """Time is virtual."""
     deletes = False
+    """Keys can be deleted."""
     sessions = False
+    """Reads honour session tokens."""
     idempotent = False
+    """A write retried with the same `request_id` takes effect only once."""
     hides_undecided = False
+    """A follower exposes a write only after it learns that the write is committed."""
     settings: QuorumControl | None = None
+    """Changes the write quorum, if this client may."""
     network: DelayControl | None = None
+    """Changes the simulated network, if there is one and this client may."""
     faults: FaultControl | None = None
+    """Injects faults, in a cluster that was started for the experiment."""
     redis: Callable[[], Awaitable[RedisConnection]] | None = None
+    """Opens a connection to the leader's RESP server, if it has one."""
 
     @property
     def delivery(self) -> Delivery:
-        """How the links deliver, as far as `conditions` tell."""
+        """The delivery order of the links, according to `conditions`."""
         return Delivery.under(self.conditions)
 
     @property
-    def pieces(self) -> int | None:
-        """What the proxies of a foreign engine have passed on to one replica so far; `None` without such proxies.
+    def chunks(self) -> int | None:
+        """Chunks that another engine's proxies have forwarded to one replica so far; `None` without proxies.
 
-        Several writes may share a piece, so the delay of links in order depends on the pieces a second, not the writes.
+        Several writes may share a chunk, so the delay of in-order links depends on the chunk rate, not the write rate.
         """
         return None
 
     @abstractmethod
     def now_ms(self) -> float:
-        """The clock of all answers."""
+        """The clock used for all results."""
 
     @abstractmethod
     async def leader(self) -> str | None:
-        """The node that leads now; `None` when no node says so."""
+        """The current leader; `None` if no node claims to lead."""
 
     @abstractmethod
     async def write(
@@ -193,15 +189,15 @@ class Target(ABC):
         timeout_ms: float | None = None,
         request_id: str = "",
     ) -> Written:
-        """Put a value, or delete the key (`None`), and wait for `quorum` followers; `None`: the quorum in force."""
+        """Put a value, or delete the key (`None`), and wait for `quorum` followers; `None` is the current quorum."""
 
     @abstractmethod
     async def read(self, node: str, key: str, *, session: str = "", level: str = "") -> Seen:
-        """Read at one node: what it has, or (with `session`) what it has once it knows the token's write.
+        """Read at one node. With `session`, the node first waits until it has the token's write.
 
-        `level`: `committed` or `strong`, where the target has levels; empty is the node's own choice.
+        `level`: `committed` or `strong`, if the target has read levels; empty for the node's default.
         """
 
     @abstractmethod
     async def dump(self, node: str) -> dict[str, Cell]:
-        """Everything one node has."""
+        """All keys of one node."""

@@ -1,6 +1,6 @@
-"""How a server is asked, and what its answers mean: the dialects of the labs, and the requests that the user names.
+"""HTTP dialects: the routes of a server's API, built in or given by the user, and the parsing of its responses.
 
-Answers may have any shape: known members are used, and none is required.
+Responses may have any schema: known fields are used, and none is required.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ _FAILURES = ("error", "failed", "failure", "fail")
 _WRAPPERS = ("data", "store", "items", "entries", "kv", "dump", "all", "values", "result", "state")
 
 
-class Form(NamedTuple):
-    """One request, such as `GET /get/{key}`. The value goes into the JSON body, and so does a key without a place."""
+class Route(NamedTuple):
+    """A route, such as `GET /get/{key}`. The JSON body has the value, and the key unless it is in the path."""
 
     method: str
     path: str
@@ -38,30 +38,30 @@ class Form(NamedTuple):
         return self.path.replace("{key}", quoted(key))
 
     def body(self, key: str, value: str | None = None) -> dict[str, str] | None:
-        """What is sent for this key, and value if it is a write; `None` for nothing."""
-        members = {} if "{key}" in self.path else {"key": key}
-        return (members if value is None else members | {"value": value}) or None
+        """The JSON body for this key, with the value if it is a write; `None` if there is no body."""
+        fields = {} if "{key}" in self.path else {"key": key}
+        return (fields if value is None else fields | {"value": value}) or None
 
 
 class Dialect(NamedTuple):
-    """The requests of one server: write, read, everything that a node has, and delete (`None`: it cannot)."""
+    """A server's routes to write, read, dump and delete (`None` if it cannot)."""
 
     name: str
-    write: Form
-    read: Form
-    dump: Form
-    delete: Form | None = None
+    write: Route
+    read: Route
+    dump: Route
+    delete: Route | None = None
 
     def __str__(self) -> str:
-        return f"{self.name} ({', '.join(str(form) for form in self[1:] if form is not None)})"
+        return f"{self.name} ({', '.join(str(route) for route in self[1:] if route is not None)})"
 
 
-def _forms(text: str) -> list[Form]:
-    return [Form(*request.split()) for request in text.split(",")]
+def _routes(text: str) -> list[Route]:
+    return [Route(*request.split()) for request in text.split(",")]
 
 
 DIALECTS = {
-    name: Dialect(name, *_forms(requests))
+    name: Dialect(name, *_routes(requests))
     for name, requests in {
         "canonical": "PUT /kv/{key}, GET /kv/{key}, GET /dump, DELETE /kv/{key}",
         "set": "POST /set, GET /get/{key}, GET /all, DELETE /delete/{key}",
@@ -69,28 +69,28 @@ DIALECTS = {
     }.items()
 }
 
-_READS = _forms("GET /kv/{key}, GET /get/{key}, GET /get?key={key}, GET /read?key={key}, GET /read/{key}")
-_DUMPS = _forms("GET /dump, GET /all, GET /data, GET /store, GET /kv")
-_DELETES = _forms("DELETE /kv/{key}, DELETE /delete/{key}, DELETE /delete?key={key}, POST /delete")
-"""Other forms that a server may have in its OpenAPI description, in place of those of its dialect."""
+_READS = _routes("GET /kv/{key}, GET /get/{key}, GET /get?key={key}, GET /read?key={key}, GET /read/{key}")
+_DUMPS = _routes("GET /dump, GET /all, GET /data, GET /store, GET /kv")
+_DELETES = _routes("DELETE /kv/{key}, DELETE /delete/{key}, DELETE /delete?key={key}, POST /delete")
+"""Alternative routes that a server's OpenAPI description may have instead of its dialect's."""
 
 HOW_TO_NAME = (
-    f"--dialect {', '.join(map(str, DIALECTS.values()))}; or its own requests to write, read, show everything and "
+    f"--dialect {', '.join(map(str, DIALECTS.values()))}; or its own routes to write, read, dump and "
     'delete, such as --dialect "POST /set, GET /get/{key}, GET /all, DELETE /delete/{key}"'
 )
 
 
 def named_dialect(text: str) -> Dialect:
-    """The dialect of this name, or of these requests. Raises `SettingsError` for what is neither."""
+    """Parse a dialect name or a list of routes. Raises `SettingsError` for anything else."""
     if text in DIALECTS:
         return DIALECTS[text]
     if re.fullmatch(r"[A-Z]+ /\S*(, *[A-Z]+ /\S*){2,3}", text):
-        return Dialect("of its own", *_forms(text))
+        return Dialect("of its own", *_routes(text))
     raise SettingsError(f"--dialect={text} is not known: use {HOW_TO_NAME}.")
 
 
 def described_dialect(paths: Mapping[str, object], dialects: Iterable[Dialect]) -> Dialect | None:
-    """The first of these dialects whose write an OpenAPI description has, with the other requests as described."""
+    """The first dialect whose write route is in an OpenAPI description, with its other routes as described there."""
     offered = {
         (method.upper(), re.sub(r"\{[^}]*\}", "{key}", path))
         for path, methods in paths.items()
@@ -98,8 +98,10 @@ def described_dialect(paths: Mapping[str, object], dialects: Iterable[Dialect]) 
         for method in methods
     }
 
-    def first(*forms: Form | None) -> Form | None:
-        return next((form for form in forms if form and (form.method, form.path.partition("?")[0]) in offered), None)
+    def first(*routes: Route | None) -> Route | None:
+        return next(
+            (route for route in routes if route and (route.method, route.path.partition("?")[0]) in offered), None
+        )
 
     for dialect in dialects:
         read = first(dialect.read, *_READS)
@@ -109,117 +111,117 @@ def described_dialect(paths: Mapping[str, object], dialects: Iterable[Dialect]) 
     return None
 
 
-# --- what answers mean ---
+# --- parsing responses ---
 
 
-def sentence_of(reply: Response) -> str:
-    """What a failure says, else its status."""
-    told = reply.told
-    said = next((told[name] for name in ("detail", "error", "message") if isinstance(told.get(name), str)), "")
-    return redact(said) or f"The server answered with HTTP status {reply.status}."
+def error_message(response: Response) -> str:
+    """The error message in a response, or else its status."""
+    body = response.json_object
+    message = next((body[name] for name in ("detail", "error", "message") if isinstance(body.get(name), str)), "")
+    return redact(message) or f"The server responded with HTTP status {response.status}."
 
 
 def written_from(
-    reply: Response, begun_ms: float, *, deleting: bool = False, wanted_acks: int | None = None
+    response: Response, begun_ms: float, *, deleting: bool = False, wanted_acks: int | None = None
 ) -> Written:
-    """The answer to a write. `wanted_acks`: how many acknowledgements this write asked for, where it did."""
-    told = reply.told
-    ended_ms = reply.ended_s * MS
-    if deleting and reply.status == 404:
+    """Parse the response to a write. `wanted_acks`: the number of acknowledgements it requested, if any."""
+    body = response.json_object
+    ended_ms = response.ended_s * MS
+    if deleting and response.status == 404:
         return Written(outcome=Outcome.COMMITTED, begun_ms=begun_ms, ended_ms=ended_ms, absent=True)
-    outcome, detail = _outcome(reply, told, wanted_acks)
-    delays, session = told.get("delays_ms"), told.get("session")
+    outcome, detail = _outcome(response, body, wanted_acks)
+    delays, session = body.get("delays_ms"), body.get("session")
     return Written(
         outcome=outcome,
         begun_ms=begun_ms,
         ended_ms=ended_ms,
-        version=_version_of(told),
-        acked_by=tuple(_acknowledgements(told.get("acked_by"))),
+        version=_version_of(body),
+        acked_by=tuple(_acknowledgements(body.get("acked_by"))),
         delays_ms=delays if isinstance(delays, dict) else None,
         session=session if isinstance(session, str) else "",
         detail=detail,
-        status=reply.status,
+        status=response.status,
     )
 
 
-def _outcome(reply: Response, told: Mapping[str, Any], wanted_acks: int | None) -> tuple[Outcome, str]:
-    status, said = reply.status, told.get("outcome")
+def _outcome(response: Response, body: Mapping[str, Any], wanted_acks: int | None) -> tuple[Outcome, str]:
+    status, reported = response.status, body.get("outcome")
     if status >= 500:
-        return (Outcome.NOT_WRITTEN if said == NOT_WRITTEN else Outcome.UNKNOWN), sentence_of(reply)
+        return (Outcome.NOT_WRITTEN if reported == NOT_WRITTEN else Outcome.UNKNOWN), error_message(response)
     if status >= 400:
-        return (Outcome.UNKNOWN if said == UNKNOWN else Outcome.NOT_WRITTEN), sentence_of(reply)
-    if not 200 <= status < 300 or told.get("success") is False or told.get("status") in _FAILURES:
-        return Outcome.UNKNOWN, sentence_of(reply)
-    if said == "accepted" and (wanted_acks is None or _count(told.get("acks")) < wanted_acks):
+        return (Outcome.UNKNOWN if reported == UNKNOWN else Outcome.NOT_WRITTEN), error_message(response)
+    if not 200 <= status < 300 or body.get("success") is False or body.get("status") in _FAILURES:
+        return Outcome.UNKNOWN, error_message(response)
+    if reported == "accepted" and (wanted_acks is None or _count(body.get("acks")) < wanted_acks):
         return Outcome.UNKNOWN, "The write was accepted and is not committed yet."
     return Outcome.COMMITTED, ""
 
 
-def seen_from(reply: Response, begun_ms: float, key: str) -> Seen:
-    """The answer to a read of `key`."""
-    ended_ms, session = reply.ended_s * MS, reply.headers.get("retinue-session", "")
+def seen_from(response: Response, begun_ms: float, key: str) -> Seen:
+    """Parse the response to a read of `key`."""
+    ended_ms, session = response.ended_s * MS, response.headers.get("retinue-session", "")
     try:
-        cell = None if reply.status == 404 else _found(_decoded(reply), key)
+        cell = None if response.status == 404 else _read_cell(_decoded(response), key)
     except ValueError as error:
-        return Seen(begun_ms=begun_ms, ended_ms=ended_ms, answered=False, detail=str(error), status=reply.status)
-    return Seen(begun_ms=begun_ms, ended_ms=ended_ms, answered=True, cell=cell, session=session)
+        return Seen(begun_ms=begun_ms, ended_ms=ended_ms, responded=False, detail=str(error), status=response.status)
+    return Seen(begun_ms=begun_ms, ended_ms=ended_ms, responded=True, cell=cell, session=session)
 
 
-def cells_from(reply: Response) -> dict[str, Cell]:
-    """The cells in the answer to a dump. Raises `ValueError` with one sentence if it has none of the known shapes."""
-    return {key: cell for key, raw in _rows(_decoded(reply)).items() if (cell := _cell(raw)) is not None}
+def cells_from(response: Response) -> dict[str, Cell]:
+    """Parse the response to a dump. Raises `ValueError` with a message for the user if its schema is unknown."""
+    return {key: cell for key, raw in _rows(_decoded(response)).items() if (cell := _cell(raw)) is not None}
 
 
-def _decoded(reply: Response) -> Any:
-    """The body as JSON, or as plain text if it is no JSON. Raises `ValueError` for a failure and for a web page."""
-    if not 200 <= reply.status < 300:
-        raise ValueError(sentence_of(reply))
+def _decoded(response: Response) -> Any:
+    """The body as JSON, or else as text. Raises `ValueError` for an error status and for a web page."""
+    if not 200 <= response.status < 300:
+        raise ValueError(error_message(response))
     try:
-        return reply.json()
+        return response.json()
     except ValueError:
-        if "text/html" in reply.headers.get("content-type", ""):
-            raise ValueError("The answer is a web page, not a value.") from None
-        return reply.body.decode("utf-8", "replace")
+        if "text/html" in response.headers.get("content-type", ""):
+            raise ValueError("The response is a web page, not a value.") from None
+        return response.body.decode("utf-8", "replace")
 
 
-def _found(told: Any, key: str) -> Cell | None:
-    """The cell in the answer to a read."""
-    if not isinstance(told, dict):
-        return _cell(told)
-    if "value" in told:
-        inner = told["value"]
-        return _cell(inner if isinstance(inner, dict) and "value" in inner else told)
-    if key in told:
-        return _cell(told[key])
+def _read_cell(body: Any, key: str) -> Cell | None:
+    """The cell in a read's response body."""
+    if not isinstance(body, dict):
+        return _cell(body)
+    if "value" in body:
+        inner = body["value"]
+        return _cell(inner if isinstance(inner, dict) and "value" in inner else body)
+    if key in body:
+        return _cell(body[key])
     for wrapper in ("data", "result"):
-        if wrapper in told:
-            return _found(told[wrapper], key)
-    if told.get("found") is False or told.get("exists") is False:
+        if wrapper in body:
+            return _read_cell(body[wrapper], key)
+    if body.get("found") is False or body.get("exists") is False:
         return None
-    raise ValueError("The answer has no value.")
+    raise ValueError("The response has no value.")
 
 
-def _rows(told: Any) -> Mapping[str, Any]:
-    """What a dump has under each key. Raises `ValueError` for an unknown shape."""
-    if isinstance(told, list):
-        if not all(isinstance(row, dict) and isinstance(row.get("key"), str) for row in told):
-            raise ValueError("The answer is a list, but not one of keys and values.")
-        return {row["key"]: row for row in told}
-    if not isinstance(told, dict):
-        raise ValueError("The answer is not an object of keys and values.")
-    if all(_has_value(row) for row in told.values()):
-        return told
+def _rows(body: Any) -> Mapping[str, Any]:
+    """The rows of a dump, by key. Raises `ValueError` for an unknown schema."""
+    if isinstance(body, list):
+        if not all(isinstance(row, dict) and isinstance(row.get("key"), str) for row in body):
+            raise ValueError("The response is a list, but not one of keys and values.")
+        return {row["key"]: row for row in body}
+    if not isinstance(body, dict):
+        raise ValueError("The response is not an object of keys and values.")
+    if all(_has_value(row) for row in body.values()):
+        return body
     for wrapper in _WRAPPERS:
-        inner = told.get(wrapper)
+        inner = body.get(wrapper)
         if isinstance(inner, dict | list) and not _has_value(inner):
-            rows, versions = _rows(inner), told.get("versions")
+            rows, versions = _rows(inner), body.get("versions")
             if not isinstance(versions, dict):
                 return rows
             return {
                 key: row if _has_value(row) else {"value": row, "version": versions.get(key)}
                 for key, row in rows.items()
             }
-    return told
+    return body
 
 
 def _has_value(row: Any) -> bool:
@@ -227,7 +229,7 @@ def _has_value(row: Any) -> bool:
 
 
 def _cell(raw: Any) -> Cell | None:
-    """A cell out of `{"value", "version"}`, `[value, version]` or a plain value; `None` for a deleted or absent one."""
+    """A cell from `{"value", "version"}`, `[value, version]` or a bare value; `None` if deleted or absent."""
     value, version = raw, 0
     if _has_value(raw):
         if raw.get("deleted") is True or raw.get("tombstone") is True:
@@ -240,9 +242,9 @@ def _cell(raw: Any) -> Cell | None:
     return Cell(value if isinstance(value, str) else msgspec.json.encode(value).decode(), version)
 
 
-def _version_of(told: Mapping[str, Any]) -> int:
-    inner = told.get("data")
-    return _count(told.get("version")) or (_count(inner.get("version")) if isinstance(inner, dict) else 0)
+def _version_of(body: Mapping[str, Any]) -> int:
+    inner = body.get("data")
+    return _count(body.get("version")) or (_count(inner.get("version")) if isinstance(inner, dict) else 0)
 
 
 def _count(number: object) -> int:
@@ -253,7 +255,7 @@ def _is_number(value: object) -> bool:
     return isinstance(value, int | float) and not isinstance(value, bool)
 
 
-def _acknowledgements(told: object) -> Iterator[Acknowledgement]:
-    for item in told if isinstance(told, list) else ():
+def _acknowledgements(body: object) -> Iterator[Acknowledgement]:
+    for item in body if isinstance(body, list) else ():
         if isinstance(item, dict) and isinstance(item.get("node"), str) and _is_number(item.get("ms")):
             yield Acknowledgement(item["node"], float(item["ms"]))

@@ -1,6 +1,6 @@
-"""etcd: a write is answered when a majority of the members has it. No other quorum can be chosen.
+"""etcd target: a write is acknowledged once a majority of members has it; no other quorum can be chosen.
 
-Requests go to the JSON gateway of a member, which carries those of version 3 of the API over HTTP.
+Requests go to a member's JSON gateway, which serves the v3 API over HTTP.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ from retinue.lab.targets.servers import EngineTarget, Servers
 from retinue.links.network import Network
 from retinue.redaction import redact
 
-PATIENCE_S = 5.0
+TIMEOUT_S = 5.0
 
 FEWEST_ROUND_TRIPS = 40
-"""A member notes its round trips to another one four times a minute. What it notes is too small at first."""
+"""A member samples its round-trip time to each peer four times a minute. The first samples are too small."""
 
 _ROUND_TRIPS = re.compile(
     r'^etcd_network_peer_round_trip_time_seconds_(sum|count)\{To="([0-9a-f]+)"\} (\S+)$', re.MULTILINE
@@ -38,7 +38,7 @@ _ACTIVE_PEERS = re.compile(r'^etcd_network_active_peers\{[^}]*Remote="([0-9a-f]+
 
 
 def in_base64(text: str) -> str:
-    """A key or a value as the gateway takes it."""
+    """Encode a key or value for the gateway."""
     return base64.b64encode(text.encode()).decode()
 
 
@@ -47,7 +47,7 @@ def _text(encoded: str) -> str:
 
 
 class Gateway:
-    """The gateway of one member."""
+    """Client for one member's JSON gateway."""
 
     def __init__(self, url: str) -> None:
         self._pool = Pool(parse_address(url))
@@ -55,37 +55,42 @@ class Gateway:
         self._secrets: list[str] = []
 
     async def log_in(self, user: str, password: str) -> None:
-        """Present a user with all further requests. Raises what `ask` raises."""
+        """Authenticate all further requests as this user. Raises the same as `request`."""
         self._secrets.append(password)
-        told = await self.ask("/v3/auth/authenticate", {"name": user, "password": password})
-        self._secrets.append(told["token"])
+        body = await self.request("/v3/auth/authenticate", {"name": user, "password": password})
+        self._secrets.append(body["token"])
         self._pool.close()
-        self._pool = Pool(self._pool.address, {"Authorization": told["token"]})
+        self._pool = Pool(self._pool.address, {"Authorization": body["token"]})
 
-    async def ask(self, path: str, body: Mapping[str, object], timeout_s: float = PATIENCE_S) -> dict[str, Any]:
-        """The answer to a request.
+    async def request(self, path: str, body: Mapping[str, object], timeout_s: float = TIMEOUT_S) -> dict[str, Any]:
+        """Send a request and return the response body.
 
-        Raises `QuorumTimeout` when none came in time, `Unreachable`, `Unauthorized`, and `ClusterError` for a refusal.
+        Raises `QuorumTimeout` on a timeout, `Unreachable`, `Unauthorized`, and `ClusterError` for an error response.
         """
         try:
-            answer = await self._pool.ask("POST", path, body, timeout_s=timeout_s)
+            response = await self._pool.request("POST", path, body, timeout_s=timeout_s)
         except NotSent as error:
-            raise Unreachable(f"No etcd answers at {self.url} ({error}): start it, or give another address.") from None
+            raise Unreachable(f"No etcd responds at {self.url} ({error}): start it, or give another address.") from None
         except ResponseLost as error:
             raise QuorumTimeout(
-                f"The etcd at {self.url} did not answer {path} ({error}): look whether a majority of its members runs."
+                f"The etcd at {self.url} did not respond to {path} ({error}): check that a majority of its members is "
+                "up."
             ) from None
-        if answer.status != 200:
-            raise self._refusal(path, answer)
-        return answer.told
+        if response.status != 200:
+            raise self._refusal(path, response)
+        return response.json_object
 
     def _refusal(self, path: str, response: Response) -> RetinueError:
-        """The error for a response that is not 200. The gateway's own are plain text, those of etcd are JSON."""
+        """The error for a non-200 response. The gateway's own errors are plain text; etcd's are JSON."""
         if response.status == 404:
             return ClusterError(
                 f"The etcd at {self.url} has no JSON gateway: it takes version 3.4 or newer, and --enable-grpc-gateway."
             )
-        why = str(response.told.get("message") or response.told.get("error") or response.body.decode(errors="replace"))
+        why = str(
+            response.json_object.get("message")
+            or response.json_object.get("error")
+            or response.body.decode(errors="replace")
+        )
         if "user name is empty" in why:
             return Unauthorized(f"The etcd at {self.url} needs a user: give it as http://USER:PASSWORD@HOST:PORT.")
         if "CommonName" in why:
@@ -98,13 +103,13 @@ class Gateway:
         return ClusterError(f"The etcd at {self.url} refused {path}: {why}.")
 
     async def status(self) -> dict[str, Any]:
-        """What the member tells of itself. Raises what `ask` raises."""
-        return await self.ask("/v3/maintenance/status", {})
+        """The member's status. Raises the same as `request`."""
+        return await self.request("/v3/maintenance/status", {})
 
     async def round_trips_ms(self) -> dict[str, float]:
-        """How long a message to each other member and back has taken on average, by the ID of the member.
+        """The mean round-trip time to each other member, by member ID.
 
-        The member measures it itself. Those are missing that it has not known for ten minutes.
+        The member measures it itself. Peers that it has known for less than ten minutes are omitted.
         """
         figures: dict[str, dict[str, float]] = {}
         for kind, member, figure in _ROUND_TRIPS.findall(await self._metrics()):
@@ -124,12 +129,12 @@ class Gateway:
 
     async def _metrics(self) -> str:
         try:
-            return (await self._pool.ask("GET", "/metrics", timeout_s=PATIENCE_S)).body.decode(errors="replace")
+            return (await self._pool.request("GET", "/metrics", timeout_s=TIMEOUT_S)).body.decode(errors="replace")
         except (NotSent, ResponseLost):
             return ""
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the connections."""
         self._pool.close()
 
 
@@ -138,13 +143,13 @@ class Gateway:
 OPTIONS = {"heartbeat-interval": "200", "election-timeout": "2000", "log-level": "error"}
 
 SHORTEST_ENTRY_BYTES = 58
-"""A piece with a write: an empty value under a key of one letter. Shorter ones only tell what is committed."""
+"""The smallest chunk with a write: an empty value under a one-letter key. Shorter ones are commit notifications."""
 
 
 class EntriesProxy(DelayProxy):
-    """The way from the leader to all followers. They call the same address, and tell theirs.
+    """Proxy from the leader to all followers. They connect to the same address and identify themselves.
 
-    Entries are delayed, as between nodes of retinue. What keeps the leader in office has a connection of its own.
+    Entries are delayed, as between retinue nodes. Heartbeats use a separate connection.
     """
 
     def __init__(self, network: Network, to_port: int, followers: Mapping[int, str]) -> None:
@@ -152,20 +157,20 @@ class EntriesProxy(DelayProxy):
         self._followers = followers
 
     async def recognise(self, connected: asyncio.StreamReader) -> tuple[str | None, bytes]:
-        """Whose connection this is, by the port in the head of the request."""
+        """Identify the follower by the port in the request headers."""
         head = await connected.readuntil(b"\r\n\r\n")
         port = re.search(rb"(?i)\r\nX-PeerURLs: [^\r,]*:(\d+)", head)
         if port is None or b" /raft/stream/msgapp" not in head.split(b"\r\n", 1)[0]:
             return None, head
         return self._followers.get(int(port[1])), head
 
-    def is_data(self, piece: bytes) -> bool:
-        """Whether it has entries."""
-        return len(piece) >= SHORTEST_ENTRY_BYTES
+    def is_data(self, chunk: bytes) -> bool:
+        """Whether the chunk contains entries."""
+        return len(chunk) >= SHORTEST_ENTRY_BYTES
 
 
 class EtcdServers(Servers):
-    """Members of one cluster, the first of which leads. `options`: of all members, beside `OPTIONS`."""
+    """The members of one cluster, led by the first. `options`: for all members, in addition to `OPTIONS`."""
 
     def __init__(
         self,
@@ -182,7 +187,7 @@ class EtcdServers(Servers):
         """Start all members, and wait until the first one leads."""
         path = await program("etcd")
         peers = dict(zip(self.names, free_ports(len(self.names)), strict=True))
-        known = peers | {self.names[0]: await self._near(peers)}
+        known = peers | {self.names[0]: await self._leader_port(peers)}
         cluster = ",".join(f"{name}=http://{HOST}:{port}" for name, port in known.items())
 
         def start(name: str) -> None:
@@ -197,12 +202,12 @@ class EtcdServers(Servers):
             }
             self.launch(name, [path, *(f"--{option}={value}" for option, value in options.items())])
 
-        # A new member asks the others whether it is new, by their addresses in order, and waits 5 s for one that has
-        # just begun to listen.
-        asked = min(known, key=lambda name: str(known[name]))
-        start(asked)
-        await self.until(lambda: _serves(peers[asked]), "The start of the first member")
-        for name in peers.keys() - {asked}:
+        # A new member checks with the others, in address order, whether it is new, and waits 5 s for one that has only
+        # just started listening.
+        first_started = min(known, key=lambda name: str(known[name]))
+        start(first_started)
+        await self.until(lambda: _serves(peers[first_started]), "The start of the first member")
+        for name in peers.keys() - {first_started}:
             start(name)
         await self.until(self.first_leads, "The election")
 
@@ -210,7 +215,7 @@ class EtcdServers(Servers):
         """The address of a member."""
         return f"http://{HOST}:{self.ports[self.names.index(name)]}"
 
-    async def _near(self, peers: Mapping[str, int]) -> int:
+    async def _leader_port(self, peers: Mapping[str, int]) -> int:
         """The port at which the followers reach the first member."""
         first, *others = peers
         if self.network is None:
@@ -221,7 +226,7 @@ class EtcdServers(Servers):
         return proxy.port
 
     async def first_leads(self) -> bool:
-        """Whether the first member leads. Another leader is asked to hand over."""
+        """Whether the first member leads. If another one does, request a leadership transfer."""
         with ExitStack() as connections:
             members = [connections.enter_context(closing(Gateway(self.url(name)))) for name in self.names]
             try:
@@ -230,7 +235,7 @@ class EtcdServers(Servers):
                 self._term = states[0]["raftTerm"]
                 for member, state in zip(members, states, strict=True):
                     if state.get("leader") == state["header"]["member_id"] != first:
-                        await member.ask("/v3/maintenance/transfer-leadership", {"targetID": first})
+                        await member.request("/v3/maintenance/transfer-leadership", {"targetID": first})
                 return all(state.get("leader") == first for state in states)
             except RetinueError:
                 return False
@@ -251,16 +256,16 @@ class EtcdServers(Servers):
 
 
 async def _serves(port: int) -> bool:
-    """Whether a member answers the others."""
+    """Whether a member responds to its peers."""
     with closing(Pool(parse_address(f"{HOST}:{port}"))) as member:
         try:
-            return (await member.ask("GET", "/version")).status == 200
+            return (await member.request("GET", "/version")).status == 200
         except (NotSent, ResponseLost):
             return False
 
 
 class EtcdTarget(EngineTarget):
-    """Puts go to the leader, reads to any member, which answers with what it has."""
+    """Puts go to the leader; reads go to any member and are served locally."""
 
     hides_undecided = True
     _servers: EtcdServers
@@ -271,13 +276,13 @@ class EtcdTarget(EngineTarget):
         self._members = {name: Gateway(servers.url(name)) for name in servers.names}
 
     @property
-    def pieces(self) -> int | None:
-        """How many pieces of the log a follower has got, on average."""
+    def chunks(self) -> int | None:
+        """The mean number of log chunks forwarded to a follower."""
         proxies = self._servers.proxies
-        return proxies[0].pieces // (len(self.nodes) - 1) if proxies else None
+        return proxies[0].chunks // (len(self.nodes) - 1) if proxies else None
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the connections."""
         for member in self._members.values():
             member.close()
 
@@ -289,25 +294,25 @@ class EtcdTarget(EngineTarget):
         """Put or delete at the leader, which waits for its majority."""
         leader, name = self._members[self.nodes[0]], {"key": in_base64(key)}
         if value is None:
-            await leader.ask("/v3/kv/deleterange", name, timeout_ms / 1000)
+            await leader.request("/v3/kv/deleterange", name, timeout_ms / 1000)
         else:
-            await leader.ask("/v3/kv/put", name | {"value": in_base64(value)}, timeout_ms / 1000)
+            await leader.request("/v3/kv/put", name | {"value": in_base64(value)}, timeout_ms / 1000)
 
     async def value_of(self, node: str, key: str) -> str | None:
-        """Read at one member, which asks no other."""
+        """Serializable read at one member."""
         found = await self._read(node, {"key": in_base64(key)})
         return _text(found[0].get("value", "")) if found else None
 
     async def dump(self, node: str) -> dict[str, Cell]:
-        """Everything one member has."""
+        """All keys of one member."""
         everything = {"key": in_base64("\0"), "range_end": in_base64("\0")}
         return {
             _text(found["key"]): Cell(_text(found.get("value", "")), 0) for found in await self._read(node, everything)
         }
 
     async def _read(self, node: str, keys: Mapping[str, str]) -> list[dict[str, str]]:
-        told = await self._members[node].ask("/v3/kv/range", {**keys, "serializable": True})
-        found = told.get("kvs", [])
+        body = await self._members[node].request("/v3/kv/range", {**keys, "serializable": True})
+        found = body.get("kvs", [])
         assert isinstance(found, list)
         return found
 

@@ -1,4 +1,4 @@
-"""A running server that is no retinue cluster, such as your own: it can be written to and read."""
+"""HTTP target: any running key-value server other than retinue, such as your own. Supports writes and reads."""
 
 from __future__ import annotations
 
@@ -27,35 +27,35 @@ from retinue.lab.targets.dialects import (
 )
 from retinue.redaction import redact
 
-PROBE_PATIENCE_S = 5.0
-PATIENCE_S = 30.0
-RESTART_PATIENCE_S = 60.0
+PROBE_TIMEOUT_S = 5.0
+TIMEOUT_S = 30.0
+RESTART_TIMEOUT_S = 60.0
 
 _ROLE_PATHS = ("/health", "/ping", "/status")
 _FOLLOWING = ("follower", "replica", "secondary")
 _DESCRIPTION = "/openapi.json"
 
 
-async def ask(pool: Pool, path: str, method: str = "GET") -> Response:
-    """The answer to one question. Raises `Unreachable` when no server listens, `ClusterError` for what is not HTTP."""
+async def fetch(pool: Pool, path: str, method: str = "GET") -> Response:
+    """Send one request. Raises `Unreachable` if no server listens, and `ClusterError` for a non-HTTP response."""
     try:
-        return await pool.ask(method, path, timeout_s=PROBE_PATIENCE_S)
+        return await pool.request(method, path, timeout_s=PROBE_TIMEOUT_S)
     except NotSent as error:
-        raise Unreachable(f"No server answers at {pool.url} ({error}): start it, or give another address.") from None
+        raise Unreachable(f"No server responds at {pool.url} ({error}): start it, or give another address.") from None
     except ResponseLost as error:
-        raise ClusterError(f"The server at {pool.url} did not answer {method} {path} ({error}).") from None
+        raise ClusterError(f"The server at {pool.url} did not respond to {method} {path} ({error}).") from None
 
 
 async def recognise(pool: Pool, wanted: str | None = None) -> Dialect:
-    """The dialect of a server: `wanted`, or else the first dialect that fits its OpenAPI description.
+    """Detect a server's dialect: `wanted`, or else the first that fits its OpenAPI description.
 
-    Raises `SettingsError` for an unknown dialect, `ClusterError` when none fits, `Unauthorized`, and what `ask` raises.
+    Raises `SettingsError` for an unknown dialect, `ClusterError` if none fits, `Unauthorized`, and what `fetch` raises.
     """
     named = None if wanted is None else named_dialect(wanted)
-    description = await ask(pool, _DESCRIPTION)
+    description = await fetch(pool, _DESCRIPTION)
     if description.status in (401, 403):
         raise Unauthorized(f"The server at {pool.url} needs a token: put it into RETINUE_TOKEN.")
-    paths = description.told.get("paths")
+    paths = description.json_object.get("paths")
     found = described_dialect(paths if isinstance(paths, dict) else {}, DIALECTS.values() if named is None else [named])
     if found is None and named is None:
         raise ClusterError(
@@ -65,31 +65,31 @@ async def recognise(pool: Pool, wanted: str | None = None) -> Dialect:
 
 
 async def _wait_for(pool: Pool) -> None:
-    """Wait until a server answers."""
+    """Wait until a server responds."""
     while True:
         with suppress(RetinueError):
-            await ask(pool, "/health")
+            await fetch(pool, "/health")
             return
         await asyncio.sleep(0.1)
 
 
-async def follows(pool: Pool) -> bool:
-    """Whether a server says that it is a follower."""
+async def is_follower(pool: Pool) -> bool:
+    """Whether a server reports that it is a follower."""
     for path in _ROLE_PATHS:
-        told = (await ask(pool, path)).told
-        role = told.get("role", told.get("node_role"))
+        body = (await fetch(pool, path)).json_object
+        role = body.get("role", body.get("node_role"))
         if isinstance(role, str):
             return role.lower() in _FOLLOWING
     return False
 
 
-def _why(error: Exception, node: str) -> str:
-    """Why a request to a node has no answer, one sentence."""
-    return f"{node} did not answer: {error}." if isinstance(error, NotSent | ResponseLost) else str(error)
+def _error_message(error: Exception, node: str) -> str:
+    """The error message for a failed request to a node."""
+    return f"{node} did not respond: {error}." if isinstance(error, NotSent | ResponseLost) else str(error)
 
 
 class HttpTarget(Target):
-    """A server that speaks a dialect, and its followers where they are known; `pools` has the leader first.
+    """A server with a known dialect, and its followers if they are known; `pools` has the leader first.
 
     `write_quorum`: the server's write quorum, as given by the user. `restart`: the user's command that restarts the
     server with the write quorum `{quorum}`.
@@ -115,35 +115,35 @@ class HttpTarget(Target):
 
     @property
     def followers(self) -> str:
-        """How many there are, in words."""
+        """The number of followers, as text."""
         return counted(len(self.nodes) - 1, "follower")
 
     async def set_quorum(self, quorum: int) -> None:
-        """Restart the server with this write quorum, and wait until all its nodes answer. Raises `ClusterError`."""
+        """Restart the server with this write quorum, and wait until all its nodes respond. Raises `ClusterError`."""
         command = self._restart.replace("{quorum}", str(quorum))
         named = f"the command for quorum {quorum}"  # It is not quoted, because it may hold secrets.
-        nowhere = asyncio.subprocess.DEVNULL
-        process = await asyncio.create_subprocess_shell(command, stdin=nowhere, stdout=nowhere, stderr=nowhere)
+        devnull = asyncio.subprocess.DEVNULL
+        process = await asyncio.create_subprocess_shell(command, stdin=devnull, stdout=devnull, stderr=devnull)
         try:
-            async with asyncio.timeout(RESTART_PATIENCE_S):
+            async with asyncio.timeout(RESTART_TIMEOUT_S):
                 if await process.wait():
                     raise ClusterError(f"--restart: {named} ended with exit code {process.returncode}.")
                 for pool in self._pools.values():
                     await _wait_for(pool)
         except TimeoutError:
             raise ClusterError(
-                f"--restart: not all nodes answered {RESTART_PATIENCE_S:g} s after {named} began. It has to start "
-                "the server in the background, and then end."
+                f"--restart: not all nodes responded {RESTART_TIMEOUT_S:g} s after {named} began. It must start the "
+                "server in the background and then exit."
             ) from None
 
     def now_ms(self) -> float:
-        """The clock of all answers: this machine's monotonic clock."""
+        """This machine's monotonic clock."""
         return time.perf_counter() * MS
 
     async def leader(self) -> str | None:
-        """The node at the address of the leader, if it answers."""
+        """The node at the leader's address, if it responds."""
         try:
-            await ask(self._pools[self._leading], "/health")
+            await fetch(self._pools[self._leading], "/health")
         except RetinueError:
             return None
         return self._leading
@@ -159,68 +159,68 @@ class HttpTarget(Target):
         request_id: str = "",
     ) -> Written:
         """Put a value or delete a key, with the write quorum that the server has."""
-        return await self._write(key, value, patience_s=PATIENCE_S if timeout_ms is None else timeout_ms / MS + 1)
+        return await self._write(key, value, timeout_s=TIMEOUT_S if timeout_ms is None else timeout_ms / MS + 1)
 
     async def _write(
         self,
         key: str,
         value: str | None,
         *,
-        patience_s: float,
+        timeout_s: float,
         query: str = "",
         headers: Mapping[str, str] | None = None,
         acks: int | None = None,
     ) -> Written:
-        """Send a write to the leader, and once more if the answer says that another node leads."""
+        """Send a write to the leader; retry once if the response names another leader."""
         begun_ms = self.now_ms()
-        form = self._dialect.write if value is not None else self._dialect.delete
-        assert form is not None, "experiments delete only where `deletes` is true"
+        route = self._dialect.write if value is not None else self._dialect.delete
+        assert route is not None, "experiments delete only where `deletes` is true"
         try:
-            path, body = joined(form.address(key), query), form.body(key, value)
-            reply = await self._pools[self._leading].ask(form.method, path, body, headers, patience_s)
-            if self._moved(reply):
-                reply = await self._pools[self._leading].ask(form.method, path, body, headers, patience_s)
+            path, body = joined(route.address(key), query), route.body(key, value)
+            response = await self._pools[self._leading].request(route.method, path, body, headers, timeout_s)
+            if self._moved(response):
+                response = await self._pools[self._leading].request(route.method, path, body, headers, timeout_s)
         except (NotSent, ResponseLost, RetinueError, UnicodeError) as error:
             outcome = Outcome.UNKNOWN if isinstance(error, ResponseLost) else Outcome.NOT_WRITTEN
-            detail = _why(error, self._leading)
+            detail = _error_message(error, self._leading)
             return Written(outcome=outcome, begun_ms=begun_ms, ended_ms=self.now_ms(), detail=detail)
-        return written_from(reply, begun_ms, deleting=value is None, wanted_acks=acks)
+        return written_from(response, begun_ms, deleting=value is None, wanted_acks=acks)
 
-    def _moved(self, reply: Response) -> bool:
-        """Whether an answer names another leader. If so, writes go there from now on."""
+    def _moved(self, response: Response) -> bool:
+        """Whether a response names another leader. If so, later writes go there."""
         return False
 
     async def read(self, node: str, key: str, *, session: str = "", level: str = "") -> Seen:
-        """Read at one node, which knows neither sessions nor levels."""
-        return await self._read(node, key, "", PATIENCE_S)
+        """Read at one node; sessions and levels are ignored."""
+        return await self._read(node, key, "", TIMEOUT_S)
 
-    async def _read(self, node: str, key: str, query: str, patience_s: float) -> Seen:
+    async def _read(self, node: str, key: str, query: str, timeout_s: float) -> Seen:
         begun_ms = self.now_ms()
-        form = self._dialect.read
+        route = self._dialect.read
         try:
-            path = joined(form.address(key), query)
-            reply = await self._pools[node].ask(form.method, path, form.body(key), timeout_s=patience_s)
+            path = joined(route.address(key), query)
+            response = await self._pools[node].request(route.method, path, route.body(key), timeout_s=timeout_s)
         except (NotSent, ResponseLost, RetinueError) as error:
-            return Seen(begun_ms=begun_ms, ended_ms=self.now_ms(), answered=False, detail=_why(error, node))
-        return seen_from(reply, begun_ms, key)
+            return Seen(begun_ms=begun_ms, ended_ms=self.now_ms(), responded=False, detail=_error_message(error, node))
+        return seen_from(response, begun_ms, key)
 
     async def dump(self, node: str) -> dict[str, Cell]:
-        """Everything one node has. Raises `ClusterError` when it does not tell."""
-        form = self._dialect.dump
+        """All keys of one node. Raises `ClusterError` if the dump fails."""
+        route = self._dialect.dump
         try:
-            return cells_from(await self._ask(node, form.method, form.path))
+            return cells_from(await self._request(node, route.method, route.path))
         except ValueError as error:
-            raise ClusterError(redact(f"{node} does not show its keys at {form.path}: {error}")) from None
+            raise ClusterError(redact(f"{node} returned no dump at {route.path}: {error}")) from None
 
-    async def _ask(self, node: str, method: str, path: str, body: object = None) -> Response:
-        """Any other request to a node. Raises `ClusterError` when it does not answer."""
+    async def _request(self, node: str, method: str, path: str, body: object = None) -> Response:
+        """Send any other request to a node. Raises `ClusterError` if it does not respond."""
         pool = self._pools[node]
         try:
-            return await pool.ask(method, path, body, timeout_s=PATIENCE_S)
+            return await pool.request(method, path, body, timeout_s=TIMEOUT_S)
         except (NotSent, ResponseLost) as error:
-            raise ClusterError(redact(f"{node} at {pool.url} did not answer {method} {path}: {error}.")) from None
+            raise ClusterError(redact(f"{node} at {pool.url} did not respond to {method} {path}: {error}.")) from None
 
 
 def joined(path: str, query: str) -> str:
-    """A path that may have a query, with more parameters."""
+    """Append query parameters to a path that may already have some."""
     return f"{path}{'&' if '?' in path else '?'}{query}" if query else path

@@ -1,4 +1,4 @@
-"""From what the user asked for to a target: simulated, a running server, or a cluster started for the experiment."""
+"""Target selection: open a simulated cluster, a running server, or a cluster started for the experiment."""
 
 from __future__ import annotations
 
@@ -14,40 +14,40 @@ from retinue.client.pool import Pools
 from retinue.errors import ClusterError, SettingsError
 from retinue.lab.options import ENGINES, ExperimentSettings
 from retinue.lab.targets.contract import Target
-from retinue.lab.targets.http import HttpTarget, ask, follows, recognise
+from retinue.lab.targets.http import HttpTarget, fetch, is_follower, recognise
 from retinue.lab.targets.retinue import RunningCluster, find_cluster, is_retinue, local_cluster
 from retinue.lab.targets.simulated import SimulatedTarget
 
 
 @dataclass(frozen=True, kw_only=True)
 class Where:
-    """Which cluster to measure: a simulated one, the running one at `url`, or else one started for the experiment.
-
-    `engine`: one of `ENGINES`, whose servers are started instead of our own. `followers`: their addresses, if the
-    server does not tell them or is reached by others from here. `dialect`: how the server is asked, if it does not
-    describe itself. `write_quorum`: the write quorum of a server that is no retinue node. `restart`: the command that
-    restarts such a server with the write quorum `{quorum}`. `token`: sent only to `url`, `followers` and `named`;
-    `None` takes it from `RETINUE_TOKEN`. `data_parent`: where a started cluster has its data.
-    """
+    """The cluster to measure: a simulated one, the running one at `url`, or else one started for the experiment."""
 
     url: str | None = None
     engine: str = ""
+    """One of `ENGINES`, whose servers are started instead of retinue's."""
     followers: tuple[str, ...] = ()
+    """Their addresses, if the server does not report them or they differ from here."""
     dialect: str | None = None
+    """The server's API, if it has no OpenAPI description."""
     simulated: bool = False
     token: str | None = None
+    """Sent only to `url`, `followers` and `named`; `None` reads `RETINUE_TOKEN`."""
     named: tuple[str, ...] = ()
     write_quorum: int | None = None
+    """The write quorum of a server other than retinue."""
     restart: str = ""
+    """The command that restarts such a server with the write quorum `{quorum}`."""
     data_parent: Path | None = None
+    """The directory for the data of a started cluster."""
 
 
 @asynccontextmanager
 async def open_target(where: Where, settings: ExperimentSettings) -> AsyncIterator[Target]:
-    """The target that `where` names, until the block ends. A running cluster gets back the settings that it had.
+    """Open the target that `where` names, for the block. A running cluster's settings are restored afterwards.
 
-    A simulated one needs the event loop of `run_virtually`. Raises `SettingsError` for options that contradict each
-    other, `Unreachable` when no server answers, and `ClusterError`, `NoLeader` or `Unauthorized`.
+    A simulated target needs the event loop of `run_virtually`. Raises `SettingsError` for conflicting options,
+    `Unreachable` if no server responds, and `ClusterError`, `NoLeader` or `Unauthorized`.
     """
     _check(where)
     if where.simulated:
@@ -80,8 +80,8 @@ def _check(where: Where) -> None:
         raise SettingsError(f"--on={where.engine} is not known: choose one of {', '.join(ENGINES)}.")
     if where.url is not None and re.match("(redis|valkey|postgres)[a-z]*://", where.url):
         raise SettingsError(
-            "--url takes an address that begins with http:// here. `retinue lab advice --url` says what write quorums "
-            "would cost on your Redis or PostgreSQL, and --on starts servers of another engine to measure them."
+            "--url takes an http:// address here. `retinue lab advice --url` estimates what write quorums would cost "
+            "on your Redis or PostgreSQL, and --on starts servers of another engine to measure them."
         )
     about = {"--followers": where.followers, "--dialect": where.dialect, "--write-quorum": where.write_quorum}
     for option, given in (about | {"--restart": where.restart}).items():
@@ -92,16 +92,16 @@ def _check(where: Where) -> None:
 
 
 async def _connect(servers: Pools, where: Where, url: str, seed: int, token: str) -> HttpTarget:
-    """Find out what kind of server runs at `url`, how it is asked, and whether its followers answer."""
+    """Detect the kind and dialect of the server at `url`, and check that its followers respond."""
     leader = servers.at(url)
-    health = await ask(leader, "/health")
+    health = await fetch(leader, "/health")
     dialect = await recognise(leader, where.dialect)
     if is_retinue(health):
         return RunningCluster(await find_cluster(servers, url, where.followers), dialect, seed, token)
-    if await follows(leader):
-        raise ClusterError(f"The server at {leader.url} says that it is a follower: give the leader's address.")
+    if await is_follower(leader):
+        raise ClusterError(f"The server at {leader.url} reports that it is a follower: give the leader's address.")
     pools = {"leader": leader}
     pools |= {f"follower{number}": servers.at(follower) for number, follower in enumerate(where.followers, 1)}
     for pool in pools.values():
-        await ask(pool, "/health")
+        await fetch(pool, "/health")
     return HttpTarget(pools, dialect, where.write_quorum, where.restart)

@@ -1,6 +1,6 @@
-"""PostgreSQL: a commit waits for any k standbys, as `synchronous_standby_names` says.
+"""PostgreSQL target: a commit waits for any k standbys, as set in `synchronous_standby_names`.
 
-Each write adds a row, and the newest row of a key has its value. Updates of one row would wait for each other's
+Each write inserts a row, and a key's newest row holds its value. Updates of one row would wait for each other's
 standbys, because PostgreSQL keeps a row locked until enough standbys have confirmed the commit.
 """
 
@@ -36,13 +36,13 @@ OPTIONS = {
     "max_wal_size": "8GB",
     "wal_keep_size": "1GB",
     "checkpoint_timeout": "1h",
-    "wal_retrieve_retry_interval": "50ms",  # A standby may be there before the primary.
+    "wal_retrieve_retry_interval": "50ms",  # A standby may start before the primary.
     "wal_sender_timeout": "0",
     "autovacuum": "off",
     "jit": "off",
 }
 
-_COPY = 'for copy; do cp -Rp "$0" "$copy"; touch "$copy/standby.signal"; done'
+_CLONE = 'for copy; do cp -Rp "$0" "$copy"; touch "$copy/standby.signal"; done'
 
 _TABLE = """
 CREATE TABLE kv (
@@ -55,15 +55,15 @@ _DUMP = "SELECT DISTINCT ON (key) key, value, number FROM kv ORDER BY key, numbe
 
 
 async def connect(address: str, **options: Any) -> Any:
-    """A connection that commits each statement. Raises `ClusterError`."""
+    """Open an autocommit connection. Raises `ClusterError`."""
     try:
         return await psycopg.AsyncConnection.connect(address, autocommit=True, client_encoding="utf8", **options)
     except psycopg.Error as error:
-        raise ClusterError(f"PostgreSQL gives no connection: {_first_line(error)}") from None
+        raise ClusterError(f"Cannot connect to PostgreSQL: {_first_line(error)}") from None
 
 
 async def ask(connection: Any, query: str, *values: object) -> list[Any]:
-    """The rows that a statement gives. Raises `ClusterError`."""
+    """Run a statement and return its rows. Raises `ClusterError`."""
     try:
         cursor = await connection.execute(query, values or None)
         return list(await cursor.fetchall()) if cursor.description else []
@@ -76,7 +76,7 @@ def _first_line(error: psycopg.Error) -> str:
 
 
 class PostgresServers(Servers):
-    """A primary and its standbys, one of which must confirm a write. `options`: of all servers, beside `OPTIONS`."""
+    """A primary and its standbys, one of which must confirm a write. `options` extend `OPTIONS` on all servers."""
 
     signal = "QUIT"  # A killed server would leave shared memory behind.
     refuses_root = True
@@ -94,25 +94,25 @@ class PostgresServers(Servers):
         self._password = secrets.token_hex(16)
 
     async def start(self) -> None:
-        """Start all servers, and wait until the standbys are in step. They begin as copies of the empty primary."""
+        """Start all servers, and wait until the standbys stream. They are cloned from the empty primary."""
         for variable in [name for name in os.environ if name.startswith("PG")]:
             del os.environ[variable]  # Settings for the user's own PostgreSQL would change our connections.
-        shelf = None if self.may_use(Path(sys.prefix)) else self.folder
-        self.programs = (await program("postgres", shelf)).resolve().parent
+        download_dir = None if self.may_use(Path(sys.prefix)) else self.folder
+        self.programs = (await program("postgres", download_dir)).resolve().parent
         primary, *standbys = (self.folder / name for name in self.names)
-        await self._make(primary)
-        await self.call(["/bin/sh", "-ec", _COPY, primary, *standbys])
+        await self._initdb(primary)
+        await self.call(["/bin/sh", "-ec", _CLONE, primary, *standbys])
         for standby in standbys:
-            way = self.address(port=await self.near(standby.name))
-            _configure(standby, "primary_conninfo", f"{way}&application_name={standby.name}")
+            conninfo = self.address(port=await self.near(standby.name))
+            _configure(standby, "primary_conninfo", f"{conninfo}&application_name={standby.name}")
         for name, port in zip(self.names, self.ports, strict=True):
             options = self._options | {"port": str(port)}
-            words = [word for option, value in options.items() for word in ("-c", f"{option}={value}")]
-            self.launch(name, [self.programs / "postgres", "-D", self.folder / name, *words])
-        await self.until(self._in_step, "The start of the standbys")
+            argv = [word for option, value in options.items() for word in ("-c", f"{option}={value}")]
+            self.launch(name, [self.programs / "postgres", "-D", self.folder / name, *argv])
+        await self.until(self._streaming, "The start of the standbys")
 
     def address(self, name: str = "primary", *, port: int = 0) -> str:
-        """How clients reach a server. `port`: instead of the server's own."""
+        """A server's connection URL. `port` overrides the server's own."""
         port = port or self.ports[self.names.index(name)]
         return f"postgresql://{USER}:{self._password}@{HOST}:{port}/postgres?sslmode=disable&gssencmode=disable"
 
@@ -120,13 +120,13 @@ class PostgresServers(Servers):
         """The value of `synchronous_standby_names` with which a commit waits for this number of standbys."""
         return f"ANY {quorum} ({', '.join(self.names[1:])})"
 
-    async def _make(self, primary: Path) -> None:
-        """Make an empty database. It has a password, because its clients can run programs as the server's user."""
+    async def _initdb(self, primary: Path) -> None:
+        """Create an empty database. It has a password, because its clients can run programs as the server's user."""
         secret = self.folder / "password"
         secret.write_text(self._password)
         if self.user:
             shutil.chown(secret, self.user)
-        words: list[str | Path] = [
+        argv: list[str | Path] = [
             "-U",
             USER,
             "-A",
@@ -139,17 +139,17 @@ class PostgresServers(Servers):
             "C",
             "--no-sync",
         ]
-        await self.call([self.programs / "initdb", "-D", primary, *words])
+        await self.call([self.programs / "initdb", "-D", primary, *argv])
         _configure(primary, "synchronous_standby_names", self.any_of(1))
 
-    async def _in_step(self) -> bool:
+    async def _streaming(self) -> bool:
         try:
             connection = await connect(self.address())
         except ClusterError:
             return False
         async with connection:
-            found = await ask(connection, "SELECT count(*) FROM pg_stat_replication WHERE flush_lsn IS NOT NULL")
-            return bool(found[0][0] == len(self.names) - 1)
+            rows = await ask(connection, "SELECT count(*) FROM pg_stat_replication WHERE flush_lsn IS NOT NULL")
+            return bool(rows[0][0] == len(self.names) - 1)
 
 
 def _configure(server: Path, setting: str, value: str) -> None:
@@ -159,7 +159,7 @@ def _configure(server: Path, setting: str, value: str) -> None:
 
 
 class PostgresTarget(PromotingTarget):
-    """Each client has a connection, because a commit that waits holds up what follows it on the same one."""
+    """Each client has its own connection, because a waiting commit blocks the rest of its connection."""
 
     _servers: PostgresServers
 
@@ -170,9 +170,9 @@ class PostgresTarget(PromotingTarget):
         self._idle: defaultdict[str, list[Any]] = defaultdict(list)
 
     async def create_table(self) -> None:
-        """Make the table, and wait until every standby shows it. The commit itself waits for one standby only."""
+        """Create the table, and wait until it is visible on every standby. The commit waits for only one."""
 
-        async def shown() -> bool:
+        async def visible() -> bool:
             try:
                 for node in self.nodes:
                     await self.dump(node)
@@ -181,10 +181,10 @@ class PostgresTarget(PromotingTarget):
             return True
 
         await self.ask(self.nodes[0], _TABLE)
-        await self._servers.until(shown, "The copy of the table to the standbys")
+        await self._servers.until(visible, "Replicating the table to the standbys")
 
     async def leader(self) -> str | None:
-        """The primary, if it answers."""
+        """The primary, if it responds."""
         try:
             await self.ask(self.nodes[0], "SELECT 1")
         except ClusterError:
@@ -192,24 +192,24 @@ class PostgresTarget(PromotingTarget):
         return self.nodes[0]
 
     async def set_quorum(self, quorum: int) -> None:
-        """Let commits wait for any `quorum` standbys, and return when this is in force.
+        """Make commits wait for any `quorum` standbys, and return once that is in effect.
 
-        The process that sends to a standby reads the setting by itself. All that it shows of it is the priority of the
-        standby, which is 1 in every quorum. So the standbys first get other priorities, for a moment.
+        Each WAL sender reloads the setting on its own, and exposes only its standby's priority, which is 1 in every
+        quorum. To detect the reload, the standbys briefly get other priorities first.
         """
         others = f"FIRST 1 (other, {', '.join(self.nodes[1:])})"
         for setting, first in ((others, False), (self._servers.any_of(quorum), True)):
             await self.ask(self.nodes[0], f"ALTER SYSTEM SET synchronous_standby_names = '{setting}'")
             await self.ask(self.nodes[0], "SELECT pg_reload_conf()")
 
-            async def in_force(first: bool = first) -> bool:
-                found = await self.ask(self.nodes[0], "SELECT sync_priority = 1 FROM pg_stat_replication")
-                return found == [(first,)] * (len(self.nodes) - 1)
+            async def in_effect(first: bool = first) -> bool:
+                rows = await self.ask(self.nodes[0], "SELECT sync_priority = 1 FROM pg_stat_replication")
+                return rows == [(first,)] * (len(self.nodes) - 1)
 
-            await self._servers.until(in_force, "The change of the write quorum")
+            await self._servers.until(in_effect, "The change of the write quorum")
 
     async def send_write(self, key: str, value: str | None, quorum: int, timeout_ms: float) -> None:
-        """Add a row. The commit waits for as many standbys as `set_quorum` said."""
+        """Insert a row. The commit waits for the number of standbys set by `set_quorum`."""
         try:
             async with asyncio.timeout(timeout_ms / 1000):
                 await self.ask(self.nodes[0], _WRITE, key, value)
@@ -217,21 +217,21 @@ class PostgresTarget(PromotingTarget):
             raise ClusterError("Too few standbys confirmed the write in time; the primary keeps it.") from None
 
     async def promote(self, node: str) -> None:
-        """Make a standby a primary, and return when it is one."""
+        """Promote a standby, and wait until it is a primary."""
         await self.ask(node, "SELECT pg_promote()")
 
     async def value_of(self, node: str, key: str) -> str | None:
         """Read at one server."""
-        found = await self.ask(node, _READ, key)
-        return found[0][0] if found else None
+        rows = await self.ask(node, _READ, key)
+        return rows[0][0] if rows else None
 
     async def dump(self, node: str) -> dict[str, Cell]:
-        """Everything one server has."""
+        """All keys of one server."""
         rows = await self.ask(node, _DUMP)
         return {key: Cell(value, number) for key, value, number in rows if value is not None}
 
     async def ask(self, node: str, query: str, *values: object) -> list[Any]:
-        """Ask on a connection that no other request uses. One that failed, or was given up, is not used again."""
+        """Run a statement on an idle connection. A connection that failed or was cancelled is not reused."""
         idle = self._idle[node]
         connection = idle.pop() if idle else await connect(self._servers.address(node))
         try:
@@ -243,7 +243,7 @@ class PostgresTarget(PromotingTarget):
         return rows
 
     async def close(self) -> None:
-        """Hang up."""
+        """Close the connections."""
         for connection in (connection for idle in self._idle.values() for connection in idle):
             await connection.close()
 

@@ -1,6 +1,6 @@
-"""The programs of other engines: those of this machine, or else those of the package channel conda-forge.
+"""Executables of other engines: those installed on this machine, or else downloaded from conda-forge.
 
-Fetched programs are kept in the Python environment, so they go with it, and the system stays as it is.
+Downloads go into the Python environment, so they are removed with it and the system is left untouched.
 """
 
 from __future__ import annotations
@@ -37,23 +37,23 @@ class ProgramMissing(RetinueError):
     exit_code = EXIT_USAGE
 
 
-async def program(name: str, shelf: Path | None = None) -> Path:
+async def program(name: str, download_dir: Path | None = None) -> Path:
     """The path of a program in `PACKAGES`. Raises `ProgramMissing`.
 
-    `shelf`: where to keep it if it has to be fetched, instead of the Python environment.
+    `download_dir`: where to download it, instead of the Python environment.
     """
     found = installed(name)
     if found is not None:
         return found
     mask = os.umask(0o022)  # PostgreSQL may run as another user.
     try:
-        return await _fetched(name, (shelf or Path(sys.prefix)) / "programs" / name)
+        return await _fetched(name, (download_dir or Path(sys.prefix)) / "programs" / name)
     finally:
         os.umask(mask)
 
 
 def installed(name: str) -> Path | None:
-    """The program as this machine has it, the newest of several; `None` if it has none."""
+    """The newest installed version of a program; `None` if there is none."""
     if found := shutil.which(name):
         return Path(found)
     versions = [path for path in Path("/").glob(f"{DEBIAN}/{name}") if os.access(path, os.X_OK)]
@@ -66,7 +66,7 @@ def _version(path: Path) -> list[int]:
 
 
 async def _fetched(name: str, home: Path) -> Path:
-    """The program in the folder `home`, where it is put unless it is there."""
+    """The program's path in the folder `home`; download it first if it is missing."""
     try:
         home.parent.mkdir(exist_ok=True)
         lock = os.open(home.with_suffix(".lock"), os.O_RDWR | os.O_CREAT)
@@ -87,7 +87,7 @@ async def _fetched(name: str, home: Path) -> Path:
 
 
 async def _take(lock: int) -> None:
-    """Wait while another process is fetching. In a thread, this would hold up Ctrl-C."""
+    """Acquire the download lock by polling; blocking in a thread would delay Ctrl-C."""
     while True:
         try:
             return fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)

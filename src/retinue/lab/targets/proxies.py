@@ -1,8 +1,7 @@
-"""Distance between a server and its replicas: TCP proxies that deliver late what the server sends.
+"""Delay proxies: TCP proxies that add latency between a server and its replicas.
 
-The delays are those of a `Network`, as between nodes of retinue. Each piece that the server sends has a delay of its
-own, and pieces stay in order, as on one long cable. What a replica sends back arrives at once, so that a round trip
-takes one delay.
+The delays come from a `Network`, as between retinue nodes. Each chunk that the server sends gets its own delay, and
+chunks stay in order. Traffic from a replica is not delayed, so a round trip takes one delay.
 """
 
 from __future__ import annotations
@@ -14,20 +13,18 @@ from contextlib import closing, suppress
 from retinue.links.delays import DeadlineTimer
 from retinue.links.network import Network
 
-PIECE_BYTES = 1 << 16
+CHUNK_BYTES = 1 << 16
 HOST = "127.0.0.1"
 
 
 class DelayProxy:
-    """The way from the server at `to_port` to one `replica`, which has to connect to `port`.
-
-    `pieces`: how many pieces of the server's data have been passed on; several writes may share one.
-    """
+    """Proxy from the server at `to_port` to one `replica`, which must connect to `port`."""
 
     port: int
 
     def __init__(self, network: Network, replica: str, to_port: int) -> None:
-        self.pieces = 0
+        self.chunks = 0
+        """The number of data chunks forwarded from the server; several writes may share one."""
         self._network = network
         self._replica = replica
         self._to_port = to_port
@@ -39,7 +36,7 @@ class DelayProxy:
         self.port = self._server.sockets[0].getsockname()[1]
 
     async def close(self) -> None:
-        """End all connections, and listen no more."""
+        """Close all connections and stop listening."""
         self._server.close()
         serving = [*self._serving]
         for task in serving:
@@ -54,14 +51,14 @@ class DelayProxy:
             with suppress(OSError, asyncio.CancelledError):
                 server_in, server_out = await asyncio.open_connection(HOST, self._to_port)
                 try:
-                    replica, said = await self.recognise(replica_in)
-                    server_out.write(said)
+                    replica, head = await self.recognise(replica_in)
+                    server_out.write(head)
                     async with asyncio.TaskGroup() as group:
-                        group.create_task(_pass_on(replica_in, server_out))
+                        group.create_task(_forward(replica_in, server_out))
                         if replica is None:
-                            group.create_task(_pass_on(server_in, replica_out))
+                            group.create_task(_forward(server_in, replica_out))
                         else:
-                            group.create_task(self._pass_on_late(server_in, replica_out, replica))
+                            group.create_task(self._forward_delayed(server_in, replica_out, replica))
                 except* (OSError, EOFError):
                     pass
                 finally:
@@ -71,29 +68,29 @@ class DelayProxy:
             self._serving.discard(task)
 
     async def recognise(self, connected: asyncio.StreamReader) -> tuple[str | None, bytes]:
-        """Whose connection this is, and what was read to find out; `None` if it is not delayed."""
+        """Identify the replica, or `None` for an undelayed connection. Also returns the bytes read to do so."""
         return self._replica, b""
 
-    def is_data(self, piece: bytes) -> bool:
-        """Whether a piece has a delay of its own; others arrive with the one before."""
+    def is_data(self, chunk: bytes) -> bool:
+        """Whether a chunk gets its own delay; other chunks arrive with the previous one."""
         return True
 
-    async def _pass_on_late(self, source: asyncio.StreamReader, sink: asyncio.StreamWriter, replica: str) -> None:
-        def deliver(pieces: list[bytes]) -> None:
+    async def _forward_delayed(self, source: asyncio.StreamReader, sink: asyncio.StreamWriter, replica: str) -> None:
+        def deliver(chunks: list[bytes]) -> None:
             if not sink.is_closing():
-                sink.writelines(pieces)
+                sink.writelines(chunks)
 
         due_s = 0.0
-        with closing(DeadlineTimer(asyncio.get_running_loop(), deliver)) as under_way:
-            while piece := await source.read(PIECE_BYTES):
-                if self.is_data(piece):
-                    self.pieces += 1
+        with closing(DeadlineTimer(asyncio.get_running_loop(), deliver)) as in_flight:
+            while chunk := await source.read(CHUNK_BYTES):
+                if self.is_data(chunk):
+                    self.chunks += 1
                     due_s = max(due_s, time.monotonic() + self._network.draw_delay_ms(replica) / 1000)
-                under_way.schedule([(due_s, piece)])
+                in_flight.schedule([(due_s, chunk)])
         raise ConnectionResetError  # ends the other direction too
 
 
-async def _pass_on(source: asyncio.StreamReader, sink: asyncio.StreamWriter) -> None:
-    while piece := await source.read(PIECE_BYTES):
-        sink.write(piece)
+async def _forward(source: asyncio.StreamReader, sink: asyncio.StreamWriter) -> None:
+    while chunk := await source.read(CHUNK_BYTES):
+        sink.write(chunk)
     raise ConnectionResetError

@@ -1,4 +1,4 @@
-"""A client of the Redis protocol, as far as measuring needs one."""
+"""A minimal Redis protocol (RESP) client for measurements."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ from retinue.errors import ClusterError
 
 
 class RedisConnection(asyncio.Protocol):
-    """One connection. Any number of requests may be under way on it: they are answered in order."""
+    """One connection. Any number of commands may be in flight; replies arrive in order."""
 
     def __init__(self) -> None:
         self._reader = hiredis.Reader()
         self._waiting: deque[asyncio.Future[object]] = deque()
         self._transport: asyncio.Transport | None = None
-        self._fault = "The connection broke before the answer came."
+        self._fault = "The connection closed before the reply arrived."
 
     @classmethod
     async def dial(cls, host: str, port: int, token: str = "", *, tls: bool = False) -> Self:
-        """A new connection, with this token unless it is empty. Raises `ClusterError`."""
+        """Connect, and authenticate with `token` unless it is empty. Raises `ClusterError`."""
         context = tls_context() if tls else None
         try:
             _, connection = await asyncio.get_running_loop().create_connection(cls, host, port, ssl=context)
@@ -41,11 +41,11 @@ class RedisConnection(asyncio.Protocol):
         return connection
 
     async def ask(self, *words: str) -> object:
-        """The reply to one command. Raises `ClusterError` for an error, and when the connection breaks."""
+        """Send one command and return its reply. Raises `ClusterError` for an error reply or a broken connection."""
         return _checked(await self._send(hiredis.pack_command(words), 1)[0])  # type: ignore[arg-type]
 
-    async def ask_at_once(self, *commands: tuple[str, ...]) -> list[object]:
-        """The replies to commands that go out in one packet. Raises what `ask` raises."""
+    async def execute_many(self, *commands: tuple[str, ...]) -> list[object]:
+        """Pipeline commands in one packet and return their replies. Raises the same as `ask`."""
         packed = b"".join(hiredis.pack_command(command) for command in commands)  # type: ignore[arg-type]
         return [_checked(found) for found in await asyncio.gather(*self._send(packed, len(commands)))]
 
@@ -59,30 +59,30 @@ class RedisConnection(asyncio.Protocol):
         return replies
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the connection."""
         if self._transport is not None:
             self._transport.abort()
 
-    # --- what asyncio calls ---
+    # --- asyncio callbacks ---
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """The server has accepted the connection."""
         self._transport = cast(asyncio.Transport, transport)
 
     def data_received(self, data: bytes) -> None:
-        """Some replies, the last maybe in part."""
+        """Parse replies; the last may be incomplete."""
         self._reader.feed(data)
         try:
             while (reply := self._reader.gets()) is not False:
                 waiting = self._waiting.popleft()
                 if not waiting.done():
                     waiting.set_result(reply)
-        except (hiredis.ProtocolError, IndexError):  # the latter for a reply that nobody has asked for
+        except (hiredis.ProtocolError, IndexError):  # IndexError: an unsolicited reply
             self._fault = "The server does not speak the Redis protocol."
             self.close()
 
     def connection_lost(self, error: Exception | None) -> None:
-        """The server, or `close`, ended the connection: nothing under way is answered any more."""
+        """Fail all commands in flight."""
         self._transport = None
         while self._waiting:
             waiting = self._waiting.popleft()
@@ -97,7 +97,7 @@ def _checked(reply: object) -> object:
 
 
 async def info(connection: RedisConnection, *section: str) -> dict[str, str]:
-    """What `INFO` tells. Raises `ClusterError`."""
+    """The fields of `INFO`. Raises `ClusterError`."""
     reply = await connection.ask("INFO", *section)
     text = reply.decode(errors="replace") if isinstance(reply, bytes) else ""
     return dict(line.split(":", 1) for line in text.splitlines() if ":" in line)

@@ -1,4 +1,4 @@
-"""Retinue clusters: those that run already, and those that are started on this machine for an experiment."""
+"""retinue targets: a running cluster, or one started on this machine for an experiment."""
 
 from __future__ import annotations
 
@@ -22,19 +22,19 @@ from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError, NoLeader, NotLeader, RetinueError, SettingsError, Unauthorized
 from retinue.lab.options import ExperimentSettings, NetworkConditions
 from retinue.lab.targets.contract import Action, Seen, Written
-from retinue.lab.targets.dialects import DIALECTS, MS, Dialect, sentence_of
-from retinue.lab.targets.http import HttpTarget, ask
+from retinue.lab.targets.dialects import DIALECTS, MS, Dialect, error_message
+from retinue.lab.targets.http import HttpTarget, fetch
 from retinue.links.network import Network, NetworkPatch
 from retinue.settings import DEFAULT_WRITE_QUORUM, TIMEOUT_LEAST_MS, TIMEOUT_LIMIT_MS
 
 if TYPE_CHECKING:
     from retinue.lab.targets.redis import RedisConnection
 
-SILENT_AFTER_S = 2.0
-"""How long to wait for a node that may be down."""
+RESPONSE_TIMEOUT_S = 2.0
+"""Request timeout for a node that may be down."""
 
-ANSWER_MARGIN_MS = 1000.0
-"""How much longer than the deadline of a request its answer is waited for."""
+RESPONSE_MARGIN_MS = 1000.0
+"""How long to wait for a response after the request's deadline."""
 
 DEADLINE_MS = 4000.0
 """The deadline of a write to a started cluster, beyond the largest simulated delay."""
@@ -43,13 +43,13 @@ _REFUSED = (401, 403)
 
 
 def _network_in(config: Mapping[str, object]) -> dict[str, object]:
-    """What an experiment changes of the simulated network, as `PATCH /config` takes it. The loss stays as it is."""
+    """The network settings that an experiment changes, as a `PATCH /config` body. Packet loss is not among them."""
     names = ("delay_distribution", "min_delay_ms", "max_delay_ms", "in_order_delivery", "seed", "links")
     return {name: config[name] for name in names}
 
 
 def conditions_in(config: Mapping[str, object], followers: Sequence[str]) -> NetworkConditions | None:
-    """What the leader with this configuration simulates; `None` if random delays differ from follower to follower."""
+    """The network that a leader with this configuration simulates; `None` if random delays differ by follower."""
     network, linked = Network(), msgspec.convert(config["links"], dict[str, object])
     network.configure(msgspec.convert(_network_in(config), NetworkPatch), {*linked, *followers})
     links = [msgspec.structs.replace(network.conditions(follower), loss=0.0) for follower in followers]
@@ -64,40 +64,38 @@ def conditions_in(config: Mapping[str, object], followers: Sequence[str]) -> Net
 
 
 def is_retinue(health: Response) -> bool:
-    """Whether this answer to `/health` comes from a retinue node."""
-    told = health.told
-    refusal = str(told.get("type", "")).startswith("urn:retinue:")
-    return refusal or {"node", "epoch", "write_quorum", "leader"} <= told.keys()
+    """Whether this `/health` response comes from a retinue node."""
+    body = health.json_object
+    refusal = str(body.get("type", "")).startswith("urn:retinue:")
+    return refusal or {"node", "epoch", "write_quorum", "leader"} <= body.keys()
 
 
-# --- finding a cluster ---
+# --- cluster discovery ---
 
 
 @dataclass(frozen=True)
-class Found:
-    """The nodes of a cluster, the leader first, and what this client may change.
-
-    `urls`: the names of the nodes by address, as the nodes write their addresses. `networks`: the simulated network of
-    each node that answered.
-    """
+class DiscoveredCluster:
+    """A discovered cluster: its nodes, the leader first, and what this client may change."""
 
     pools: dict[str, Pool]
     urls: dict[str, str]
+    """Node names by the addresses that the nodes advertise."""
     write_quorum: int
     write_timeout_ms: float
     networks: dict[str, dict[str, object]]
+    """The simulated network of each node that responded."""
     changes_quorum: bool
     changes_network: bool
 
 
-async def find_cluster(servers: Pools, url: str, followers: Sequence[str] = ()) -> Found:
-    """The cluster of the node at `url`. `followers`: their addresses, if the node tells others than those used here.
+async def find_cluster(servers: Pools, url: str, followers: Sequence[str] = ()) -> DiscoveredCluster:
+    """Discover the cluster of the node at `url`. `followers`: their addresses, if not the advertised ones.
 
-    Raises `NoLeader` when no node leads, `Unauthorized` without the token that reading needs, `ClusterError`, and
-    `Unreachable` for a follower in `followers` that does not answer.
+    Raises `NoLeader` if no node leads, `Unauthorized` without a token that may read, `ClusterError`, and `Unreachable`
+    if one of `followers` does not respond.
     """
     first = servers.at(url)
-    status = await _told(first, "/status")
+    status = await _get_json(first, "/status")
     members = status.get("members")
     listed = members if isinstance(members, list) else []
     urls = {str(member["url"]): str(member["name"]) for member in listed if isinstance(member, dict)}
@@ -106,49 +104,49 @@ async def find_cluster(servers: Pools, url: str, followers: Sequence[str] = ()) 
         others = [url for url, name in urls.items() if name != status["node"]]
         if not all(servers.may_learn_token(url) for url in others):
             raise SettingsError(
-                f"The node at {first.url} says that the others are at {','.join(others)}. Your token goes only to "
+                f"The node at {first.url} reports the others at {','.join(others)}. Your token goes only to "
                 f"addresses that you name: add --followers {','.join(others)} if that is right."
             )
         pools = {name: servers.at(url) for url, name in urls.items()}
     pools[str(status["node"])] = first
     for follower in followers:
         pool = servers.at(follower)
-        health = await ask(pool, "/health")
-        pools[str(health.told.get("node", pool.url))] = pool
+        health = await fetch(pool, "/health")
+        pools[str(health.json_object.get("node", pool.url))] = pool
     await _check_names(pools)
     leader = await newest_leader(pools)
     if leader is None:
         raise NoLeader(f"No node of the cluster at {first.url} leads: wait, or let one lead with `retinue promote`.")
     pools = {leader: pools[leader], **pools}
-    config = await _told(pools[leader], "/config")
+    config = await _get_json(pools[leader], "/config")
     networks = {leader: _network_in(config)}
     for name, pool in pools.items():
-        with suppress(RetinueError):  # a node that is down has no network to put back
-            networks[name] = _network_in(await _told(pool, "/config"))
-    may_change = await _may(pools[leader], {})
-    return Found(
+        with suppress(RetinueError):  # a node that is down has no network to restore
+            networks[name] = _network_in(await _get_json(pool, "/config"))
+    may_change = await _may_patch(pools[leader], {})
+    return DiscoveredCluster(
         pools=pools,
         urls=urls,
         write_quorum=msgspec.convert(config["write_quorum"], int),
         write_timeout_ms=msgspec.convert(config["write_timeout_ms"], float),
         networks=networks,
         changes_quorum=may_change,
-        changes_network=may_change and await _may(pools[leader], {"max_delay_ms": config["max_delay_ms"]}),
+        changes_network=may_change and await _may_patch(pools[leader], {"max_delay_ms": config["max_delay_ms"]}),
     )
 
 
-async def _told(pool: Pool, path: str) -> Mapping[str, object]:
-    """The JSON object that a node answers. Raises `ClusterError` or `Unauthorized` for any other answer."""
-    reply = await ask(pool, path)
-    if reply.status in _REFUSED:
-        raise Unauthorized(f"The node at {pool.url} refuses to answer: {sentence_of(reply)}")
-    if reply.status != 200 or not reply.told:
-        raise ClusterError(f"The node at {pool.url} cannot be asked: {sentence_of(reply)}")
-    return reply.told
+async def _get_json(pool: Pool, path: str) -> Mapping[str, object]:
+    """GET a JSON object from a node. Raises `ClusterError` or `Unauthorized` for any other response."""
+    response = await fetch(pool, path)
+    if response.status in _REFUSED:
+        raise Unauthorized(f"The node at {pool.url} denied the request: {error_message(response)}")
+    if response.status != 200 or not response.json_object:
+        raise ClusterError(f"The request to the node at {pool.url} failed: {error_message(response)}")
+    return response.json_object
 
 
 async def _check_names(pools: Mapping[str, Pool]) -> None:
-    """Raise `ClusterError` for a host name that is unknown here: nodes in containers have names of their own."""
+    """Raise `ClusterError` for a host name that does not resolve here, such as that of a node in a container."""
     for name, pool in pools.items():
         try:
             await asyncio.get_running_loop().getaddrinfo(pool.address.host, pool.address.port)
@@ -159,24 +157,28 @@ async def _check_names(pools: Mapping[str, Pool]) -> None:
             ) from None
 
 
-async def _may(pool: Pool, same: Mapping[str, object]) -> bool:
-    """Whether this client may change the configuration; asked with a change that changes nothing."""
+async def _may_patch(pool: Pool, noop: Mapping[str, object]) -> bool:
+    """Whether this client may change the configuration, tested with a no-op patch."""
     try:
-        return (await pool.ask("PATCH", "/config", same)).status not in _REFUSED
+        return (await pool.request("PATCH", "/config", noop)).status not in _REFUSED
     except (NotSent, ResponseLost) as error:
-        raise ClusterError(f"The node at {pool.url} did not answer PATCH /config ({error}).") from None
+        raise ClusterError(f"The node at {pool.url} did not respond to PATCH /config ({error}).") from None
 
 
 async def newest_leader(pools: Mapping[str, Pool]) -> str | None:
-    """The node that leads in the newest epoch, of those that answer."""
+    """The leader with the newest epoch among the nodes that respond."""
 
     async def epoch_led(pool: Pool) -> int:
         try:
-            health = await pool.ask("GET", "/health", timeout_s=SILENT_AFTER_S)
+            health = await pool.request("GET", "/health", timeout_s=RESPONSE_TIMEOUT_S)
         except (NotSent, ResponseLost):
             return -1
-        epoch = health.told.get("epoch")
-        return epoch if health.status == 200 and health.told.get("role") == "leader" and isinstance(epoch, int) else -1
+        epoch = health.json_object.get("epoch")
+        return (
+            epoch
+            if health.status == 200 and health.json_object.get("role") == "leader" and isinstance(epoch, int)
+            else -1
+        )
 
     epochs = await asyncio.gather(*(epoch_led(pool) for pool in pools.values()))
     newest = max(epochs)
@@ -187,20 +189,20 @@ async def newest_leader(pools: Mapping[str, Pool]) -> str | None:
 
 
 class RunningCluster(HttpTarget):
-    """A cluster that runs already. Writes follow the leader when a node names another one.
+    """A cluster that is already running. Writes follow redirects to a new leader.
 
-    `seed`: each `simulate` draws delays from it anew. `token`: for the Redis protocol; the HTTP pools have it already.
+    `seed`: reseeds the delays on each `simulate`. `token`: for the Redis protocol; the HTTP pools already have it.
     """
 
     sessions = True
     idempotent = True
 
-    def __init__(self, found: Found, dialect: Dialect, seed: int, token: str = "") -> None:
+    def __init__(self, found: DiscoveredCluster, dialect: Dialect, seed: int, token: str = "") -> None:
         super().__init__(found.pools, dialect)
-        how = ", the write quorum asked for with each write (?w=) because this client may not change the cluster's"
+        how = ", the write quorum requested with each write (?w=) because this client may not change the cluster's"
         url = next(iter(found.pools.values())).url
         self.description = f"retinue cluster at {url}, leader and {self.followers}{'' if found.changes_quorum else how}"
-        self.quorums = range(len(found.pools))  # a write can ask for its acknowledgements
+        self.quorums = range(len(found.pools))  # a write can request its own number of acknowledgements
         self.settings = self if found.changes_quorum else None
         self.network = self if found.changes_network else None
         self.redis = self._dial
@@ -212,17 +214,17 @@ class RunningCluster(HttpTarget):
         self._simulated = False
 
     async def leader(self) -> str | None:
-        """The node that leads in the newest epoch, among those that answer in time; writes go there from now on."""
+        """The leader with the newest epoch among the nodes that respond in time; later writes go there."""
         leader = await newest_leader(self._pools)
         self._leading = leader or self._leading
         return leader
 
     async def _dial(self) -> RedisConnection:
-        """A connection to the leader's Redis-protocol door. Raises `ClusterError` if it has none."""
-        from retinue.lab.targets.redis import RedisConnection  # needs a package of the laboratory
+        """Connect to the leader's RESP server. Raises `ClusterError` if it has none."""
+        from retinue.lab.targets.redis import RedisConnection  # needs the `lab` extra
 
         pool = self._pools[self._leading]
-        config = await _told(pool, "/config")
+        config = await _get_json(pool, "/config")
         return await RedisConnection.dial(pool.address.host, msgspec.convert(config["resp_port"], int), self._token)
 
     # --- changes ---
@@ -233,14 +235,14 @@ class RunningCluster(HttpTarget):
         self._quorum = quorum
 
     async def simulate(self, conditions: NetworkConditions) -> None:
-        """Simulate this network on all nodes that answer: any of them may lead later."""
+        """Simulate this network on all nodes that respond: any of them may lead later."""
         self._simulated = True
         network = msgspec.to_builtins(conditions.patch(self.nodes[1:])) | {"seed": self._seed}
         await self._configure(dict.fromkeys(self._pools, network))
         self.conditions = conditions
 
     async def restore(self) -> None:
-        """Put back the write quorum, and the network of each node, that were in force at first."""
+        """Restore the original write quorum and each node's original network."""
         found = self._found
         with suppress(RetinueError):  # the cluster may have gone
             if self._simulated:
@@ -249,30 +251,30 @@ class RunningCluster(HttpTarget):
                 await self.set_quorum(found.write_quorum)
 
     async def _configure(self, networks: Mapping[str, Mapping[str, object]]) -> None:
-        """Give each node its network. The leader must take it; another node that does not answer is left as it is."""
+        """Apply each node's network. The leader must accept it; other nodes are skipped if they do not respond."""
         for patch in self._patches(self._leading, networks[self._leading]):
             await self._patch(patch)
 
         async def follow(node: str) -> None:
             with suppress(NotSent, ResponseLost):
                 for patch in self._patches(node, networks[node]):
-                    await self._pools[node].ask("PATCH", "/config", patch, timeout_s=SILENT_AFTER_S)
+                    await self._pools[node].request("PATCH", "/config", patch, timeout_s=RESPONSE_TIMEOUT_S)
 
         await asyncio.gather(*(follow(node) for node in networks if node != self._leading))
 
     @staticmethod
     def _patches(node: str, network: Mapping[str, object]) -> tuple[dict[str, object], dict[str, object]]:
-        """What gives a node this network. What a link has of its own ends first, because a change would add to it."""
+        """The patches that set a node's network. Per-link overrides are cleared first, because patches merge."""
         links = msgspec.convert(network["links"], dict[str, object])
         own = {peer: link for peer, link in links.items() if link is not None and peer != node}
         return {"links": None}, {**network, "links": own}
 
     async def _patch(self, patch: object) -> None:
         """Change the configuration of the leader."""
-        reply = await self._ask(self._leading, "PATCH", "/config", patch)
-        if reply.status == NotLeader.status and (self._moved(reply) or await self.leader() is not None):
-            reply = await self._ask(self._leading, "PATCH", "/config", patch)
-        reply.checked()
+        response = await self._request(self._leading, "PATCH", "/config", patch)
+        if response.status == NotLeader.status and (self._moved(response) or await self.leader() is not None):
+            response = await self._request(self._leading, "PATCH", "/config", patch)
+        response.checked()
 
     # --- keys ---
 
@@ -290,26 +292,26 @@ class RunningCluster(HttpTarget):
         if timeout_ms is not None:
             query.append(f"timeout_ms={min(max(timeout_ms, TIMEOUT_LEAST_MS), TIMEOUT_LIMIT_MS):.3f}")
         headers = {"Idempotency-Key": request_id} if request_id else None
-        patience_s = ((self._found.write_timeout_ms if timeout_ms is None else timeout_ms) + ANSWER_MARGIN_MS) / MS
-        return await self._write(key, value, patience_s=patience_s, query="&".join(query), headers=headers, acks=acks)
+        timeout_s = ((self._found.write_timeout_ms if timeout_ms is None else timeout_ms) + RESPONSE_MARGIN_MS) / MS
+        return await self._write(key, value, timeout_s=timeout_s, query="&".join(query), headers=headers, acks=acks)
 
     async def read(self, node: str, key: str, *, session: str = "", level: str = "") -> Seen:
         """Read at one node."""
         query = [f"min_version={quote(session)}"] if session else []
         query += [f"read={quote(level)}"] if level else []
-        return await self._read(node, key, "&".join(query), (self._found.write_timeout_ms + ANSWER_MARGIN_MS) / MS)
+        return await self._read(node, key, "&".join(query), (self._found.write_timeout_ms + RESPONSE_MARGIN_MS) / MS)
 
-    def _moved(self, reply: Response) -> bool:
-        """Whether an answer names another leader. If so, writes go there from now on."""
-        told = reply.told.get("leader") if reply.status == NotLeader.status else None
-        name = self._name_of(told) if isinstance(told, str) else None
+    def _moved(self, response: Response) -> bool:
+        """Whether a response names another leader. If so, later writes go there."""
+        url = response.json_object.get("leader") if response.status == NotLeader.status else None
+        name = self._name_of(url) if isinstance(url, str) else None
         if name is None or name == self._leading:
             return False
         self._leading = name
         return True
 
     def _name_of(self, url: str) -> str | None:
-        """The node that an address means."""
+        """The name of the node at an address."""
         known = {pool.url: name for name, pool in self._pools.items()} | self._found.urls
         try:
             name = known.get(url) or known.get(parse_address(url).url)
@@ -322,14 +324,14 @@ class RunningCluster(HttpTarget):
 
 
 class LocalCluster(RunningCluster):
-    """Processes on this machine, whose nodes can be broken. `local_cluster` starts one.
+    """Local processes, with fault injection. `local_cluster` starts one.
 
-    `worker` has one thread, so that processes are started, killed and stopped one after another.
+    `worker` has one thread, so that starts, kills and stops are serialized.
     """
 
     actions = frozenset(Action)
 
-    def __init__(self, cluster: Cluster, worker: ThreadPoolExecutor, found: Found, seed: int) -> None:
+    def __init__(self, cluster: Cluster, worker: ThreadPoolExecutor, found: DiscoveredCluster, seed: int) -> None:
         super().__init__(found, DIALECTS["canonical"], seed)
         place = "in memory" if cluster.settings.get("memory") == "true" else "synced to disk"
         self.description = f"{len(self.nodes)} local processes (leader and {self.followers}), {place}"
@@ -343,9 +345,9 @@ class LocalCluster(RunningCluster):
         self._cluster.settings.update(_as_settings(conditions, self._seed))
 
     async def do(self, action: Action, node: str) -> None:
-        """Do this to a node. Writes go to a promoted node from now on."""
+        """Perform an action on a node. Later writes go to a promoted node."""
         if action is Action.PROMOTE:
-            (await self._ask(node, "POST", "/promote", {})).checked()
+            (await self._request(node, "POST", "/promote", {})).checked()
             self._leading = node
             return
         cluster = self._cluster
@@ -362,7 +364,7 @@ class LocalCluster(RunningCluster):
 
 @asynccontextmanager
 async def opened(cluster: Cluster, worker: ThreadPoolExecutor, seed: int = 0) -> AsyncIterator[LocalCluster]:
-    """A cluster on this machine that runs already, as a target whose nodes can be broken."""
+    """Open a running local cluster as a target with fault injection."""
     with closing(Pools()) as servers:
         yield LocalCluster(cluster, worker, await find_cluster(servers, cluster.url("leader")), seed)
 
@@ -371,10 +373,10 @@ async def opened(cluster: Cluster, worker: ThreadPoolExecutor, seed: int = 0) ->
 async def local_cluster(
     settings: ExperimentSettings, data_parent: Path | None = None, *, write_quorum: int = DEFAULT_WRITE_QUORUM
 ) -> AsyncIterator[LocalCluster]:
-    """Start a cluster as `settings` say, in a new folder below `data_parent` (the current one); it ends with the block.
+    """Run a cluster with `settings` for the block, in a new folder below `data_parent` (default: the current one).
 
-    However the block ends, a thread stops all processes and removes the folder: an interrupted program still waits for
-    its threads. Raises `SettingsError` and `ClusterError` when the cluster cannot be started.
+    However the block ends, a thread stops all processes and removes the folder: even an interrupted program waits for
+    its threads. Raises `SettingsError` and `ClusterError` if the cluster cannot start.
     """
     shared = _shared_settings(settings) | {"write_quorum": str(min(write_quorum, settings.followers))}
     cluster = _new_cluster(settings.followers, Path.cwd() if data_parent is None else data_parent, shared)
@@ -390,7 +392,7 @@ async def local_cluster(
 
 
 def _new_cluster(followers: int, parent: Path, shared: Mapping[str, str]) -> Cluster:
-    """A cluster in a new folder; it does not run yet."""
+    """Create a cluster in a new folder, without starting it."""
     ports = free_ports(followers + 1)
     try:
         parent.mkdir(parents=True, exist_ok=True)
@@ -414,7 +416,7 @@ def _remove(cluster: Cluster) -> None:
 
 
 def _shared_settings(settings: ExperimentSettings) -> dict[str, str]:
-    """Settings of all nodes. There are no elections, because an experiment decides itself who leads."""
+    """Settings of all nodes. Elections are off, because the experiment decides which node leads."""
     return _as_settings(settings.conditions, settings.seed) | {
         "memory": str(settings.memory).lower(),
         "write_timeout_ms": str(DEADLINE_MS + settings.longest_delay_ms()),

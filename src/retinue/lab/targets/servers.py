@@ -1,4 +1,4 @@
-"""Throw-away servers of another engine: a primary and its replicas, on this machine, for one measurement."""
+"""Temporary servers of another engine: a local primary and its replicas, for one measurement."""
 
 from __future__ import annotations
 
@@ -28,30 +28,30 @@ from retinue.lab.targets.contract import Seen, Target, Unsuitable, Written
 from retinue.lab.targets.proxies import DelayProxy
 from retinue.links.network import Network
 
-START_PATIENCE_S = 60.0
-PATIENCE_MS = 30_000.0
-"""How long a write without a deadline may take."""
+START_TIMEOUT_S = 60.0
+TIMEOUT_MS = 30_000.0
+"""The default write timeout."""
 
 UNPRIVILEGED = "nobody"
 
 INHERITED = ("PATH", "LD_LIBRARY_PATH")
-"""What servers get of the environment. The rest may be settings of the user's own servers, such as `ETCD_NAME`."""
+"""The environment variables that servers inherit. Others may configure the user's own servers, like `ETCD_NAME`."""
 
 _POLL_S = 0.05
 
 
 class Servers(ABC):
-    """The servers run from `async with` to its end, and leave nothing, however this program ends.
+    """The servers run for the `async with` block, and leave nothing behind, however this program ends.
 
-    `network`: puts a proxy before each replica, which delays what the primary sends to it; `None` for no proxies.
-    `ports`: of the primary, then of the replicas. `parent`: where their folder is made. `processes`: by name.
+    `network`: if given, a proxy in front of each replica delays what the primary sends to it. `parent`: where their
+    folder is created. `ports` has the primary's port, then the replicas'.
     """
 
     signal: ClassVar[str] = "KILL"
-    """What ends a server at once with all that it has started."""
+    """The signal that immediately ends a server and its children."""
 
     refuses_root: ClassVar[bool] = False
-    """Whether the engine does not run as root, who then starts it as `UNPRIVILEGED`."""
+    """Whether the engine refuses to run as root; root then starts it as `UNPRIVILEGED`."""
 
     def __init__(self, replicas: int, *, network: Network | None = None, parent: Path | None = None) -> None:
         self.names = ("primary", *(f"replica{number}" for number in range(1, replicas + 1)))
@@ -81,9 +81,9 @@ class Servers(ABC):
 
     @abstractmethod
     async def start(self) -> None:
-        """Start all servers, and wait until the primary counts on every replica.
+        """Start all servers, and wait until every replica acknowledges writes.
 
-        Raises `ProgramMissing` when the engine cannot be had, and `ClusterError` when it does not start.
+        Raises `ProgramMissing` if the engine is unavailable, and `ClusterError` if it does not start.
         """
 
     # --- for the engines ---
@@ -98,47 +98,47 @@ class Servers(ABC):
         return proxy.port
 
     def launch(self, name: str, command: Sequence[str | Path | int]) -> None:
-        """Start a server. What it prints on standard error goes into a log in the folder."""
+        """Start a server. Its standard error goes to a log in the folder."""
         self.processes[name] = self._spawn(name, command)
 
     async def kill(self, name: str) -> None:
-        """End a server at once, and with it everything that is on its way from it to its replicas."""
+        """Kill a server, dropping everything in flight from it to its replicas."""
         process = self.processes.pop(name)
         processes.send([process], signal.Signals[f"SIG{self.signal}"])
         await asyncio.to_thread(process.wait)
         self._keeper.release(process)
 
     async def call(self, command: Sequence[str | Path | int]) -> None:
-        """Run a program that ends by itself. Raises `ClusterError` when it fails."""
+        """Run a program to completion. Raises `ClusterError` if it fails."""
         name = Path(str(command[0])).name
         process = self._spawn(name, command)
         code = await asyncio.to_thread(process.wait)
         self._keeper.release(process)
         if code:
-            raise ClusterError(f"{name} failed: {self._last_words()}")
+            raise ClusterError(f"{name} failed: {self._last_log_line()}")
 
     def may_use(self, path: Path) -> bool:
         """Whether the user of the servers may enter this folder, or execute this program."""
-        look = processes.as_user(self.user, ["/bin/sh", "-c", 'test -x "$1"', "sh", str(path)])
-        return subprocess.run(look, check=False).returncode == 0
+        command_line = processes.as_user(self.user, ["/bin/sh", "-c", 'test -x "$1"', "sh", str(path)])
+        return subprocess.run(command_line, check=False).returncode == 0
 
     async def until(self, ready: Callable[[], Awaitable[bool]], what: str) -> None:
-        """Wait until `ready`. Raises `ClusterError` when a server has ended, and when it takes too long."""
-        deadline_s = time.monotonic() + START_PATIENCE_S
+        """Wait until `ready`. Raises `ClusterError` if a server exits, or on a timeout."""
+        deadline_s = time.monotonic() + START_TIMEOUT_S
         while not await ready():
             if self._keeper.ended or time.monotonic() > deadline_s:
-                raise ClusterError(f"{what} failed. The last words of the servers: {self._last_words()}")
+                raise ClusterError(f"{what} failed. Last log line of the servers: {self._last_log_line()}")
             await asyncio.sleep(_POLL_S)
 
     def _spawn(self, name: str, command: Sequence[str | Path | int]) -> psutil.Process:
-        words = processes.as_user(self.user, [str(word) for word in command])
+        argv = processes.as_user(self.user, [str(word) for word in command])
         environment = {variable: os.environ[variable] for variable in INHERITED if variable in os.environ}
-        process = processes.spawn(words, environment, self.folder / f"{name}.log")
+        process = processes.spawn(argv, environment, self.folder / f"{name}.log")
         self._keeper.keep(process)
         return process
 
     def _new_folder(self) -> Path:
-        """A folder in `parent`, or on the system's disk where the servers cannot get to that."""
+        """Create a folder in `parent`, or in /var/tmp if the servers' user cannot access that."""
         parent = (self._parent or Path(tempfile.gettempdir())).absolute()
         if self.user and not self.may_use(parent):
             parent = Path("/var/tmp")  # noqa: S108 - mkdtemp makes a folder that nobody else can enter
@@ -147,14 +147,14 @@ class Servers(ABC):
             shutil.chown(folder, self.user)
         return folder
 
-    def _last_words(self) -> str:
+    def _last_log_line(self) -> str:
         logs = sorted(self.folder.glob("*.log"), key=lambda log: log.stat().st_mtime)
-        said = [line for log in logs for line in log.read_text(errors="replace").splitlines() if line.strip()]
-        return said[-1][-300:] if said else "none."
+        lines = [line for log in logs for line in log.read_text(errors="replace").splitlines() if line.strip()]
+        return lines[-1][-300:] if lines else "none."
 
 
 class EngineTarget(Target):
-    """What experiments see of such servers. Each engine adds how it is written to and read.
+    """Base target for such servers; each engine implements writes and reads.
 
     `engine`: its name and version.
     """
@@ -172,10 +172,10 @@ class EngineTarget(Target):
         self._servers = servers
 
     @property
-    def pieces(self) -> int | None:
-        """How many pieces of data a replica has got, on average; `None` without proxies, which count them."""
+    def chunks(self) -> int | None:
+        """The mean number of data chunks forwarded to a replica; `None` without proxies, which count them."""
         proxies = self._servers.proxies
-        return sum(proxy.pieces for proxy in proxies) // len(proxies) if proxies else None
+        return sum(proxy.chunks for proxy in proxies) // len(proxies) if proxies else None
 
     async def simulate(self, conditions: NetworkConditions) -> None:
         """Let the proxies delay what the primary sends. Raises `Unsuitable` for what a proxy cannot do."""
@@ -200,37 +200,37 @@ class EngineTarget(Target):
         """Put a value, or delete the key, at the primary."""
         begun_ms, outcome, detail = self.now_ms(), Outcome.COMMITTED, ""
         try:
-            await self.send_write(key, value, quorum or 0, PATIENCE_MS if timeout_ms is None else timeout_ms)
+            await self.send_write(key, value, quorum or 0, TIMEOUT_MS if timeout_ms is None else timeout_ms)
         except RetinueError as error:
             outcome, detail = Outcome.UNKNOWN, error.detail
         return Written(outcome=outcome, begun_ms=begun_ms, ended_ms=self.now_ms(), detail=detail)
 
     async def read(self, node: str, key: str, *, session: str = "", level: str = "") -> Seen:
-        """Read what one server has."""
+        """Read locally at one server."""
         begun_ms = self.now_ms()
         try:
             value = await self.value_of(node, key)
         except RetinueError as error:
-            return Seen(begun_ms=begun_ms, ended_ms=self.now_ms(), answered=False, detail=error.detail)
+            return Seen(begun_ms=begun_ms, ended_ms=self.now_ms(), responded=False, detail=error.detail)
         cell = None if value is None else Cell(value, 0)
-        return Seen(begun_ms=begun_ms, ended_ms=self.now_ms(), answered=True, cell=cell)
+        return Seen(begun_ms=begun_ms, ended_ms=self.now_ms(), responded=True, cell=cell)
 
     async def kill(self, node: str) -> None:
-        """End a server at once, with everything that is on its way from it to its replicas."""
+        """Kill a server, dropping everything in flight from it to its replicas."""
         await self._servers.kill(node)
 
     @abstractmethod
     async def send_write(self, key: str, value: str | None, quorum: int, timeout_ms: float) -> None:
-        """Write, and return when `quorum` replicas have it. Raises `ClusterError` when that is not known in time."""
+        """Write, and return once `quorum` replicas have it. Raises `ClusterError` on a timeout."""
 
     @abstractmethod
     async def value_of(self, node: str, key: str) -> str | None:
-        """The value that a server has; `None` if it has none. Raises `ClusterError`."""
+        """A key's value on one server; `None` if absent. Raises `ClusterError`."""
 
 
 class PromotingTarget(EngineTarget):
-    """An engine in which any replica can be made the primary."""
+    """An engine in which any replica can be promoted."""
 
     @abstractmethod
     async def promote(self, node: str) -> None:
-        """Let a replica take over as it is."""
+        """Promote a replica with the data that it has."""

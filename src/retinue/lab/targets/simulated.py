@@ -1,7 +1,7 @@
-"""A simulated cluster as a target: the real core on virtual time, with simulated disks and links.
+"""Simulated target: the real protocol core on virtual time, with simulated disks and links.
 
-It needs the `VirtualLoop` that runs the experiment. Requests, messages between nodes and commits take virtual time, and
-so does the simulated delay of each replicated entry.
+It needs the `VirtualLoop` that runs the experiment. Requests, messages between nodes, commits and the simulated delay
+of each replicated entry all take virtual time.
 """
 
 from __future__ import annotations
@@ -40,29 +40,28 @@ from retinue.simulator.virtual_time import VirtualLoop
 
 POLL_S = 0.01
 
-CLIENT_PATIENCE_MS = 1000.0
+CLIENT_MARGIN_MS = 1000.0
 """How long a client waits past the deadline that it gave to the node."""
 
 
 class BrokenSimulation(RetinueError):
-    """The simulated cluster broke a promise: a bug in the protocol, not in the experiment."""
+    """The simulated cluster violated a guarantee: a bug in the protocol, not in the experiment."""
 
     title = "Promise broken"
     exit_code = EXIT_VIOLATION
 
 
 class SimulatedTarget(Target):
-    """A leader and `followers` followers on virtual time, with all optional parts but `redis`.
+    """A leader and `followers` followers on virtual time, with all optional parts except `redis`.
 
         async with SimulatedTarget(5, seed=1, network=NetworkConditions(max_delay_ms=1000)) as target:
             ...
 
-    `write_quorum`: `None` means the default of a node. The deadline of a write is the default one plus the largest
-    simulated delay. A write to a node that is down is refused. If the node dies or does not answer in time, the outcome
-    is unknown.
+    `write_quorum`: `None` means a node's default. The write timeout is the default plus the largest simulated delay. A
+    write to a node that is down is refused. If the node dies or times out, the outcome is unknown.
 
-    Raises `RuntimeError` when entered outside of a `VirtualLoop`, and at the end `BrokenSimulation` if the cluster has
-    broken a promise.
+    Raises `RuntimeError` if entered outside a `VirtualLoop`, and `BrokenSimulation` on exit if the cluster violated a
+    guarantee.
     """
 
     actions = frozenset(Action)
@@ -86,15 +85,15 @@ class SimulatedTarget(Target):
         self._writes = 0
 
     def now_ms(self) -> float:
-        """The clock of the simulated world."""
+        """The simulation's clock."""
         return self._cluster.time.now_ms
 
-    # --- from the start to the end ---
+    # --- lifecycle ---
 
     async def __aenter__(self) -> Self:
         loop = asyncio.get_running_loop()
         if not isinstance(loop, VirtualLoop):
-            raise RuntimeError("A simulated target lives on virtual time: run the experiment with run_virtually.")
+            raise RuntimeError("A simulated target needs virtual time: run the experiment with run_virtually.")
         self._loop = loop
         loop.enter(self._cluster.time)
         for name in self.nodes:
@@ -109,7 +108,7 @@ class SimulatedTarget(Target):
         self._loop.leave()
         violations = self._cluster.oracle.violations
         if error is None and violations:
-            raise BrokenSimulation(f"The simulated cluster broke a promise: {violations[0]}; report it.")
+            raise BrokenSimulation(f"The simulated cluster violated a guarantee: {violations[0]}; please report this.")
 
     async def _wait_until(self, condition: Callable[[], bool], deadline_ms: float = math.inf) -> None:
         while not condition():
@@ -119,23 +118,23 @@ class SimulatedTarget(Target):
 
     # --- clients and nodes ---
 
-    async def _ask(
+    async def _request(
         self, node: str, request: Callable[[int], Event | Query], timeout_ms: float = Settings.write_timeout_ms
     ) -> Result | ReadResult:
-        """What a node answers; raises `ClusterError` if it does not."""
-        answer = await self._call(node, request, timeout_ms)
-        if isinstance(answer, NoResponse):
-            raise ClusterError(answer.detail)
-        return answer
+        """Send a request and return the node's result. Raises `ClusterError` if there is none."""
+        result = await self._call(node, request, timeout_ms)
+        if isinstance(result, NoResponse):
+            raise ClusterError(result.detail)
+        return result
 
     async def _call(
         self, node: str, request: Callable[[int], Event | Query], timeout_ms: float, request_id: str = ""
     ) -> Answer:
-        """Send a request and wait for what comes back, at most a little longer than the node may take."""
-        answered: asyncio.Future[Answer] = self._loop.create_future()
-        call = Call(node, lambda answer: None if answered.done() else answered.set_result(answer), request_id)
-        self._cluster.calls.send(call, request, timeout_ms + CLIENT_PATIENCE_MS)
-        return await answered
+        """Send a request and wait for the result, slightly longer than the node's own timeout."""
+        future: asyncio.Future[Answer] = self._loop.create_future()
+        call = Call(node, lambda result: None if future.done() else future.set_result(result), request_id)
+        self._cluster.calls.send(call, request, timeout_ms + CLIENT_MARGIN_MS)
+        return await future
 
     # --- writes ---
 
@@ -155,69 +154,71 @@ class SimulatedTarget(Target):
             timeout_ms = Settings.write_timeout_ms + self._cluster.network.delays.largest_ms
         deadline = begun_ms + timeout_ms
         self._writes += 1
-        request_id = request_id or f"simulated write {self._writes}"  # the oracle tells writes apart by it
+        request_id = request_id or f"simulated write {self._writes}"  # the oracle identifies writes by it
         acks = None if quorum == self._quorum else quorum
         request = self._cluster.write_request(self._leader, [change], deadline, request_id, conditions, acks)
-        answer = await self._call(self._leader, request, timeout_ms, request_id)
-        written = self._written(key, begun_ms, answer, acks)
+        result = await self._call(self._leader, request, timeout_ms, request_id)
+        written = self._written(key, begun_ms, result, acks)
         if written.outcome is not Outcome.COMMITTED:
             self._leader = self._cluster.leader() or self._leader
         return written
 
-    def _written(self, key: str, begun_ms: float, answer: Answer, acks: int | None) -> Written:
+    def _written(self, key: str, begun_ms: float, result: Answer, acks: int | None) -> Written:
         ended_ms = self.now_ms()
-        if isinstance(answer, NoResponse):
-            outcome = Outcome.NOT_WRITTEN if answer.refused else Outcome.UNKNOWN
-            return Written(outcome=outcome, begun_ms=begun_ms, ended_ms=ended_ms, detail=answer.detail)
-        assert isinstance(answer, Result), "a write is answered by a result"
-        outcome = Outcome.COMMITTED if answer.reason is Reason.NOT_FOUND else answer.outcome
+        if isinstance(result, NoResponse):
+            outcome = Outcome.NOT_WRITTEN if result.refused else Outcome.UNKNOWN
+            return Written(outcome=outcome, begun_ms=begun_ms, ended_ms=ended_ms, detail=result.detail)
+        assert isinstance(result, Result), "a write returns a Result"
+        outcome = Outcome.COMMITTED if result.reason is Reason.NOT_FOUND else result.outcome
         if outcome is Outcome.ACCEPTED:
-            outcome = Outcome.UNKNOWN if acks is None or len(answer.acked_by) < acks else Outcome.COMMITTED
+            outcome = Outcome.UNKNOWN if acks is None or len(result.acked_by) < acks else Outcome.COMMITTED
         return Written(
             outcome=outcome,
             begun_ms=begun_ms,
             ended_ms=ended_ms,
-            version=answer.version,
-            absent=answer.reason is Reason.NOT_FOUND,
-            acked_by=tuple(Acknowledgement(node, ms) for node, ms in answer.acked_by),
-            delays_ms=self._cluster.network.drawn_ms(answer.epoch, answer.version),
-            session=f"{answer.epoch}.{answer.version}" if answer.version else "",
-            detail="" if outcome is Outcome.COMMITTED else write_error(answer, key, self._cluster.leader()).detail,
+            version=result.version,
+            absent=result.reason is Reason.NOT_FOUND,
+            acked_by=tuple(Acknowledgement(node, ms) for node, ms in result.acked_by),
+            delays_ms=self._cluster.network.drawn_ms(result.epoch, result.version),
+            session=f"{result.epoch}.{result.version}" if result.version else "",
+            detail="" if outcome is Outcome.COMMITTED else write_error(result, key, self._cluster.leader()).detail,
         )
 
     # --- reads ---
 
     async def read(self, node: str, key: str, *, session: str = "", level: str = "") -> Seen:
-        """Read at one node: what it has, or (with `session`) what it has once it knows the token's write."""
+        """Read at one node. With `session`, the node first waits until it has the token's write."""
         begun_ms = self.now_ms()
         try:
             found = await self._read(node, key, session, level)
         except RetinueError as error:
-            return Seen(begun_ms=begun_ms, ended_ms=self.now_ms(), answered=False, detail=error.detail)
-        told = "" if found.session is None else f"{found.session[0]}.{found.session[1]}"
-        return Seen(begun_ms=begun_ms, ended_ms=self.now_ms(), answered=True, cell=_cell(found.row), session=told)
+            return Seen(begun_ms=begun_ms, ended_ms=self.now_ms(), responded=False, detail=error.detail)
+        token = "" if found.session is None else f"{found.session[0]}.{found.session[1]}"
+        return Seen(begun_ms=begun_ms, ended_ms=self.now_ms(), responded=True, cell=_cell(found.row), session=token)
 
     async def _read(self, node: str, key: str, session: str, level: str) -> ReadResult:
         deadline = self.now_ms() + Settings.write_timeout_ms
         if session:
             epoch, version = map(int, session.split("."))
-            found = await self._found(node, key, lambda call_id: SessionRead(call_id, key, epoch, version, deadline))
+            found = await self._read_result(
+                node, key, lambda call_id: SessionRead(call_id, key, epoch, version, deadline)
+            )
         if level == "strong":
-            found = await self._found(node, key, lambda call_id: StrongRead(call_id, key, deadline))
+            found = await self._read_result(node, key, lambda call_id: StrongRead(call_id, key, deadline))
             self._cluster.oracle.shown(node, key, found.row, level)
         elif level or not session:
-            found = await self._found(node, key, lambda call_id: partial(self._look_up, call_id, key, level))
+            found = await self._read_result(node, key, lambda call_id: partial(self._read_now, call_id, key, level))
         return found
 
-    async def _found(self, node: str, key: str, request: Callable[[int], Event | Query]) -> ReadResult:
-        answer = await self._ask(node, request)
-        assert isinstance(answer, ReadResult), "a read is answered by a row"
-        if answer.reason is not Reason.OK:
-            raise read_error(answer.reason, self._cluster.leader())
-        return answer
+    async def _read_result(self, node: str, key: str, request: Callable[[int], Event | Query]) -> ReadResult:
+        result = await self._request(node, request)
+        assert isinstance(result, ReadResult), "a read returns a ReadResult"
+        if result.reason is not Reason.OK:
+            raise read_error(result.reason, self._cluster.leader())
+        return result
 
-    def _look_up(self, call_id: int, key: str, level: str, replica: Replica) -> None:
-        """A read that a node answers at once: by default the leader what is committed, others what they have."""
+    def _read_now(self, call_id: int, key: str, level: str, replica: Replica) -> None:
+        """An immediate read. By default the leader returns committed data, and followers their local data."""
         leading = replica.leadership is not None
         if not level and not leading:
             result = replica.read_now(key, local=True)
@@ -229,10 +230,10 @@ class SimulatedTarget(Target):
         self._cluster.calls.answer(call_id, result)
 
     async def dump(self, node: str) -> dict[str, Cell]:
-        """Everything one node has; on the leader, everything that is committed."""
+        """All keys of one node; on the leader, only committed ones."""
         found: dict[str, Cell] = {}
 
-        def look(call_id: int, replica: Replica) -> None:
+        def collect(call_id: int, replica: Replica) -> None:
             leading = replica.leadership is not None
             read = replica.read_committed if leading else replica.read_local
             for key in sorted(replica.log.rows.keys() | replica.log.versions_of.keys()):
@@ -242,23 +243,23 @@ class SimulatedTarget(Target):
             reason = Reason.RECOVERING if leading and not replica.serving else Reason.OK
             self._cluster.calls.answer(call_id, ReadResult(reason))
 
-        await self._found(node, "", lambda call_id: partial(look, call_id))
+        await self._read_result(node, "", lambda call_id: partial(collect, call_id))
         return found
 
-    # --- settings in force ---
+    # --- settings ---
 
     async def set_quorum(self, quorum: int) -> None:
-        """From now on, answer a write when `quorum` followers have it."""
+        """From now on, acknowledge a write once `quorum` followers have it."""
         self._cluster.expect_quorum(quorum)
         deadline = self.now_ms() + CONFIGURE_TIMEOUT_MS
-        answer = await self._ask(
+        result = await self._request(
             self._cluster.leader() or self._leader,
             lambda call_id: ConfigureRequested(call_id, quorum, deadline),
             CONFIGURE_TIMEOUT_MS,
         )
-        assert isinstance(answer, Result), "a change is answered by a result"
-        if answer.outcome is not Outcome.COMMITTED:
-            raise write_error(answer, "", self._cluster.leader())
+        assert isinstance(result, Result), "a change returns a Result"
+        if result.outcome is not Outcome.COMMITTED:
+            raise write_error(result, "", self._cluster.leader())
         self._quorum = quorum
 
     async def simulate(self, conditions: NetworkConditions) -> None:
@@ -273,9 +274,9 @@ class SimulatedTarget(Target):
         return self._cluster.leader()
 
     async def do(self, action: Action, node: str) -> None:
-        """Do this to a node; nothing happens to a node that is in that state already.
+        """Perform an action on a node; a no-op if the node is already in that state.
 
-        A promotion returns when the node has the followers that a write needs, or has waited long enough.
+        A promotion returns once the node has enough followers for a write, or at its deadline.
         """
         cluster = self._cluster
         if action is Action.PROMOTE:
@@ -292,10 +293,12 @@ class SimulatedTarget(Target):
 
     async def _promote(self, node: str) -> None:
         deadline = self.now_ms() + PROMOTE_TIMEOUT_MS
-        answer = await self._ask(node, lambda call_id: PromoteRequested(call_id, False, deadline), PROMOTE_TIMEOUT_MS)
-        assert isinstance(answer, Result), "a change is answered by a result"
-        if answer.outcome is not Outcome.COMMITTED:
-            raise takeover_error(answer, node)
+        result = await self._request(
+            node, lambda call_id: PromoteRequested(call_id, False, deadline), PROMOTE_TIMEOUT_MS
+        )
+        assert isinstance(result, Result), "a change returns a Result"
+        if result.outcome is not Outcome.COMMITTED:
+            raise takeover_error(result, node)
         self._leader = node
         promoted = self._cluster.nodes[node]
         await self._wait_until(lambda: promoted.has_quorum or not promoted.leadership, deadline)

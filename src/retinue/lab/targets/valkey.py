@@ -1,4 +1,4 @@
-"""Valkey: a write is a `SET`, and `WAIT k` behind it in the same packet, which is answered when k replicas have it."""
+"""Valkey target: a write is `SET` and `WAIT k` in one packet; `WAIT` returns once k replicas have it."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from retinue.links.network import Network
 SCANNED_KEYS = 10_000
 
 CONFIRM_MS = 100
-"""How long a look waits for the replicas while servers start."""
+"""The `WAIT` timeout of each readiness poll during startup."""
 
 OPTIONS = {
     "bind": HOST,
@@ -34,7 +34,7 @@ SYNCED = {"appendonly": "yes", "appendfsync": "always", "auto-aof-rewrite-percen
 
 
 class ValkeyServers(Servers):
-    """One primary and its replicas. `options`: of all servers, beside `OPTIONS`. `server`: which program to run."""
+    """A primary and its replicas. `options` extend `OPTIONS` on all servers. `server`: the program to run."""
 
     def __init__(
         self,
@@ -50,7 +50,7 @@ class ValkeyServers(Servers):
         self._server = server
 
     async def start(self) -> None:
-        """Start all servers, and wait until the replicas are in step."""
+        """Start all servers, and wait until the replicas are in sync."""
         path = await program(self._server)
         for name, port in zip(self.names, self.ports, strict=True):
             options = {"port": str(port), "dir": str(self.folder), "logfile": f"{name}.log"} | self._options
@@ -59,10 +59,10 @@ class ValkeyServers(Servers):
                 options["replicaof"] = f"{HOST} {await self.near(name)}"
             words = [word for option, value in options.items() for word in (f"--{option}", value)]
             self.launch(name, [path, *words])
-        await self.until(self._all_confirm, "The first copy to the replicas")
+        await self.until(self._all_confirm, "The initial sync of the replicas")
 
-    async def told(self) -> Mapping[str, str]:
-        """What the primary tells of itself. Raises `ClusterError`."""
+    async def primary_info(self) -> Mapping[str, str]:
+        """The primary's `INFO`. Raises `ClusterError`."""
         connection = await RedisConnection.dial(HOST, self.ports[0])
         try:
             return await info(connection)
@@ -70,7 +70,7 @@ class ValkeyServers(Servers):
             connection.close()
 
     async def _all_confirm(self) -> bool:
-        """Whether every replica is told what happens. One that is "online" may have to wait for that for a second."""
+        """Whether every replica receives the command stream, which may start a second after it is "online"."""
         replicas = len(self.ports) - 1
         try:
             connection = await RedisConnection.dial(HOST, self.ports[0])
@@ -78,7 +78,7 @@ class ValkeyServers(Servers):
                 message, wait = ("PUBLISH", "retinue-lab", ""), ("WAIT", str(replicas), str(CONFIRM_MS))
                 # The first message may be covered by a replica's snapshot. Only the stream can deliver the second.
                 for _ in range(2):
-                    if (await connection.ask_at_once(message, wait))[1] != replicas:
+                    if (await connection.execute_many(message, wait))[1] != replicas:
                         return False
                 return True
         except ClusterError:
@@ -86,7 +86,7 @@ class ValkeyServers(Servers):
 
 
 class ValkeyTarget(PromotingTarget):
-    """Each client has a connection, because `WAIT` holds up what follows it on the same one."""
+    """Each client has its own connection, because `WAIT` blocks the rest of its connection."""
 
     def __init__(self, servers: ValkeyServers, engine: str) -> None:
         super().__init__(servers, engine)
@@ -94,17 +94,17 @@ class ValkeyTarget(PromotingTarget):
         self._readers: dict[str, RedisConnection] = {}
 
     async def connect(self) -> None:
-        """Open a connection to each server, to read on."""
+        """Open a read connection to each server."""
         for name, port in zip(self.nodes, self._servers.ports, strict=True):
             self._readers[name] = await RedisConnection.dial(HOST, port)
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the connections."""
         for connection in (*self._idle, *self._readers.values()):
             connection.close()
 
     async def leader(self) -> str | None:
-        """The primary, if it answers."""
+        """The primary, if it responds."""
         try:
             await self._readers[self.nodes[0]].ask("PING")
         except ClusterError:
@@ -112,11 +112,11 @@ class ValkeyTarget(PromotingTarget):
         return self.nodes[0]
 
     async def send_write(self, key: str, value: str | None, quorum: int, timeout_ms: float) -> None:
-        """Send both commands at once."""
+        """Pipeline the write and its `WAIT`."""
         connection = self._idle.pop() if self._idle else await RedisConnection.dial(HOST, self._servers.ports[0])
         words = ("DEL", key) if value is None else ("SET", key, value)
         try:
-            _, confirmed = await connection.ask_at_once(words, ("WAIT", str(quorum), str(max(1, round(timeout_ms)))))
+            _, confirmed = await connection.execute_many(words, ("WAIT", str(quorum), str(max(1, round(timeout_ms)))))
         except BaseException:
             connection.close()
             raise
@@ -133,7 +133,7 @@ class ValkeyTarget(PromotingTarget):
         return _text(await self._readers[node].ask("GET", key))
 
     async def dump(self, node: str) -> dict[str, Cell]:
-        """Everything one server has."""
+        """All keys of one server."""
         reader, cells, cursor = self._readers[node], dict[str, Cell](), "0"
         while True:
             reply = await reader.ask("SCAN", cursor, "COUNT", str(SCANNED_KEYS))
@@ -157,8 +157,8 @@ async def cluster(settings: ExperimentSettings, parent: Path) -> AsyncIterator[V
     network = Network(seed=settings.seed) if settings.conditions.delayed else None
     options = {} if settings.memory else SYNCED
     async with ValkeyServers(settings.followers, options=options, network=network, parent=parent) as servers:
-        told = await servers.told()
-        target = ValkeyTarget(servers, f"Valkey {told.get('valkey_version', '')}")
+        fields = await servers.primary_info()
+        target = ValkeyTarget(servers, f"Valkey {fields.get('valkey_version', '')}")
         try:
             await target.connect()
             yield target
