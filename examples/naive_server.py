@@ -1,4 +1,4 @@
-"""A replicated key-value store as one writes it at first: `retinue lab faults` finds what is wrong with it."""
+"""A naive replicated key-value store, wrong on purpose: `retinue lab faults` finds its bugs."""
 
 import json
 import os
@@ -14,10 +14,10 @@ WRITE_QUORUM = int(os.environ.get("WRITE_QUORUM", 3))
 MAX_DELAY_MS = float(os.environ.get("MAX_DELAY_MS", 1000))
 
 
-def send(change: dict[str, str], follower: int, confirmed: threading.Semaphore, answered: threading.Event) -> None:
-    """Bring a change to one follower, after a random delay."""
+def send(change: dict[str, str], follower: int, confirmed: threading.Semaphore, responded: threading.Event) -> None:
+    """Replicate a change to one follower, after a random delay."""
     time.sleep(random.uniform(0, MAX_DELAY_MS) / 1000)  # noqa: S311 - a simulated network, no secret
-    if answered.is_set():
+    if responded.is_set():
         return  # "the quorum is met, so why go on?": this follower never gets the change
     connection = HTTPConnection("127.0.0.1", follower)
     connection.request("POST", "/replicate", json.dumps(change))
@@ -41,15 +41,15 @@ def node(port: int, followers: list[int]) -> ThreadingHTTPServer:
 
         def apply(self, change: dict[str, str]) -> None:
             if "value" in change:
-                data[change["key"]] = change["value"]  # the last to arrive wins: nothing says which is newer
+                data[change["key"]] = change["value"]  # the last arrival wins: there are no versions
             else:
-                data.pop(change["key"], None)  # no trace stays, so a put that comes late brings the key back
-            confirmed, answered = threading.Semaphore(0), threading.Event()
+                data.pop(change["key"], None)  # no tombstone, so a late put resurrects the key
+            confirmed, responded = threading.Semaphore(0), threading.Event()
             for follower in followers:
-                threading.Thread(target=send, args=(change, follower, confirmed, answered), daemon=True).start()
+                threading.Thread(target=send, args=(change, follower, confirmed, responded), daemon=True).start()
             for _ in range(WRITE_QUORUM if followers else 0):
                 confirmed.acquire()
-            answered.set()
+            responded.set()
             self.reply({"status": "success"})
 
         def reply(self, body: object) -> None:

@@ -1,9 +1,9 @@
-"""Make the plots of docs/lab.md and README.md: docs/pictures/lab-*.png.
+"""Generate the plots of the lab's docs and README.md: docs/pictures/lab-*.png.
 
-./run.sh retinue lab presets once, then: .venv/bin/python docs/pictures/make_plots.py [FOLDER OF A RUN ...]
+Run ./run.sh retinue lab presets once, then: .venv/bin/python docs/pictures/make_plots.py [RUN FOLDER ...]
 
-Experiments run in the simulator, so the same program draws the same pictures. With folders of runs, their pictures are
-taken instead of simulated ones.
+Experiments run in the simulator, so the same code draws the same plots. If run folders are given, their plots are used
+instead.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from PIL import Image
 from retinue import cli
 from retinue.lab.reports.folder import read_record
 
-PICTURES = Path(__file__).parent
+OUTPUT_DIR = Path(__file__).parent
 COLOURS = 96
 
 COMMANDS = {
@@ -31,7 +31,7 @@ COMMANDS = {
 }
 """The experiments and their options."""
 
-TAKEN = {
+PLOTS = {
     "quorum": ("latency", "cumulative"),
     "consistency": ("consistency-grid", "consistency-over-time"),
     "staleness": ("staleness-over-time",),
@@ -39,11 +39,11 @@ TAKEN = {
     "ordering": ("ordering-latency-over-rate",),
     "throughput": ("throughput-over-clients",),
 }
-"""The pictures that are shown, by experiment."""
+"""The plots used in the docs, by experiment."""
 
 
 def main(folders: list[Path]) -> int:
-    """Make all pictures, or those of the given runs."""
+    """Generate all plots, or take those of the given runs."""
     with tempfile.TemporaryDirectory() as temporary:
         for name, options in {} if folders else COMMANDS.items():
             out = Path(temporary) / name
@@ -53,14 +53,14 @@ def main(folders: list[Path]) -> int:
             folders.append(next(out.iterdir()))
         for folder in folders:
             experiment = read_record(folder).experiment
-            for picture in TAKEN[experiment]:
-                name = picture.removeprefix(f"{experiment}-")
-                _take(folder / f"{picture}.png", PICTURES / f"lab-{experiment}-{name}.png")
+            for plot in PLOTS[experiment]:
+                name = plot.removeprefix(f"{experiment}-")
+                _take(folder / f"{plot}.png", OUTPUT_DIR / f"lab-{experiment}-{name}.png")
     return 0
 
 
 def _take(source: Path, destination: Path) -> None:
-    """Copy a picture with fewer colours, which is enough for lines and text, and a quarter of the size."""
+    """Copy a PNG with fewer colours: enough for lines and text, at a quarter of the size."""
     buffer = io.BytesIO()
     Image.open(source).convert("RGB").quantize(COLOURS).save(buffer, format="PNG", optimize=True)
     destination.write_bytes(buffer.getvalue())

@@ -1,6 +1,6 @@
-"""Make docs/pictures/terminal.svg: a real cluster, real commands, recorded.
+"""Generate docs/pictures/terminal.svg by recording real commands on a real cluster.
 
-.venv/bin/python docs/pictures/make_terminal.py, after any ./run.sh command has made .venv.
+Run .venv/bin/python docs/pictures/make_terminal.py, after any ./run.sh command has created .venv.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
 
 WIDTH = 108
-PICTURE = Path(__file__).parent / "terminal.svg"
+OUTPUT = Path(__file__).parent / "terminal.svg"
 
 
 def main() -> None:
-    """Record the session and write the picture."""
+    """Record the session and write the SVG."""
     console = Console(record=True, width=WIDTH, file=io.StringIO(), force_terminal=True, color_system="truecolor")
     with tempfile.TemporaryDirectory() as folder:
         settings = {"min_delay_ms": "0", "max_delay_ms": "1000", "seed": "7"}
@@ -39,11 +39,11 @@ def main() -> None:
             cluster.kill("follower1")
             _prompt(console, "kill -9 the process of follower1; write again")
             _show_refusal(console, cluster)
-    PICTURE.write_text(_without_foreign_fonts(console.export_svg(title="retinue")), encoding="utf-8")
+    OUTPUT.write_text(_without_foreign_fonts(console.export_svg(title="retinue")), encoding="utf-8")
 
 
 def _without_foreign_fonts(svg: str) -> str:
-    """The picture must not fetch anything from elsewhere; any fixed-width font of the reader does."""
+    """Remove web fonts: the SVG must fetch nothing, and any monospace font will do."""
     return re.sub(r"@font-face {.*?}\s*|<!-- Generated.*?-->\s*", "", svg, flags=re.DOTALL)
 
 
