@@ -17,7 +17,7 @@ from rich.table import Table
 
 from bench.generator import build
 from bench.systems.contract import Tools
-from retinue.cluster.processes import heed_signals
+from retinue.cluster.processes import restore_signals
 from retinue.errors import EXIT_FAILED, ClusterError, RetinueError
 
 CHECKOUT = Path(__file__).resolve().parents[1]
@@ -63,7 +63,7 @@ def _interruptible() -> Iterator[None]:
     def stop(*_: object) -> None:
         raise KeyboardInterrupt
 
-    heed_signals()
+    restore_signals()
     before = signal.signal(signal.SIGTERM, stop)
     try:
         yield

@@ -12,7 +12,7 @@ from matplotlib.figure import Figure
 from matplotlib.ticker import FuncFormatter, LogLocator, NullFormatter
 
 from bench.results import Curve, Measured, Outcome
-from retinue.lab.reports.figures import GRID, INK, look, new_axes, new_figure, png, title
+from retinue.lab.reports.figures import GRID, INK, new_axes, new_figure, png, series_style, title
 
 SMALLEST_MS = 0.01
 
@@ -45,7 +45,7 @@ def compared(outcomes: Sequence[Outcome]) -> Figure:
     figure = new_figure(10, 1.6 + 0.36 * len(rows))
     axes = new_axes(figure, "requests a second, more is better")
     for side, (label, number, shift) in {"ours": ("retinue", 0, -0.14), "peer": ("the other system", 3, 0.14)}.items():
-        colour, marker, _ = look(number)
+        colour, marker, _ = series_style(number)
         for place, outcome in enumerate(rows):
             rounds = [result.per_second for result in outcome.results[side]]
             axes.plot([min(rounds), max(rounds)], [place + shift] * 2, color=colour, linewidth=1.6)
@@ -93,7 +93,7 @@ def delays(results: Sequence[Measured]) -> Figure:
 
 
 def _plot_cdf(axes: Axes, kind: int, name: str, values_ms: Sequence[float]) -> None:
-    style = look(kind)
+    style = series_style(kind)
     ordered = np.maximum(np.sort(values_ms), SMALLEST_MS)
     shares = 100 * np.arange(1, len(ordered) + 1) / len(ordered)
     axes.plot(ordered, shares, color=style.colour, linestyle=style.dash, linewidth=1.8, zorder=3)
@@ -113,7 +113,7 @@ def scaling(curves: Sequence[Curve]) -> Figure:
         y_label = "CPU of all nodes (µs per write)" if number == 0 else ""
         axes = new_axes(figure, curve.label, y_label, (1, len(curves), number + 1))
         sizes = [point.size for point in curve.points]
-        style = look(number)
+        style = series_style(number)
         slope_us, intercept_us = curve.line()
         grid = np.geomspace(sizes[0], sizes[-1], 200)
         axes.plot(grid, intercept_us + slope_us * grid, color=INK, linewidth=1.2, linestyle=(0, (4, 2)), zorder=2)

@@ -13,14 +13,14 @@ from typing import Any
 
 import pytest
 
-from retinue.cluster.processes import heed_signals
+from retinue.cluster.processes import restore_signals
 from tests.serving import Host, Served, StartLeader, lone_leader
 
 # Some images set this. Every test node would then recompile the program, which takes longer than starting it.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
 # Tests send signals to themselves too, and the run may have been started by a script that ignores them.
-heed_signals()
+restore_signals()
 
 SKIPS_IN_CI = ("takes minutes", "only root may mount", "in the history of this checkout")
 

@@ -282,7 +282,7 @@ def test_peer_addresses() -> None:
 
 
 def test_all_settings_are_json_values() -> None:
-    values = load({}, {"FOLLOWERS": FIVE}).to_plain()
+    values = load({}, {"FOLLOWERS": FIVE}).to_json_object()
     assert list(values) == [definition.name for definition in DEFINITIONS]
     assert all(isinstance(value, str | int | float | bool | list | None) for value in values.values())
 

@@ -11,13 +11,16 @@ from typing import ParamSpec
 
 import uvloop
 
-PATIENCE_S = 20.0
+WAIT_TIMEOUT_S = 20.0
 
 Parameters = ParamSpec("Parameters")
 
 
 def wait_until(
-    condition: Callable[[], object], what: str = "the condition", timeout_s: float = PATIENCE_S, poll_s: float = 0.01
+    condition: Callable[[], object],
+    what: str = "the condition",
+    timeout_s: float = WAIT_TIMEOUT_S,
+    poll_s: float = 0.01,
 ) -> float:
     """Poll until `condition` is true, and return the seconds taken. Fails the test on timeout."""
     started_s = time.monotonic()
@@ -27,7 +30,9 @@ def wait_until(
     return time.monotonic() - started_s
 
 
-async def until(condition: Callable[[], object], what: str = "the condition", timeout_s: float = PATIENCE_S) -> None:
+async def until(
+    condition: Callable[[], object], what: str = "the condition", timeout_s: float = WAIT_TIMEOUT_S
+) -> None:
     """Like `wait_until`, without blocking the event loop. `condition` may be a coroutine function."""
     deadline_s = time.monotonic() + timeout_s
     while not (await holds if inspect.isawaitable(holds := condition()) else holds):

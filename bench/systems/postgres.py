@@ -57,7 +57,7 @@ class Postgres(Engine):
         target = PostgresTarget(self.servers, self.name)
         await target.set_quorum(QUORUM)
         for statement in _PREPARE:
-            await target.ask(target.nodes[0], statement)
+            await target.execute(target.nodes[0], statement)
         await target.close()
 
     def measure(self, work: Work) -> LoadResult:

@@ -47,7 +47,7 @@ class PySyncObjServers(Servers):
             self.launch(name, [*node, own, *(other for other in addresses if other != own)])
         self._launch_leader([*node, *addresses, "--door", str(self.port)])
         if self._read_line() != "leads":
-            raise ClusterError(f"PySyncObj elected no leader; last log line: {self._last_words()}")
+            raise ClusterError(f"PySyncObj elected no leader; last log line: {self._last_log_line()}")
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -76,7 +76,7 @@ class PySyncObjServers(Servers):
         assert self.leader.stdout is not None
         line = self.leader.stdout.readline().strip()
         if not line:
-            raise ClusterError(f"The PySyncObj leader exited; last log line: {self._last_words()}")
+            raise ClusterError(f"The PySyncObj leader exited; last log line: {self._last_log_line()}")
         return line
 
     def _install(self) -> Path:

@@ -55,7 +55,7 @@ DEFAULT_WRITE_QUORUM = 3
 
 MIB = 1 << 20
 KEY_LIMIT_BYTES = 1024
-TIMEOUT_LEAST_MS, TIMEOUT_LIMIT_MS = 1.0, 60_000.0  # range of a request timeout
+TIMEOUT_MIN_MS, TIMEOUT_LIMIT_MS = 1.0, 60_000.0  # range of a request timeout
 PORT_MAX = 65535
 HTTP_PORT_MAX = PORT_MAX - PEER_PORT_OFFSET
 COUNT_MAX, BYTES_MAX, MS_MAX = 1 << 31, 1 << 40, 86_400_000
@@ -373,7 +373,7 @@ class Settings:
         """A host name at which other machines can reach this node."""
         return socket.gethostname() if self.host in ("0.0.0.0", "::", "") else self.host  # noqa: S104 - compared, not bound
 
-    def to_plain(self) -> dict[str, object]:
+    def to_json_object(self) -> dict[str, object]:
         """All settings as JSON values."""
         return {d.name: _json_value(getattr(self, d.name)) for d in DEFINITIONS}
 

@@ -7,7 +7,7 @@ from typing import get_args
 import msgspec
 import pytest
 
-from retinue.lab.theory import delay_law, latency_law
+from retinue.lab.theory import delay_dist, latency_dist
 from retinue.live.events import LiveEvent, TickEvent, WriteEvent
 from retinue.settings import Distribution
 from tests.browser.conftest import OpenPage
@@ -56,7 +56,7 @@ def test_theory_matches_the_lab_for_every_delay_distribution(files: str, open_pa
             by_quorum = page.evaluate(THEORY, [config, FOLLOWERS, PROBABILITIES, TIMES_MS])
             assert len(by_quorum) == FOLLOWERS
             for quorum, actual in enumerate(by_quorum, 1):
-                expected = latency_law(delay_law(distribution, min_ms, max_ms), quorum, FOLLOWERS)
+                expected = latency_dist(delay_dist(distribution, min_ms, max_ms), quorum, FOLLOWERS)
                 assert actual["quantiles"] == pytest.approx(expected.icdf(PROBABILITIES), rel=1e-4), (config, quorum)
                 assert actual["cdf"] == pytest.approx(expected.cdf(TIMES_MS), abs=1e-6), (config, quorum)
 

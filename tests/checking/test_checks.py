@@ -20,7 +20,16 @@ from retinue.checking.checks import (
     check_sums,
     find_losses,
 )
-from retinue.checking.history import ABSENT, PRESENT, Fate, Level, Operation, OperationKind, load_history, save_history
+from retinue.checking.history import (
+    ABSENT,
+    PRESENT,
+    Level,
+    Operation,
+    OperationKind,
+    OperationOutcome,
+    load_history,
+    save_history,
+)
 from retinue.checking.linearizability import search_key
 from retinue.checking.replicas import Cell
 
@@ -32,7 +41,7 @@ def put(value: str | None, begin: float, end: float | None, version: int = 0, **
         kind=OperationKind.PUT,
         key="k",
         value=value,
-        outcome=Fate.UNKNOWN if end is None else Fate.OK,
+        outcome=OperationOutcome.UNKNOWN if end is None else OperationOutcome.OK,
         invoked_ms=begin,
         completed_ms=end,
         version=version,
@@ -134,7 +143,7 @@ def test_committed_reads_count_only_with_a_fixed_leader() -> None:
 
 
 def test_a_failed_condition_shows_the_state_where_the_leader_is_fixed() -> None:
-    history = [*WRITES, put("c", 4, 5, 1, expected=7, outcome=Fate.CONDITION_FAILED)]
+    history = [*WRITES, put("c", 4, 5, 1, expected=7, outcome=OperationOutcome.CONDITION_FAILED)]
     assert checks_of(history) == set()
     assert "stale read" in checks_of(history, linearizable=FIXED_LEADER)
 
@@ -205,7 +214,7 @@ def test_unknown_writes_are_the_same_everywhere() -> None:
 
 
 def test_a_refused_write_is_on_no_node() -> None:
-    refused = [put("a", 0, 1, outcome=Fate.FAILED)]
+    refused = [put("a", 0, 1, outcome=OperationOutcome.FAILED)]
     assert broken([final()], refused) == ["refused means nothing written"]
     assert broken([final(requests={})], refused) == []
 
@@ -243,7 +252,7 @@ BOTH = [put("a", 0, 5), put("b", 2, 3)]
         ([put("a", 0, None), put("b", 2, 3)], "b", None),
         ([put("a", 0, None)], None, None),
         ([put("b", 0, 1), delete(2, None)], None, None),
-        ([put("a", 0, 1), put("b", 2, 3, outcome=Fate.FAILED)], "b", "a"),
+        ([put("a", 0, 1), put("b", 2, 3, outcome=OperationOutcome.FAILED)], "b", "a"),
         ([put("a", 0, 1), delete(2, 3)], None, None),
     ],
 )

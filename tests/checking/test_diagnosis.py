@@ -54,7 +54,7 @@ def test_the_summary_has_counts_nodes_and_cause() -> None:
     assert fault.name == LOST_SENDS
     inferred_quorum = "1.0 of 2 followers never get a key that is written once, as if the quorum were 1: "
     for part in ("3 s", "12 keys", "follower3: 12, follower1: 8", "a, b at follower1", inferred_quorum):
-        assert part in fault.sentence
+        assert part in fault.summary
 
 
 def test_writes_that_take_longer_than_all_followers_are_named() -> None:

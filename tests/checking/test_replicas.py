@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 
 import pytest
 
-from retinue.checking.history import Fate, Operation, OperationKind
+from retinue.checking.history import Operation, OperationKind, OperationOutcome
 from retinue.checking.replicas import (
     Cell,
     Difference,
@@ -46,13 +46,13 @@ def test_without_versions_only_values_are_compared() -> None:
     assert difference(None, None) is None
 
 
-def put(value: str, outcome: Fate = Fate.OK) -> Operation:
+def put(value: str, outcome: OperationOutcome = OperationOutcome.OK) -> Operation:
     return Operation(
         client="c", kind=OperationKind.PUT, key="k", value=value, invoked_ms=1, completed_ms=2, outcome=outcome
     )
 
 
-def delete(outcome: Fate = Fate.OK) -> Operation:
+def delete(outcome: OperationOutcome = OperationOutcome.OK) -> Operation:
     return Operation(client="c", kind=OperationKind.DELETE, key="k", invoked_ms=1, completed_ms=2, outcome=outcome)
 
 
@@ -84,7 +84,7 @@ def test_a_deleted_key_may_have_been_on_the_follower() -> None:
 
 
 def test_a_delete_that_had_no_effect_explains_nothing() -> None:
-    assert facts([put("a"), delete(Fate.FAILED)], {"k": "a"}, {}).missing == 1
+    assert facts([put("a"), delete(OperationOutcome.FAILED)], {"k": "a"}, {}).missing == 1
 
 
 @pytest.mark.parametrize(
@@ -93,8 +93,8 @@ def test_a_delete_that_had_no_effect_explains_nothing() -> None:
         ([put("a"), put("b")], {"k": "b"}, {"k": "a"}, 1, 0),
         ([put("a"), delete()], {}, {"k": "a"}, 0, 1),
         ([put("a"), put("b"), delete()], {"k": "b"}, {}, 1, 0),
-        ([put("a"), put("b", Fate.UNKNOWN)], {"k": "b"}, {"k": "a"}, 0, 0),
-        ([put("a"), delete(), delete(Fate.UNKNOWN)], {}, {"k": "a"}, 0, 0),
+        ([put("a"), put("b", OperationOutcome.UNKNOWN)], {"k": "b"}, {"k": "a"}, 0, 0),
+        ([put("a"), delete(), delete(OperationOutcome.UNKNOWN)], {}, {"k": "a"}, 0, 0),
     ],
 )
 def test_a_follower_that_lacks_a_state_it_acknowledged_has_regressed(

@@ -20,7 +20,7 @@ import pytest
 
 from retinue import cli, errors
 from retinue.errors import RetinueError
-from tests.lab.serving import Reply, answering
+from tests.lab.serving import Reply, responding
 
 RECEIPT = {"outcome": "committed", "version": 7, "acks": 3, "required_quorum": 3, "session": "1.7", "total_time_ms": 2}
 Scripted = tuple[int, object] | RetinueError | None
@@ -57,7 +57,7 @@ def make_node() -> Iterator[MakeNode]:
                 )
                 return status, {}, payload if isinstance(payload, bytes) else json.dumps(payload).encode()
 
-            node.url = servers.enter_context(answering(respond))
+            node.url = servers.enter_context(responding(respond))
             return node
 
         yield make

@@ -25,7 +25,7 @@ async def play(schedule: Schedule, shared: SharedCluster) -> None:
             player = SchedulePlayer(target, schedule)
             async for record in player.play():
                 print(f"{schedule.name}, {record.at_ms:.0f} ms: {record} {record.detail}")
-    assert any(record.action in REPAIRS and not record.detail for record in player.deeds)
+    assert any(record.action in REPAIRS and not record.detail for record in player.records)
 
 
 def campaign(shared: SharedCluster, seed: int, schedules: int, write_quorum: int = 3) -> None:

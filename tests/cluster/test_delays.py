@@ -8,7 +8,7 @@ import statistics
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
-from retinue.checking.history import Fate, Operation, OperationKind
+from retinue.checking.history import Operation, OperationKind, OperationOutcome
 from retinue.client.asynchronous import AsyncClient
 from tests.cluster.shared import SharedCluster
 from tests.cluster.verification import dump, follower, status
@@ -74,7 +74,7 @@ async def test_all_nodes_are_equal_after_a_burst_at_every_quorum(shared: SharedC
             changes = [await client.put(f"burst{number % 7}")]
             if number % 5 == 4:
                 changes.append(await client.delete(f"burst{number % 7}"))
-            assert {op.outcome for op in changes} <= {Fate.OK, Fate.CONDITION_FAILED}
+            assert {op.outcome for op in changes} <= {OperationOutcome.OK, OperationOutcome.CONDITION_FAILED}
             for op in changes:
                 newest[op.key] = max(op, newest.get(op.key, op), key=lambda op: op.version if op.ok else 0)
 

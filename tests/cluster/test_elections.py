@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from retinue.checking.history import Fate
+from retinue.checking.history import OperationOutcome
 from tests.cluster.conftest import StartCluster
 from tests.cluster.shared import SharedCluster
 from tests.cluster.verification import led, put, status, verify, wait_for_agreement
@@ -99,7 +99,7 @@ def test_a_promotion_leaves_no_write_in_doubt(start_cluster: StartCluster) -> No
         for name in ("follower2", "follower5", "leader"):
             shared.promote(name)
             load.wait_for_writes(30)
-    assert [op.brief() for op in load.history if op.is_write and op.outcome is Fate.UNKNOWN] == []
+    assert [op.brief() for op in load.history if op.is_write and op.outcome is OperationOutcome.UNKNOWN] == []
     verify(shared.cluster, shared.history)
 
 

@@ -9,7 +9,7 @@ import socket
 from contextlib import closing
 from pathlib import Path
 
-from retinue.checking.history import Fate, Level
+from retinue.checking.history import Level, OperationOutcome
 from retinue.client.exchange import Response, ResponseLost
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import taken_port
@@ -36,7 +36,7 @@ async def test_two_followers_may_die_and_the_third_stops_writes(shared: SharedCl
     survivors = ["leader", "follower4", "follower5"]
     wait_for_agreement(cluster, names=survivors)
     before = [(position(cluster, name), dump(cluster, name)) for name in survivors]
-    assert (await client.put("color")).outcome is Fate.FAILED
+    assert (await client.put("color")).outcome is OperationOutcome.FAILED
     response = await client.request("leader", "PUT", "/kv/color", {"value": "x"})
     assert (response.status, response.json_object["outcome"], response.json_object["required_quorum"]) == (
         503,
@@ -45,7 +45,7 @@ async def test_two_followers_may_die_and_the_third_stops_writes(shared: SharedCl
     )
     assert [(position(cluster, name), dump(cluster, name)) for name in survivors] == before
     assert (await client.read("color")).observed == second.value
-    assert (await client.read("color", Level.STRONG)).outcome is Fate.FAILED
+    assert (await client.read("color", Level.STRONG)).outcome is OperationOutcome.FAILED
     cluster.start(["follower3"])
     await until(lambda: follower(cluster, "follower3")["state"] == "live", "follower3 is back")
     assert (await client.put("color")).ok
@@ -221,7 +221,7 @@ async def test_unacknowledged_writes_of_a_deposed_leader_are_unknown(shared: Sha
     await until(lambda: status(cluster, "leader")["pending_writes"] == 4, "all have a version")
     await asyncio.to_thread(shared.promote, "follower1")
     cluster.heal("leader")
-    assert {(await task).outcome for task in pending} == {Fate.UNKNOWN}
+    assert {(await task).outcome for task in pending} == {OperationOutcome.UNKNOWN}
     for client in waiting:
         await client.close()
 

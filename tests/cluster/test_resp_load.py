@@ -11,7 +11,7 @@ from collections import Counter
 import psutil
 import pytest
 
-from retinue.checking.history import Fate, Level
+from retinue.checking.history import Level, OperationOutcome
 from retinue.checking.recording import RETRY_PAUSE_S, Observation, RecordingClient
 from retinue.cluster.local import STOP_TIMEOUT_S, Cluster
 from retinue.errors import ClusterError, QuorumTimeout
@@ -56,16 +56,18 @@ class RedisEndpoint:
         assert value is not None
         connection = self.connection
         try:
-            await (await connection).ask("SET", key, value)
+            await (await connection).execute("SET", key, value)
         except ClusterError as error:
             code = str(error).split(" ", 1)[0]
             if code.isupper():
-                return Observation(Fate.UNKNOWN if code == QuorumTimeout.resp_code else Fate.FAILED)
+                return Observation(
+                    OperationOutcome.UNKNOWN if code == QuorumTimeout.resp_code else OperationOutcome.FAILED
+                )
             # Not an error reply: the connection broke.
             if self.connection is connection:
                 self._connect()
-            return Observation(Fate.UNKNOWN)
-        return Observation(Fate.OK)
+            return Observation(OperationOutcome.UNKNOWN)
+        return Observation(OperationOutcome.OK)
 
     async def read(self, node: str, key: str, *, level: Level, session: str) -> Observation:
         raise AssertionError("the final state is compared instead")
@@ -103,7 +105,7 @@ def check(cluster: Cluster, load: RespLoad) -> None:
     """Check that all nodes are identical and have every acknowledged write."""
     wait_for_agreement(cluster, 30)
     findings = asyncio.run(verify(Where(url=cluster.url("leader")), load.history, 30, 30))
-    assert findings.sentences()[:5] == []
+    assert findings.violations()[:5] == []
     assert set(findings.verdicts().values()) == {YES}
     assert set(findings.settled.dumps) == set(cluster.names)
     dump = {key: cell for key, cell in findings.settled.dumps["leader"].items() if key.startswith(load.name)}
@@ -142,7 +144,7 @@ def kill_all_under_load(cluster: Cluster, times: int, pipeline: int) -> None:
         load.wait_for_writes(1000)
     outcomes = Counter(op.outcome for op in load.history)
     print(outcomes)
-    assert outcomes[Fate.UNKNOWN] > 0
+    assert outcomes[OperationOutcome.UNKNOWN] > 0
     check(cluster, load)
 
 

@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from types import TracebackType
 from typing import Self
 
-from retinue.checking.history import ABSENT, Fate, Level, Operation
-from retinue.checking.recording import Observation, OperationMix, RecordingClient, keep_busy
+from retinue.checking.history import ABSENT, Level, Operation, OperationOutcome
+from retinue.checking.recording import Observation, OperationMix, RecordingClient, run_workload
 from retinue.client.asynchronous import AsyncClient
 from retinue.client.exchange import NotSent, Response, ResponseLost, quoted
 from retinue.client.pool import Pools
@@ -23,11 +23,11 @@ REFUSED_STATUSES = (403, 503, 504)
 """The statuses with which a node may refuse a read."""
 
 
-def fate_of(error: RetinueError) -> Fate:
+def fate_of(error: RetinueError) -> OperationOutcome:
     """The outcome of a failed operation. Every error must state one."""
     assert error.outcome in (NOT_WRITTEN, UNKNOWN), repr(error)
     assert error.outcome == UNKNOWN or not error.fields.get("version"), f"a refusal with a version: {error.fields}"
-    return Fate.UNKNOWN if error.outcome == UNKNOWN else Fate.FAILED
+    return OperationOutcome.UNKNOWN if error.outcome == UNKNOWN else OperationOutcome.FAILED
 
 
 class Nodes:
@@ -71,10 +71,10 @@ class Nodes:
                 )
         except (ConditionFailed, KeyNotFound) as refusal:
             current = refusal.fields.get("current")
-            return Observation(Fate.CONDITION_FAILED, current if isinstance(current, int) else 0)
+            return Observation(OperationOutcome.CONDITION_FAILED, current if isinstance(current, int) else 0)
         except RetinueError as error:
             return Observation(fate_of(error))
-        return Observation(Fate.OK, receipt.version, session=receipt.session)
+        return Observation(OperationOutcome.OK, receipt.version, session=receipt.session)
 
     async def read(self, node: str, key: str, *, level: Level, session: str) -> Observation:
         if level is Level.SESSION:
@@ -83,16 +83,20 @@ class Nodes:
             found = await self._client.get(key, read=level.value)
         except RetinueError as error:
             return Observation(fate_of(error))
-        return Observation(Fate.OK) if found is None else Observation(Fate.OK, found.version, found.value)
+        return (
+            Observation(OperationOutcome.OK)
+            if found is None
+            else Observation(OperationOutcome.OK, found.version, found.value)
+        )
 
     async def _read_at(self, node: str, key: str, session: str) -> Observation:
         """Read from this node with this session token."""
         try:
             response = await self.request(node, "GET", f"/kv/{quoted(key)}?timeout_ms=4000&min_version={session}")
         except (NotSent, ResponseLost):
-            return Observation(Fate.FAILED)
+            return Observation(OperationOutcome.FAILED)
         assert response.status in (200, 404, *REFUSED_STATUSES), response.body
-        fate = Fate.FAILED if response.status in REFUSED_STATUSES else Fate.OK
+        fate = OperationOutcome.FAILED if response.status in REFUSED_STATUSES else OperationOutcome.OK
         return Observation(
             fate,
             response.json_object.get("version", 0),
@@ -172,6 +176,8 @@ class Load:
         levels = (Level.STRONG, Level.STRONG, Level.COMMITTED)
         mix = OperationMix(levels, put_share=0.45, conditional_share=0.15, pause_ms=5)
         try:
-            await keep_busy(client, [f"{self.name}key{number}" for number in range(6)], names, mix, lambda: self.ended)
+            await run_workload(
+                client, [f"{self.name}key{number}" for number in range(6)], names, mix, lambda: self.ended
+            )
         finally:
             await client.close()

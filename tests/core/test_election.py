@@ -253,7 +253,7 @@ def test_an_irreplaceable_leader_resumes_when_its_followers_return() -> None:
 def pre_voting(*linked: str, image: Image | None = None) -> Candidate:
     """follower2 is running a pre-vote, with links to these nodes."""
     node = member(image)
-    while node.node.election.asked_ms is None:
+    while node.node.election.pre_vote_ms is None:
         wait(node, TICK_MS)
     node.link(*linked)
     return node

@@ -32,7 +32,7 @@ def test_each_action_is_published_at_once(healed: Live) -> None:
         action("heal", "up")
         assert action("kill", "down")["nodes"][1]["pid"] is None
         again = healed("POST", "/nodes/follower1/kill")
-        assert (again.status, again.json_object["detail"]) == (409, "follower1 does not run: start it first.")
+        assert (again.status, again.json_object["detail"]) == (409, "follower1 is not running: start it first.")
         assert action("start", "up")["nodes"][1]["pid"] == healed.cluster.pid("follower1") != pid
     assert set(DONE) == set(ACTIONS)
 

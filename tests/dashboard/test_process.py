@@ -59,7 +59,7 @@ def test_a_second_start_finds_the_first(live: Live, capfd: pytest.CaptureFixture
     assert cli.main(again) == 0
     assert "\nIt was started with --allow-faults: the page can kill" in capfd.readouterr().out
     assert cli.main([*again, "--port", "1"]) == 1
-    assert f"on port {live.record.port}: use that one" in capfd.readouterr().err
+    assert f"on port {live.record.port}: use that port" in capfd.readouterr().err
 
 
 def test_its_log_does_not_contain_its_token(live: Live) -> None:
@@ -85,7 +85,7 @@ def test_it_needs_a_token_if_the_nodes_require_one(tmp_path: Path, monkeypatch: 
     monkeypatch.delenv("RETINUE_TOKEN", raising=False)
     token = tokens.create(tmp_path / "tokens", "admin")
     with Cluster(tmp_path / "cluster", free_ports(1), {"token_file": str(tmp_path / "tokens")}) as cluster:
-        with pytest.raises(ClusterError, match=r"did not start: The nodes .* into RETINUE_TOKEN"):
+        with pytest.raises(ClusterError, match=r"did not start: The nodes .* set RETINUE_TOKEN"):
             process.start(cluster.data_dir)
         monkeypatch.setenv("RETINUE_TOKEN", token)
         started = process.start(cluster.data_dir)
@@ -164,7 +164,7 @@ def test_it_keeps_its_address_and_ends_with_its_cluster(
             assert cli.main(["dashboard", "--data-dir", str(tmp_path)]) == 0
             assert capfd.readouterr().out == f"Open {first.address}\n"
             assert cli.main(["dashboard", "--data-dir", str(tmp_path), "--allow-faults"]) == 1
-            assert "without --allow-faults: end it, and start again" in capfd.readouterr().err
+            assert "without --allow-faults: stop it and retry" in capfd.readouterr().err
         again = process.start(tmp_path)
         assert (again.port, again.token) == (first.port, first.token)
         found = processes.find(again.pid, again.started_s)
@@ -210,7 +210,7 @@ def test_a_temporary_cluster_stops_on_sighup_or_a_signal_during_startup(
         (["--port", "0"], "--port=0 is not allowed"),
         (["--port", "TAKEN", "--url", "127.0.0.1:1"], "--port=TAKEN is in use"),
         (["--allow-faults"], "--allow-faults needs --data-dir"),
-        (["--data-dir", "nowhere"], "No cluster runs in nowhere"),
+        (["--data-dir", "nowhere"], "No cluster is running in nowhere"),
     ],
 )
 def test_bad_options_are_reported(

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from http.client import HTTPConnection
 from typing import Any
 
-from tests.waiting import PATIENCE_S
+from tests.waiting import WAIT_TIMEOUT_S
 
 Event = dict[str, Any]
 
@@ -22,7 +22,7 @@ class Watching:
     """One viewer: an iterator over the events that it receives."""
 
     def __init__(self, port: int, token: str = "", *, resumes: bool = False) -> None:
-        self.connection = HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)
+        self.connection = HTTPConnection("127.0.0.1", port, timeout=WAIT_TIMEOUT_S)
         headers = {"Authorization": f"Bearer {token}"} if token else {}
         self.connection.request("GET", "/events?resumes" if resumes else "/events", headers=headers)
         self.response = self.connection.getresponse()
@@ -44,7 +44,7 @@ class Watching:
 
     def until(self, condition: Callable[[Event], object], kind: str = "tick") -> Event:
         """Return the first event of this kind that satisfies `condition`."""
-        ends_s = time.monotonic() + PATIENCE_S
+        ends_s = time.monotonic() + WAIT_TIMEOUT_S
         for event in self:
             if event["event"] == kind and condition(event):
                 return event

@@ -64,7 +64,7 @@ def serving(routes: Routes, *, version: str = "HTTP/1.1") -> AbstractContextMana
             return status, {"Content-Type": "text/plain"}, payload.encode()
         return status, {"Content-Type": "application/json"}, json.dumps(payload).encode()
 
-    return answering(handle, version)
+    return responding(handle, version)
 
 
 def proxy(url: str, *, delay_ms: float = 0.0, edit: Callable[[str], str] = str) -> AbstractContextManager[str]:
@@ -78,11 +78,11 @@ def proxy(url: str, *, delay_ms: float = 0.0, edit: Callable[[str], str] = str) 
         time.sleep(delay_ms / 1000)
         return upstream.status, {"Retinue-Session": upstream.headers.get("Retinue-Session", "")}, content
 
-    return answering(handle)
+    return responding(handle)
 
 
 @contextmanager
-def answering(
+def responding(
     handle: Callable[[BaseHTTPRequestHandler, bytes], Reply | None], version: str = "HTTP/1.1"
 ) -> Iterator[str]:
     """A server with this handler, one thread per connection; `None` closes the connection."""

@@ -13,7 +13,7 @@ from retinue.cluster.ports import free_ports, taken_port
 from retinue.errors import ClusterError
 from retinue.lab.advice import advise, summary_of
 from retinue.lab.probes import postgresql
-from retinue.lab.targets.postgres import PostgresServers, ask, connect
+from retinue.lab.targets.postgres import PostgresServers, connect, execute
 from retinue.lab.targets.programs import ProgramMissing
 from tests.waiting import in_loop, until
 
@@ -33,7 +33,7 @@ def servers():
 
 async def sql(address, query, *values):
     async with await connect(address) as connection:
-        return await ask(connection, query, *values)
+        return await execute(connection, query, *values)
 
 
 async def configure(address, name, value):

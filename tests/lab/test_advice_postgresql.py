@@ -12,7 +12,7 @@ import pytest
 
 from retinue.errors import ClusterError
 from retinue.lab.advice import advise
-from retinue.lab.targets.postgres import PostgresServers, ask, connect
+from retinue.lab.targets.postgres import PostgresServers, connect, execute
 from tests.lab.engines import at_distances, errors_ms, started
 from tests.waiting import in_loop, until
 
@@ -29,7 +29,7 @@ TABLES = "SELECT count(*), sum(pg_relation_size(oid)) FROM pg_class"
 async def sql(address: str, query: str) -> list[Any]:
     """The rows that one statement gives."""
     async with await connect(address) as connection:
-        return await ask(connection, query)
+        return await execute(connection, query)
 
 
 async def writes_ms(address: str, writes: int) -> list[float]:

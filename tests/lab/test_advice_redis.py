@@ -33,7 +33,7 @@ KEPT = ("connected_clients", "pubsub_channels", "rdb_changes_since_last_save", "
 async def command(port: int, *words: str) -> object:
     connection = await RedisConnection.dial("127.0.0.1", port)
     try:
-        return await connection.ask(*words)
+        return await connection.execute(*words)
     finally:
         connection.close()
 
@@ -53,7 +53,7 @@ async def writes_ms(port: int, quorum: int, writes: int) -> list[float]:
     for _ in range(writes):
         begun_s = time.perf_counter()
         _, confirmed = await asyncio.gather(
-            connection.ask("SET", "key", "value"), connection.ask("WAIT", str(quorum), "5000")
+            connection.execute("SET", "key", "value"), connection.execute("WAIT", str(quorum), "5000")
         )
         taken_ms.append((time.perf_counter() - begun_s) * 1000)
         assert isinstance(confirmed, int)

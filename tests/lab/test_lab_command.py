@@ -283,8 +283,8 @@ def test_a_low_limit_of_open_files_is_raised_as_far_as_allowed() -> None:
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (256, before[1]))
     try:
-        processes.allow_connections()
+        processes.raise_open_file_limit()
         assert resource.getrlimit(resource.RLIMIT_NOFILE)[0] == min(processes.OPEN_FILES, before[1])
-        processes.allow_connections()
+        processes.raise_open_file_limit()
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, before)

@@ -350,7 +350,7 @@ async def test_a_server_that_hangs_up_in_the_middle_of_a_write() -> None:
 @pytest.mark.parametrize(
     ("where", "message"),
     [
-        ({"url": "nonsense://x"}, "'nonsense://x' is not the address of a server"),
+        ({"url": "nonsense://x"}, "'nonsense://x' is not a valid server address"),
         ({"url": UNUSED, "token": "a\nb"}, "RETINUE_TOKEN"),
         ({"url": UNUSED, "simulated": True}, "exclude each other"),
         ({"followers": (UNUSED,)}, "--followers is about a running server"),

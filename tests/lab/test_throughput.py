@@ -130,7 +130,7 @@ def test_clients_whose_connection_breaks_are_counted() -> None:
     writes = asyncio.run(main())[0]
     assert writes.failures >= 3, "the clients go on"
     summary = Throughput().report(settings, [writes]).summary
-    assert "closed the connection" in str(rows_of(summary, 1)[0]["first failure"])
+    assert "connection closed" in str(rows_of(summary, 1)[0]["first failure"])
     assert summary.verdicts["requests_answered"].answer == NO
 
 
@@ -142,8 +142,8 @@ def test_a_broken_redis_connection_fails_all_commands_in_flight() -> None:
     async def main() -> list[object]:
         async with await asyncio.start_server(hang_up, "127.0.0.1", 0) as server:
             connection = await RedisConnection.dial("127.0.0.1", server.sockets[0].getsockname()[1])
-            lost = await asyncio.gather(*(connection.ask("GET", "k") for _ in range(3)), return_exceptions=True)
-            return [*lost, *await asyncio.gather(connection.ask("GET", "k"), return_exceptions=True)]
+            lost = await asyncio.gather(*(connection.execute("GET", "k") for _ in range(3)), return_exceptions=True)
+            return [*lost, *await asyncio.gather(connection.execute("GET", "k"), return_exceptions=True)]
 
     assert [type(reply) for reply in asyncio.run(main())] == [ClusterError] * 4
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from retinue.checking.history import Fate, Operation, OperationKind, save_history
+from retinue.checking.history import Operation, OperationKind, OperationOutcome, save_history
 from retinue.checking.replicas import Cell, Difference, Settled, State
 from retinue.cli import main
 from retinue.cluster.local import Cluster
@@ -58,7 +58,7 @@ def test_a_history_with_writes_that_are_not_there_is_a_violation(
 def test_a_history_that_proves_nothing_is_undecided(
     cluster: Cluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    save_history(tmp_path / "history", [put(outcome=Fate.FAILED)])
+    save_history(tmp_path / "history", [put(outcome=OperationOutcome.FAILED)])
     assert verify(cluster, "--json", "--history", tmp_path / "history") == EXIT_FAILED
     verdicts = json.loads(capsys.readouterr().out)["verdicts"]
     assert verdicts == {"replicas_equal": "yes", "acknowledged_writes_kept": "undecided", "linearizable": "yes"}

@@ -19,7 +19,7 @@ from retinue.core.events import Outcome, Reason, Result
 from retinue.node.commands import Lane, SoloWrite
 from retinue.node.driver import Driver
 from retinue.node.executor import STEP_BYTES
-from retinue.node.requests import Answer, new_future, resolve
+from retinue.node.requests import CoreResult, new_future, resolve
 from tests.serving import Cluster, Host, lone_leader, wait_until
 
 
@@ -123,7 +123,7 @@ def test_a_step_that_saves_nothing_is_followed_by_the_next(host: Host) -> None:
     driver = cluster.followers[0].node.driver
 
     async def refused_after_three_turns() -> int:
-        refusals: list[Answer] = []
+        refusals: list[CoreResult] = []
         for _ in range(5):
             put_large(driver, STEP_BYTES // 2 + 1, refusals.append)
         for _ in range(3):
@@ -146,7 +146,7 @@ def test_on_a_slow_disk_large_writes_share_one_fsync(host: Host, tmp_path: Path)
     assert host.run(write_large(served.node.driver, 7))[1] == [7]
 
 
-def put(driver: Driver, key: str) -> asyncio.Future[Answer]:
+def put(driver: Driver, key: str) -> asyncio.Future[CoreResult]:
     future = new_future()
     assert driver.executor.try_put(key, "value", 100, partial(resolve, future))
     return future
@@ -163,7 +163,7 @@ def test_a_put_waits_only_briefly_for_the_entry_in_flight(host: Host) -> None:
             assert link._transport is not None
             (link._transport.resume_reading if enabled else link._transport.pause_reading)()
 
-    async def begin(key: str) -> asyncio.Future[Answer]:
+    async def begin(key: str) -> asyncio.Future[CoreResult]:
         return put(driver, key)
 
     host.run(set_reading(False))
@@ -181,7 +181,7 @@ def test_puts_stalled_by_a_slow_disk_time_out_at_their_deadline(host: Host, tmp_
     """The disk is slow because a shell has a transaction open: no commit of the node ends before that one."""
     driver = lone_leader(host, memory=False, data_dir=tmp_path, write_timeout_ms=200).node.driver
 
-    async def write(keys: str) -> list[Answer]:
+    async def write(keys: str) -> list[CoreResult]:
         futures = []
         for key in keys:
             futures.append(put(driver, key))
@@ -206,7 +206,7 @@ def test_puts_stalled_by_a_slow_disk_time_out_at_their_deadline(host: Host, tmp_
 def test_lingering_puts_are_refused_when_the_node_stops(host: Host) -> None:
     leader = lone_leader(host)
 
-    async def write() -> Answer:
+    async def write() -> CoreResult:
         future = put(leader.node.driver, "a")
         await leader.node.driver.stop()
         return await future

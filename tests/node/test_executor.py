@@ -99,7 +99,7 @@ class Harness:
 
     def deliver(self):
         for call_id in [call_id for call_id in self.cluster.replies if call_id < 0]:
-            self.requests.answer(call_id, self.cluster.replies.pop(call_id))
+            self.requests.complete(call_id, self.cluster.replies.pop(call_id))
 
     def step(self):
         """Deliver results, end any wait for more clients, and run. Returns the writes of each new entry."""
@@ -110,7 +110,7 @@ class Harness:
         self.cluster.step(self.name, Proposed(writes))
         self.cluster.run()
         for reply in replies:
-            self.requests.answer(reply.call_id, reply.result)
+            self.requests.complete(reply.call_id, reply.result)
         self.deliver()
         return [
             [(key, None if row.deleted else row.value.decode()) for key, row in write.change.at(1, 1).writes()]

@@ -29,7 +29,7 @@ def test_a_file_keeps_everything_over_a_restart(tmp_path: Path) -> None:
     with closing(Store(tmp_path, member="leader")) as store:
         assert store.load() == Image(HardState("me", name="leader", trusted=51), {3: 1}, entries)
         assert (store.opened.fresh, store.opened.clean, store.opened.rows_checked) == (False, True, 51)
-        assert "closed cleanly" in store.opened.sentence
+        assert "closed cleanly" in store.opened.summary
     assert {file.name for file in tmp_path.iterdir()} == {"retinue.db", "lock"}
 
 
@@ -42,8 +42,8 @@ def test_after_an_unclean_shutdown_the_report_lists_the_checks(tmp_path: Path) -
     with closing(Store(copy)) as store:
         assert store.load().entries == numbers(12)
         assert (store.opened.fresh, store.opened.clean) == (False, False)
-        assert "not closed cleanly" in store.opened.sentence
-        assert "all 12 rows" in store.opened.sentence
+        assert "not closed cleanly" in store.opened.summary
+        assert "all 12 rows" in store.opened.summary
     assert load(copy).entries == numbers(12)
 
 

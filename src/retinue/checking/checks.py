@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from retinue.checking.history import Fate, Level, Operation, OperationKind, by_key
+from retinue.checking.history import Level, Operation, OperationKind, OperationOutcome, by_key
 from retinue.checking.linearizability import STEP_CAP, search_key
 from retinue.checking.replicas import Cell
 
@@ -61,7 +61,7 @@ class Loss(NamedTuple):
         return f"{self.write.value!r} was acknowledged for {self.write.key!r}, and {now}"
 
 
-class Judgement(msgspec.Struct, frozen=True):
+class CheckResult(msgspec.Struct, frozen=True):
     """The result of checking a history."""
 
     violations: Sequence[Violation] = ()
@@ -83,7 +83,7 @@ class Judgement(msgspec.Struct, frozen=True):
 
 def check_history(
     history: Sequence[Operation], linearizable: Collection[Level] = STRONG_ONLY, step_cap: int = STEP_CAP
-) -> Judgement:
+) -> CheckResult:
     """Run all per-key and per-client checks.
 
     `linearizable`: the read levels that must return the newest state. If it includes `committed`, a failed condition
@@ -104,14 +104,14 @@ def check_history(
             stuck = "" if found.stuck is None else f"; nothing explains: {found.stuck.brief()}"
             violations.append(Violation(LINEARIZABILITY, f"no order explains the history of {key!r}{stuck}"))
     violations += _check_sessions(history)
-    return Judgement(violations, undecided)
+    return CheckResult(violations, undecided)
 
 
 def _must_be_current(op: Operation, linearizable: Collection[Level]) -> bool:
     """Whether the result must reflect the newest state: a linearizable read, or a failed condition."""
     if op.is_read:
         return op.ok and op.level in linearizable
-    return op.outcome is Fate.CONDITION_FAILED and Level.COMMITTED in linearizable
+    return op.outcome is OperationOutcome.CONDITION_FAILED and Level.COMMITTED in linearizable
 
 
 def _check_contents(operations: Sequence[Operation]) -> Iterator[Violation]:
@@ -215,7 +215,7 @@ def _check_sessions(history: Sequence[Operation]) -> Iterator[Violation]:
 
 def check_outcome(
     history: Sequence[Operation], final: Mapping[str, Cell] | None, ended_ms: float, linearizable: Collection[Level]
-) -> Judgement:
+) -> CheckResult:
     """Check a history and the leader's final state, which was read at `ended_ms` on the clock of the history.
 
     `final` is `None` where the leader could not be read: then no write is reported as lost.
@@ -305,7 +305,7 @@ def _misplaced(op: Operation, nodes: Sequence[FinalNode], held: Mapping[str, lis
         right = all(held[n.name] == [op.version] or (not held[n.name] and op.version <= n.floor) for n in nodes)
         return "" if right else "acknowledged exactly once"
     versions = {version for rows in held.values() for version in rows}
-    if op.outcome is not Fate.UNKNOWN:
+    if op.outcome is not OperationOutcome.UNKNOWN:
         return "refused means nothing written" if versions else ""
     if len(versions) > 1:
         return "one request, one version"

@@ -81,7 +81,7 @@ class NamedFault(msgspec.Struct, frozen=True):
         return _EXPLANATIONS[self.name][1]
 
     @property
-    def sentence(self) -> str:
+    def summary(self) -> str:
         """The fault, its evidence and its cause, as one line for a list of violations."""
         return f"{self.name}: {self.seen}: {self.cause}."
 

@@ -33,7 +33,7 @@ class OperationKind(enum.Enum):
     """Its `key` is the prefix, and `observed` is a JSON object of keys and values."""
 
 
-class Fate(enum.Enum):
+class OperationOutcome(enum.Enum):
     """The outcome of an operation, as far as its client knows."""
 
     OK = "ok"
@@ -65,7 +65,7 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     invoked_ms: float
     completed_ms: float | None = None
     """`None` if the outcome is unknown."""
-    outcome: Fate = Fate.OK
+    outcome: OperationOutcome = OperationOutcome.OK
     value: str | None = None
     """The value of a put. It should be unique in the history, so that a checker can match reads to writes."""
     observed: str | None = None
@@ -83,7 +83,7 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     @property
     def ok(self) -> bool:
         """Whether it succeeded."""
-        return self.outcome is Fate.OK
+        return self.outcome is OperationOutcome.OK
 
     @property
     def is_read(self) -> bool:
@@ -98,7 +98,7 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     @property
     def may_have_effect(self) -> bool:
         """Whether it is a write that took effect, or may have."""
-        return self.is_write and (self.outcome is Fate.OK or self.outcome is Fate.UNKNOWN)
+        return self.is_write and (self.outcome is OperationOutcome.OK or self.outcome is OperationOutcome.UNKNOWN)
 
     def brief(self) -> str:
         """The operation in one line, for messages."""

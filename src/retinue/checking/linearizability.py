@@ -20,7 +20,7 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from retinue.checking.history import ABSENT, PRESENT, Fate, Operation, OperationKind
+from retinue.checking.history import ABSENT, PRESENT, Operation, OperationKind, OperationOutcome
 
 STEP_CAP = 20_000
 """States to visit for one key before the search gives up. Ten times as many decide few more keys."""
@@ -52,7 +52,7 @@ def search_key(operations: Iterable[Operation], step_cap: int = STEP_CAP, others
     `others` are reads that need not fit the order. They only reveal the versions of values, which saves attempts with
     writes of unknown outcome when a condition names the version.
     """
-    relevant = [op for op in operations if op.ok or (op.is_write and op.outcome is not Fate.FAILED)]
+    relevant = [op for op in operations if op.ok or (op.is_write and op.outcome is not OperationOutcome.FAILED)]
     relevant.sort(key=lambda op: op.invoked_ms)
     return _Searcher(relevant, step_cap, others).run()
 
@@ -181,7 +181,9 @@ def _unseen_writes(operations: Sequence[Operation], versions: Sequence[int]) -> 
     return {
         index
         for index, op in enumerate(operations)
-        if op.outcome is Fate.UNKNOWN and versions[index] <= _ANY_VERSION and (op.value is None or op.value not in seen)
+        if op.outcome is OperationOutcome.UNKNOWN
+        and versions[index] <= _ANY_VERSION
+        and (op.value is None or op.value not in seen)
     }
 
 

@@ -4,7 +4,7 @@
 to writes. It retries a write only under the same request id. After one attempt with an unknown outcome, no later
 refusal is definite.
 
-A `SystemUnderTest` sends the requests, to real nodes over HTTP or to a laboratory target. `keep_busy` runs a random
+A `SystemUnderTest` sends the requests, to real nodes over HTTP or to a laboratory target. `run_workload` runs a random
 workload.
 """
 
@@ -15,7 +15,7 @@ import random
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, Protocol
 
-from retinue.checking.history import PRESENT, Fate, Level, Operation, OperationKind
+from retinue.checking.history import PRESENT, Level, Operation, OperationKind, OperationOutcome
 
 RETRY_PAUSE_S = 0.03
 """The pause before a retry. Refusals are immediate, so without it the client would busy-loop."""
@@ -24,7 +24,7 @@ RETRY_PAUSE_S = 0.03
 class Observation(NamedTuple):
     """The result of one write attempt or one read."""
 
-    outcome: Fate
+    outcome: OperationOutcome
     version: int = 0
     """The version of the write, or of the value that was read."""
     value: str | None = None
@@ -87,18 +87,18 @@ class RecordingClient:
         value = f"{self.name}-{self._count}" if kind is OperationKind.PUT else None
         request_id = f"{self.name}.{self._count}"
         invoked_ms = self._system.now_ms()
-        result = Observation(Fate.UNKNOWN)  # kept if this task is cancelled: the write may be in flight
+        result = Observation(OperationOutcome.UNKNOWN)  # kept if this task is cancelled: the write may be in flight
         try:
             result = await self._attempt(key, value, expected, request_id, invoked_ms + retry_ms)
         finally:
-            if kind is OperationKind.DELETE and not self._system.idempotent and result.outcome is Fate.OK:
+            if kind is OperationKind.DELETE and not self._system.idempotent and result.outcome is OperationOutcome.OK:
                 expected = None  # such a store may also report success for an absent key
             operation = Operation(
                 client=self.name,
                 kind=kind,
                 key=key,
                 invoked_ms=invoked_ms,
-                completed_ms=None if result.outcome is Fate.UNKNOWN else self._system.now_ms(),
+                completed_ms=None if result.outcome is OperationOutcome.UNKNOWN else self._system.now_ms(),
                 outcome=result.outcome,
                 value=value,
                 expected=expected,
@@ -117,14 +117,14 @@ class RecordingClient:
             result = await self._system.write(
                 key, value, expected=expected, timeout_ms=self.timeout_ms, request_id=request_id
             )
-            if result.outcome is Fate.OK:
+            if result.outcome is OperationOutcome.OK:
                 self._update_session(result.session)
                 return result
-            uncertain |= result.outcome is Fate.UNKNOWN
-            if not uncertain and result.outcome is Fate.CONDITION_FAILED:
+            uncertain |= result.outcome is OperationOutcome.UNKNOWN
+            if not uncertain and result.outcome is OperationOutcome.CONDITION_FAILED:
                 return result
             if not self._system.idempotent or self._system.now_ms() >= retry_until_ms:
-                return Observation(Fate.UNKNOWN) if uncertain else result
+                return Observation(OperationOutcome.UNKNOWN) if uncertain else result
             await asyncio.sleep(RETRY_PAUSE_S)
 
     async def read(self, key: str, level: Level = Level.COMMITTED, node: str = "") -> Operation:
@@ -170,7 +170,7 @@ class OperationMix(NamedTuple):
     retry_ms: float = 0.0
 
 
-async def keep_busy(
+async def run_workload(
     client: RecordingClient, keys: Sequence[str], nodes: Sequence[str], mix: OperationMix, ended: Callable[[], bool]
 ) -> None:
     """Read and write at random until `ended`; session reads go to any of `nodes`, others to the leader."""
@@ -187,9 +187,9 @@ async def keep_busy(
         else:
             level = rng.choice(mix.levels)
             operation = await client.read(key, level, rng.choice(nodes) if level is Level.SESSION else "")
-        if operation.outcome in (Fate.OK, Fate.CONDITION_FAILED):
+        if operation.outcome in (OperationOutcome.OK, OperationOutcome.CONDITION_FAILED):
             versions[key] = 0 if operation.kind is OperationKind.DELETE else operation.version
-        failed = operation.outcome is Fate.FAILED
+        failed = operation.outcome is OperationOutcome.FAILED
         await asyncio.sleep(RETRY_PAUSE_S if failed else mix.pause_ms * rng.uniform(0.5, 1.5) / 1000)
 
 

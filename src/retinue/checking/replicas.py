@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from retinue.checking.history import Fate, Operation, OperationKind, by_key
+from retinue.checking.history import Operation, OperationKind, OperationOutcome, by_key
 
 SHOWN_KEYS = 3
 
@@ -132,7 +132,7 @@ def known_from(history: Iterable[Operation], settled: Settled, quorum: int = 0) 
 def _is_acknowledged(writes: Sequence[Operation], cell: Cell | None) -> bool:
     """Whether the write behind a cell was acknowledged; for an absent key, every delete that may explain it."""
     if cell is None:
-        return {op.outcome for op in writes if op.kind is OperationKind.DELETE} == {Fate.OK}
+        return {op.outcome for op in writes if op.kind is OperationKind.DELETE} == {OperationOutcome.OK}
     return any(op.value == cell.value and op.ok for op in writes)
 
 

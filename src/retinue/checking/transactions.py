@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from retinue.checking.checks import LINEARIZABILITY, Judgement, Violation
+from retinue.checking.checks import LINEARIZABILITY, CheckResult, Violation
 
 REPLAY = "watch replays the history"
 STEP_CAP = 200_000
@@ -48,19 +48,19 @@ class KeyEvent(NamedTuple):
 
 def check_transactions(
     history: Sequence[Transaction], events: Sequence[KeyEvent], expiries_ms: Mapping[str, float]
-) -> Judgement:
+) -> CheckResult:
     """Check a history on keys that were absent at first. It lists each connection in order, without refused writes.
 
     `events` is the whole watch of these keys. `expiries_ms` has the earliest expiry of each value with a TTL.
     """
     violations = [*_check_replay(history, events), *_check_watch_order(history, events)]
     if violations:
-        return Judgement(violations)
+        return CheckResult(violations)
     search = _Search(history, events, expiries_ms)
     found = search.run()
     if found is None:
-        return Judgement(undecided=1)
-    return Judgement([] if found else [Violation(LINEARIZABILITY, f"no order explains one of {search.stuck}")])
+        return CheckResult(undecided=1)
+    return CheckResult([] if found else [Violation(LINEARIZABILITY, f"no order explains one of {search.stuck}")])
 
 
 def _check_replay(history: Sequence[Transaction], events: Sequence[KeyEvent]) -> Iterator[Violation]:

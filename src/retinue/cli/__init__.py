@@ -15,7 +15,7 @@ from collections.abc import Collection, Sequence
 
 from retinue import __version__
 from retinue.cli import dashboard, info, keys, local, output, up
-from retinue.cluster.processes import heed_signals
+from retinue.cluster.processes import restore_signals
 from retinue.errors import EXIT_DONE, EXIT_FAILED, RetinueError
 from retinue.redaction import RedactingParser
 
@@ -77,7 +77,7 @@ def _complete_files(parser: argparse.ArgumentParser) -> None:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command and return its exit code. A usage error raises `SystemExit`, as in argparse."""
-    heed_signals()
+    restore_signals()
     output.prepare()
     argv = list(sys.argv[1:] if arguments is None else arguments)
     try:

@@ -94,7 +94,7 @@ def _show_new_cluster(port: int | None) -> None:
     """Run a temporary cluster. It is stopped and deleted when the dashboard exits, or the terminal is closed."""
     from retinue.dashboard.server import Plan, run
 
-    signals = [number for number in processes.ENDING if signal.getsignal(number) is not signal.SIG_IGN]
+    signals = [number for number in processes.TERMINATION_SIGNALS if signal.getsignal(number) is not signal.SIG_IGN]
     for number in signals:
         signal.signal(number, signal.default_int_handler)
     with tempfile.TemporaryDirectory(prefix="retinue-") as folder:

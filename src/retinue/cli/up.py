@@ -64,7 +64,7 @@ def _stop_signals() -> Iterator[threading.Event]:
     def request_stop(_number: int, _frame: FrameType | None) -> None:
         stop.set()
 
-    handled = [number for number in processes.ENDING if signal.getsignal(number) is not signal.SIG_IGN]
+    handled = [number for number in processes.TERMINATION_SIGNALS if signal.getsignal(number) is not signal.SIG_IGN]
     before = {number: signal.signal(number, request_stop) for number in handled}
     try:
         yield stop

@@ -285,7 +285,7 @@ class Cluster:
         if process is None:
             process = processes.find(record.pid, record.start_time_s)
             # The state file is untrusted (it may be part of a download) and could name any process.
-            if process is None or not processes.was_given(process, "retinue"):
+            if process is None or not processes.has_argument(process, "retinue"):
                 return None
         return process if processes.alive(process) else None
 
@@ -296,7 +296,7 @@ class Cluster:
         for file in self._generated_secret().values():
             tokens.create_secret(Path(file))
         # An interrupt between spawning a process and recording it would orphan the process.
-        blocked = signal.pthread_sigmask(signal.SIG_BLOCK, processes.ENDING)
+        blocked = signal.pthread_sigmask(signal.SIG_BLOCK, processes.TERMINATION_SIGNALS)
         started: dict[str, psutil.Process] = {}
         try:
             for name in missing:

@@ -23,7 +23,7 @@ _EXIT_TIMEOUT_S = 10.0
 RETINUE = (sys.executable, "-Pm", "retinue")
 """The command that runs this program. -P keeps the current directory, where others may write, off `sys.path`."""
 
-ENDING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+TERMINATION_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 """The termination signals: Ctrl-C, `kill`, and a closed terminal."""
 
 OPEN_FILES = 8192
@@ -81,7 +81,7 @@ def find(pid: int, started: float) -> psutil.Process | None:
     return None
 
 
-def was_given(process: psutil.Process, word: str) -> bool:
+def has_argument(process: psutil.Process, word: str) -> bool:
     """Whether `word` is in the command line of a process. True if the process is gone; see `alive`."""
     try:
         return word in process.cmdline()
@@ -116,7 +116,7 @@ def wait(processes: Sequence[psutil.Process], timeout_s: float) -> list[psutil.P
     return remaining
 
 
-def heed_signals() -> None:
+def restore_signals() -> None:
     """Restore the default handling of SIGINT, SIGTERM and SIGCHLD if the parent process ignored them.
 
     Ignored signals are inherited, for example from a shell script that starts a program with `&`. SIGHUP stays ignored,
@@ -127,7 +127,7 @@ def heed_signals() -> None:
             signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
 
 
-def allow_connections() -> None:
+def raise_open_file_limit() -> None:
     """Raise the open-file limit, which child nodes inherit: each request in flight needs a connection."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = OPEN_FILES if hard == resource.RLIM_INFINITY else min(OPEN_FILES, hard)

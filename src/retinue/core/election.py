@@ -75,7 +75,7 @@ class Election:
         self._return_epoch = 0
         self.round = 0
         """Number of the current pre-vote round."""
-        self.asked_ms: float | None = None
+        self.pre_vote_ms: float | None = None
         """When that round began; `None` if no pre-vote is in progress."""
         self.links: dict[str, LinkUp] = {}
         """Members that a pre-vote can reach."""
@@ -149,8 +149,8 @@ class Election:
                 replica.step_down(Reason.TIMEOUT)
         elif not self.may_lead:
             self._cancel_pre_vote()
-        elif self.asked_ms is not None:
-            if now >= self.asked_ms + replica.limits.seal_retry_ms:
+        elif self.pre_vote_ms is not None:
+            if now >= self.pre_vote_ms + replica.limits.seal_retry_ms:
                 self._start_pre_vote()
         elif self.is_due:
             replica.out.append(OpenLinks())
@@ -221,7 +221,7 @@ class Election:
 
     def _start_pre_vote(self) -> None:
         """Start a new pre-vote round. Responses to an earlier one may be stale."""
-        self.asked_ms = self.replica.now
+        self.pre_vote_ms = self.replica.now
         self.round += 1
         self.supporters.clear()
         for peer in sorted(self.links):
@@ -235,7 +235,7 @@ class Election:
 
     def link_up(self, link: LinkUp) -> None:
         """Include a newly linked member in the pre-vote, if one is in progress."""
-        if self.asked_ms is not None:
+        if self.pre_vote_ms is not None:
             self.links[link.peer] = link
             self._send_pre_vote(link.peer)
 
@@ -251,12 +251,12 @@ class Election:
     def end_pre_vote(self) -> dict[str, LinkUp]:
         """End the pre-vote and return the open links."""
         links, self.links = self.links, {}
-        self.asked_ms = None
+        self.pre_vote_ms = None
         return links
 
     def _cancel_pre_vote(self) -> None:
         """Cancel the pre-vote, if one is in progress."""
-        if self.asked_ms is not None:
+        if self.pre_vote_ms is not None:
             self.end_pre_vote()
             self.replica.out.append(CloseLinks())
 
@@ -291,7 +291,7 @@ class Election:
 
     def on_pre_vote_response(self, sender: str, response: PreVoteResponse) -> None:
         """Count a response to this node's pre-vote."""
-        if self.asked_ms is None or response.round != self.round or sender not in self.links:
+        if self.pre_vote_ms is None or response.round != self.round or sender not in self.links:
             return
         self.links[sender] = msgspec.structs.replace(self.links[sender], promised=response.promised)
         is_voter = response.voter or self._is_admitted(sender, response)

@@ -57,18 +57,18 @@ class Merge:
     """Merges what `P` nodes hold above `base` into one entry for each version, up to the highest one found."""
 
     def __init__(
-        self, epoch: int, base: int, answers: list[Promise], requests: Mapping[str, tuple[int, int]], retention: int
+        self, epoch: int, base: int, promises: list[Promise], requests: Mapping[str, tuple[int, int]], retention: int
     ) -> None:
         self.epoch = epoch
         self.base = base
-        self.answers = answers
+        self.promises = promises
         self.requests = requests
         """The request ids that the candidate trusts, with their versions, once it trusts everything up to `base`."""
         self.retention = retention
         """A leader forgets a request id after this many versions."""
         self.epochs: dict[int, int] = {}
         """The first version of each epoch, as far as any of these nodes knows."""
-        for promise in answers:
+        for promise in promises:
             self.epochs.update(promise.epochs)
 
     def entries(self) -> list[Entry]:
@@ -77,7 +77,7 @@ class Merge:
         Entries of epoch 0 came from no leader and are skipped.
         """
         found: dict[int, list[Entry]] = {}
-        for promise in self.answers:
+        for promise in self.promises:
             for entry in promise.entries:
                 if entry.version > self.base and entry.epoch > 0:
                     found.setdefault(entry.version, []).append(entry)
@@ -169,7 +169,7 @@ class Takeover:
         """An operator has accepted the loss of whatever the silent members hold."""
         self.links: dict[str, LinkUp] = {}
         """The members that are reachable now."""
-        self.answers: dict[str, Promise] = {}
+        self.promises: dict[str, Promise] = {}
         """Complete promises, by member."""
         self.parts: dict[str, Promise] = {}
         """Promises of which more chunks will follow."""
@@ -297,7 +297,7 @@ class Takeover:
         self.epoch = next_epoch(seen, replica.index, replica.nodes)
         self.stage = Stage.SEALING
         replica.promise(self.epoch)
-        self.answers[replica.name] = replica.make_promise(self.epoch, tail=True)
+        self.promises[replica.name] = replica.make_promise(self.epoch, tail=True)
         for peer in sorted(self.links):
             self._seal(peer)
         self._fetch_if_enough()
@@ -315,7 +315,7 @@ class Takeover:
 
     def _resend_seals(self) -> None:
         for peer in sorted(self.links):
-            if peer not in self.answers:
+            if peer not in self.promises:
                 self._seal(peer)
 
     def _bootstrap_quorum(self) -> int:
@@ -338,7 +338,7 @@ class Takeover:
                 self._seal(peer)
         else:
             self.parts.pop(peer, None)
-            self.answers[peer] = message
+            self.promises[peer] = message
             self._fetch_if_enough()
 
     def _received_upto(self, peer: str) -> int:
@@ -356,18 +356,18 @@ class Takeover:
         voters, configurations = self._voters(), self._configurations()
         return [
             promise
-            for name, promise in sorted(self.answers.items())
+            for name, promise in sorted(self.promises.items())
             if (name in voters and all(c.members.get(name, promise.node_id) == promise.node_id for c in configurations))
             or (self.forced and promise.is_learner)
         ]
 
     def _voters(self) -> dict[str, Promise]:
         """The promises of voters, and of learners that were admitted and do not know it yet."""
-        voters = [promise for promise in self.answers.values() if promise.voter]
+        voters = [promise for promise in self.promises.values() if promise.voter]
         best = max(voters, key=lambda promise: promise.trusted, default=None)
         return {
             name: promise
-            for name, promise in self.answers.items()
+            for name, promise in self.promises.items()
             if promise.voter or (best is not None and self.is_admitted(name, promise, best))
         }
 
@@ -381,7 +381,7 @@ class Takeover:
 
         Only voters are considered: a quarantined node may have a different history.
         """
-        voters = self._voters() or self.answers
+        voters = self._voters() or self.promises
         best = max(voters.values(), key=lambda promise: promise.trusted)
         later = [
             decode_configuration(entry)
@@ -417,7 +417,7 @@ class Takeover:
         votes = self.votes()
         if not self.forced and len(votes) < self._promises_needed():
             return
-        own = self.answers[self.replica.name]
+        own = self.promises[self.replica.name]
         if own not in votes or (not own.voter and any(vote.voter for vote in votes)):
             self.replica.step_down(Reason.NOT_VOTER)  # its replica would not count in a later take-over
             return
@@ -431,17 +431,17 @@ class Takeover:
         Such an entry requires a larger `P`, which may be more nodes than are left. Any `P` promises will do, so this is
         as safe as if those members had been slow. If the entry was committed, too few nodes lack it.
         """
-        replica, answers = self.replica, self.answers
-        available, base = len(self.votes()), max(promise.trusted for promise in answers.values())
-        self.answers = {
+        replica, promises = self.replica, self.promises
+        available, base = len(self.votes()), max(promise.trusted for promise in promises.values())
+        self.promises = {
             name: promise
-            for name, promise in answers.items()
+            for name, promise in promises.items()
             if name == replica.name or not self._demands_more(promise, base, available)
         }
         if len(self.votes()) >= self._promises_needed():
             self._fetch_if_enough()
         else:
-            self.answers = answers
+            self.promises = promises
 
     def _demands_more(self, promise: Promise, base: int, available: int) -> bool:
         """Whether a member holds a configuration above `base` whose `P` is larger than `available`."""
@@ -487,12 +487,12 @@ class Takeover:
         Any other member, such as a new disk under an old name, may have another history.
         """
         votes = self.votes()
-        return [name for name, promise in self.answers.items() if promise.trusted == self.base and promise in votes]
+        return [name for name, promise in self.promises.items() if promise.trusted == self.base and promise in votes]
 
     def _is_linked(self, name: str) -> bool:
         """Whether this node has a link to the disk that promised under this name, and not to a replacement."""
         link = self.links.get(name)
-        return link is not None and link.node_id == self.answers[name].node_id
+        return link is not None and link.node_id == self.promises[name].node_id
 
     def _resume_sealing(self, holders: list[str]) -> None:
         """No holder of the missing entries is reachable: go back and wait for other promises. Any `P` will do."""
@@ -502,8 +502,8 @@ class Takeover:
             return
         self.forced = False
         for name in holders:
-            del self.answers[name]
-        self.answers[replica.name] = replica.make_promise(self.epoch, tail=True)
+            del self.promises[name]
+        self.promises[replica.name] = replica.make_promise(self.epoch, tail=True)
         self.stage = Stage.SEALING
         self._resend_seals()
         self._fetch_if_enough()
@@ -564,7 +564,7 @@ class Takeover:
     def _donor_timed_out(self) -> bool:
         """Whether the donor is unreachable or has timed out. A snapshot gets longer: a new fetch would restart it."""
         replica, limits = self.replica, self.replica.limits
-        is_snapshot = replica.log.trusted < self.answers[self.donor].floor
+        is_snapshot = replica.log.trusted < self.promises[self.donor].floor
         timeout_ms = limits.snapshot_retry_ms if is_snapshot else limits.seal_retry_ms
         return not self._is_linked(self.donor) or replica.now >= self.requested_ms + timeout_ms
 
@@ -595,4 +595,4 @@ class Takeover:
 
     def end(self, reason: Reason) -> None:
         """End a take-over that has failed."""
-        self._refuse(reason, len(self.answers) or len(self.links) + 1)
+        self._refuse(reason, len(self.promises) or len(self.links) + 1)

@@ -65,7 +65,7 @@ def running(data_dir: Path) -> Record | None:
     """The dashboard that runs for the cluster in this directory; `None` if none does."""
     record = read(data_dir)
     process = processes.find(record.pid, record.started_s) if record is not None and record.pid else None
-    if process is None or not processes.was_given(process, "dashboard") or not processes.alive(process):
+    if process is None or not processes.has_argument(process, "dashboard") or not processes.alive(process):
         return None
     return record
 

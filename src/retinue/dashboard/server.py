@@ -70,7 +70,7 @@ def run(plan: Plan, announce: Callable[[str], None]) -> None:
 
     Raises `SettingsError` if the port is in use.
     """
-    processes.allow_connections()
+    processes.raise_open_file_limit()
     previous = process.read(plan.cluster.data_dir) if plan.cluster is not None else None
     listener = _listen(plan, previous)
     port = plan.published_port or listener.getsockname()[1]
@@ -132,7 +132,7 @@ async def _serve(plan: Plan, record: Record, listener: socket.socket) -> None:
         server.should_exit = True
         events.close()
 
-    for number in processes.ENDING:
+    for number in processes.TERMINATION_SIGNALS:
         if signal.getsignal(number) is not signal.SIG_IGN:  # `nohup` ignores SIGHUP.
             asyncio.get_running_loop().add_signal_handler(number, stop)
 

@@ -12,7 +12,7 @@ from msgspec import UNSET, Meta, UnsetType
 
 from retinue.errors import BadRequest, InvalidValue
 from retinue.links.network import NetworkPatch
-from retinue.settings import TIMEOUT_LEAST_MS, TIMEOUT_LIMIT_MS
+from retinue.settings import TIMEOUT_LIMIT_MS, TIMEOUT_MIN_MS
 
 T = TypeVar("T")
 
@@ -42,7 +42,7 @@ Encoding = Literal["base64"] | None
 # --- queries ---
 
 Timeout = Annotated[
-    float, Meta(ge=TIMEOUT_LEAST_MS, le=TIMEOUT_LIMIT_MS, description="The request timeout in milliseconds.")
+    float, Meta(ge=TIMEOUT_MIN_MS, le=TIMEOUT_LIMIT_MS, description="The request timeout in milliseconds.")
 ]
 Acknowledgements = Annotated[
     Count | Literal["majority", "all"],

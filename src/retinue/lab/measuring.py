@@ -134,7 +134,7 @@ def _run(plan: Plan, progress: _RunState) -> None:
 
 def run_here(experiment: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine that starts nodes or servers. Ctrl-C, SIGTERM and SIGHUP cancel it, so that it stops them."""
-    processes.allow_connections()
+    processes.raise_open_file_limit()
     for number in (signal.SIGTERM, signal.SIGHUP):
         if signal.getsignal(number) is not signal.SIG_IGN:
             signal.signal(number, lambda *_: signal.raise_signal(signal.SIGINT))

@@ -244,7 +244,7 @@ class SchedulePlayer:
 
     def __init__(self, target: Target, schedule: Schedule) -> None:
         assert target.faults is not None, "schedules need a target with fault injection"
-        self.deeds: list[ActionRecord] = []
+        self.records: list[ActionRecord] = []
         """The actions performed so far."""
         self.begun_ms = target.now_ms()
         self._faults = target.faults
@@ -277,7 +277,7 @@ class SchedulePlayer:
             record.detail = error.detail
         if action in REPAIRS.values() and not record.detail:
             self._broken.pop(node, None)
-        self.deeds.append(record)
+        self.records.append(record)
         return record
 
     async def _wait_until(self, at_ms: float) -> None:

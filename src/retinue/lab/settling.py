@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Collection, Iterable, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from retinue.checking.checks import Judgement
+from retinue.checking.checks import CheckResult
 from retinue.checking.history import Operation
 from retinue.checking.replicas import Cell, Dump, Settled, compare
 from retinue.errors import RetinueError
@@ -138,7 +138,7 @@ async def leader_of(target: Target) -> str:
 KEPT, LINEARIZABLE, EQUAL = "acknowledged_writes_kept", "linearizable", "replicas_equal"
 
 
-def verdicts_on(settled: Settled, history: Iterable[Operation], judgement: Judgement) -> dict[str, str]:
+def verdicts_on(settled: Settled, history: Iterable[Operation], judgement: CheckResult) -> dict[str, str]:
     """Whether all replicas are equal, every acknowledged write is kept, and the history is linearizable."""
     differ = any(settled.differences.values())
     known = settled.leader in settled.dumps and any(op.is_write and op.ok for op in history)

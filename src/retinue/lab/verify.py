@@ -20,7 +20,7 @@ from pathlib import Path
 import msgspec
 from rich.console import Console
 
-from retinue.checking.checks import FIXED_LEADER, STRONG_ONLY, Judgement, check_outcome
+from retinue.checking.checks import FIXED_LEADER, STRONG_ONLY, CheckResult, check_outcome
 from retinue.checking.diagnosis import Facts, counted, diagnose
 from retinue.checking.history import Operation, load_history
 from retinue.checking.replicas import Settled, known_from, node_facts
@@ -45,9 +45,9 @@ class Findings(msgspec.Struct, frozen=True):
     target: str
     settled: Settled
     history: Sequence[Operation] = ()
-    judgement: Judgement | None = None
+    judgement: CheckResult | None = None
 
-    def sentences(self) -> list[str]:
+    def violations(self) -> list[str]:
         """One message per violation. Unresponsive nodes are not violations."""
         lost = [str(loss) for loss in self.judgement.lost] if self.judgement else []
         known = known_from(self.history, self.settled)
@@ -58,11 +58,11 @@ class Findings(msgspec.Struct, frozen=True):
             lost=tuple(lost),
         )
         broken = self.judgement.violations if self.judgement else []
-        return [fault.sentence for fault in diagnose(facts)] + [f"{message}." for message in broken]
+        return [fault.summary for fault in diagnose(facts)] + [f"{message}." for message in broken]
 
     def verdicts(self) -> dict[str, str]:
         """The verdicts by name, as in `results.json` of the `faults` experiment."""
-        verdicts = verdicts_on(self.settled, self.history, self.judgement or Judgement())
+        verdicts = verdicts_on(self.settled, self.history, self.judgement or CheckResult())
         return verdicts if self.judgement else {EQUAL: verdicts[EQUAL]}
 
 
@@ -112,15 +112,15 @@ def _run(arguments: argparse.Namespace) -> int:
     status = Console(stderr=True).status("waiting until all nodes agree")
     with status if sys.stderr.isatty() else nullcontext():
         findings = asyncio.run(verify(where, history, arguments.timeout, arguments.quiet))
-    sentences = findings.sentences()
+    violations = findings.violations()
     if arguments.json:
-        print(json.dumps(_as_json(findings, sentences), ensure_ascii=False, indent=2))
+        print(json.dumps(_as_json(findings, violations), ensure_ascii=False, indent=2))
     else:
-        _show(findings, sentences)
+        _show(findings, violations)
     silent = findings.settled.silent
-    if silent and not sentences:
+    if silent and not violations:
         raise ClusterError(f"Not all nodes could be compared: {'; '.join(silent.values())}")
-    if sentences:
+    if violations:
         return EXIT_VIOLATION
     return EXIT_FAILED if UNDECIDED in findings.verdicts().values() else EXIT_DONE
 
@@ -149,15 +149,15 @@ def _load(file: Path) -> list[Operation]:
         raise SettingsError(f"--history={file} is no recorded history ({error}): name a file of JSON lines.") from None
 
 
-def _show(findings: Findings, sentences: Sequence[str]) -> None:
+def _show(findings: Findings, violations: Sequence[str]) -> None:
     settled = findings.settled
     table = differences_table(settled)
     if table.rows:
         print_table(table)
-    for violation in sentences[:SHOWN_VIOLATIONS]:
+    for violation in violations[:SHOWN_VIOLATIONS]:
         print_lines(f"Violation: {violation}")
-    if len(sentences) > SHOWN_VIOLATIONS:
-        print_lines(f"and {counted(len(sentences) - SHOWN_VIOLATIONS, 'more violation')}")
+    if len(violations) > SHOWN_VIOLATIONS:
+        print_lines(f"and {counted(len(violations) - SHOWN_VIOLATIONS, 'more violation')}")
     for why in settled.silent.values():
         print_lines(f"Not compared: {why}")
     keys = len(settled.dumps.get(settled.leader, {}))
@@ -199,7 +199,7 @@ def _shortened(text: str) -> str:
     return text if len(text) <= SHOWN_VALUE else f"{text[: SHOWN_VALUE - 3]}..."
 
 
-def _as_json(findings: Findings, sentences: Sequence[str]) -> dict[str, object]:
+def _as_json(findings: Findings, violations: Sequence[str]) -> dict[str, object]:
     settled = findings.settled
     return {
         "target": findings.target,
@@ -220,5 +220,5 @@ def _as_json(findings: Findings, sentences: Sequence[str]) -> dict[str, object]:
         ],
         "silent": settled.silent,
         "verdicts": findings.verdicts(),
-        "violations": list(sentences),
+        "violations": list(violations),
     }

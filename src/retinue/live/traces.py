@@ -18,7 +18,7 @@ from retinue.core.messages import Ack
 from retinue.links.delays import DrawnDelays
 from retinue.live.canvas import Canvas, shade_of
 from retinue.live.events import Latencies, Tally, WriteEvent
-from retinue.node.requests import Answer
+from retinue.node.requests import CoreResult
 
 PER_TICK, BURST = 2, 5
 """Token bucket for traced writes: the refill per tick, and the burst size."""
@@ -158,7 +158,7 @@ class Traces:
                 if trace.event.outcome != "pending" and trace.is_everywhere:
                     self._publish(trace.event)
 
-    def on_result(self, call_id: int, result: Answer, clients: int) -> None:
+    def on_result(self, call_id: int, result: CoreResult, clients: int) -> None:
         """Record the result of a write; `clients` is above 1 if it was batched."""
         started_ms = self._started.pop(call_id, None)
         self._chosen.pop(call_id, None)

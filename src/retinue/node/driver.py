@@ -321,7 +321,7 @@ class Driver:
         peers, several = self.peers, len(effects) > 1
         for effect in effects:
             if type(effect) is Reply:
-                self.waiting.answer(effect.call_id, effect.result)
+                self.waiting.complete(effect.call_id, effect.result)
             elif type(effect) is Send:
                 peers.send(effect.to, effect.message, more=several)
             else:

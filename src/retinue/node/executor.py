@@ -36,7 +36,7 @@ from retinue.node.batch import PIPELINE_BYTES, Batch, Finish, State
 from retinue.node.commands import Command, FailedCommand, Lane, SoloWrite, Update, Writes
 from retinue.node.host import Host
 from retinue.node.linger import Linger
-from retinue.node.requests import Answer, Requests
+from retinue.node.requests import CoreResult, Requests
 from retinue.node.ttl import is_pinned
 from retinue.node.watched_keys import WatchedKeys, Watchers
 
@@ -446,7 +446,7 @@ class Executor:
         call_id = self._requests.enter(partial(self._finish_batch, batch), deadline=self.host.now_ms + self.timeout_ms)
         self._replies.append(Reply(call_id, result))
 
-    def _finish_batch(self, batch: Batch, result: Answer) -> None:
+    def _finish_batch(self, batch: Batch, result: CoreResult) -> None:
         assert isinstance(result, Result)
         self.pending -= batch.commands
         waiting = self.waiting()

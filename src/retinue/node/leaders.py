@@ -66,7 +66,7 @@ class Leaders:
     def why_nobody_leads(self) -> str | None:
         """Why there is no leader, once this node has been without one for longer than an election; else `None`."""
         replica, election = self._replica, self._replica.election
-        if election.asked_ms is None or time.monotonic() < self.since_s + NO_LEADER_GRACE_S:
+        if election.pre_vote_ms is None or time.monotonic() < self.since_s + NO_LEADER_GRACE_S:
             return None
         needed, present = election.needed, len(election.links) + 1
         if present >= needed:

@@ -457,7 +457,7 @@ class Node:
 
     def config(self) -> dict[str, object]:
         """The effective settings of this node and of the cluster."""
-        config = self.settings.to_plain()
+        config = self.settings.to_json_object()
         del config["distances_ms"]  # The effective link delays include them.
         config |= {
             "node": self.name,

@@ -25,8 +25,8 @@ from retinue.core.events import (
 
 log = logging.getLogger("retinue.node.driver")
 
-Answer = Result | ReadResult
-Callback = Callable[[Answer], object]
+CoreResult = Result | ReadResult
+Callback = Callable[[CoreResult], object]
 """Called with the result of a request."""
 
 UNKNOWN = Result(Outcome.UNKNOWN, Reason.TIMEOUT)
@@ -38,18 +38,18 @@ class _Waiting(msgspec.Struct, gc=False):
     callback: Callback
     deadline: float
     """In milliseconds, on the driver's clock."""
-    timeout_result: Answer
+    timeout_result: CoreResult
     """The result if the core is stalled until the deadline."""
     count: int
     """How many writes share the request's entry."""
 
 
-def new_future() -> asyncio.Future[Answer]:
+def new_future() -> asyncio.Future[CoreResult]:
     """Create the future of a result."""
     return asyncio.get_running_loop().create_future()
 
 
-def resolve(future: asyncio.Future[Answer], result: Answer) -> None:
+def resolve(future: asyncio.Future[CoreResult], result: CoreResult) -> None:
     """Set the result of a future, unless it is done or cancelled."""
     if not future.done():
         future.set_result(result)
@@ -59,14 +59,14 @@ class Requests:
     """The requests in flight in the core. Call ids count from 0 in steps of `call_id_step`."""
 
     def __init__(self, call_id_step: int = 1) -> None:
-        self.on_result: Callable[[int, Answer, int], None] | None = None
+        self.on_result: Callable[[int, CoreResult, int], None] | None = None
         """If set, called with each request's call id, result and number of writes."""
         self._waiting: dict[int, _Waiting] = {}
         self._call_id = 0
         self._call_id_step = call_id_step
 
     def enter(
-        self, callback: Callback, deadline: float = math.inf, timeout_result: Answer = UNKNOWN, count: int = 1
+        self, callback: Callback, deadline: float = math.inf, timeout_result: CoreResult = UNKNOWN, count: int = 1
     ) -> int:
         """Register a request and return its call id. It may represent `count` writes that share an entry.
 
@@ -77,13 +77,13 @@ class Requests:
         return self._call_id
 
     def enter_future(
-        self, deadline: float = math.inf, timeout_result: Answer = UNKNOWN
-    ) -> tuple[int, asyncio.Future[Answer]]:
+        self, deadline: float = math.inf, timeout_result: CoreResult = UNKNOWN
+    ) -> tuple[int, asyncio.Future[CoreResult]]:
         """Register a request; return its call id and the future of its result."""
         future = new_future()
         return self.enter(partial(resolve, future), deadline=deadline, timeout_result=timeout_result), future
 
-    def answer(self, call_id: int, result: Answer) -> None:
+    def complete(self, call_id: int, result: CoreResult) -> None:
         """Deliver the result of a request, unless it already has one."""
         waiting = self._waiting.pop(call_id, None)
         if waiting is None:
@@ -99,9 +99,9 @@ class Requests:
     def refuse(self, event: Event) -> bool:
         """Refuse the request in an event that cannot reach the core because the disk is full. False if it has none."""
         if isinstance(event, StrongRead | SessionRead):
-            self.answer(event.call_id, ReadResult(Reason.DISK_LOW))
+            self.complete(event.call_id, ReadResult(Reason.DISK_LOW))
         elif isinstance(event, PromoteRequested | ConfigureRequested | Injected):
-            self.answer(event.call_id, Result(Outcome.NOT_WRITTEN, Reason.DISK_LOW))
+            self.complete(event.call_id, Result(Outcome.NOT_WRITTEN, Reason.DISK_LOW))
         else:
             return False
         return True
@@ -109,9 +109,9 @@ class Requests:
     def expire(self, now_ms: float) -> None:
         """Enforce the request timeout while the core is stalled: fail the requests whose deadline has passed."""
         for call_id in [call_id for call_id, waiting in self._waiting.items() if waiting.deadline <= now_ms]:
-            self.answer(call_id, self._waiting[call_id].timeout_result)
+            self.complete(call_id, self._waiting[call_id].timeout_result)
 
     def close(self) -> None:
         """Fail all requests in flight at shutdown. The outcome of a write is unknown."""
         for call_id in list(self._waiting):
-            self.answer(call_id, self._waiting[call_id].timeout_result)
+            self.complete(call_id, self._waiting[call_id].timeout_result)

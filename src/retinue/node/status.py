@@ -87,7 +87,7 @@ def _why_not_leading_yet(node: Node) -> str | None:
     """What a candidate or recovering leader still waits for; `None` if this node serves, or is a follower."""
     replica, takeover, leadership = node.replica, node.replica.takeover, node.replica.leadership
     if takeover is not None:
-        responded = len(takeover.votes()) if takeover.answers else len(takeover.links) + 1
+        responded = len(takeover.votes()) if takeover.promises else len(takeover.links) + 1
         if takeover.is_bootstrapping:
             return _why_not_bootstrapped(node.name, takeover, responded)
         return (
@@ -175,7 +175,7 @@ def cluster_status(node: Node) -> dict[str, object]:
         "members": [{"name": member.name, "url": member.http_url} for member in node.driver.members],
         "without_vote": [] if leadership is None else [*leadership.reach.learners],
         "followers": _followers(node),
-        "storage": node.driver.store.opened.sentence,
+        "storage": node.driver.store.opened.summary,
         "why_not_serving": why_not_serving(node),
     }
 

@@ -22,12 +22,12 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from retinue.checking.history import ABSENT, PRESENT, Fate, Level, Operation, OperationKind
+from retinue.checking.history import ABSENT, PRESENT, Level, Operation, OperationKind, OperationOutcome
 from retinue.core.entries import Change, Kind
 from retinue.core.events import Condition, Event, Outcome, ReadResult, Reason, Result, SessionRead, StrongRead
 from retinue.core.replica import Replica
 from retinue.simulator.cluster import SimulatedCluster
-from retinue.simulator.network import Answer, Call, NoResponse, Query
+from retinue.simulator.network import Call, CallResult, NoResponse, Query
 
 SUM_PREFIX = "sum/"
 SUM_KEYS = ("sum/a", "sum/b", "sum/c")
@@ -95,7 +95,7 @@ class SimulatedClient:
             kind = self.time.random.choices(self.KINDS, self.workload.mix)[0]
             self.do(getattr(self, f"_{kind}")())
 
-    def do(self, steps: _Steps, response: Answer | None = None) -> None:
+    def do(self, steps: _Steps, response: CallResult | None = None) -> None:
         """Resume these steps. After the last one, wait for a think time and start the next operation."""
         try:
             step = steps.send(response)
@@ -217,7 +217,7 @@ class SimulatedClient:
         """Serve a read that needs no event, as the servers do."""
         local = level is Level.LOCAL
         result = replica.read_now(key, local=local) if local or replica.serving else ReadResult(Reason.NOT_LEADER)
-        self.cluster.calls.answer(call_id, result)
+        self.cluster.calls.complete(call_id, result)
 
     def _learn(self, token: tuple[int, int]) -> None:
         """Keep the session token with the highest version, as every client must."""
@@ -268,28 +268,28 @@ class SimulatedClient:
             self.cluster.oracle.conditions[request_id] = conditions
         changes = [_change(key, value) for key, value in parts.items()]
         required = [(key, _condition(version)) for key, version in conditions]
-        fate, version, doubtful = Fate.UNKNOWN, 0, False
+        fate, version, doubtful = OperationOutcome.UNKNOWN, 0, False
         for left in reversed(range(self.workload.attempts)):
             acks = self.time.random.randrange(len(self.cluster.names)) if self.time.chance(0.04) else None
             deadline = self.time.now_ms + self.workload.timeout_ms
             request = self.cluster.write_request(self.leader, changes, deadline, request_id, required, acks)
             response = yield _Request(self.leader, request, request_id)
             fate, version, again = self._classify(response, request_id)
-            if fate is Fate.UNKNOWN:
+            if fate is OperationOutcome.UNKNOWN:
                 doubtful = True
-            elif fate is not Fate.OK and doubtful and self.doubt_remains:
-                fate, version = Fate.UNKNOWN, 0
+            elif fate is not OperationOutcome.OK and doubtful and self.doubt_remains:
+                fate, version = OperationOutcome.UNKNOWN, 0
             if not (again and left and not self.stopped and self.time.chance(0.8)):
                 break
             yield 5 + 40 * self.time.random.random()
-        if fate is Fate.CONDITION_FAILED and unchanged:
-            fate, version = Fate.FAILED, 0  # this implies nothing about the keys that it would have written
+        if fate is OperationOutcome.CONDITION_FAILED and unchanged:
+            fate, version = OperationOutcome.FAILED, 0  # this implies nothing about the keys that it would have written
         for key, value in parts.items():
             self._record(
                 kind=OperationKind.DELETE if value is None else OperationKind.PUT,
                 key=key,
                 invoked_ms=invoked_ms,
-                completed_ms=None if fate is Fate.UNKNOWN else self.time.now_ms,
+                completed_ms=None if fate is OperationOutcome.UNKNOWN else self.time.now_ms,
                 outcome=fate,
                 value=value,
                 expected=expected,
@@ -297,28 +297,30 @@ class SimulatedClient:
                 request_id=request_id,
             )
             self.known[key] = (value, ABSENT if value is None else version)
-        if fate is not Fate.OK:
+        if fate is not OperationOutcome.OK:
             for key in (*parts, *dict(unchanged)):
                 self.known.pop(key, None)
 
-    def _classify(self, response: Answer, request_id: str) -> tuple[Fate, int, bool]:
+    def _classify(self, response: CallResult, request_id: str) -> tuple[OperationOutcome, int, bool]:
         """Classify one write attempt: its fate, the version that goes with it, and whether to retry."""
-        no_response = (Fate.UNKNOWN, 0, True) if self.no_response_is_unknown else (Fate.FAILED, 0, False)
-        refused = (Fate.FAILED, 0, True)
+        no_response = (
+            (OperationOutcome.UNKNOWN, 0, True) if self.no_response_is_unknown else (OperationOutcome.FAILED, 0, False)
+        )
+        refused = (OperationOutcome.FAILED, 0, True)
         if isinstance(response, NoResponse):
             self._switch_leader()
             return refused if response.refused else no_response
         assert isinstance(response, Result)
         if response.outcome is Outcome.COMMITTED:
             self._learn((response.epoch, response.version))
-            return Fate.OK, response.version, False
+            return OperationOutcome.OK, response.version, False
         if response.outcome is Outcome.ACCEPTED:
-            return Fate.UNKNOWN, 0, False
+            return OperationOutcome.UNKNOWN, 0, False
         if response.reason in (Reason.CONDITION_FAILED, Reason.NOT_FOUND):
-            return Fate.CONDITION_FAILED, response.current, False
+            return OperationOutcome.CONDITION_FAILED, response.current, False
         if response.reason is Reason.REQUEST_ID_REUSED:
             self.cluster.oracle.report("request ids", f"{request_id} was mistaken for another request")
-            return Fate.UNKNOWN, 0, False
+            return OperationOutcome.UNKNOWN, 0, False
         if response.outcome is Outcome.UNKNOWN:
             if response.reason is Reason.LEADERSHIP_LOST:
                 self._switch_leader()

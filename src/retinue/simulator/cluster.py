@@ -97,7 +97,7 @@ class SimulatedCluster:
         """Build a request for `Calls.send` that submits a write to a node's executor, as the HTTP server does."""
 
         def submit(call_id: int, replica: Replica) -> None:
-            finish, now_ms = partial(self.calls.answer, call_id), self.time.now_ms
+            finish, now_ms = partial(self.calls.complete, call_id), self.time.now_ms
             write = SoloWrite(
                 changes, finish, now_ms, deadline, conditions=conditions, request_id=request_id, acks=acks
             )

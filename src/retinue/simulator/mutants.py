@@ -104,7 +104,7 @@ class _WipedNodesVote(Replica):
 @mutant("of the disks of a member, only the disk that the configuration names votes", draw_replaced)
 class _AnyDiskVotes(Takeover):
     def votes(self) -> list[Promise]:
-        return [promise for _, promise in sorted(self.answers.items()) if promise.voter]
+        return [promise for _, promise in sorted(self.promises.items()) if promise.voter]
 
 
 @mutant("a learner's promise counts only if a trusted configuration names its disk", draw_replaced)

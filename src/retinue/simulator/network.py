@@ -261,14 +261,14 @@ class NoResponse(msgspec.Struct, frozen=True):
     detail: str
 
 
-Answer = Result | ReadResult | NoResponse
+CallResult = Result | ReadResult | NoResponse
 
 
 class Call(msgspec.Struct, eq=False):
     """A client's request to a node."""
 
     node: str
-    on_response: Callable[[Answer], None]
+    on_response: Callable[[CallResult], None]
     """Called exactly once."""
     request_id: str = ""
     """Empty except for writes."""
@@ -309,7 +309,7 @@ class Calls:
             delay_ms = 1500 * time.random.random() if time.chance(self.lateness) else self._latency_ms()
             time.after(delay_ms, self._arrive, call_id, call.node, request(call_id))
 
-    def answer(self, call_id: int, result: Result | ReadResult) -> None:
+    def complete(self, call_id: int, result: Result | ReadResult) -> None:
         """Send a node's response to the client."""
         call = self._open.get(call_id)
         if call is None:
@@ -345,7 +345,7 @@ class Calls:
             refused = NoResponse(True, f"{name} is not running, so nothing was done: start it.")
             self.time.after(self._latency_ms(), self._end, call_id, refused)
 
-    def _end(self, call_id: int, response: Answer) -> None:
+    def _end(self, call_id: int, response: CallResult) -> None:
         call = self._open.pop(call_id, None)
         if call is not None:
             call.on_response(response)

@@ -299,7 +299,7 @@ class SimulatedNode:
             if isinstance(effect, Send):
                 network.send(self.name, effect.to, effect.message)
             elif isinstance(effect, Reply):
-                (self._requests if effect.call_id < 0 else self.cluster.calls).answer(effect.call_id, effect.result)
+                (self._requests if effect.call_id < 0 else self.cluster.calls).complete(effect.call_id, effect.result)
             elif isinstance(effect, SendRange):
                 self._send_range(effect)
             elif isinstance(effect, SendSnapshot):

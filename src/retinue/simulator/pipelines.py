@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
-from retinue.checking.checks import Judgement
+from retinue.checking.checks import CheckResult
 from retinue.checking.transactions import KeyEvent, Transaction, check_transactions
 from retinue.core.entries import Change, Entry, Kind, Row, content_of
 from retinue.core.events import Condition, Outcome, ReadResult, Reason, Result, StrongRead
@@ -20,7 +20,7 @@ from retinue.node.executor import Executor
 from retinue.node.ttl import alive, read_time
 from retinue.node.watched_keys import WatchedKeys
 from retinue.simulator.cluster import SimulatedCluster
-from retinue.simulator.network import Answer, Call
+from retinue.simulator.network import Call, CallResult
 
 PREFIX = "pipe/"
 KEYS = tuple(f"{PREFIX}{name}" for name in "abcd")
@@ -123,7 +123,7 @@ class Ledger:
                 if other.passes_left < 0:
                     oracle.report("no command starves", f"{other.client.name} is passed again by {operation.wanted}")
 
-    def check(self, log: Mapping[int, Entry]) -> Judgement:
+    def check(self, log: Mapping[int, Entry]) -> CheckResult:
         """Check all operations against the final log of the leader."""
         entries = {**self.cluster.oracle.decided, **log}  # The leader may have compacted its log.
         events = [
@@ -318,7 +318,7 @@ class PipelineClient:
         replica, key, number, began_ms = executor.replica, self.random.choice(KEYS), self._round, self.time.now_ms
         at_ms = read_time(replica, key, executor.host.wall_ms())
 
-        def on_response(response: Answer) -> None:
+        def on_response(response: CallResult) -> None:
             if number == self._round and isinstance(response, ReadResult) and response.reason is Reason.OK:
                 checked_ms = at_ms if self.checks_ttl_on_arrival else executor.host.wall_ms()
                 self._note({key: alive(replica, key, response.row, checked_ms)}, began_ms)

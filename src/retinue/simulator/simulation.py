@@ -16,8 +16,8 @@ from zlib_ng.zlib_ng import crc32
 from retinue.checking.checks import (
     FIXED_LEADER,
     STRONG_ONLY,
+    CheckResult,
     FinalNode,
-    Judgement,
     Violation,
     check_final,
     check_history,
@@ -100,7 +100,7 @@ class Simulation:
     def run(self) -> SeedReport:
         """Run and check."""
         self.time.note("", f"seed {self.seed}: {self.plan}")
-        verdict = Judgement()
+        verdict = CheckResult()
         try:
             self._run_with_faults()
             if self._converge():
@@ -210,13 +210,13 @@ class Simulation:
 
     # --- checks ---
 
-    def _check(self) -> Judgement:
+    def _check(self) -> CheckResult:
         history, leader = self.history, self.cluster.serving()[0].replica
         assert leader is not None
         rows = {key: row.value.decode() for key, row in leader.scan()}
         self.oracle.replay()
         verdict = check_history(history, FIXED_LEADER if self.plan.fixed_leader else STRONG_ONLY)
-        pipelined = self.ledger.check(self.nodes[leader.name].disk.log) if self.pipelines else Judgement()
+        pipelined = self.ledger.check(self.nodes[leader.name].disk.log) if self.pipelines else CheckResult()
         violations = [
             *verdict.violations,
             *pipelined.violations,

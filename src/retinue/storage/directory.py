@@ -65,7 +65,7 @@ class OpenReport:
     """The previous format, if the file was migrated."""
 
     @property
-    def sentence(self) -> str:
+    def summary(self) -> str:
         """The report as one line, for the log and `GET /status`."""
         if self.lost_commits:
             return (

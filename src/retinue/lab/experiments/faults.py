@@ -28,8 +28,8 @@ from typing import Annotated, NamedTuple
 from msgspec import Meta
 
 from retinue.checking.checks import FIXED_LEADER, STRONG_ONLY, check_outcome
-from retinue.checking.history import Fate, Level, Operation, by_key, encode_history
-from retinue.checking.recording import Observation, OperationMix, RecordingClient, keep_busy, newer_session
+from retinue.checking.history import Level, Operation, OperationOutcome, by_key, encode_history
+from retinue.checking.recording import Observation, OperationMix, RecordingClient, newer_session, run_workload
 from retinue.checking.replicas import NodeFacts, Settled, few_copies, known_from, node_facts
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError, NoQuorum, RetinueError, SettingsError
@@ -76,9 +76,9 @@ OUTAGE_MS = 300.0
 """The shortest gap between committed writes that counts as an outage; shorter gaps occur by chance."""
 
 _OUTCOMES = {
-    Outcome.COMMITTED: Fate.OK,
-    Outcome.NOT_WRITTEN: Fate.FAILED,
-    Outcome.UNKNOWN: Fate.UNKNOWN,
+    Outcome.COMMITTED: OperationOutcome.OK,
+    Outcome.NOT_WRITTEN: OperationOutcome.FAILED,
+    Outcome.UNKNOWN: OperationOutcome.UNKNOWN,
 }
 
 PROBE_TIMEOUT_MS = 10_000.0
@@ -194,17 +194,17 @@ class Observed:
         self.attempts.append(Attempt(written.begun_ms, written.ended_ms, written.outcome, written.detail))
         if written.session:
             self.newest_session = newer_session(self.newest_session, written.session)
-        outcome = Fate.CONDITION_FAILED if written.absent else _OUTCOMES[written.outcome]
-        return Observation(outcome, written.version if outcome is Fate.OK else 0, session=written.session)
+        outcome = OperationOutcome.CONDITION_FAILED if written.absent else _OUTCOMES[written.outcome]
+        return Observation(outcome, written.version if outcome is OperationOutcome.OK else 0, session=written.session)
 
     async def read(self, node: str, key: str, *, level: Level, session: str) -> Observation:
         """Read at one node."""
         read_level = level.value if level in (Level.COMMITTED, Level.STRONG) else ""
         seen = await self._target.read(node, key, session=session, level=read_level)
         if not seen.responded:
-            return Observation(Fate.FAILED)
+            return Observation(OperationOutcome.FAILED)
         value, version = (None, 0) if seen.cell is None else seen.cell
-        return Observation(Fate.OK, version, value, seen.session)
+        return Observation(OperationOutcome.OK, version, value, seen.session)
 
 
 # --- availability over time ---
@@ -374,9 +374,9 @@ class _Trial(ABC):
             bins=bins(attempts, begun_ms, ended_ms),
             longest_outage_ms=max((after - before for before, after in found), default=0.0),
             complaints=[FailureCount(times, outcome, detail) for (outcome, detail), times in failures.most_common()],
-            committed=writes[Fate.OK],
-            refused=writes[Fate.FAILED] + writes[Fate.CONDITION_FAILED],
-            unknown=writes[Fate.UNKNOWN],
+            committed=writes[OperationOutcome.OK],
+            refused=writes[OperationOutcome.FAILED] + writes[OperationOutcome.CONDITION_FAILED],
+            unknown=writes[OperationOutcome.UNKNOWN],
             operations=len(self.observed.history),
             ending=self._ending,
         )
@@ -397,7 +397,7 @@ class _FaultTrial(_Trial):
         settings, observed = self._settings, self.observed
         await self._set_quorum()
         player = SchedulePlayer(self._target, self._schedule)
-        self._begun_ms, self.records = player.begun_ms, player.deeds
+        self._begun_ms, self.records = player.begun_ms, player.records
         successor = observed.leader
         clients = [asyncio.create_task(self._client(number)) for number in range(settings.clients)]
         polling = asyncio.create_task(self._poll_leader())
@@ -433,7 +433,7 @@ class _FaultTrial(_Trial):
         observed = self.observed
         mix = observed.mix(number, RETRY_MS)
         client = observed.client(f"{self._prefix}c{number}")
-        await keep_busy(client, self._keys, self._target.nodes, mix, lambda: self._ended)
+        await run_workload(client, self._keys, self._target.nodes, mix, lambda: self._ended)
 
     async def _poll_leader(self) -> None:
         while True:
@@ -526,7 +526,7 @@ class _ProbeTrial(_Trial):
 
             async def client(number: int) -> None:
                 mix = observed.mix(number, 0)
-                await keep_busy(self._client(), self._keys, target.nodes, mix, lambda: target.now_ms() >= ends_ms)
+                await run_workload(self._client(), self._keys, target.nodes, mix, lambda: target.now_ms() >= ends_ms)
 
             await closed_loop(range(settings.clients), settings.clients, client)
             self._watched = True

@@ -161,7 +161,7 @@ def summarize(results: Sequence[TrialResult]) -> Summary:
     """Build tables, explanation and verdicts."""
     faults = named_faults(results)
     broken = [f"{result.schedule}: {each}." for result in results if result.ending for each in result.ending.broken]
-    violations = [fault.sentence for fault in faults] + broken
+    violations = [fault.summary for fault in faults] + broken
     verdicts = _verdicts(results, bool(violations))
     failures = Counter[tuple[str, str]]()
     for result in results:

@@ -481,7 +481,7 @@ class Meter:
             key = self._keys[next(self._sequence) % KEYS]
             begun_ms = self._target.now_ms()
             try:
-                await connection.ask(words[0], key, *words[1:])
+                await connection.execute(words[0], key, *words[1:])
             except ClusterError as error:
                 code = _REDIS_ERROR.search(error.detail)
                 return Failure(code[1] if code else NO_RESPONSE, error.detail)

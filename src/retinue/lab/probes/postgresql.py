@@ -33,7 +33,7 @@ from retinue.lab.probes import (
     rounds,
 )
 from retinue.lab.probes.standby_names import Receiver, Replication, Role
-from retinue.lab.targets.postgres import ask, connect
+from retinue.lab.targets.postgres import connect, execute
 
 MIN_POLL_S = 0.0005
 POLL_FRACTION = 0.05
@@ -101,7 +101,7 @@ async def _query(connection: Any, query: str, *values: object) -> list[Any]:
 
     timer = asyncio.get_running_loop().call_later(RESPONSE_TIMEOUT_S, expire)
     try:
-        return await ask(connection, query, *values)
+        return await execute(connection, query, *values)
     except ClusterError:
         if expired:
             raise ClusterError(

@@ -71,7 +71,7 @@ async def probe(url: SplitResult, probes: int) -> Probed:
 async def _setting(connection: RedisConnection, name: str) -> str | None:
     """Read a server setting; `None` if `CONFIG` is forbidden or renamed, as on most managed servers."""
     try:
-        reply = await connection.ask("CONFIG", "GET", name)
+        reply = await connection.execute("CONFIG", "GET", name)
     except ClusterError:
         return None
     return reply[1].decode(errors="replace") if isinstance(reply, list) and len(reply) == 2 else None
@@ -132,7 +132,7 @@ async def _connect(url: SplitResult) -> RedisConnection:
     password = unquote(url.password or "") or os.environ.get("REDISCLI_AUTH", "")
     if password:
         try:
-            await connection.ask("AUTH", *([unquote(url.username)] if url.username else []), password)
+            await connection.execute("AUTH", *([unquote(url.username)] if url.username else []), password)
         except ClusterError as error:
             connection.close()
             # A server without AUTH quotes the arguments, and may shorten or change them.

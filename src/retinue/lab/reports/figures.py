@@ -44,7 +44,7 @@ class SeriesStyle(NamedTuple):
     dash: Any
 
 
-def look(number: int) -> SeriesStyle:
+def series_style(number: int) -> SeriesStyle:
     """The style of series `number` (from 0); styles repeat after seven."""
     return SeriesStyle(COLOURS[number % len(COLOURS)], MARKERS[number % len(MARKERS)], DASHES[number % len(DASHES)])
 
@@ -153,7 +153,7 @@ def _legend(figure: Any, heading: str | None) -> None:
 
 
 def _draw(axes: Any, series: Series, index: int) -> None:
-    style = look(index)
+    style = series_style(index)
     marks = {"color": style.colour, "marker": style.marker, "markersize": 7, "markeredgecolor": "white"}
     if series.theory:
         stroke = {"color": style.colour, "linestyle": style.dash, "linewidth": 1.6}

@@ -62,7 +62,7 @@ async def connect(address: str, **options: Any) -> Any:
         raise ClusterError(f"Cannot connect to PostgreSQL: {_first_line(error)}") from None
 
 
-async def ask(connection: Any, query: str, *values: object) -> list[Any]:
+async def execute(connection: Any, query: str, *values: object) -> list[Any]:
     """Run a statement and return its rows. Raises `ClusterError`."""
     try:
         cursor = await connection.execute(query, values or None)
@@ -148,7 +148,7 @@ class PostgresServers(Servers):
         except ClusterError:
             return False
         async with connection:
-            rows = await ask(connection, "SELECT count(*) FROM pg_stat_replication WHERE flush_lsn IS NOT NULL")
+            rows = await execute(connection, "SELECT count(*) FROM pg_stat_replication WHERE flush_lsn IS NOT NULL")
             return bool(rows[0][0] == len(self.names) - 1)
 
 
@@ -180,13 +180,13 @@ class PostgresTarget(PromotingTarget):
                 return False
             return True
 
-        await self.ask(self.nodes[0], _TABLE)
+        await self.execute(self.nodes[0], _TABLE)
         await self._servers.until(visible, "Replicating the table to the standbys")
 
     async def leader(self) -> str | None:
         """The primary, if it responds."""
         try:
-            await self.ask(self.nodes[0], "SELECT 1")
+            await self.execute(self.nodes[0], "SELECT 1")
         except ClusterError:
             return None
         return self.nodes[0]
@@ -199,11 +199,11 @@ class PostgresTarget(PromotingTarget):
         """
         others = f"FIRST 1 (other, {', '.join(self.nodes[1:])})"
         for setting, first in ((others, False), (self._servers.any_of(quorum), True)):
-            await self.ask(self.nodes[0], f"ALTER SYSTEM SET synchronous_standby_names = '{setting}'")
-            await self.ask(self.nodes[0], "SELECT pg_reload_conf()")
+            await self.execute(self.nodes[0], f"ALTER SYSTEM SET synchronous_standby_names = '{setting}'")
+            await self.execute(self.nodes[0], "SELECT pg_reload_conf()")
 
             async def in_effect(first: bool = first) -> bool:
-                rows = await self.ask(self.nodes[0], "SELECT sync_priority = 1 FROM pg_stat_replication")
+                rows = await self.execute(self.nodes[0], "SELECT sync_priority = 1 FROM pg_stat_replication")
                 return rows == [(first,)] * (len(self.nodes) - 1)
 
             await self._servers.until(in_effect, "The change of the write quorum")
@@ -212,30 +212,30 @@ class PostgresTarget(PromotingTarget):
         """Insert a row. The commit waits for the number of standbys set by `set_quorum`."""
         try:
             async with asyncio.timeout(timeout_ms / 1000):
-                await self.ask(self.nodes[0], _WRITE, key, value)
+                await self.execute(self.nodes[0], _WRITE, key, value)
         except TimeoutError:
             raise ClusterError("Too few standbys confirmed the write in time; the primary keeps it.") from None
 
     async def promote(self, node: str) -> None:
         """Promote a standby, and wait until it is a primary."""
-        await self.ask(node, "SELECT pg_promote()")
+        await self.execute(node, "SELECT pg_promote()")
 
     async def value_of(self, node: str, key: str) -> str | None:
         """Read at one server."""
-        rows = await self.ask(node, _READ, key)
+        rows = await self.execute(node, _READ, key)
         return rows[0][0] if rows else None
 
     async def dump(self, node: str) -> dict[str, Cell]:
         """All keys of one server."""
-        rows = await self.ask(node, _DUMP)
+        rows = await self.execute(node, _DUMP)
         return {key: Cell(value, number) for key, value, number in rows if value is not None}
 
-    async def ask(self, node: str, query: str, *values: object) -> list[Any]:
+    async def execute(self, node: str, query: str, *values: object) -> list[Any]:
         """Run a statement on an idle connection. A connection that failed or was cancelled is not reused."""
         idle = self._idle[node]
         connection = idle.pop() if idle else await connect(self._servers.address(node))
         try:
-            rows = await ask(connection, query, *values)
+            rows = await execute(connection, query, *values)
         except BaseException:
             await connection.close()
             raise

@@ -34,18 +34,18 @@ class RedisConnection(asyncio.Protocol):
             ) from None
         if token:
             try:
-                await connection.ask("AUTH", token)
+                await connection.execute("AUTH", token)
             except BaseException:
                 connection.close()
                 raise
         return connection
 
-    async def ask(self, *words: str) -> object:
+    async def execute(self, *words: str) -> object:
         """Send one command and return its reply. Raises `ClusterError` for an error reply or a broken connection."""
         return _checked(await self._send(hiredis.pack_command(words), 1)[0])  # type: ignore[arg-type]
 
     async def execute_many(self, *commands: tuple[str, ...]) -> list[object]:
-        """Pipeline commands in one packet and return their replies. Raises the same as `ask`."""
+        """Pipeline commands in one packet and return their replies. Raises the same as `execute`."""
         packed = b"".join(hiredis.pack_command(command) for command in commands)  # type: ignore[arg-type]
         return [_checked(found) for found in await asyncio.gather(*self._send(packed, len(commands)))]
 
@@ -98,6 +98,6 @@ def _checked(reply: object) -> object:
 
 async def info(connection: RedisConnection, *section: str) -> dict[str, str]:
     """The fields of `INFO`. Raises `ClusterError`."""
-    reply = await connection.ask("INFO", *section)
+    reply = await connection.execute("INFO", *section)
     text = reply.decode(errors="replace") if isinstance(reply, bytes) else ""
     return dict(line.split(":", 1) for line in text.splitlines() if ":" in line)

@@ -25,7 +25,7 @@ from retinue.lab.targets.contract import Action, Seen, Written
 from retinue.lab.targets.dialects import DIALECTS, MS, Dialect, error_message
 from retinue.lab.targets.http import HttpTarget, fetch
 from retinue.links.network import Network, NetworkPatch
-from retinue.settings import DEFAULT_WRITE_QUORUM, TIMEOUT_LEAST_MS, TIMEOUT_LIMIT_MS
+from retinue.settings import DEFAULT_WRITE_QUORUM, TIMEOUT_LIMIT_MS, TIMEOUT_MIN_MS
 
 if TYPE_CHECKING:
     from retinue.lab.targets.redis import RedisConnection
@@ -290,7 +290,7 @@ class RunningCluster(HttpTarget):
         acks = None if quorum == self._quorum else quorum
         query = [] if acks is None else [f"w={acks}"]
         if timeout_ms is not None:
-            query.append(f"timeout_ms={min(max(timeout_ms, TIMEOUT_LEAST_MS), TIMEOUT_LIMIT_MS):.3f}")
+            query.append(f"timeout_ms={min(max(timeout_ms, TIMEOUT_MIN_MS), TIMEOUT_LIMIT_MS):.3f}")
         headers = {"Idempotency-Key": request_id} if request_id else None
         timeout_s = ((self._found.write_timeout_ms if timeout_ms is None else timeout_ms) + RESPONSE_MARGIN_MS) / MS
         return await self._write(key, value, timeout_s=timeout_s, query="&".join(query), headers=headers, acks=acks)

@@ -35,7 +35,7 @@ from retinue.node.node import CONFIGURE_TIMEOUT_MS, PROMOTE_TIMEOUT_MS
 from retinue.node.refusals import read_error, takeover_error, write_error
 from retinue.settings import DEFAULT_WRITE_QUORUM, Settings
 from retinue.simulator.cluster import SimulatedCluster
-from retinue.simulator.network import Answer, Call, NoResponse, Query
+from retinue.simulator.network import Call, CallResult, NoResponse, Query
 from retinue.simulator.virtual_time import VirtualLoop
 
 POLL_S = 0.01
@@ -129,9 +129,9 @@ class SimulatedTarget(Target):
 
     async def _call(
         self, node: str, request: Callable[[int], Event | Query], timeout_ms: float, request_id: str = ""
-    ) -> Answer:
+    ) -> CallResult:
         """Send a request and wait for the result, slightly longer than the node's own timeout."""
-        future: asyncio.Future[Answer] = self._loop.create_future()
+        future: asyncio.Future[CallResult] = self._loop.create_future()
         call = Call(node, lambda result: None if future.done() else future.set_result(result), request_id)
         self._cluster.calls.send(call, request, timeout_ms + CLIENT_MARGIN_MS)
         return await future
@@ -163,7 +163,7 @@ class SimulatedTarget(Target):
             self._leader = self._cluster.leader() or self._leader
         return written
 
-    def _written(self, key: str, begun_ms: float, result: Answer, acks: int | None) -> Written:
+    def _written(self, key: str, begun_ms: float, result: CallResult, acks: int | None) -> Written:
         ended_ms = self.now_ms()
         if isinstance(result, NoResponse):
             outcome = Outcome.NOT_WRITTEN if result.refused else Outcome.UNKNOWN
@@ -227,7 +227,7 @@ class SimulatedTarget(Target):
             self._cluster.oracle.shown(replica.name, key, result.row, "committed")
         else:
             result = ReadResult(Reason.RECOVERING if leading else Reason.NOT_LEADER)
-        self._cluster.calls.answer(call_id, result)
+        self._cluster.calls.complete(call_id, result)
 
     async def dump(self, node: str) -> dict[str, Cell]:
         """All keys of one node; on the leader, only committed ones."""
@@ -241,7 +241,7 @@ class SimulatedTarget(Target):
                 if cell is not None:
                     found[key] = cell
             reason = Reason.RECOVERING if leading and not replica.serving else Reason.OK
-            self._cluster.calls.answer(call_id, ReadResult(reason))
+            self._cluster.calls.complete(call_id, ReadResult(reason))
 
         await self._read_result(node, "", lambda call_id: partial(collect, call_id))
         return found

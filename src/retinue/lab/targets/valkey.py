@@ -106,7 +106,7 @@ class ValkeyTarget(PromotingTarget):
     async def leader(self) -> str | None:
         """The primary, if it responds."""
         try:
-            await self._readers[self.nodes[0]].ask("PING")
+            await self._readers[self.nodes[0]].execute("PING")
         except ClusterError:
             return None
         return self.nodes[0]
@@ -126,20 +126,20 @@ class ValkeyTarget(PromotingTarget):
 
     async def promote(self, node: str) -> None:
         """Make a replica a primary."""
-        await self._readers[node].ask("REPLICAOF", "NO", "ONE")
+        await self._readers[node].execute("REPLICAOF", "NO", "ONE")
 
     async def value_of(self, node: str, key: str) -> str | None:
         """Read at one server."""
-        return _text(await self._readers[node].ask("GET", key))
+        return _text(await self._readers[node].execute("GET", key))
 
     async def dump(self, node: str) -> dict[str, Cell]:
         """All keys of one server."""
         reader, cells, cursor = self._readers[node], dict[str, Cell](), "0"
         while True:
-            reply = await reader.ask("SCAN", cursor, "COUNT", str(SCANNED_KEYS))
+            reply = await reader.execute("SCAN", cursor, "COUNT", str(SCANNED_KEYS))
             assert isinstance(reply, list)
             keys = [str(_text(key)) for key in reply[1]]
-            values = await reader.ask("MGET", *keys) if keys else []
+            values = await reader.execute("MGET", *keys) if keys else []
             assert isinstance(values, list)
             found = zip(keys, map(_text, values), strict=True)
             cells |= {key: Cell(value, 0) for key, value in found if value is not None}
