@@ -188,7 +188,7 @@ def test_a_client_that_may_only_write_requests_its_quorum_with_each_write(tmp_pa
     with Cluster(tmp_path / "nodes", free_ports(3), settings) as cluster:
         url, *others = (cluster.url(name) for name in cluster.names)
         followers = tuple(others)
-        assert "needs a token" in refused(url, token="")
+        assert "A valid token is required" in refused(url, token="")
         assert f"add --followers {','.join(followers)} if" in refused(url, token=write_token)
         asyncio.run(write(url, followers))
         asyncio.run(change(url, followers))
