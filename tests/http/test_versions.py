@@ -9,7 +9,7 @@ import pytest
 
 from retinue import Client
 from retinue.cluster.ports import free_ports
-from retinue.errors import ConditionFailed
+from retinue.errors import BadRequest, ConditionFailed
 from retinue.settings import Settings
 from tests.serving import Cluster, Host, Served, StartLeader, event_stream
 from tests.waiting import wait_until
@@ -87,9 +87,12 @@ def test_the_version_of_a_lost_batch_names_no_other_write(host, reads_again):
             cluster.host.stop(old)
             if reads_again:
                 assert client.get("stock", read="committed").version == version
+            with pytest.raises(BadRequest):  # Only a failed condition retires the lost write's tag.
+                client.put("stock", 8, if_version=version, w=9)
             with pytest.raises(ConditionFailed):
                 client.put("stock", 8, if_version=version)
-            assert client.put("stock", 499, if_version=client.get("stock", read="committed").version).committed
+            found = client.get("stock", read="committed") if reads_again else client.scan("stock").items[0]
+            assert client.put("stock", 499, if_version=found.version).committed
     finally:
         cluster.stop()
 

@@ -66,32 +66,39 @@ class ProvisionalTags:
 
     If such a write is lost, its version is reused. So when that version is passed as `if_version`, the ETag is sent.
 
-    If the client has returned two writes with one version, the number is ambiguous. The older tag is then kept until it
-    has been used once: that write fails its condition, and its caller reads again.
+    If the client has returned two writes with one version, the number is ambiguous. The older tag is then kept until a
+    write with it has failed its condition, after which that caller reads again.
     """
 
     def __init__(self) -> None:
-        # The tags of each version, oldest first, each with whether it has been used. "" is a committed value.
+        # The tags of each version, oldest first, each with whether it was rejected. "" is a committed value.
         self._tags: OrderedDict[tuple[str, int], dict[str, bool]] = OrderedDict()
 
-    def record(self, key: str, fields: Mapping[str, Any], etag: str) -> None:
+    def record(self, key: str, fields: Mapping[str, Any], etag: str = "") -> None:
         """Record the version and `ETag` that a response returned for `key`."""
         entry, tag = (key, fields.get("version", 0)), "" if fields.get("committed", True) else etag
         if tag or entry in self._tags:
-            unused = {older: False for older, is_used in self._tags.get(entry, {}).items() if not is_used}
-            self._tags[entry] = unused | {tag: False}
+            kept = {older: False for older, is_rejected in self._tags.get(entry, {}).items() if not is_rejected}
+            self._tags[entry] = kept | {tag: False}
             if len(self._tags) > MAX_PROVISIONAL_TAGS:
                 self._tags.popitem(last=False)
 
     def resolve(self, key: str, version: object) -> object:
         """Return the ETag if `version` was provisional, else `version` unchanged."""
-        tags = self._tags.get((key, version)) if type(version) is int else None
+        tags = self._tags_of(key, version)
         if not tags:
             return version
         *_, newest = tags
-        tag = next((older for older, is_used in tags.items() if not is_used), newest)
-        tags[tag] = True
-        return tag or version
+        return next((older for older, is_rejected in tags.items() if not is_rejected), newest) or version
+
+    def reject(self, key: str, version: object, sent: object) -> None:
+        """A write has failed its condition; `sent` is what `resolve` returned for it."""
+        tags = self._tags_of(key, version)
+        if isinstance(sent, str) and sent in tags:
+            tags[sent] = True
+
+    def _tags_of(self, key: str, version: object) -> dict[str, bool]:
+        return self._tags.get((key, version), {}) if type(version) is int else {}
 
 
 def key_value(fields: Mapping[str, Any], etag: str = "") -> KeyValue:

@@ -121,7 +121,7 @@ class Router:
         self.named = arguments.addresses(nodes)
         self.timeout_s = arguments.seconds(timeout_s)
         self.seen = Session()
-        self._tags = ProvisionalTags()
+        self.tags = ProvisionalTags()
         self._has_token = has_token
         self._retry = arguments.flag(retry, "retry")
         self._leader = self._reader = self.named[0]
@@ -153,14 +153,25 @@ class Router:
         if if_absent:
             headers["If-None-Match"] = "*"
         key = arguments.key_text(key)
-        return self._write("PUT", key, body, headers | _if_match(self._tags.resolve(key, if_version)), **options)
+        sent = self.tags.resolve(key, if_version)
+        return self._conditional(
+            self._write("PUT", key, body, headers | _if_match(sent), **options), key, if_version, sent
+        )
 
     def delete(
         self, key: str, *, if_version: int | str | None = None, **options: Unpack[WriteOptions]
     ) -> Steps[WriteReceipt]:
         """Delete a key. Raises `KeyNotFound` if it does not exist."""
         key = arguments.key_text(key)
-        return self._write("DELETE", key, None, _if_match(self._tags.resolve(key, if_version)), **options)
+        sent = self.tags.resolve(key, if_version)
+        return self._conditional(self._write("DELETE", key, None, _if_match(sent), **options), key, if_version, sent)
+
+    def _conditional(self, steps: Steps[WriteReceipt], key: str, version: object, sent: object) -> Steps[WriteReceipt]:
+        try:
+            return (yield from steps)
+        except ConditionFailed:
+            self.tags.reject(key, version, sent)
+            raise
 
     def batch(
         self, puts: Mapping[str, object], deletes: Iterable[str] = (), **options: Unpack[WriteOptions]
@@ -175,7 +186,7 @@ class Router:
     def _recording_tags(self, steps: Steps[WriteReceipt], keys: list[str]) -> Steps[WriteReceipt]:
         receipt = yield from steps
         for key in keys:
-            self._tags.record(key, receipt.answer, receipt.etag)
+            self.tags.record(key, receipt.answer, receipt.etag)
         return receipt
 
     def _write(
@@ -211,7 +222,7 @@ class Router:
             response = yield from send(headers | _if_match(0))
         fields, etag = _fields(response, key, QuorumTimeout), response.headers.get("etag", "")
         if key is not None:
-            self._tags.record(key, fields, etag)
+            self.tags.record(key, fields, etag)
         receipt = WriteReceipt(
             version=fields.get("version", 0),
             committed=fields.get("committed", True),
@@ -240,7 +251,7 @@ class Router:
             _check_key(absent.fields, key)
             return None
         fields, etag = _fields(response, key), response.headers.get("etag", "")
-        self._tags.record(key, fields, etag)
+        self.tags.record(key, fields, etag)
         self.seen.learn(sent, response.cluster, response.headers.get("retinue-session"))
         return key_value(fields, etag)
 
@@ -277,6 +288,8 @@ class Router:
         token = str(page["version"])
         self.seen.learn(sent, response.cluster, token)
         items = [key_value(item) for item in page.get("items", ())]
+        for item in items:
+            self.tags.record(item.key, item.answer)
         listing = Listing(items=items, next=page.get("next"), version=page["version"])
         return listing, sent._replace(cluster=sent.cluster or response.cluster, token=token)
 

@@ -125,6 +125,7 @@ class Watching:
             event = fields.get(b"event")
             if event in (b"put", b"delete"):
                 data = msgspec.json.decode(fields[b"data"])
+                self._router.tags.record(data["key"], data)
                 self._pending.append(_changed(key_value(data), deleted=event == b"delete"))
             elif event == b"error":
                 self._router.read_elsewhere()

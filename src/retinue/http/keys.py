@@ -72,9 +72,9 @@ async def get_key(request: NodeRequest) -> Response:
     # On the fast path this runs without a task: see the rules in `fast_path.py`.
     found = await read_one(request, request.key_in_path(), ReadQuery)
     if b"if-match" in request.headers and not _matches_header(request, found, b"if-match"):
-        is_uncertain = not found.session and found.role != "leader"
+        is_uncertain = not found.session and not request.node.replica.serving
         if is_uncertain and (found.row.version, None) in parse_tags(request.headers[b"if-match"]):
-            # The tag is of a committed version, and this follower does not know yet whether its row is that one.
+            # The tag is of a committed version, and this node does not know yet whether its row is that one.
             found = await request.node.read(found.key, "local", session=(0, found.row.version))
         if not _matches_header(request, found, b"if-match"):
             raise _condition_failed(found)
