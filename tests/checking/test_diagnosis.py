@@ -10,7 +10,7 @@ from retinue.checking.diagnosis import (
     MORE_THAN_WAITING,
     RESURRECTED,
     STALE_FOR_GOOD,
-    TOO_FEW_COPIES,
+    TOO_FEW_REPLICAS,
     Facts,
     diagnose,
     slower_than_all,
@@ -42,7 +42,7 @@ def test_each_kind_of_divergence_has_a_named_fault(facts: NodeFacts, name: str) 
 
 def test_losses_come_first() -> None:
     seen = NodeFacts(node="f", missing=1)
-    assert names(seen, lost=("it is gone",), few_copies=1, quorum=3) == [LOST_WRITES, TOO_FEW_COPIES, LOST_SENDS]
+    assert names(seen, lost=("it is gone",), few_copies=1, quorum=3) == [LOST_WRITES, TOO_FEW_REPLICAS, LOST_SENDS]
 
 
 def test_the_summary_has_counts_nodes_and_cause() -> None:

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from retinue.checking.diagnosis import LAST_ARRIVAL, LOST_SENDS, RESURRECTED, TOO_FEW_COPIES
+from retinue.checking.diagnosis import LAST_ARRIVAL, LOST_SENDS, RESURRECTED, TOO_FEW_REPLICAS
 from retinue.cli import main
 from retinue.cluster.ports import free_ports
 from retinue.errors import EXIT_VIOLATION, ClusterError
@@ -102,7 +102,7 @@ def test_when_all_must_confirm_nothing_is_missing_but_order_still_is(
 ) -> None:
     with naive_cluster(quorum=5) as cluster:
         violations = run_faults(cluster, tmp_path, capsys, "--quorum=5")["summary"]["violations"]
-    assert [violation.partition(": ")[0] for violation in violations] == [TOO_FEW_COPIES, RESURRECTED, LAST_ARRIVAL]
+    assert [violation.partition(": ")[0] for violation in violations] == [TOO_FEW_REPLICAS, RESURRECTED, LAST_ARRIVAL]
 
 
 def test_a_server_that_dies_half_way_is_an_error_but_no_violation() -> None:

@@ -18,7 +18,7 @@ RESURRECTED = "resurrected deletes"
 LOST_DELETES = "lost deletes"
 LOST_WRITES = "acknowledged writes lost"
 STALE_FOR_GOOD = "older values for good"
-TOO_FEW_COPIES = "fewer copies than acknowledged"
+TOO_FEW_REPLICAS = "fewer copies than acknowledged"
 MORE_THAN_WAITING = "writes that wait for more than acknowledgements"
 
 CLEARLY_SLOWER = 1.15
@@ -31,7 +31,7 @@ _EXPLANATIONS = {
         "a write was acknowledged before it was durable on enough nodes, or a later step overwrote it",
         "acknowledge only after the quorum has stored the write, and let a new leader read from an overlapping quorum",
     ),
-    TOO_FEW_COPIES: (
+    TOO_FEW_REPLICAS: (
         "followers that had the write replaced it with an older one, so a leader failure would lose it",
         "let a follower keep the entry with the highest version of each key",
     ),
@@ -113,13 +113,13 @@ def _observations(facts: Facts) -> Iterator[tuple[str, str]]:
         yield LOST_WRITES, f"{counted(len(facts.lost), 'acknowledged write')} {verb} gone, such as: {facts.lost[0]}"
     if facts.few_copies and facts.quorum:
         phrase = f"fewer than the {facts.quorum} followers that had confirmed it"
-        yield TOO_FEW_COPIES, f"the last acknowledged write of {counted(facts.few_copies, 'key')} is on {phrase}"
+        yield TOO_FEW_REPLICAS, f"the last acknowledged write of {counted(facts.few_copies, 'key')} is on {phrase}"
     missing = {node.node: node.missing for node in facts.nodes if node.missing}
     if missing:
         yield LOST_SENDS, _missing(facts, missing)
     undeleted = {node.node: node.undeleted for node in facts.nodes if node.undeleted}
     if undeleted:
-        phrase = counted(sum(undeleted.values()), "copy of a deleted key", "copies of deleted keys")
+        phrase = counted(sum(undeleted.values()), "replica of a deleted key", "replicas of deleted keys")
         seen = f"followers hold {phrase} ({_listed(undeleted)}){_such_as(facts, 'undeleted_keys')}"
         came_back = sum(node.came_back for node in facts.nodes)
         if came_back:
@@ -128,7 +128,7 @@ def _observations(facts: Facts) -> Iterator[tuple[str, str]]:
             yield LOST_DELETES, seen
     outdated = {node.node: node.outdated for node in facts.nodes if node.outdated}
     if outdated:
-        phrase = counted(sum(outdated.values()), "copy on followers differs", "copies on followers differ")
+        phrase = counted(sum(outdated.values()), "value on followers differs", "values on followers differ")
         seen = f"{phrase} from the leader for good ({_listed(outdated)}){_such_as(facts, 'outdated_keys')}"
         went_back = sum(node.went_back for node in facts.nodes)
         if went_back:

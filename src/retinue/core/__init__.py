@@ -40,7 +40,7 @@ For readers who know Raft or Paxos
 | trusted prefix `T` | commit index of a node | chosen prefix |
 | contiguous point `C` | match index | |
 | floor | last index that compaction has removed | |
-| recovery barrier | the empty entry that opens a term | phase 2 of everything that phase 1 found |
+| recovery barrier | committing the first entry of a term | phase 2 of everything that phase 1 found |
 | round of a strong read | read index | |
 | learner | learner, non-voting member | learner |
 
