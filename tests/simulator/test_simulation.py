@@ -99,8 +99,8 @@ def test_no_seed_violates_an_invariant(first: int) -> None:
     assert undecided <= CHUNK // 20
 
 
-@pytest.mark.parametrize("seed", [6618, 9998])
-def test_a_take_over_of_hundreds_of_round_trips_converges(seed: int) -> None:
+@pytest.mark.parametrize("seed", [6618, 9998, 12781])
+def test_a_take_over_of_a_long_log_converges(seed: int) -> None:
     assert not Simulation(seed).run().violations
 
 

@@ -28,6 +28,10 @@ from retinue.simulator.node import SimulatedNode
 SUPERVISION_MS = 150.0
 PROMOTION_DEADLINE_MS = 1000.0
 
+HEALED_PROMISE_BYTES = 300
+"""During faults a promise carries about one entry a message, to stress its reassembly. At that rate a long log needs
+more round trips than fit before the deadline for convergence, so this slowdown ends with the faults."""
+
 
 class SeedPlan(msgspec.Struct, frozen=True, kw_only=True):
     """The parameters of one run, drawn before it begins. Times are in virtual milliseconds."""
@@ -351,6 +355,8 @@ class Faults:
                 node.deliver(DiskLow(False))
             else:
                 node.start()
+            if node.replica is not None:
+                node.replica.limits = msgspec.structs.replace(node.replica.limits, promise_bytes=HEALED_PROMISE_BYTES)
 
     def ensure_leader(self) -> None:
         """If no node leads, promote a voter; in a cluster with a fixed leader, the configured one.
