@@ -167,7 +167,7 @@ class LogModel(RuleBasedStateMachine):
         for prefix in ("", "a", "b", "zz"):
             for after in (None, "", "a", "b"):
                 wanted = [k for k in keys if k.startswith(prefix) and (after is None or k > after)]
-                assert [*self.log.rows.order.among(prefix, after)] == wanted
+                assert [*self.log.rows.sorted_keys(prefix, after)] == wanted
 
     @invariant()
     def request_ids_are_known_for_the_retention(self) -> None:
@@ -291,13 +291,13 @@ def test_no_checkpoint_is_saved_while_it_would_be_larger_than_what_it_replaces()
     keys = [f"k{number}" for number in range(10)]
     once = [put(version, 1, key, bytes(1000)) for version, key in enumerate(keys, 1)]
     log = Log(member_image("d.1", *once, trusted=10))
-    assert log.rows.size_bytes() == 10 * 1002
+    assert log.rows.size_bytes == 10 * 1002
     compaction = Compaction(log, retention=0, log_bytes=500, slice_bytes=100)
     assert compaction.step() == []
     for version, key in enumerate(keys, 11):
         log.accept(put(version, 1, key, bytes(1000)))
         log.settle()
-    assert log.rows.size_bytes() == 10 * 1002
+    assert log.rows.size_bytes == 10 * 1002
     assert only(compaction.step(), SaveSlice)
 
 
@@ -332,7 +332,7 @@ def test_the_log_that_a_snapshot_needs_is_kept_unless_it_grows_too_large() -> No
 
 def test_deleting_what_is_not_there_leaves_nothing() -> None:
     log = Log(member_image("d.1", delete(1, 1), trusted=1))
-    assert (log.rows, [*log.rows.order.among("", None)]) == ({}, [])
+    assert (log.rows, [*log.rows.sorted_keys("", None)]) == ({}, [])
 
 
 def test_the_configuration_in_force_survives_a_restart() -> None:
@@ -354,11 +354,11 @@ def test_replicas_of_a_version_have_one_checksum_in_every_epoch_and_another_for_
 
 def test_trusted_keys_are_listed_and_scanned_with_a_prefix() -> None:
     log = Log(member_image("d.1", put(1, 1, "a"), put(2, 1, "ab"), put(3, 1, "b"), trusted=3))
-    assert [*log.rows.order.among("a", None)] == ["a", "ab"]
-    assert [*log.rows.order.among("a", "a")] == ["ab"]
-    following, found = log.rows.order.scattered().page(0, 10)
+    assert [*log.rows.sorted_keys("a", None)] == ["a", "ab"]
+    assert [*log.rows.sorted_keys("a", "a")] == ["ab"]
+    following, found = log.rows.page(0, 10)
     assert (following, sorted(found)) == (0, ["a", "ab", "b"])
-    assert log.rows.order.all() == ["a", "ab", "b"]
+    assert [*log.rows.sorted_keys()] == ["a", "ab", "b"]
 
 
 def test_slices_are_cut_by_their_size() -> None:

@@ -121,13 +121,17 @@ def test_roles() -> None:
 # --- reads that never wait ---
 
 
+def in_order(snapshot):
+    return [item for page in snapshot.sorted_pages() for item in page]
+
+
 def test_a_follower_shows_the_newest_row_and_knows_its_trusted_prefix_to_be_committed() -> None:
     rows = [put(1, 1, "a"), put(2, 1, "b"), put(3, 1, "b", b"new"), delete(4, 1, "a"), put(5, 1, "c")]
     node = replica(F1, member_image("f1.1", *rows, trusted=2))
     assert [value(node.read_local(key)) for key in "abcd"] == [None, b"new", b"v", None]
     assert [value(node.read_committed(key)) for key in "abcd"] == [b"v", b"v", None, None]
     assert (node.is_committed(2), node.is_committed(3)) == (True, False)
-    assert [(key, row.value) for key, row in node.all_rows()] == [("b", b"new"), ("c", b"v")]
+    assert [(key, row.value) for key, row in in_order(node.all_rows())] == [("b", b"new"), ("c", b"v")]
 
 
 def test_all_rows_is_a_point_in_time_view() -> None:
@@ -140,8 +144,8 @@ def test_all_rows_is_a_point_in_time_view() -> None:
     cluster.release()
     cluster.propose(write(7, "b", b"later"), write(8, "c", kind=Kind.DELETE), write(9, "e"))
     for rows in (leader, follower):
-        assert [(key, row.value) for key, row in rows] == [("b", b"v"), ("c", b"v")]
-    assert [key for key, _ in cluster[L].all_rows()] == ["a", "b", "d", "e"]
+        assert [(key, row.value) for key, row in in_order(rows)] == [("b", b"v"), ("c", b"v")]
+    assert [key for key, _ in in_order(cluster[L].all_rows())] == ["a", "b", "d", "e"]
 
 
 def test_committed_reads_and_scans_show_no_pending_write() -> None:

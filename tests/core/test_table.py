@@ -1,40 +1,166 @@
-"""The table returns the same rows in either internal representation."""
+"""The table: the same rows however it keeps them, snapshots, scans, and bounded work per step."""
 
 from __future__ import annotations
 
+import gc
+import random
+import tracemalloc
+
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from retinue.core.entries import Change, Kind, Row, encode_batch, merge_changes
-from retinue.core.table import Table
+from retinue.core.table import KEY_OVERHEAD_BYTES, PAGE_KEYS, SHARDS, SMALL_KEYS, Table, place_of
 
 keys, numbers = st.sampled_from("abc"), st.integers(0, 2**53 - 1)
-values = st.text().map(str.encode) | st.binary()
+values = st.text().map(str.encode) | st.binary() | st.just(b"x" * 300)
 puts = st.builds(Change, st.just(Kind.PUT), keys, values, st.integers(0, 1), st.integers(0, 1))
 deletes = st.builds(Change, st.just(Kind.DELETE), keys)
 
+LARGE = SMALL_KEYS + 1000
+
+
+def write(table, contents, version=1):
+    table.apply(encode_batch(contents).at(version, 1))
+
+
+def filled(count, value="old"):
+    table = Table()
+    write(table, {f"k{number}": value for number in range(count)})
+    return table
+
+
+def in_order(snapshot):
+    return [item for page in snapshot.sorted_pages() for item in page]
+
+
+def churn(table, rng, count):
+    """Overwrite, delete and add a few keys."""
+    write(table, {f"k{rng.randrange(2 * count)}": rng.choice(["new", None]) for _ in range(20)}, 2)
+
 
 @given(st.lists(st.tuples(numbers, numbers, st.lists(puts | deletes, min_size=1))))
-def test_a_table_has_what_was_written_and_a_copy_stays_as_it_was(entries: list[tuple[int, int, list[Change]]]) -> None:
-    table = Table({})
-    expected: dict[str, Row] = {}
+def test_a_table_has_what_was_written_and_its_snapshots_stay_as_they_were(entries):
+    table, expected, snapshots = Table(), {}, []
     for version, epoch, changes in entries:
-        copy = table.copy()
+        snapshots.append((table.snapshot(), dict(expected)))
         table.apply(merge_changes(changes).at(version, epoch))
-        assert copy == expected
         for change in changes:
             expected[change.key] = Row(version, epoch, change.value, change.encoding, change.expires_ms)
             if change.kind == Kind.DELETE:
                 del expected[change.key]
         assert (table, len(table)) == (expected, len(expected))
         assert [key in table for key in "abc"] == [key in expected for key in "abc"]
-        assert [*table.order.among("", None)] == sorted(expected)
+        assert [*table.sorted_keys()] == sorted(expected)
         assert table.may_expire or not any(row.expires_ms for row in expected.values())
-        assert table.size_bytes() == sum(len(key) + len(row.value) for key, row in expected.items())
+        assert table.size_bytes == sum(len(key) + len(row.value) for key, row in expected.items())
+    for snapshot, was in snapshots:
+        assert (snapshot, len(snapshot), in_order(snapshot)) == (was, len(was), sorted(was.items()))
 
 
-def test_reading_a_long_text_does_not_copy_it() -> None:
+def test_reading_a_long_text_does_not_copy_it():
     """One small request can read a key many thousand times."""
-    table = Table({})
-    table.apply(encode_batch({"long": "x" * 1000}).at(1, 1))
+    table = Table()
+    write(table, {"long": "x" * 1000})
     assert table["long"].value is table["long"].value
+
+
+def test_loaded_rows_equal_written_ones():
+    written, loaded = filled(LARGE), Table()
+    loaded.load(written)
+    loaded.load({"k1": written["k1"]})
+    assert (loaded, loaded.size_bytes) == (written, written.size_bytes)
+    assert max(map(len, loaded.key_pages())) < 50
+
+
+@pytest.mark.parametrize("count", [100, SMALL_KEYS - 50, LARGE], ids=["small", "split meanwhile", "large"])
+def test_a_snapshot_is_read_while_the_table_changes(count):
+    table, rng = filled(count), random.Random(1)
+    expected, snapshot = sorted(table.items()), table.snapshot()
+    unordered, ordered = [], []
+    for number, item in enumerate(snapshot.items()):
+        unordered.append(item)
+        if number % 50 == 0:
+            churn(table, rng, count)
+            write(table, {f"new{number}": "new"})
+    for page in snapshot.sorted_pages():
+        assert len(page) <= PAGE_KEYS
+        ordered += page
+        churn(table, rng, count)
+    assert sorted(unordered) == ordered == expected
+
+
+@pytest.mark.parametrize("count", [0, 100, 3000, LARGE])
+@pytest.mark.parametrize("page_size", [1, 10, 1000])
+def test_a_scan_returns_each_key_that_stays_once(count, page_size):
+    table, rng, found, place = filled(count), random.Random(1), [], 0
+    while True:
+        following, page = table.page(place, page_size)
+        assert all(place <= place_of(key) < (following or 1 << 32) for key in page)
+        assert len(page) <= page_size + 1
+        found += page
+        if not following:
+            break
+        place = following
+        write(table, {f"other{rng.randrange(100)}": rng.choice(["new", None])})
+    assert sorted(key for key in found if key.startswith("k")) == sorted(f"k{number}" for number in range(count))
+
+
+def test_keys_with_the_same_place_come_in_one_page():
+    table, twins = Table(), ["plumless", "buckeroo"]
+    write(table, dict.fromkeys([*twins, "a", "z"], "v"))
+    assert place_of(twins[0]) == place_of(twins[1])
+    assert sorted(table.page(place_of(twins[0]), 1)[1]) == sorted(twins)
+
+
+def test_the_index_is_built_in_small_steps_while_the_table_changes():
+    table, rng, steps = filled(LARGE), random.Random(1), 0
+    for _ in table.sort():
+        assert not table.is_sorted
+        steps += 1
+        if steps % 10 == 0:
+            churn(table, rng, LARGE)
+    assert (table.is_sorted, steps) == (True, SHARDS)
+    assert list(table.sort()) == []
+    assert list(table.sorted_keys()) == sorted(table)
+
+
+def test_live_items_skip_a_key_that_is_deleted_before_its_turn():
+    table = filled(3)
+    items = table.live_items()
+    assert next(items)[0] == "k0"
+    write(table, {"k1": None, "k2": "new"})
+    assert [(key, row.value) for key, row in items] == [("k2", b"new")]
+
+
+@pytest.fixture
+def held_bytes():
+    gc.collect()
+    tracemalloc.start()
+    yield lambda: tracemalloc.get_traced_memory()[0]
+    tracemalloc.stop()
+
+
+def test_memory_follows_the_data(held_bytes):
+    table = filled(40_000, "v" * 100)
+    full_bytes = held_bytes()
+    assert table.data_bytes == table.size_bytes + 40_000 * KEY_OVERHEAD_BYTES
+    assert 0.8 < full_bytes / table.data_bytes < 1.2
+    snapshot = table.snapshot()
+    assert held_bytes() < 1.01 * full_bytes
+    del snapshot
+    write(table, dict.fromkeys(table))
+    assert (len(table), table.data_bytes) == (0, 0)
+    assert held_bytes() < 0.2 * full_bytes
+
+
+def test_a_replaced_table_is_freed_in_steps_unless_a_snapshot_reads_it():
+    table = filled(LARGE)
+    snapshot = table.snapshot()
+    assert (list(table.release()), len(dict(snapshot))) == ([], LARGE)
+    del snapshot
+    assert len(list(table.sorted_keys())) == LARGE
+    assert len(list(table.release())) > SHARDS
+    assert list(table) == []
+    assert len(list(filled(1).release())) == 1

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import tracemalloc
 from collections.abc import Iterator
 
 import msgspec
@@ -17,7 +18,6 @@ from retinue.links.frames import (
     FrameReader,
     Ping,
     Pong,
-    SnapshotAssembly,
     SnapshotEnd,
     SnapshotHead,
     SnapshotSlice,
@@ -27,6 +27,7 @@ from retinue.links.frames import (
     encode_frame,
     snapshot_frames,
 )
+from retinue.links.snapshots import SnapshotAssembly
 
 MESSAGES = [
     Append(7, 3, 2, [Entry(3, 7, Kind.PUT, "key", b"value", 0, "id"), Entry(4, 7, Kind.DELETE, "schlüssel")]),
@@ -166,7 +167,27 @@ def test_snapshot_chunks_are_reassembled() -> None:
     assembly = SnapshotAssembly()
     received = [assembly.feed(frame) for frame in payloads(iter(frames)) if not isinstance(frame, Append)]  # type: ignore[arg-type]
     assert received[:-1] == [None] * (len(frames) - 1)
-    assert received[-1] == msgspec.structs.replace(HEAD, slices=[*state_of(100, 30_000).cut(CHUNK_BYTES)])
+    assert msgspec.structs.replace(received[-1], slices=[]) == HEAD
+    assert list(received[-1].slices) == [*state_of(100, 30_000).cut(CHUNK_BYTES)]
+
+
+def test_a_snapshot_waits_on_disk_and_leaves_no_file(tmp_path) -> None:
+    assembly = SnapshotAssembly(tmp_path)
+    tracemalloc.start()
+    try:
+        *_, snapshot = map(assembly.feed, payloads(snapshot_frames(1, HEAD, state_of(1000, 30_000))))
+        held_bytes, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert held_bytes < CHUNK_BYTES
+    assert sum(len(part.rows) for part in snapshot.slices) == 1000
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_a_snapshot_that_cannot_be_spooled_names_the_directory(tmp_path) -> None:
+    assembly = SnapshotAssembly(tmp_path / "gone")
+    with pytest.raises(FrameError, match=r"cannot be kept in .*gone"):
+        list(map(assembly.feed, payloads(snapshot_frames(1, HEAD, state_of(100, 30_000)))))
 
 
 def test_an_empty_snapshot_arrives() -> None:

@@ -1,4 +1,4 @@
-"""Old import paths of modules, classes and functions still resolve. `import_paths.txt` may only grow."""
+"""Old import paths of modules, classes and functions still resolve. A name leaves the list only with its code."""
 
 import importlib
 import pickle

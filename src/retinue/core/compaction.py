@@ -1,8 +1,12 @@
 """Log compaction: periodic checkpoints of the state, so that the log before them can be deleted.
 
-The store keeps each entry as it arrived. A *checkpoint* also writes the state at one version, in slices, one or a few
-per tick. Once all slices are saved, a restart no longer needs the log up to that version, and it is deleted in small
-steps too. Its tail is retained, so that a follower that was briefly down needs no snapshot.
+The store keeps each entry as it arrived. A *checkpoint* also writes the state, in slices, one or a few per tick. Once
+all slices are saved, a restart no longer needs the log up to the version at which it began, and that is deleted in
+small steps too. The log's tail is retained, so that a follower that was briefly down needs no snapshot.
+
+A checkpoint is *fuzzy*: it saves each row as it is when its turn comes, so no old value stays in memory for it. A key
+that is written meanwhile may be saved in either state, or not at all. That write is in the log after the checkpoint's
+version, and the trusted prefix is saved with each slice, so a restart replays it.
 
 A restart loads the slices in the order in which they were written, then replays the log. An incomplete checkpoint is
 harmless, because the log still has everything since the previous one.
@@ -12,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from retinue.core.entries import Slice
+from retinue.core.entries import Slice, cut_slices
 from retinue.core.events import DropLog, Save, SaveSlice
 from retinue.core.log import Log
 
@@ -30,7 +34,7 @@ class Compaction:
     def __init__(self, log: Log, retention: int, log_bytes: int, slice_bytes: int) -> None:
         self._log = log
         self._retention = retention
-        self._log_bytes = self._measure_at_bytes = log_bytes
+        self._log_bytes = log_bytes
         self._slice_bytes = slice_bytes
         self._seen_bytes = self._kept_bytes = log.written_bytes  # `_kept_bytes`: approximate size of the stored log
         self._slices: Iterator[Slice] | None = None  # remaining slices of the checkpoint in progress
@@ -60,7 +64,7 @@ class Compaction:
             if not self._is_due():
                 return
             self._begun, self._begun_bytes = log.trusted, log.written_bytes
-            self._slices = log.state().cut(self._slice_bytes)
+            self._slices = cut_slices(log.rows.live_items(), dict(log.requests), self._slice_bytes)
         while budget > 0 and self._slices is not None:
             part = next(self._slices, None)
             if part is None:
@@ -72,15 +76,9 @@ class Compaction:
     def _is_due(self) -> bool:
         """Whether the log has grown by `log_bytes`, and by twice the size of the state, since the last checkpoint.
 
-        Before that, a checkpoint would be larger than the log it replaces. Measuring the state is slow, so it is
-        repeated only when the log has grown by half of the last measurement.
+        Before that, a checkpoint would be larger than the log it replaces.
         """
-        written_bytes = self._log.written_bytes
-        if written_bytes <= self._measure_at_bytes:
-            return False
-        state_bytes = self._log.rows.size_bytes()
-        self._measure_at_bytes = written_bytes + max(self._log_bytes, state_bytes // 2)
-        return written_bytes - self._begun_bytes > 2 * state_bytes
+        return self._log.written_bytes - self._begun_bytes > max(self._log_bytes, 2 * self._log.rows.size_bytes)
 
     def _drop(self, budget: int, snapshot_version: int | None) -> Iterator[Save]:
         """Truncate the log that neither a restart nor a follower needs, up to `budget` bytes."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 import enum
 import json
 import struct
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Annotated
 
 import msgspec
@@ -339,31 +339,41 @@ class Slice(msgspec.Struct, frozen=True, array_like=True):
         return texts + ROW_BYTES * (len(self.rows) + len(self.requests))
 
     def cut(self, size_bytes: int) -> Iterator[Slice]:
-        """Split into slices of about `size_bytes`. A larger value shares its slice with few others."""
-        rows, requests, held = {}, {}, 0
-        for key, row in self.rows.items():
-            rows[key] = row
-            held += ROW_BYTES + len(key) + len(row.value)
-            if held >= size_bytes:
-                yield Slice(rows, {})
-                rows, held = {}, 0
-        for request_id, known in self.requests.items():
-            requests[request_id] = known
-            held += ROW_BYTES
-            if held >= size_bytes:
-                yield Slice(rows, requests)
-                rows, requests, held = {}, {}, 0
-        yield Slice(rows, requests)
+        """Split into slices of about `size_bytes`; see `cut_slices`."""
+        return cut_slices(self.rows.items(), self.requests, size_bytes)
+
+
+def cut_slices(
+    all_rows: Iterable[tuple[str, Row]], all_requests: Mapping[str, tuple[int, int]], size_bytes: int
+) -> Iterator[Slice]:
+    """Slices of about `size_bytes`, each made when it is needed. A larger value shares its slice with few others."""
+    rows, requests, held = {}, {}, 0
+    for key, row in all_rows:
+        rows[key] = row
+        held += ROW_BYTES + len(key) + len(row.value)
+        if held >= size_bytes:
+            yield Slice(rows, {})
+            rows, held = {}, 0
+    for request_id, known in all_requests.items():
+        requests[request_id] = known
+        held += ROW_BYTES
+        if held >= size_bytes:
+            yield Slice(rows, requests)
+            rows, requests, held = {}, {}, 0
+    yield Slice(rows, requests)
 
 
 class Image(msgspec.Struct, frozen=True):
-    """A node's whole durable state, as the store loads it."""
+    """A node's whole durable state, as the store loads it.
+
+    `slices` and then `entries` are iterated once, so a store may read them from disk as they are needed.
+    """
 
     hard: HardState
     epochs: dict[int, int]
-    entries: list[Entry]
+    entries: Iterable[Entry]
     """The log above the floor, in order. It has whatever the slices lack."""
-    slices: list[Slice] = []
+    slices: Iterable[Slice] = []
     """The checkpointed state, in the order in which it was saved. The last row of a key wins."""
     covered: int = 0
     """The version of the last complete checkpoint."""

@@ -7,7 +7,7 @@ driver's monotonic clock.
 from __future__ import annotations
 
 import enum
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 import msgspec
 
@@ -354,7 +354,18 @@ class Install(msgspec.Struct, frozen=True):
     """Install a snapshot: replace the log up to version `trusted`, and all slices, by these slices."""
 
     trusted: int
-    slices: list[Slice]
+    slices: Sequence[Slice]
+
+
+class LoadSnapshot(msgspec.Struct, frozen=True):
+    """Load a snapshot that is too large for one step, and deliver it again as the very next event.
+
+    The core is certain to install it then. So the driver may free the present table first, and holds only one. The
+    slices of the second delivery are a `LoadedState`.
+    """
+
+    sender: str
+    snapshot: Snapshot
 
 
 class Send(msgspec.Struct, frozen=True):
@@ -425,6 +436,7 @@ Effect = (
     | Replicate
     | SendRange
     | SendSnapshot
+    | LoadSnapshot
     | Reply
     | OpenLinks
     | CloseLinks

@@ -223,7 +223,8 @@ class Follower:
         if not self._follows(sender, message.start):
             return
         if message.trusted > self.replica.log.trusted:
-            self.replica.install(message)
+            if not self.replica.try_install(sender, message):
+                return
             self.replica.note_epoch(message.epoch, message.start)
             self.contiguous = max(self.contiguous, message.trusted)
             self._extend_contiguous()

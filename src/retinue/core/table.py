@@ -1,72 +1,322 @@
-"""The key-value table: the row of each key after the trusted entries are applied.
+"""The table: the row of each key, as the trusted entries have left it.
 
-Under load a follower spends about a third of its time replacing rows, mostly waiting for memory. So a short text
-from a batch is kept as one object instead of two: version, epoch and value in one `bytes`. A read makes a `Row` of it.
+No operation takes time in proportion to the number of keys, because the node does nothing else meanwhile:
+
+* A large table is split into shards by a hash of the key, its *place*. That bounds a resize, and gives `SCAN` its
+  order. A small table is one dictionary, which saves the hash.
+* The size is kept up to date by each write.
+* A snapshot copies nothing. It keeps the old rows of the keys that are written while it exists.
+* The ordered index is built on first use, in steps (`sort`).
+
+Under load a follower spends about a third of its time replacing rows, mostly waiting for memory. So a short value
+without a TTL is *packed* into one object instead of two: version, epoch and value in one `bytes`. A read unpacks it.
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator, Mapping
+import weakref
+from abc import abstractmethod
+from bisect import bisect_left, bisect_right
+from collections.abc import Generator, Iterable, Iterator, Mapping
+from itertools import chain, islice
+
+from zlib_ng.zlib_ng import crc32
 
 from retinue.core.entries import Entry, Row, make_row
-from retinue.core.sorted_keys import SortedKeys
+from retinue.core.sorted_keys import SortedKeys, shrink
 
+PLACE_BITS = 32
+SHARDS = 4096
+SMALL_KEYS = 16_384
+"""A table with more keys is split into shards. So is one with more than `SMALL_SCAN_KEYS` when it is scanned."""
+
+SMALL_SCAN_KEYS = 1024
+PAGES_PER_SHARD = 64
+"""Each page of a scan hashes its whole shard, so it returns at least this fraction of it."""
+
+PAGE_KEYS = 1000
+"""Keys in one page of `TableSnapshot.sorted_pages`."""
+
+KEY_OVERHEAD_BYTES = 160
+"""The memory that a key takes beside its name and value, about."""
+
+_SHIFT = PLACE_BITS - (SHARDS - 1).bit_length()
 _HEAD = struct.Struct("<qq")
-_SHORT_CHARACTERS = 256  # Each read copies such a text, even to check that it exists.
+_PACKED_BYTES = 256  # Each read copies a packed value, even to check that it exists.
+
+_Stored = Row | bytes
 
 
-class Table(Mapping[str, Row]):
-    """The keys that exist, each with its row. `order` has them for lists and scans."""
+def place_of(key: str) -> int:
+    """The hash by which scans order this key. It is the same on every node and never changes."""
+    return crc32(key.encode())
 
-    def __init__(self, rows: dict[str, Row | bytes], may_expire: bool = False) -> None:
-        self._rows = rows
-        self.may_expire = may_expire
+
+def _packed(row: Row) -> _Stored:
+    if row.encoding or row.expires_ms or len(row.value) > _PACKED_BYTES:
+        return row
+    return _HEAD.pack(row.version, row.epoch) + row.value
+
+
+def _value_bytes(stored: _Stored) -> int:
+    return len(stored) - _HEAD.size if isinstance(stored, bytes) else len(stored.value)
+
+
+class _Rows(Mapping[str, Row]):
+    """The mapping methods that a table and its snapshots share."""
+
+    @abstractmethod
+    def find(self, key: str) -> Row | None:
+        """The row of a key, or `None`."""
+
+    def __getitem__(self, key: str) -> Row:
+        if (row := self.find(key)) is None:
+            raise KeyError(key)
+        return row
+
+
+class Table(_Rows):
+    """The keys that exist, each with its row."""
+
+    def __init__(self) -> None:
+        self.size_bytes = 0
+        """The length of all keys and values."""
+        self.may_expire = False
         """False only if no row has a TTL. It stays true when the last such row is gone."""
-        self.order = SortedKeys(rows)
+        self._count = 0
+        self._small: dict[str, _Stored] | None = {}
+        """All rows, until the table is split."""
+        self._shards: list[dict[str, _Stored]] = []
+        """The rows by the top bits of their place, once the table is split."""
+        self._order: SortedKeys | None = None
+        self._unsorted: Iterator[list[str]] | None = None
+        """The keys that `_order` may still lack, while it is being built."""
+        self._snapshots: list[weakref.ref[TableSnapshot]] = []
+
+    @property
+    def data_bytes(self) -> int:
+        """The memory that the keys and values take, about."""
+        return self.size_bytes + KEY_OVERHEAD_BYTES * self._count
+
+    # --- reading ---
 
     def find(self, key: str) -> Row | None:
         """The row of a key, or `None`."""
-        row = self._rows.get(key)
+        rows = self._small
+        row = (self._shards[crc32(key.encode()) >> _SHIFT] if rows is None else rows).get(key)
         if not isinstance(row, bytes):
             return row
         version, epoch = _HEAD.unpack_from(row)
         return Row(version, epoch, row[_HEAD.size :])
 
-    def __getitem__(self, key: str) -> Row:
-        """The row of a key. Raises `KeyError`."""
-        if (row := self.find(key)) is None:
-            raise KeyError(key)
-        return row
+    def __len__(self) -> int:
+        return self._count
 
     def __iter__(self) -> Iterator[str]:
-        """The keys, in no order."""
-        return iter(self._rows)
+        return chain.from_iterable(self.key_pages())
 
-    def __len__(self) -> int:
-        """How many keys there are."""
-        return len(self._rows)
+    def key_pages(self) -> Iterator[list[str]]:
+        """All keys in pages, in no order. The table may change between pages: a key that stays comes exactly once."""
+        for rows in self._shards if self._small is None else [self._small]:
+            yield list(rows)
 
-    def copy(self) -> Table:
-        """A point-in-time copy of the table."""
-        return Table(self._rows.copy(), self.may_expire)
+    def live_items(self) -> Iterator[tuple[str, Row]]:
+        """Each key that stays, with the row that it has when it is reached. The table may change meanwhile."""
+        for key in self:
+            if (row := self.find(key)) is not None:
+                yield key, row
 
-    def size_bytes(self) -> int:
-        """The total size of all keys and values. This takes a full pass."""
-        values = [len(row) - _HEAD.size if isinstance(row, bytes) else len(row.value) for row in self._rows.values()]
-        return sum(map(len, self._rows)) + sum(values)
+    def snapshot(self) -> TableSnapshot:
+        """The table as it is now; later writes do not change that."""
+        snapshot = TableSnapshot(self)
+        self._snapshots.append(weakref.ref(snapshot))
+        return snapshot
+
+    # --- by place, for SCAN ---
+
+    def page(self, place: int, count: int) -> tuple[int, list[str]]:
+        """The place to continue at (0 after the last key), and about `count` keys from `place` on."""
+        if self._small is not None and self._count > SMALL_SCAN_KEYS:
+            self._split()
+        shards, shift = (self._shards, _SHIFT) if self._small is None else ([self._small], PLACE_BITS)
+        found: list[str] = []
+        while place < 1 << PLACE_BITS and len(found) < count:
+            rows, end = shards[place >> shift], ((place >> shift) + 1) << shift
+            wanted = max(count - len(found), len(rows) // PAGES_PER_SHARD)
+            if len(rows) <= wanted and end - place == 1 << shift:
+                keys, place = list(rows), end
+            else:
+                keys, place = _from_place(rows, place, end, wanted)
+            found += keys
+        return place % (1 << PLACE_BITS), found
+
+    # --- by name, for lists ---
+
+    @property
+    def is_sorted(self) -> bool:
+        """Whether the ordered index is complete."""
+        return self._order is not None and self._unsorted is None
+
+    def sort(self) -> Generator[None, None, None]:
+        """Build the ordered index, a shard a step; no step if it is complete. From then on writes maintain it."""
+        if self._order is None:
+            self._order, self._unsorted = SortedKeys(), self.key_pages()
+        for keys in self._unsorted or ():
+            for key in keys:
+                self._order.add(key)
+            yield
+        self._unsorted = None
+
+    def sorted_keys(self, prefix: str = "", after: str | None = None) -> Iterator[str]:
+        """The keys with `prefix` above `after`, in order, until the next write. `sort` a large table first."""
+        for _ in self.sort():
+            pass
+        assert self._order is not None
+        return self._order.among(prefix, after)
+
+    # --- writing ---
 
     def apply(self, entry: Entry) -> None:
         """Put and delete the keys of an entry."""
-        rows, contents, head = self._rows, entry.contents(), _HEAD.pack(entry.version, entry.epoch)
-        self.order.add(contents)
+        contents, head = entry.contents(), _HEAD.pack(entry.version, entry.epoch)
+        if self._snapshots:
+            self._preserve(contents)
+        small, shards, grown_bytes = self._small, self._shards, 0
         for key, content in contents.items():
-            if type(content) is str and len(content) <= _SHORT_CHARACTERS:
-                rows[key] = head + content.encode()
+            rows = shards[crc32(key.encode()) >> _SHIFT] if small is None else small
+            if type(content) is str and len(content) <= _PACKED_BYTES:
+                old, packed = rows.get(key), head + content.encode()
+                if type(old) is bytes:  # The usual write, without a call.
+                    rows[key] = packed
+                    grown_bytes += len(packed) - len(old)
+                else:
+                    self._put(rows, key, packed)
             elif content is None:
-                rows.pop(key, None)
-                self.order.discard(key)
+                self._delete(rows, key)
             else:
-                row = rows[key] = make_row(entry.version, entry.epoch, content)
-                if row.expires_ms:
-                    self.may_expire = True
+                self._put(rows, key, _packed(make_row(entry.version, entry.epoch, content)))
+        self.size_bytes += grown_bytes
+        if small is not None and self._count > SMALL_KEYS:
+            self._split()
+
+    def load(self, loaded: Mapping[str, Row]) -> None:
+        """Put these rows, from a checkpoint or a snapshot, into a table that is not in use yet."""
+        small, shards = self._small, self._shards
+        for key, row in loaded.items():
+            self._put(shards[crc32(key.encode()) >> _SHIFT] if small is None else small, key, _packed(row))
+        if small is not None and self._count > SMALL_KEYS:
+            self._split()
+
+    def _put(self, rows: dict[str, _Stored], key: str, stored: _Stored) -> None:
+        old = rows.get(key)
+        rows[key] = stored
+        if isinstance(stored, bytes):
+            self.size_bytes += len(stored) - _HEAD.size
+        else:
+            self.size_bytes += len(stored.value)
+            self.may_expire = self.may_expire or stored.expires_ms > 0
+        if old is not None:
+            self.size_bytes -= _value_bytes(old)
+            return
+        self._count += 1
+        self.size_bytes += len(key)
+        if self._order is not None:
+            self._order.add(key)
+
+    def _delete(self, rows: dict[str, _Stored], key: str) -> None:
+        old = rows.pop(key, None)
+        if old is not None:
+            self._count -= 1
+            self.size_bytes -= len(key) + _value_bytes(old)
+            shrink(rows)
+            if self._order is not None:
+                self._order.discard(key)
+
+    def _split(self) -> None:
+        assert self._small is not None
+        self._shards = [{} for _ in range(SHARDS)]
+        for key, stored in self._small.items():
+            self._shards[place_of(key) >> _SHIFT][key] = stored
+        self._small = None
+
+    def _preserve(self, contents: Mapping[str, object]) -> None:
+        """Give the snapshots the rows that are about to change."""
+        snapshots = [snapshot for reference in self._snapshots if (snapshot := reference()) is not None]
+        self._snapshots = [weakref.ref(snapshot) for snapshot in snapshots]
+        for snapshot in snapshots:
+            for key, content in contents.items():
+                snapshot.preserve(key, is_deleted=content is None)
+
+    def release(self) -> Iterator[None]:
+        """Free the rows of a table that was replaced, a shard a step. A snapshot that still reads it keeps it whole."""
+        if not any(reference() is not None for reference in self._snapshots):
+            for rows in self._shards if self._small is None else [self._small]:
+                rows.clear()
+                yield
+            if self._order is not None:
+                yield from self._order.release()
+
+
+def _from_place(keys: Iterable[str], place: int, end: int, count: int) -> tuple[list[str], int]:
+    """The first `count` keys of a shard from `place` on, and the next place. Keys with one place stay together."""
+    ordered = sorted(keys, key=place_of)
+    first = bisect_left(ordered, place, key=place_of)
+    if first + count >= len(ordered):
+        return ordered[first:], end
+    last_place = place_of(ordered[first + count - 1])
+    return ordered[first : bisect_right(ordered, last_place, key=place_of)], last_place + 1
+
+
+class TableSnapshot(_Rows):
+    """A table as it was at one time. While it is referenced, it holds the old rows of the keys written since."""
+
+    def __init__(self, table: Table) -> None:
+        self._table = table
+        self._count = len(table)
+        self._old: dict[int, dict[str, Row | None]] = {}
+        """What differs from the table, by shard. `None`: the key did not exist."""
+        self._deleted = SortedKeys()
+        """Includes every key of the snapshot that the table lacks."""
+
+    def preserve(self, key: str, *, is_deleted: bool) -> None:
+        """The table is about to write or delete `key`."""
+        old = self._old.setdefault(place_of(key) >> _SHIFT, {})
+        if key not in old:
+            old[key] = self._table.find(key)
+        if is_deleted and old[key] is not None:
+            self._deleted.add(key)
+
+    def override(self, key: str, row: Row | None) -> None:
+        """Show this row for `key` instead, such as one that is not trusted yet."""
+        self._count += (row is not None) - (self.find(key) is not None)
+        self._old.setdefault(place_of(key) >> _SHIFT, {})[key] = row
+        self._deleted.add(key)
+
+    def find(self, key: str) -> Row | None:
+        """The row of a key, or `None`."""
+        if self._old and key in (old := self._old.get(place_of(key) >> _SHIFT, {})):
+            return old[key]
+        return self._table.find(key)
+
+    def __len__(self) -> int:
+        return self._count
+
+    def __iter__(self) -> Iterator[str]:
+        """The keys, in no order. The table may change meanwhile."""
+        is_small = self._table._small is not None
+        for shard, keys in enumerate(self._table.key_pages()):
+            parts = list(self._old.values()) if is_small else [self._old.get(shard, {})]
+            old = {key: row for part in parts for key, row in part.items()}
+            yield from [key for key in keys if key not in old] + [key for key, row in old.items() if row is not None]
+
+    def sorted_pages(self) -> Iterator[list[tuple[str, Row]]]:
+        """All rows in the order of their keys, in pages that may be empty. The table may change between pages."""
+        after: str | None = None
+        while True:
+            sources = self._table.sorted_keys("", after), self._deleted.among("", after)
+            keys = sorted({key for source in sources for key in islice(source, PAGE_KEYS)})[:PAGE_KEYS]
+            if not keys:
+                return
+            after = keys[-1]
+            yield [(key, row) for key in keys if (row := self.find(key)) is not None]

@@ -525,8 +525,8 @@ class Takeover:
 
     def received_snapshot(self, sender: str, message: Snapshot) -> None:
         """Install the snapshot that the donor sends when it has compacted the requested entries."""
-        if self._is_fetching_from(sender) and message.trusted > self.replica.log.trusted:
-            self.replica.install(message)
+        is_needed = self._is_fetching_from(sender) and message.trusted > self.replica.log.trusted
+        if is_needed and self.replica.try_install(sender, message):
             self._continue()
 
     def snapshot_arriving(self, sender: str) -> None:

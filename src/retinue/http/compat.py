@@ -63,16 +63,19 @@ async def get_dump(request: NodeRequest) -> Response:
 
 
 async def _all_rows(request: NodeRequest, opening: bytes, closing: bytes) -> Response:
-    rows = request.node.dump()
-    return await streamed(request, _chunks(opening, rows, closing), "application/json")
+    return await streamed(request, _chunks(opening, await request.node.dump(), closing), "application/json")
 
 
-async def _chunks(opening: bytes, rows: Iterator[tuple[str, Row]], closing: bytes) -> AsyncGenerator[bytes, None]:
+async def _chunks(
+    opening: bytes, pages: Iterator[list[tuple[str, Row]]], closing: bytes
+) -> AsyncGenerator[bytes, None]:
     """Encode the rows in chunks, as they were when the response began."""
     separator = opening
-    while page := next_page(rows, ROWS_PER_CHUNK):
-        yield separator + encode_json({key: _encode_row(row) for key, row in page})[1:-1]
-        separator = b","
+    for rows in map(iter, pages):
+        while page := next_page(rows, ROWS_PER_CHUNK):
+            yield separator + encode_json({key: _encode_row(row) for key, row in page})[1:-1]
+            separator = b","
+            await asyncio.sleep(0)
         # Yield to other requests, even if this client reads fast.
         await asyncio.sleep(0)
     yield (b"" if separator == b"," else separator) + closing

@@ -233,10 +233,10 @@ async def list_keys(request: NodeRequest) -> Response:
         await request.node.wait_until_trusted(_session(query["min_version"])[1])
     if request.prefers(LINES):
         # Read the first page now: once the stream has started, it cannot return an error status.
-        first = scan(prefix, query.get("after"), limit or PAGE_LIMIT, level)
+        first = await scan(prefix, query.get("after"), limit or PAGE_LIMIT, level)
         response = await streamed(request, _lines(request, first, prefix, limit, level), LINES)
     else:
-        page = scan(prefix, query.get("after"), limit or PAGE_DEFAULT, level)
+        page = await scan(prefix, query.get("after"), limit or PAGE_DEFAULT, level)
         response = JsonResponse(PageAnswer([_item(key, row) for key, row in page.items], page.next, page.version))
     response.raw_headers.append(_VARY)
     return response
@@ -260,7 +260,7 @@ async def _lines(
             return
         # Yield to other requests, even if this client reads fast.
         await asyncio.sleep(0)
-        page = request.node.scan(prefix, page.next, limit or PAGE_LIMIT, level)
+        page = await request.node.scan(prefix, page.next, limit or PAGE_LIMIT, level)
 
 
 async def batch(request: NodeRequest) -> Response:

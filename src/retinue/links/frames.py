@@ -10,7 +10,6 @@ either does not match.
 
 from __future__ import annotations
 
-import logging
 import struct
 from collections.abc import Generator, Iterator
 
@@ -32,7 +31,6 @@ LENGTH_BYTES = 4
 
 _BATCH, _CONFIG = int(Kind.BATCH), int(Kind.CONFIG)
 
-_logger = logging.getLogger("retinue.links.peers")
 _unpack_length = struct.Struct(">I").unpack_from
 
 
@@ -96,7 +94,6 @@ Frame = Message | Ping | Pong | SnapshotHead | SnapshotSlice | SnapshotEnd
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder: msgspec.msgpack.Decoder[Frame] = msgspec.msgpack.Decoder(Frame)
-_slice_decoder = msgspec.msgpack.Decoder(Slice)
 
 
 def encode_frame(content: msgspec.Struct) -> bytes:
@@ -202,33 +199,3 @@ def snapshot_frames(stream: int, head: Snapshot, state: Slice) -> Generator[byte
         count += 1
         yield encode_frame(SnapshotSlice(stream, encoded))
     yield encode_frame(SnapshotEnd(stream, count, crc))
-
-
-class SnapshotAssembly:
-    """Reassembles snapshot chunks, one stream at a time. A new head drops an unfinished stream."""
-
-    def __init__(self) -> None:
-        self._head: SnapshotHead | None = None
-        self._slices: list[Slice] = []
-        self._crc = 0
-
-    def feed(self, frame: SnapshotFrame) -> Snapshot | None:
-        """Return the snapshot once its stream is complete. Raises `FrameError` for a malformed chunk."""
-        if isinstance(frame, SnapshotHead):
-            self._head, self._slices, self._crc = frame, [], 0
-            return None
-        if self._head is None or frame.stream != self._head.stream:
-            return None
-        if isinstance(frame, SnapshotSlice):
-            self._crc = crc32(frame.slice, self._crc)
-            try:
-                self._slices.append(_slice_decoder.decode(frame.slice))
-            except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-                raise FrameError(f"a snapshot chunk cannot be decoded: {error}") from None
-            return None
-        head, slices, crc = self._head.head, self._slices, self._crc
-        self._head, self._slices = None, []
-        if (frame.count, frame.crc) != (len(slices), crc):
-            _logger.warning("Dropped an incomplete snapshot (%d of %d chunks).", len(slices), frame.count)
-            return None
-        return msgspec.structs.replace(head, slices=slices)

@@ -27,7 +27,6 @@ from retinue.links.frames import (
     FrameReader,
     Ping,
     Pong,
-    SnapshotAssembly,
     SnapshotEnd,
     SnapshotHead,
     SnapshotSlice,
@@ -42,6 +41,7 @@ from retinue.links.handshake import (
     decode_handshake,
     printable,
 )
+from retinue.links.snapshots import SnapshotAssembly
 
 if TYPE_CHECKING:
     from retinue.links.peers import Peers
@@ -88,7 +88,7 @@ class Link(asyncio.Protocol):
         self._stream: Generator[bytes, None, None] | None = None
         self._on_stream_end: Callable[[bool], None] | None = None
         self._pumping = False
-        self._assembly = SnapshotAssembly()
+        self._assembly = SnapshotAssembly(peers.spool_dir)
 
     # --- connection state ---
 

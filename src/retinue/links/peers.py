@@ -16,6 +16,7 @@ import random
 import ssl
 import time
 from collections.abc import Callable, Mapping
+from pathlib import Path
 
 import msgspec
 
@@ -172,7 +173,9 @@ class Peers:
         server_tls: ssl.SSLContext | None = None,
         client_tls: ssl.SSLContext | None = None,
         protocols: Protocols = PROTOCOLS,
+        spool_dir: Path | None = None,
     ) -> None:
+        self.spool_dir = spool_dir  # where incoming snapshots wait
         self.port = port
         self.redis_port = 0
         self.advertised_redis_ports: dict[str, int] = {}  # from the last ping received

@@ -35,6 +35,7 @@ from retinue.core.events import (
     Effect,
     Event,
     Joined,
+    LoadSnapshot,
     OpenLinks,
     Paced,
     Proposed,
@@ -61,7 +62,9 @@ from retinue.links.peers import Peers
 from retinue.node.commits import GroupCommit
 from retinue.node.conflicts import ClusterConflicts
 from retinue.node.executor import Executor
+from retinue.node.jobs import Jobs
 from retinue.node.leaders import Leaders
+from retinue.node.loading import load_snapshot
 from retinue.node.members import identity_of, known_members, refuse_members, with_own_url
 from retinue.node.observer import WriteObserver
 from retinue.node.requests import Requests
@@ -110,11 +113,14 @@ class Driver:
             on_received=self._receive,
             on_members=self._on_members,
             on_delays=self._on_delays,
+            spool_dir=None if settings.memory else settings.data_dir,
         )
         self.peers.is_offered = self.is_offered
         self.conflicts = ClusterConflicts(self)
         self.waiting = Requests()
         self.executor = Executor(self, self.replica, self.waiting, settings.write_timeout_ms)
+        self.jobs = Jobs()
+        self.is_loading = False  # The core is not stepped while a snapshot is loaded.
         self.started = False  # Set by the core's first step.
         self.drawn: dict[int, DrawnDelays] = {}  # The simulated delays of the versions in flight.
         self.observer: WriteObserver | None = None
@@ -160,6 +166,7 @@ class Driver:
         self._stopped = True
         if self._tick_handle is not None:
             self._tick_handle.cancel()
+        self.jobs.stop()
         await self._commits.stop()
         await self.peers.stop()
         self.waiting.close()
@@ -237,13 +244,13 @@ class Driver:
     def _run(self) -> None:
         """Step the core through all queued events, commit its saves, then perform the other effects."""
         self._scheduled = False
-        if self._commits.busy or self._stopped or not (self._inbox or self.executor.has_work):
+        if self._commits.busy or self.is_loading or self._stopped or not (self._inbox or self.executor.has_work):
             return
         self.started = True
         saves: list[Save] = []
         others: list[Effect] = []
         try:
-            events, self._inbox = self._inbox, []
+            events, self._inbox = iter(self._inbox), []
             for event in self._with_writes(events, others) if self.executor.pending else events:
                 # Each event gets its own timestamp, so that earlier events do not count towards a write's latency.
                 now_ms = self.now_ms
@@ -255,6 +262,8 @@ class Driver:
                             self.observer.on_replicate(effect, effects, now_ms)
                     elif type(effect) in _SAVES:
                         saves.append(effect)  # type: ignore[arg-type]  # mypy cannot narrow by a set
+                    elif type(effect) is LoadSnapshot:
+                        self._load(effect, events)
                     else:
                         others.append(effect)
         except Exception as error:
@@ -273,14 +282,30 @@ class Driver:
                 # A bug in a listener must not close the link that triggered this step.
                 log.exception("a step listener failed")
 
-    def _with_writes(self, events: list[Event], others: list[Effect]) -> Iterator[Event]:
+    def _with_writes(self, events: Iterator[Event], others: list[Effect]) -> Iterator[Event]:
         """Yield the events and, once they are stepped, the executor's writes. Its replies are added to `others`."""
         yield from events
-        if self.executor.has_work:
+        if self.executor.has_work and not self.is_loading:
             writes, replies = self.executor.take()
             others += replies
             if writes:
                 yield Proposed(writes)
+
+    def _load(self, effect: LoadSnapshot, unstepped: Iterator[Event]) -> None:
+        """Stop stepping until a snapshot is loaded. The rest of this step's events goes back to the inbox."""
+        self.is_loading = True
+        self._inbox[:0] = unstepped
+        self.jobs.run(load_snapshot(self.replica.log, effect)).add_done_callback(self._loaded)
+
+    def _loaded(self, loading: asyncio.Future[Received]) -> None:
+        if loading.cancelled():
+            return
+        if (error := loading.exception()) is not None:
+            self.fail(StorageError(f"A snapshot could not be loaded: {error!r}. Start the node again."))
+            return
+        self.is_loading = False
+        self._inbox.insert(0, loading.result())
+        self._run()
 
     def _committed(self, others: list[Effect]) -> None:
         self._perform(others)
@@ -390,7 +415,7 @@ class Driver:
         if self.disk_full:
             self._refuse_queued()
         self.executor.tick()
-        if self._commits.busy:
+        if self._commits.busy or self.is_loading:
             self.waiting.expire((now_s - TIMEOUT_GRACE_S) * 1000)
         if not self.disk_full and not any(isinstance(event, Tick) for event in self._inbox[:8]):
             self.post(Tick())

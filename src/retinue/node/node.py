@@ -45,6 +45,7 @@ from retinue.node.batch import Finish
 from retinue.node.commands import LARGE_BYTES, Lane, SoloWrite
 from retinue.node.driver import Driver
 from retinue.node.expiry import Expiry
+from retinue.node.loading import LoadingTable
 from retinue.node.refusals import (
     lack_of_followers,
     not_leader,
@@ -65,6 +66,8 @@ CONFIGURE_TIMEOUT_MS = 10_000.0
 PROMOTE_TIMEOUT_MS = 5_000.0
 POLL_S = 0.02
 PAGE_BYTES = 1 << 20
+PAGE_EXPIRED_KEYS = 5000
+"""A page of a list ends early after skipping this many expired keys."""
 
 # Each access to an enum member costs a lookup.
 _DELETE, _OK = Kind.DELETE, Reason.OK
@@ -123,6 +126,7 @@ class Node:
         self.expiry = Expiry(self.executor)
         self.watches = Watches(self.driver)
         self.leaders = self.driver.leaders
+        self.jobs = self.driver.jobs
         self.started_s = time.monotonic()
         # Bound methods instead of wrappers: these run for each request, and a lone SET or GET must gain no call.
         self.try_put = self.executor.try_put
@@ -376,29 +380,45 @@ class Node:
             raise not_leader("a committed list", self.leader_url())
         self._refuse_unrecovered()
 
-    def scan(self, prefix: str, after: str | None, limit: int, level: str | None) -> Page:
+    async def _sort_keys(self) -> None:
+        """Build the table's ordered index, if this is the first list."""
+        while not self.replica.log.rows.is_sorted:
+            await self.jobs.run(self.replica.log.rows.sort())
+
+    async def scan(self, prefix: str, after: str | None, limit: int, level: str | None) -> Page:
         """Up to `limit` keys with `prefix`, above `after`: a consistent snapshot at the page's version.
 
-        Large values make the page shorter; see `next_page`.
+        Large values (`PAGE_BYTES`) and expired keys make the page shorter.
 
         Raises `NotLeader` for a committed scan on a follower, `NotServing` on a leader that is still recovering.
         """
+        await self._sort_keys()
         if level == "committed":
             self.check_committed_list()
-        unexpired = (item for item in self.replica.scan(prefix, after) if alive(self.replica, *item) is not None)
-        items = next_page(unexpired, limit)
-        more = next(unexpired, None) is not None
-        return Page(items, items[-1][0] if more else None, self.replica.log.trusted)
+        items: list[tuple[str, Row]] = []
+        size_bytes = expired = 0
+        for key, row in self.replica.scan(prefix, after):
+            if alive(self.replica, key, row) is None:
+                expired += 1
+                if expired >= PAGE_EXPIRED_KEYS:
+                    return Page(items, key, self.replica.log.trusted)
+            elif len(items) >= limit or size_bytes >= PAGE_BYTES:
+                return Page(items, items[-1][0], self.replica.log.trusted)
+            else:
+                items.append((key, row))
+                size_bytes += len(row.value)
+        return Page(items, None, self.replica.log.trusted)
 
-    def dump(self) -> Iterator[tuple[str, Row]]:
-        """All keys in order: the committed state on the leader, the newest rows on a follower.
+    async def dump(self) -> Iterator[list[tuple[str, Row]]]:
+        """All keys in order, in pages that may be empty: the committed state on the leader, else the newest rows.
 
-        Raises `NotServing` on a leader that is still recovering.
+        The pages show the state at the end of this call. Raises `NotServing` on a leader that is still recovering.
         """
+        await self._sort_keys()
         if self.replica.leadership is not None:
             self._refuse_unrecovered()
-        at_ms = now_ms()
-        return (item for item in self.replica.all_rows() if alive(self.replica, *item, at_ms) is not None)
+        at_ms, pages = now_ms(), self.replica.all_rows().sorted_pages()
+        return ([item for item in page if alive(self.replica, *item, at_ms) is not None] for page in pages)
 
     # --- role and addresses ---
 
@@ -434,6 +454,11 @@ class Node:
     def advertise_resp_port(self, port: int) -> None:
         """Publish the port of the Redis protocol to the other members; 0 withdraws it."""
         self.driver.peers.serve_redis(port)
+
+    @property
+    def is_loading(self) -> bool:
+        """Whether the table is being replaced by a snapshot; reads raise `NotServing` meanwhile."""
+        return isinstance(self.replica.log.rows, LoadingTable)
 
     @property
     def disk_full(self) -> bool:

@@ -723,7 +723,7 @@ def psync(client: RespConnection, arguments: list[bytes]) -> None:
     if client.psync_replica is not None:
         raise CommandError("ERR this connection is already a replica")
     # After a LOADING error the replica retries by itself, and keeps its data until then.
-    if not client.node.replica.may_vote:
+    if not client.node.replica.may_vote or client.node.is_loading:
         raise CommandError("LOADING this node has not caught up with the leader yet: try again later")
     replicas = [each.psync_replica for each in client.server.connections.values()]
     if sum([each is not None and each.holds_table for each in replicas]) >= MAX_FULL_SYNCS:

@@ -105,7 +105,8 @@ def _memory(server: RespServer) -> Section:
 
 def _knows_keys(server: RespServer) -> bool:
     """Whether this node can serve reads: a new leader does not know immediately what is committed."""
-    return server.node.replica.leadership is None or server.node.replica.serving
+    node = server.node
+    return not node.is_loading if node.replica.leadership is None else node.replica.serving
 
 
 def _persistence(server: RespServer) -> Section:

@@ -5,11 +5,12 @@ from __future__ import annotations
 import re
 import secrets
 from collections.abc import Generator
-from itertools import chain, islice
+from itertools import islice
 from typing import TYPE_CHECKING
 
 from retinue.core.entries import Row
-from retinue.core.sorted_keys import PLACE_BITS, place_of
+from retinue.core.table import PLACE_BITS, Table, place_of
+from retinue.errors import NotServing
 from retinue.node.ttl import alive
 from retinue.resp.replies import LOADING, REPLY_LIMIT_BYTES, CommandError, array, strings, text
 from retinue.settings import KEY_LIMIT_BYTES
@@ -22,6 +23,10 @@ Job = Generator[None, None, bytes]
 
 KEYS_PER_SLICE = 1000
 SCAN_LIMIT_BYTES = 1 << 20
+RANDOM_AMONG, RANDOM_PAGES = 16, 100
+"""`RANDOMKEY` chooses among so many keys, and gives up after so many pages of expired ones."""
+
+LOADING_SNAPSHOT = "LOADING this node is loading a snapshot: use another node, or retry shortly"
 
 # As long as the longest key. Compiling a longer pattern would block other clients for too long.
 PATTERN_LIMIT_BYTES = KEY_LIMIT_BYTES
@@ -40,10 +45,12 @@ def key_of(raw: bytes) -> str:
 class View:
     """The committed state on the leader, the newest rows on a follower, without values that have expired.
 
-    Each method raises `CommandError` on a leader that does not know yet what is committed.
+    Each method raises `CommandError` on a leader that does not know yet what is committed, and while a snapshot is
+    loaded.
     """
 
     def __init__(self, node: Node) -> None:
+        self._node = node
         self._replica = node.replica
 
     def row(self, raw_key: bytes) -> Row | None:
@@ -57,10 +64,19 @@ class View:
     def _row(self, key: str) -> Row | None:
         replica = self._replica
         if replica.leadership is None:
-            return replica.read_local(key)
+            try:
+                return replica.read_local(key)
+            except NotServing:
+                raise CommandError(LOADING_SNAPSHOT) from None
         if not replica.serving:
             raise CommandError(LOADING)
         return replica.read_committed(key)
+
+    @property
+    def _rows(self) -> Table:
+        if self._node.is_loading:
+            raise CommandError(LOADING_SNAPSHOT)
+        return self._replica.log.rows
 
     def _untrusted(self) -> list[str]:
         """Keys with versions above the trusted prefix."""
@@ -73,23 +89,32 @@ class View:
 
     def count(self) -> int:
         """How many keys there are. An expired value counts until it is deleted, as in Redis."""
-        rows = self._replica.log.rows
+        rows = self._rows
         return len(rows) + sum([(self._row(key) is not None) - (key in rows) for key in self._untrusted()])
 
     def any_key(self) -> str | None:
         """A key that exists, at random as far as that is cheap."""
-        rows = self._replica.log.rows
-        start = secrets.randbelow(len(rows)) if rows else 0
-        keys = chain(islice(rows, start, None), self._untrusted(), rows)
-        return next(filter(self._exists, keys), None)
+        cursor, has_wrapped = secrets.randbits(PLACE_BITS), False
+        for _ in range(RANDOM_PAGES):
+            cursor, keys = self.page(cursor, RANDOM_AMONG)
+            if keys or (has_wrapped and not cursor):
+                return secrets.choice(keys) if keys else None
+            has_wrapped = has_wrapped or not cursor
+        return None
 
     def pages(self, prefix: str) -> Generator[list[str], None, None]:
-        """All keys with `prefix`, in pages; a key may come twice."""
-        yield [key for key in self._untrusted() if key.startswith(prefix) and self._exists(key)]
+        """Each key with `prefix` once, in pages. They are empty while the ordered index is built."""
+        untrusted = dict.fromkeys(key for key in self._untrusted() if key.startswith(prefix) and self._exists(key))
+        yield list(untrusted)
         after: str | None = None
-        while page := list(islice(self._replica.log.rows.order.among(prefix, after), KEYS_PER_SLICE)):
+        while True:
+            while not self._rows.is_sorted:
+                yield from ([] for _ in self._rows.sort())
+            page = list(islice(self._rows.sorted_keys(prefix, after), KEYS_PER_SLICE))
+            if not page:
+                return
             after = page[-1]
-            yield list(filter(self._exists, page))
+            yield [key for key in page if key not in untrusted and self._exists(key)]
 
     def page(self, cursor: int, count: int) -> tuple[int, list[str]]:
         """Return the next cursor (0 at the end), and about `count` keys from `cursor` on.
@@ -98,7 +123,7 @@ class View:
         others scan, after a restart, and on another node.
         """
         untrusted = self._untrusted()
-        following, found = self._replica.log.rows.order.scattered().page(cursor, count)
+        following, found = self._rows.page(cursor, count)
         end = following or 1 << PLACE_BITS
         known = set(found)
         found += [key for key in untrusted if key not in known and cursor <= place_of(key) < end]
@@ -167,15 +192,16 @@ def _one_of(listed: bytes, negated: bytes) -> bytes:
 
 def find_all(view: View, pattern: Pattern) -> Job:
     """The reply to KEYS."""
-    found: dict[str, None] = {}
-    size_bytes = 0
+    encoded: list[bytes] = []
+    count = size_bytes = 0
     for page in view.pages(pattern.prefix):
         matching = yield from pattern.among(page)
-        found |= dict.fromkeys(matching)
+        encoded.append(b"".join(map(text, matching)))
+        count += len(matching)
         size_bytes += sum(map(len, matching))
         if size_bytes > REPLY_LIMIT_BYTES:
             raise CommandError(f"ERR the keys have more than {REPLY_LIMIT_BYTES} bytes: use SCAN")
-    return strings(found)
+    return b"".join([b"*%d\r\n" % count, *encoded])
 
 
 def find_some(view: View, cursor: int, pattern: Pattern, count: int) -> Job:

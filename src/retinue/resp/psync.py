@@ -14,12 +14,11 @@ import logging
 import secrets
 from typing import TYPE_CHECKING
 
-from retinue.core.table import Table
 from retinue.errors import RetinueError
 from retinue.resp.replies import array, bulk
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Mapping
 
     from retinue.core.entries import Row
     from retinue.resp.connection import RespConnection
@@ -53,7 +52,7 @@ class PsyncReplica:
         self.may_send.set()
         replica_log = client.node.replica.log
         # Copy the table, so that later writes do not change the snapshot.
-        self._rows = Table({}) if client.rdb_without_keys else replica_log.rows.copy()
+        self._rows: Mapping[str, Row] = {} if client.rdb_without_keys else replica_log.rows.snapshot()
         self._version = replica_log.trusted
         if with_offset:
             # A random replication id, so that no partial resynchronization can ever continue from this stream.
@@ -89,7 +88,7 @@ class PsyncReplica:
         await self._send(b"$EOF:%b\r\n%b" % (eof_marker, _HEAD))
         for chunk in _rdb_chunks(self._rows):
             await self._send(chunk)
-        self._rows = Table({})
+        self._rows = {}
         await self._send(_END + eof_marker)
 
     async def _send_changes(self) -> None:
@@ -108,7 +107,7 @@ class PsyncReplica:
         await self.may_send.wait()
 
 
-def _rdb_chunks(rows: Table) -> Iterator[bytes]:
+def _rdb_chunks(rows: Mapping[str, Row]) -> Iterator[bytes]:
     """Encode the rows as chunks of the RDB file."""
     parts: list[bytes] = []
     size_bytes = 0

@@ -8,7 +8,6 @@ import itertools
 import logging
 import socket
 import time
-from collections import deque
 from typing import TYPE_CHECKING
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
@@ -18,12 +17,12 @@ from retinue.errors import RetinueError, SettingsError
 from retinue.resp.commands import COMMANDS
 from retinue.resp.connection import RespConnection
 from retinue.resp.keys import View
-from retinue.resp.replies import CommandError, error
+from retinue.resp.replies import INTERNAL_ERROR, CommandError, error
 from retinue.resp.sentinel import SentinelEvents
 from retinue.tokens import Role, TokenFile
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Generator, Iterator
 
     from prometheus_client import CollectorRegistry, Metric
 
@@ -38,7 +37,6 @@ BACKLOG = 511
 SWEEP_INTERVAL_S = 1.0
 STOP_GRACE_S = 2.0
 SETTLE_RETRY_S = 0.05
-JOB_SLICE_S = 0.002
 
 # The limit on unread replies and unfinished requests, across all clients.
 BUFFER_LIMIT_BYTES = 256 << 20
@@ -78,7 +76,6 @@ class RespServer(Collector):
         self._sweeper: asyncio.TimerHandle | None = None
         self._settling: asyncio.Task[None] | None = None
         self._unsettled: list[Callable[[], None]] = []
-        self._jobs: deque[tuple[Slot, Job]] = deque()
         self._seen_commands = 0
         self._buffered_since_check = 0
         self._all_closed: asyncio.Event | None = None
@@ -246,28 +243,8 @@ class RespServer(Collector):
     # --- long-running jobs ---
 
     def start_job(self, slot: Slot, job: Job) -> None:
-        """Run a job, a time slice per loop iteration, and fill the slot with its reply."""
-        if not self._jobs:
-            self.loop.call_soon(self._run_jobs)
-        self._jobs.append((slot, job))
-
-    def _run_jobs(self) -> None:
-        """Run the jobs round-robin for `JOB_SLICE_S`."""
-        jobs, ends_s = self._jobs, time.monotonic() + JOB_SLICE_S
-        while jobs and time.monotonic() < ends_s:
-            slot, job = jobs.popleft()
-            if slot.connection.closed:
-                continue
-            try:
-                next(job)
-            except StopIteration as done:
-                slot.fill(done.value)
-            except CommandError as failed:
-                slot.fill(error(str(failed)))
-            else:
-                jobs.append((slot, job))
-        if jobs:
-            self.loop.call_soon(self._run_jobs)
+        """Run a job in slices, and fill the slot with its reply."""
+        self.node.jobs.run(_fill(slot, job))
 
     # --- one flush per loop iteration ---
 
@@ -282,3 +259,17 @@ class RespServer(Collector):
         for connection in dirty:
             if not connection.closed:
                 connection.flush()
+
+
+def _fill(slot: Slot, job: Job) -> Generator[None, None, None]:
+    """Step a job while its client is connected."""
+    try:
+        while not slot.connection.closed:
+            yield next(job)
+    except StopIteration as done:
+        slot.fill(done.value)
+    except CommandError as failed:
+        slot.fill(error(str(failed)))
+    except Exception:
+        log.exception("the job of a command failed")
+        slot.fill(error(INTERNAL_ERROR))

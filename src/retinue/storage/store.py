@@ -349,8 +349,8 @@ class Store:
                     self._execute("DELETE FROM entries WHERE version <= ?", (trusted,))
                     self._execute("DELETE FROM slices")
                     self._place = 0
-                    for part in slices:
-                        self._save_slice(trusted, part, is_last=part is slices[-1])
+                    for number, part in enumerate(slices, 1):
+                        self._save_slice(trusted, part, is_last=number == len(slices))
 
     def _save_slice(self, version: int, part: Slice, *, is_last: bool) -> None:
         state = encode_state(part)

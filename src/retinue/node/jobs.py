@@ -1,0 +1,58 @@
+"""Sliced work: the one mechanism for work that grows with the data, such as `KEYS`, sorting or loading a snapshot.
+
+A job is a generator that yields after each step of at most a few milliseconds. All jobs of a node share `SLICE_S` of
+each iteration of the event loop, in turn, so requests and heartbeats are served between them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import Generator, Iterator
+from typing import Any, TypeVar
+
+SLICE_S = 0.002
+
+_T = TypeVar("_T")
+
+
+class Jobs:
+    """The jobs of one node."""
+
+    def __init__(self) -> None:
+        self._queue: deque[tuple[Iterator[None], asyncio.Future[Any]]] = deque()
+        self._handle: asyncio.Handle | None = None
+
+    def run(self, job: Generator[None, None, _T]) -> asyncio.Future[_T]:
+        """Start a job. The future gets what it returns or raises; cancelling the future ends the job."""
+        future: asyncio.Future[_T] = asyncio.get_running_loop().create_future()
+        self._queue.append((job, future))
+        self._schedule()
+        return future
+
+    def stop(self) -> None:
+        """Cancel all jobs."""
+        while self._queue:
+            self._queue.pop()[1].cancel()
+
+    def _schedule(self) -> None:
+        if self._queue and self._handle is None:
+            self._handle = asyncio.get_running_loop().call_soon(self._run_slice)
+
+    def _run_slice(self) -> None:
+        self._handle = None
+        queue, ends_s = self._queue, time.monotonic() + SLICE_S
+        while queue and time.monotonic() < ends_s:
+            job, future = queue.popleft()
+            if future.cancelled():
+                continue
+            try:
+                next(job)
+            except StopIteration as done:
+                future.set_result(done.value)
+            except Exception as error:
+                future.set_exception(error)
+            else:
+                queue.append((job, future))
+        self._schedule()

@@ -1,0 +1,32 @@
+"""Loading a large snapshot in slices. The old table is freed first, so reads are refused meanwhile."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from typing import Any, NoReturn
+
+import msgspec
+
+from retinue.core.events import LoadSnapshot, Received
+from retinue.core.log import LoadedState, Log
+from retinue.core.table import Table
+from retinue.errors import NotServing
+
+
+class LoadingTable(Table):
+    """Stands in for the table while a snapshot is loaded. It raises `NotServing` instead of appearing empty."""
+
+    def _refuse(self, *_: Any, **__: Any) -> NoReturn:
+        raise NotServing("This node is loading a snapshot: use another node, or retry shortly.")
+
+    find = key_pages = page = sort = snapshot = apply = _refuse
+
+
+def load_snapshot(log: Log, effect: LoadSnapshot) -> Generator[None, None, Received]:
+    """The job that performs `effect`. The core must not be stepped before it gets the event that this returns."""
+    old, log.rows = log.rows, LoadingTable()
+    yield from old.release()
+    del old
+    state = LoadedState(effect.snapshot.slices)
+    yield from state.load()
+    return Received(effect.sender, msgspec.structs.replace(effect.snapshot, slices=state))
