@@ -1,0 +1,104 @@
+"""A node with more keys than a small table: jobs, lists, and a snapshot that is loaded in slices."""
+
+import asyncio
+import json
+from contextlib import closing
+
+import pytest
+
+from retinue.core.table import SMALL_KEYS
+from retinue.node.jobs import Jobs
+from retinue.node.loading import LoadingTable
+from retinue.node.node import PAGE_EXPIRED_KEYS
+from tests.resp.serving import Raw
+from tests.serving import Cluster, lone_leader
+from tests.waiting import wait_until
+
+KEYS = [f"k{number:05}" for number in range(SMALL_KEYS + 1000)]
+
+
+def fill(served, value):
+    for start in range(0, len(KEYS), 1000):
+        writes = [{"key": key, "value": value} for key in KEYS[start : start + 1000]]
+        served("POST", "/batch", {"writes": writes}).checked()
+
+
+def test_jobs_take_turns_and_end_with_their_future():
+    steps = []
+
+    def job(name, count):
+        for _ in range(count):
+            steps.append(name)
+            yield
+        return 1 / (count - 1)
+
+    async def run():
+        jobs = Jobs()
+        long, failing, cancelled = jobs.run(job("a", 3)), jobs.run(job("b", 1)), jobs.run(job("c", 9))
+        cancelled.cancel()
+        assert await long == 0.5
+        with pytest.raises(ZeroDivisionError):
+            await failing
+
+    asyncio.run(run())
+    assert steps == ["a", "b", "a", "a"]
+
+
+def test_a_follower_replaces_its_table_by_a_snapshot_and_refuses_reads_meanwhile(host):
+    cluster = Cluster(host, write_quorum=1, log_retention=1)
+    leader, follower = cluster.leader, cluster.followers[0]
+    try:
+        fill(leader, "old")
+        wait_until(lambda: len(follower.node.replica.log.rows) == len(KEYS))
+        old_table, seen = follower.node.replica.log.rows, []
+        leader("PATCH", "/config", {"cut": ["follower1"]}).checked()
+        fill(leader, "new" * 20)
+        leader("DELETE", f"/kv/{KEYS[0]}").checked()
+        wait_until(lambda: leader.node.replica.log.floor > follower.last_version)
+        follower.node.add_step_listener(lambda: seen.append(follower.node.driver.is_loading))
+        leader("PATCH", "/config", {"cut": []}).checked()
+        wait_until(lambda: follower.node.replica.log.trusted == leader.last_version)
+        assert seen.count(True) == 1
+        assert list(old_table) == []
+        assert list(json.loads(follower("GET", "/dump").body)) == KEYS[1:]
+        assert follower("GET", "/dump").body == leader("GET", "/dump").body
+    finally:
+        cluster.stop()
+
+
+def test_reads_of_a_loading_node_are_refused_and_never_empty(host):
+    cluster = Cluster(host)
+    follower = cluster.followers[0]
+    try:
+        log = follower.node.replica.log
+        rows, log.rows = log.rows, LoadingTable()
+        assert [follower("GET", path).status for path in ("/kv/a", "/kv", "/dump", "/status")] == [503, 503, 503, 200]
+        with closing(Raw(follower.resp.port)) as client:
+            for command in ("GET a", "MGET a b", "DBSIZE", "SCAN 0", "KEYS *", "RANDOMKEY"):
+                assert client(*command.split()).startswith(b"-LOADING"), command
+            assert b"loading:1" in client("INFO")
+        log.rows = rows
+    finally:
+        cluster.stop()
+
+
+def test_a_page_of_a_list_skips_a_bounded_number_of_expired_keys(host):
+    served = lone_leader(host)
+    try:
+        host.run(stop_expiry(served))
+        with closing(Raw(served.resp.port)) as client:
+            for start in range(0, PAGE_EXPIRED_KEYS + 1, 500):
+                client("MULTI")
+                for key in KEYS[start : start + 500]:
+                    client("SET", key, "v", "PXAT", "1")
+                client("EXEC")
+        served("PUT", "/kv/last", {"value": 1}).checked()
+        first = served("GET", "/kv").json()
+        assert (first["items"], first["next"]) == ([], KEYS[PAGE_EXPIRED_KEYS - 1])
+        assert [item["key"] for item in served("GET", f"/kv?after={first['next']}").json()["items"]] == ["last"]
+    finally:
+        host.stop(served)
+
+
+async def stop_expiry(served):
+    served.node.expiry.stop()
