@@ -53,7 +53,7 @@ def test_a_table_has_what_was_written_and_its_snapshots_stay_as_they_were(entrie
         assert (table, len(table)) == (expected, len(expected))
         assert [key in table for key in "abc"] == [key in expected for key in "abc"]
         assert [*table.sorted_keys()] == sorted(expected)
-        assert table.may_expire or not any(row.expires_ms for row in expected.values())
+        assert table.ttl_count == sum(row.expires_ms > 0 for row in expected.values())
         assert table.size_bytes == sum(len(key) + len(row.value) for key, row in expected.items())
     for snapshot, was in snapshots:
         assert (snapshot, len(snapshot), in_order(snapshot)) == (was, len(was), sorted(was.items()))

@@ -59,10 +59,6 @@ def _packed(row: Row) -> _Stored:
     return _HEAD.pack(row.version, row.epoch) + row.value
 
 
-def _value_bytes(stored: _Stored) -> int:
-    return len(stored) - _HEAD.size if isinstance(stored, bytes) else len(stored.value)
-
-
 class _Rows(Mapping[str, Row]):
     """The mapping methods that a table and its snapshots share."""
 
@@ -82,8 +78,8 @@ class Table(_Rows):
     def __init__(self) -> None:
         self.size_bytes = 0
         """The length of all keys and values."""
-        self.may_expire = False
-        """False only if no row has a TTL. It stays true when the last such row is gone."""
+        self.ttl_count = 0
+        """How many rows have a TTL."""
         self._count = 0
         self._small: dict[str, _Stored] | None = {}
         """All rows, until the table is split."""
@@ -98,6 +94,11 @@ class Table(_Rows):
     def data_bytes(self) -> int:
         """The memory that the keys and values take, about."""
         return self.size_bytes + KEY_OVERHEAD_BYTES * self._count
+
+    @property
+    def may_expire(self) -> bool:
+        """Whether any row has a TTL."""
+        return self.ttl_count > 0
 
     # --- reading ---
 
@@ -215,9 +216,9 @@ class Table(_Rows):
             self.size_bytes += len(stored) - _HEAD.size
         else:
             self.size_bytes += len(stored.value)
-            self.may_expire = self.may_expire or stored.expires_ms > 0
+            self.ttl_count += stored.expires_ms > 0
         if old is not None:
-            self.size_bytes -= _value_bytes(old)
+            self._subtract(old)
             return
         self._count += 1
         self.size_bytes += len(key)
@@ -228,10 +229,18 @@ class Table(_Rows):
         old = rows.pop(key, None)
         if old is not None:
             self._count -= 1
-            self.size_bytes -= len(key) + _value_bytes(old)
+            self.size_bytes -= len(key)
+            self._subtract(old)
             shrink(rows)
             if self._order is not None:
                 self._order.discard(key)
+
+    def _subtract(self, old: _Stored) -> None:
+        if isinstance(old, bytes):
+            self.size_bytes -= len(old) - _HEAD.size
+        else:
+            self.size_bytes -= len(old.value)
+            self.ttl_count -= old.expires_ms > 0
 
     def _split(self) -> None:
         assert self._small is not None
