@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 
-from retinue.node.expiry import SPARE_ENTRIES
 from tests.resp.serving import Connect, Raw, encoded
 from tests.serving import Host, Served, StartLeader
 from tests.waiting import wait_until
@@ -95,15 +94,15 @@ def test_expired_values_are_deleted_and_renewed_ones_are_not(start_leader: Start
     assert b"expired_keys:" in conn("INFO", "stats")
 
 
-def test_deleted_keys_are_pruned_from_the_expiry_heap(start_leader: StartLeader, connect: Connect) -> None:
+def test_deleted_keys_are_not_tracked(start_leader: StartLeader, connect: Connect) -> None:
     served = start_leader()
     conn = connect(served)
-    count = SPARE_ENTRIES + 5000
-    for start in range(0, count, 1000):
+    for start in range(0, 2000, 1000):
         names = [f"session:{n}" for n in range(start, start + 1000)]
         conn.send(b"".join([encoded("SET", name, "x", "EX", "100000") for name in names] + [encoded("DEL", *names)]))
         assert [conn.reply() for _ in range(1001)][-1] == b":1000\r\n"
-    wait_until(lambda: len(served.node.expiry) < SPARE_ENTRIES - 2000)
+    assert len(served.node.expiry) == 0
+    assert served.node.replica.log.rows.ttl_index.take(1 << 62, 1) == []
 
 
 def test_a_key_is_tracked_once(start_leader: StartLeader, connect: Connect) -> None:

@@ -37,7 +37,10 @@ if TYPE_CHECKING:
 
 
 LONGEST_TICK_MS = 100.0
-"""A longer gap between two ticks means that the node was paused; the excess does not count as run time."""
+"""A longer gap between two ticks means that the node was paused; the excess does not count as run time.
+
+The time for which an idle node has deliberately not ticked is added to this (`Election.next_idle_ms`).
+"""
 
 LINK_LOST_MS = 200.0
 """Election timeout after the leader's link has closed: its process is probably dead."""
@@ -81,7 +84,10 @@ class Election:
         """Members that a pre-vote can reach."""
         self.supporters: set[str] = set()
         """Members that have granted the pre-vote in this round."""
-        self._ticked_ms = replica.now
+        self.next_idle_ms = 0.0
+        """Set by the driver before a tick: how long it may wait after that tick, because the node is idle."""
+        self.ticked_ms = replica.now
+        self._idle_ms = 0.0
 
     @property
     def enabled(self) -> bool:
@@ -127,17 +133,22 @@ class Election:
         return self.enabled and silent
 
     @property
+    def doubt_ms(self) -> float:
+        """The silence after which a leader seems to have failed."""
+        return self.replica.limits.failover_ms / 3
+
+    @property
     def doubts_leader(self) -> bool:
         """Whether clients should rediscover the leader: the current one, maybe this node, seems to have failed."""
-        return self.enabled and (self.link_lost or self.silence_ms >= self.replica.limits.failover_ms / 3)
+        return self.enabled and (self.link_lost or self.silence_ms >= self.doubt_ms)
 
     # --- turns ---
 
     def tick(self) -> None:
         """Advance the run time, and start or repeat a pre-vote when one is due."""
         replica, now = self.replica, self.replica.now
-        self.ran_ms += min(now - self._ticked_ms, LONGEST_TICK_MS)
-        self._ticked_ms = now
+        self.ran_ms += min(now - self.ticked_ms, self._idle_ms + LONGEST_TICK_MS)
+        self.ticked_ms, self._idle_ms = now, self.next_idle_ms
         if not self.enabled:
             return
         if replica.leadership is not None:

@@ -5,7 +5,8 @@ candidate. Requests (append, seal, ...) go out on the connection that this node 
 the requester dialed. Replicated entries pass through the simulated network, see `delays.py`.
 
 Liveness is checked per link: the dialer sends a ping every heartbeat, the acceptor responds, and a link that is silent
-for the peer timeout is closed. None of this depends on the replication protocol.
+for the peer timeout is closed. None of this depends on the replication protocol. An idle node, whose links carry the
+leader's heartbeats anyway, pings and checks less often (`set_idle`).
 """
 
 from __future__ import annotations
@@ -66,6 +67,9 @@ QUEUE_LIMIT_BYTES = 64 * 2**20
 
 # A heartbeat timer later than this means that this process was stalled, so the silence is not the peers' fault.
 OWN_STALL_S = 1.0
+
+# The interval of pings and link checks on an idle node.
+IDLE_HEARTBEAT_S = 1.0
 
 # `publish_delays` waits up to 0.25 s for unresponsive nodes.
 PUBLISH_POLLS, PUBLISH_POLL_S = 125, 0.002
@@ -151,7 +155,7 @@ class Peers:
       a link that this node closes. `send` and `replicate` may call it, so it must only enqueue.
     * `on_members(caller, your_name, members)` is called before a dialer is accepted, so that the node can adopt the
       name and the member list. It returns a reason to refuse the dialer, or "".
-    * `on_delays(caller, delays)` gets the delays that a dialer simulates, a few times a second.
+    * `on_delays(caller, delays)` gets the delays that a dialer simulates, with each ping.
     """
 
     def __init__(
@@ -192,6 +196,8 @@ class Peers:
         self._host = host
         self._peer_timeout_s = peer_timeout_ms / 1000
         self._heartbeat_s = min(heartbeat_ms, peer_timeout_ms / 3) / 1000
+        self._idle_heartbeat_s = max(self._heartbeat_s, min(IDLE_HEARTBEAT_S, self._peer_timeout_s / 3))
+        self._is_idle = False
         self._server_tls = server_tls
         self._members: dict[str, Member] = {}
         self._peers: dict[str, Peer] = {}
@@ -482,12 +488,24 @@ class Peers:
 
     # --- liveness ---
 
+    def set_idle(self, idle_s: float) -> None:
+        """Note that the node is idle and sleeps for up to `idle_s`; 0 if it is not idle.
+
+        A heartbeat that is due within that time runs now, which saves a wake-up.
+        """
+        was_idle, self._is_idle = self._is_idle, idle_s > 0
+        is_due = time.monotonic() + idle_s >= self._next_heartbeat_s if self._is_idle else was_idle
+        if is_due and self._server is not None:
+            self._heartbeat_handle.cancel()
+            self._heartbeat()
+
     def _heartbeat(self) -> None:
         # Reschedule first, so that heartbeats continue if the code below raises.
-        self._heartbeat_handle = self._loop.call_later(self._heartbeat_s, self._heartbeat)
+        interval_s = self._idle_heartbeat_s if self._is_idle else self._heartbeat_s
+        self._heartbeat_handle = self._loop.call_later(interval_s, self._heartbeat)
         now_s = time.monotonic()
         late_s = now_s - self._next_heartbeat_s
-        self._next_heartbeat_s = now_s + self._heartbeat_s
+        self._next_heartbeat_s = now_s + interval_s
         for link in list(self._links):
             if late_s > OWN_STALL_S:
                 link.connected_s += late_s

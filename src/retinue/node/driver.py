@@ -52,7 +52,7 @@ from retinue.core.events import (
     Tick,
     Write,
 )
-from retinue.core.messages import Append, Fetched
+from retinue.core.messages import Ack, Append, Fetched, Heartbeat
 from retinue.core.replica import Limits, Replica
 from retinue.errors import DiskFull, RetinueError, SettingsError, StorageError
 from retinue.links.delays import DrawnDelays
@@ -62,12 +62,14 @@ from retinue.links.peers import Peers
 from retinue.node.commits import GroupCommit
 from retinue.node.conflicts import ClusterConflicts
 from retinue.node.executor import Executor
+from retinue.node.expiry import Expiry
 from retinue.node.jobs import Jobs
 from retinue.node.leaders import Leaders
 from retinue.node.loading import load_snapshot
 from retinue.node.members import identity_of, known_members, refuse_members, with_own_url
 from retinue.node.observer import WriteObserver
 from retinue.node.requests import Requests
+from retinue.node.ticker import Ticker
 from retinue.node.ttl import now_ms as wall_ms
 from retinue.settings import Settings, names_of
 from retinue.storage.directory import free_bytes
@@ -75,7 +77,6 @@ from retinue.storage.memory import AnyStore
 
 log = logging.getLogger("retinue.node.driver")
 
-TICK_S = 0.05
 DISK_CHECK_S = 1.0
 TIMEOUT_GRACE_S = 0.5
 """Grace period after a request's deadline while the disk is slow; then the driver returns an unknown outcome."""
@@ -120,6 +121,8 @@ class Driver:
         self.waiting = Requests()
         self.executor = Executor(self, self.replica, self.waiting, settings.write_timeout_ms)
         self.jobs = Jobs()
+        self.expiry = Expiry(self.executor, self.jobs.run)
+        self.ticker = Ticker(self.replica, self.peers, self._on_tick, self._is_busy)
         self.is_loading = False  # The core is not stepped while a snapshot is loaded.
         self.started = False  # Set by the core's first step.
         self.drawn: dict[int, DrawnDelays] = {}  # The simulated delays of the versions in flight.
@@ -131,7 +134,6 @@ class Driver:
         self._scheduled = False
         self._commits = GroupCommit(store, self.fail)
         self._disk_checked_s = 0.0
-        self._tick_handle: asyncio.TimerHandle | None = None
         self._stopped = False
         self._received_delays: tuple[str, NetworkPatch] | None = None
         self._adopted_delays: tuple[int, NetworkPatch] | None = None
@@ -152,7 +154,7 @@ class Driver:
         self.pace()
         self.post(Started(self.settings.role == "leader", cluster_id, self._wanted_quorum))
         self._run()
-        self._on_timer()
+        self.ticker.start()
 
     async def _listen(self) -> None:
         try:
@@ -164,8 +166,7 @@ class Driver:
     async def stop(self) -> None:
         """Stop stepping, finish the transaction in flight, and close links and store."""
         self._stopped = True
-        if self._tick_handle is not None:
-            self._tick_handle.cancel()
+        self.ticker.stop()
         self.jobs.stop()
         await self._commits.stop()
         await self.peers.stop()
@@ -188,6 +189,8 @@ class Driver:
 
     def post(self, event: Event) -> None:
         """Put an event into the inbox."""
+        if self.ticker.is_idle:
+            self.ticker.wake()
         self._inbox.append(event)
         self.schedule()
 
@@ -200,11 +203,22 @@ class Driver:
             return
         if self.observer is not None:
             self.observer.on_received(received)
+        if self.ticker.is_idle:
+            self._receive_while_idle(received)
         self._inbox += received
         if self.replica.leadership is None:
             self._run()
         else:
             self.schedule()
+
+    def _receive_while_idle(self, received: list[Received]) -> None:
+        """Tick before a heartbeat, which must find the run time up to date. Wake for all but it and its response."""
+        kinds = {type(each.message) for each in received}
+        if kinds == {Heartbeat}:
+            self._scheduled = self.replica.leadership is None  # A follower is about to step anyway.
+            self.ticker.tick()
+        elif kinds != {Ack}:
+            self.ticker.wake()
 
     def schedule(self) -> None:
         """Step the core at the end of this loop iteration, or after the transaction in flight."""
@@ -272,6 +286,9 @@ class Driver:
             self.fail(RetinueError(f"The node stops, an invariant is broken: {error!r}. Keep its data and report it."))
             return
         if saves:
+            self.ticker.quiet_ticks = 0
+            if self.ticker.is_idle:
+                self.ticker.wake()
             self._commits.commit(saves, partial(self._committed, others))
         elif others:
             self._perform(others)
@@ -400,8 +417,10 @@ class Driver:
 
     # --- timers ---
 
-    def _on_timer(self) -> None:
-        self._tick_handle = self._loop.call_later(TICK_S, self._on_timer)
+    def _is_busy(self) -> bool:
+        return bool(self.executor.pending or self._commits.busy or self.is_loading or self.drawn)
+
+    def _on_tick(self) -> None:
         self.leaders.poll()
         self.conflicts.poll()
         now_s = time.monotonic()
@@ -415,10 +434,12 @@ class Driver:
         if self.disk_full:
             self._refuse_queued()
         self.executor.tick()
+        self.expiry.tick()
         if self._commits.busy or self.is_loading:
             self.waiting.expire((now_s - TIMEOUT_GRACE_S) * 1000)
         if not self.disk_full and not any(isinstance(event, Tick) for event in self._inbox[:8]):
-            self.post(Tick())
+            self._inbox.append(Tick())
+            self.schedule()
 
     def _check_disk(self) -> None:
         if self.settings.memory or self._stopped:

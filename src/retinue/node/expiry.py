@@ -1,153 +1,168 @@
-"""Active TTL expiry: the leader deletes expired values. Reads treat them as absent before that (`ttl.py`)."""
+"""Active TTL expiry: the leader deletes expired values. Reads treat them as absent before that (`ttl.py`).
+
+The leader's table keeps an index of its TTLs up to date (`core/ttl_index.py`); a job fills it after a take-over. Each
+tick takes the keys that are due out of it, and deletes them with ordinary commands of the executor, many keys in each.
+
+A backlog is paced by commits: each result makes room for the next command. The number of keys in flight, the *window*,
+grows with the TTLs that clients write during one such round trip, so they cannot write faster than expiry deletes.
+"""
 
 from __future__ import annotations
 
-import heapq
-from collections.abc import Iterator
-from itertools import islice
+from collections.abc import Callable, Generator, Sequence
 
 from retinue.core.events import Outcome, Result
+from retinue.core.table import Table
+from retinue.core.ttl_index import TtlIndex
 from retinue.node.batch import State
 from retinue.node.commands import Lane, Writes
 from retinue.node.executor import Executor
-from retinue.node.linger import Timer
 
-INTERVAL_S = 0.1
-MAX_DELETES_IN_FLIGHT = 1000
-KEYS_PER_CYCLE = 20_000
+COMMAND_KEYS = 1000
+"""Keys in one delete command, and in one step of the job that fills the index."""
+
+MIN_WINDOW, MAX_WINDOW = 4 * COMMAND_KEYS, 128 * COMMAND_KEYS
 RETRY_MS = 1000
-SPARE_ENTRIES = 10_000
+"""The pause after a delete that was refused or timed out."""
 
 
 class Expiry:
-    """Deletes expired values while this node is the leader."""
+    """Deletes expired values while this node is the leader. `run_job` starts sliced work, as `Jobs.run` does."""
 
-    def __init__(self, executor: Executor) -> None:
+    def __init__(self, executor: Executor, run_job: Callable[[Generator[None, None, None]], object]) -> None:
         self.deleted = 0
         """Number of expired keys deleted so far."""
         self._executor = executor
         self._replica = executor.replica
-        self._lane = Lane()
-        self._due: dict[str, int] = {}
-        """The timestamp of the next check, for each key whose value may expire."""
-        self._heap: list[tuple[int, str]] = []
-        """`_due` ordered by timestamp. An entry that disagrees with `_due` is stale."""
-        self._in_flight = 0
+        self._run_job = run_job
         self._epoch = 0
-        self._unseen: Iterator[str] = iter(())
-        """Keys that the initial scan of this epoch has not reached yet."""
-        self._prune_at = SPARE_ENTRIES
-        self._handle: Timer | None = None
-        executor.on_ttl = self.watch
+        """The epoch in which this node serves; 0 if it does not."""
+        self._table: Table | None = None
+        """The table that has the index of that epoch."""
+        self._window = MIN_WINDOW
+        self._in_flight = 0
+        self._has_backlog = False
+        self._retry_ms = 0.0
+        self._stopped = False
 
     def __len__(self) -> int:
-        return len(self._due)
-
-    def start(self) -> None:
-        """Start the periodic expiry cycle. Call this after the driver has started."""
-        self._handle = self._executor.host.call_later(INTERVAL_S, self.start)
-        self._run_cycle()
+        """The number of keys with a TTL."""
+        return self._replica.log.rows.ttl_count
 
     def stop(self) -> None:
-        """Stop the expiry cycle."""
-        if self._handle is not None:
-            self._handle.cancel()
+        """Start no more deletes."""
+        self._stopped = True
 
-    def watch(self, key: str, due_ms: int) -> None:
-        """Check this key at `due_ms` at the latest: its value may expire then."""
-        known = self._due.get(key)
-        if known is None or due_ms < known:
-            self._due[key] = due_ms
-            heapq.heappush(self._heap, (due_ms, key))
-            if len(self._heap) > 2 * len(self._due) + SPARE_ENTRIES:
-                self._heap = [(due, each) for each, due in self._due.items()]
-                heapq.heapify(self._heap)
+    def tick(self) -> None:
+        """Follow a change of the leadership, and delete what is due."""
+        epoch = self._serving_epoch
+        if epoch != self._epoch:
+            self._epoch = epoch
+            self._drop_index()
+            if epoch:
+                self._build_index()
+        if self._table is not None and self._table.ttl_count:
+            self._delete_due()
 
-    # --- the expiry cycle ---
+    @property
+    def _serving_epoch(self) -> int:
+        return self._replica.epoch if self._replica.serving else 0
 
-    def _run_cycle(self) -> None:
-        replica = self._replica
-        if not replica.serving:
-            self._due.clear()
-            self._heap.clear()
-            self._epoch = 0
-            return
-        if self._epoch != replica.epoch:
-            self._epoch = replica.epoch
-            self._unseen = iter(list(replica.log.rows))
-            for key in replica.log.versions_of:  # written before this node served, and not trusted yet
-                self.watch(key, 0)
-        for key in islice(self._unseen, KEYS_PER_CYCLE):
-            row = replica.log.rows.find(key)
-            if row is not None and row.expires_ms:
-                self.watch(key, row.expires_ms)
-        self._delete_due()
-        if len(self._due) > self._prune_at:
-            self._prune()
+    # --- the index ---
 
-    def _delete_due(self) -> None:
-        now = self._executor.host.wall_ms()
-        while self._heap and self._heap[0][0] <= now and self._in_flight < MAX_DELETES_IN_FLIGHT:
-            due, key = heapq.heappop(self._heap)
-            if self._due.get(key) == due:
-                del self._due[key]
-                self._check(key, now)
+    @property
+    def _index(self) -> TtlIndex | None:
+        """The index, unless the leadership has ended since the last tick."""
+        return self._table.ttl_index if self._table is not None and self._epoch == self._serving_epoch else None
 
-    def _check(self, key: str, now: int) -> None:
-        leadership = self._replica.leadership
-        assert leadership is not None, "only the leader expires keys"
-        row = self._replica.read_committed(key)
-        if leadership.undecided(key):
-            self.watch(key, now + RETRY_MS)
-        elif row is not None and row.expires_ms:
-            if row.expires_ms <= now:
-                self._delete(key)
-            else:
-                self.watch(key, row.expires_ms)
+    def _build_index(self) -> None:
+        table = self._table = self._replica.log.rows
+        table.ttl_index = TtlIndex()
+        if table.may_expire:
+            self._run_job(_fill(table, table.ttl_index))
 
-    def _prune(self) -> None:
-        """Drop keys that have since been deleted or overwritten: their timestamp may be years away."""
-        replica, leadership = self._replica, self._replica.leadership
-        assert leadership is not None, "only the leader expires keys"
-
-        def may_expire(key: str) -> bool:
-            row = replica.read_committed(key)
-            return (row is not None and row.expires_ms != 0) or leadership.undecided(key)
-
-        self._due = {key: due for key, due in self._due.items() if may_expire(key)}
-        self._heap = [(due, key) for key, due in self._due.items()]
-        heapq.heapify(self._heap)
-        self._prune_at = 2 * len(self._due) + SPARE_ENTRIES
+    def _drop_index(self) -> None:
+        table, self._table = self._table, None
+        if table is not None and table.ttl_index is not None:
+            self._run_job(table.ttl_index.release())
+            table.ttl_index = None
 
     # --- deleting ---
 
-    def _delete(self, key: str) -> None:
-        self._in_flight += 1
-        self._executor.submit(self._lane, _DeleteExpired(self, key))
+    def _delete_due(self) -> None:
+        index, host = self._index, self._executor.host
+        if index is None or self._stopped or host.now_ms < self._retry_ms:
+            return
+        now_ms = host.wall_ms()
+        self._has_backlog = True
+        while self._has_backlog and self._in_flight < self._window:
+            keys = index.take(now_ms, COMMAND_KEYS)
+            self._has_backlog = len(keys) == COMMAND_KEYS
+            if keys:
+                self._in_flight += len(keys)
+                self._executor.submit(Lane(), _DeleteExpired(keys, index, self._on_result), is_limited=False)
 
-    def on_deleted(self, key: str, *, has_deleted: bool) -> None:
-        """Handle a finished delete. If it removed nothing, the key may still hold an expiring value."""
-        self._in_flight -= 1
-        if has_deleted:
-            self.deleted += 1
-        else:
-            self.watch(key, self._executor.host.wall_ms() + RETRY_MS)
+    def _on_result(self, command: _DeleteExpired, result: Result) -> None:
+        """Put the keys that still need a delete back into the index, and continue with a backlog."""
+        self._in_flight -= len(command.keys)
+        is_committed = result.outcome is Outcome.COMMITTED
+        if is_committed:
+            self.deleted += command.deleted
+        index, table = command.index, self._replica.log.rows
+        if index is not self._index:
+            return
+        self._window = min(MIN_WINDOW + 2 * (index.added - command.added_before), MAX_WINDOW)
+        if not is_committed:
+            self._retry_ms = self._executor.host.now_ms + RETRY_MS
+        # The table indexes a newer value by itself. But the same one is kept if the wall clock was set back.
+        _add(table, index, command.unexpired if is_committed else command.keys, command.ran_ms if is_committed else 0)
+        if self._has_backlog:
+            self._delete_due()
+
+
+def _add(table: Table, index: TtlIndex, keys: Sequence[str], after_ms: int = 0) -> None:
+    """Index those of these keys whose values expire after `after_ms`."""
+    for key in keys:
+        row = table.find(key)
+        if row is not None and row.expires_ms > after_ms:
+            index.add(key, row.expires_ms)
+
+
+def _fill(table: Table, index: TtlIndex) -> Generator[None, None, None]:
+    """The job that indexes the values which are older than the index. It ends early if that is dropped."""
+    for keys in table.key_pages():
+        for start in range(0, len(keys), COMMAND_KEYS):
+            if table.ttl_index is not index:
+                return
+            _add(table, index, keys[start : start + COMMAND_KEYS])
+            yield
 
 
 class _DeleteExpired:
-    """The command that deletes a key if its value has expired; a newer value stays."""
+    """The command that deletes those of its keys whose values have expired; a newer value stays."""
 
     reads = True
 
-    def __init__(self, expiry: Expiry, key: str) -> None:
-        self.keys = (key,)
-        self._expiry = expiry
-        self._deletes = False
+    def __init__(self, keys: list[str], index: TtlIndex, on_result: Callable[[_DeleteExpired, Result], None]) -> None:
+        self.keys = keys
+        self.index = index
+        self.added_before = index.added
+        self.deleted = self.ran_ms = 0
+        self.unexpired: list[str] = []
+        self._on_result = on_result
 
     def run(self, state: State) -> Writes:
-        row = state.stored(self.keys[0])
-        self._deletes = row is not None and 0 < row.expires_ms <= state.now_ms
-        return [(self.keys[0], None)] if self._deletes else ()
+        now_ms = self.ran_ms = state.now_ms
+        deletes: list[tuple[str, None]] = []
+        self.unexpired = []
+        for key in self.keys:
+            row = state.stored(key)
+            if row is not None and row.expires_ms > now_ms:
+                self.unexpired.append(key)
+            elif row is not None and row.expires_ms:
+                deletes.append((key, None))
+        self.deleted = len(deletes)
+        return deletes
 
     def finish(self, result: Result) -> None:
-        self._expiry.on_deleted(self.keys[0], has_deleted=self._deletes and result.outcome is Outcome.COMMITTED)
+        self._on_result(self, result)

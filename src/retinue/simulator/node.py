@@ -9,7 +9,7 @@ node does nothing, but its disk completes the transaction in flight.
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from typing import TYPE_CHECKING, cast, get_args
 
 import msgspec
@@ -52,6 +52,8 @@ SNAPSHOT_MS = 100.0
 
 BROKEN_STREAMS = 0.1
 """The share of snapshot streams that are aborted."""
+
+JOB_STEP_MS = 2.0
 
 _SAVES = frozenset(get_args(Save))
 _TICK = Tick()
@@ -124,8 +126,7 @@ class SimulatedNode:
         # The executor's call ids are negative, to distinguish them from those of client calls.
         self._requests = Requests(call_id_step=-1)
         self.executor = cluster.part(Executor)(_Host(self), self.replica, self._requests, setup.write_timeout_ms)
-        if setup.has_ttls:
-            Expiry(self.executor).start()
+        self.expiry = Expiry(self.executor, self._run_job)
         self.deliver(Started(lead, cluster_id=f"{self.name}.{self.incarnation}"))
         self.time.after(self.time.random.random() * setup.tick_ms, self._tick, self.incarnation)
 
@@ -212,8 +213,19 @@ class SimulatedNode:
             self.time.after(self.cluster.setup.tick_ms, self._tick, incarnation)
             if self._idle:
                 self.executor.tick()
+                if self.cluster.setup.has_ttls:
+                    self.expiry.tick()
                 self.inbox.append(_TICK)
                 self._run(incarnation)
+
+    def _run_job(self, job: Generator[None, None, None]) -> None:
+        """Run sliced work, a step every `JOB_STEP_MS`."""
+
+        def step() -> None:
+            if self.paused or next(job, job) is None:
+                self._run_job(job)
+
+        _Timer(self, JOB_STEP_MS, step)
 
     def _run(self, incarnation: int) -> None:
         """Step all queued events, then commit."""

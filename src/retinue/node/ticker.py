@@ -1,0 +1,70 @@
+"""The timer of a node's ticks: every `TICK_S` while anything happens, and as seldom as possible while it is idle.
+
+An idle leader ticks once for each heartbeat. An idle follower ticks when that heartbeat has woken it anyway, so its
+timer fires only if one is missing. The checks of the links run in the same wake-ups.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+
+from retinue.core.idle import idle_ms
+from retinue.core.replica import Replica
+from retinue.links.peers import Peers
+
+TICK_S = 0.05
+
+QUIET_TICKS = 10
+"""A node is idle after this many ticks in a row with nothing saved and nothing in flight."""
+
+
+class Ticker:
+    """Calls `on_tick`. `is_busy` tells whether the driver has work that the core does not know of."""
+
+    def __init__(
+        self, replica: Replica, peers: Peers, on_tick: Callable[[], None], is_busy: Callable[[], bool]
+    ) -> None:
+        self.is_idle = False
+        """While this is set, the driver must call `wake` for anything but heartbeats and their responses."""
+        self.quiet_ticks = 0
+        """The driver resets this with each save."""
+        self._replica = replica
+        self._peers = peers
+        self._on_tick = on_tick
+        self._is_busy = is_busy
+        self._ticked_s = 0.0
+        self._handle: asyncio.TimerHandle | None = None
+
+    def start(self) -> None:
+        """Tick for the first time."""
+        self._loop = asyncio.get_running_loop()
+        self.tick()
+
+    def stop(self) -> None:
+        """Tick no more."""
+        self.is_idle = False
+        if self._handle is not None:
+            self._handle.cancel()
+
+    def tick(self) -> None:
+        """Tick now, and set the timer for the next one."""
+        now_s = self._ticked_s = time.monotonic()
+        idle_s = 0.0 if self._is_busy() else idle_ms(self._replica, now_s * 1000) / 1000
+        self.quiet_ticks = self.quiet_ticks + 1 if idle_s > TICK_S else 0
+        self.is_idle = self.quiet_ticks > QUIET_TICKS
+        self._set_timer(idle_s if self.is_idle else TICK_S)
+        self._replica.election.next_idle_ms = idle_s * 1000 if self.is_idle else 0.0
+        self._on_tick()
+        self._peers.set_idle(idle_s if self.is_idle else 0.0)
+
+    def wake(self) -> None:
+        """End the idle state. The next tick comes when it would have come without that state."""
+        self.is_idle, self.quiet_ticks = False, 0
+        self._set_timer(TICK_S - (time.monotonic() - self._ticked_s) % TICK_S)
+
+    def _set_timer(self, delay_s: float) -> None:
+        if self._handle is not None:
+            self._handle.cancel()
+        self._handle = self._loop.call_later(delay_s, self.tick)
