@@ -1,5 +1,7 @@
 """Active TTL expiry, on an in-memory cluster that the test steps by hand."""
 
+import itertools
+
 from retinue.core.entries import RichValue, encode_batch
 from retinue.core.events import DiskLow, Proposed, Write
 from retinue.core.replica import Limits
@@ -50,15 +52,15 @@ def test_a_backlog_is_deleted_in_batches_without_another_tick():
 
 
 def test_expiry_keeps_up_with_clients_that_fill_every_step():
-    harness, per_round = Expiring(), 2 * MIN_WINDOW
-    for number in range(6):
-        for part in range(8):
-            keys = [f"{number}.{part}.{each}" for each in range(per_round // 8)]
-            harness.submit(Command([], keys, lambda: BRIEF))
+    harness, names, clients, backlogs = Expiring(), map(str, itertools.count()), [], []
+    for _ in range(12):
+        clients = [command for command in clients if command.result is None]
+        while len(clients) < 12:
+            clients.append(harness.submit(Command([], list(itertools.islice(names, COMMAND_KEYS)), lambda: BRIEF)))
         harness.expiry.tick()
-        while harness.commit() and harness.executor.pending > harness.expiry._in_flight / COMMAND_KEYS:
-            pass
-    assert len(harness.expiry) <= 2 * per_round
+        harness.commit()
+        backlogs.append(len(harness.expiry))
+    assert max(backlogs[6:]) <= max(backlogs[:6]), backlogs
 
 
 def test_expiry_is_not_refused_when_clients_have_reached_their_limit():

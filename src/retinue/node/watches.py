@@ -20,6 +20,7 @@ from typing import NamedTuple
 from retinue.core.entries import ROW_BYTES, Row
 from retinue.errors import Compacted, NotServing, StorageError
 from retinue.node.driver import Driver
+from retinue.node.turns import Turns
 from retinue.node.versions import wait_until_trusted
 
 BOOKMARK_S = 5.0
@@ -34,6 +35,9 @@ PACE_EACH_S = 0.0002
 
 Notifying one watcher takes about 70 us, so all of them together take at most about a third of the node's time.
 """
+
+SLICE_S = 0.02
+"""The time that all watchers together get in one iteration of the event loop; the last one finishes its chunk."""
 
 CHUNK_BYTES = 64 << 10
 RECENT_BYTES = 4 << 20
@@ -68,6 +72,7 @@ class Watches:
         self._recent: dict[int, _Written] = {}
         """A cache of the last versions up to `_durable`."""
         self._recent_bytes = 0
+        self._turns = Turns(SLICE_S)
         self._stepped = asyncio.Event()
         self._advanced = asyncio.Event()
         self._reading: asyncio.Task[None] | None = None
@@ -117,7 +122,10 @@ class Watches:
         """
         yield WatchUpdate(since, [])
         reached, quiet_until_s = since, time.monotonic() + self._bookmark_s
-        while not self._stopped:
+        while True:
+            await self._turns.wait()
+            if self._stopped:
+                return
             self._refuse_if_ended()
             chunk = self._next(reached)
             if chunk:
@@ -128,7 +136,7 @@ class Watches:
                 quiet_until_s = time.monotonic() + self._bookmark_s
             if reached < self._durable:
                 await asyncio.sleep(0)  # Yield to other tasks, however large the backlog.
-            else:
+            elif not self._stopped:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(quiet_until_s - time.monotonic()):
                         await self._advanced.wait()
