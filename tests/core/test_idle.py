@@ -3,7 +3,7 @@
 import pytest
 
 from retinue.core.election import LONGEST_TICK_MS
-from retinue.core.events import DiskLow, InboundLinkDown, SessionRead, StrongRead
+from retinue.core.events import DiskLow, InboundLinkDown, SessionRead, StrongRead, Tick
 from retinue.core.idle import TIMER_SLACK_MS, idle_ms
 from retinue.core.replica import Limits
 from tests.core.cluster import Cluster
@@ -50,8 +50,9 @@ def test_a_node_is_not_idle_while_a_request_waits_or_something_has_failed():
         nodes.step(name, event)
         assert not idle_ms(nodes[name], nodes.now), event
     nodes = settled()
-    nodes.hold_appends(F1, F2)
-    nodes.configure(1, 2)
+    nodes.hold_appends(F2)
+    nodes.propose(write(1))
+    nodes.configure(2, 2)
     assert not idle_ms(nodes[L], nodes.now)
 
 
@@ -71,3 +72,16 @@ def test_idle_time_counts_as_run_time_and_a_pause_does_not():
         before_ms = election.ran_ms
         nodes.advance(gap_ms)
         assert election.ran_ms - before_ms == counted_ms
+
+
+def test_an_idle_follower_campaigns_three_ticks_after_a_heartbeat_if_the_link_closes():
+    nodes = settled()
+    election = nodes[F1].election
+    election.next_idle_ms = 200
+    nodes.step(F1, Tick())
+    nodes.stop(L)
+    nodes.step(F1, InboundLinkDown(L))
+    nodes.advance(50, 2)
+    assert not election.round
+    nodes.advance(50)
+    assert election.round

@@ -45,6 +45,12 @@ The time for which an idle node has deliberately not ticked is added to this (`E
 LINK_LOST_MS = 200.0
 """Election timeout after the leader's link has closed: its process is probably dead."""
 
+IDLE_HEAD_START_MS = 55.0
+"""Taken off that timeout on an idle node, so that it reacts no later than a busy one.
+
+A busy node dates a heartbeat by its last tick, up to a tick too early. An idle node ticks when the heartbeat arrives.
+"""
+
 TURN_MS = 150.0
 """Delay between the turns of two consecutive members."""
 
@@ -114,6 +120,8 @@ class Election:
         if leadership is not None:
             leadership.transfer.inbound_link_down(name)
         elif self.is_last_leader(name):
+            if self._idle_ms and not self.link_lost:
+                self.heard_ms -= IDLE_HEAD_START_MS
             self.link_lost = True
 
     def is_last_leader(self, name: str) -> bool:

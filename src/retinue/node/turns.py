@@ -24,7 +24,7 @@ class Turns:
         ticket = object()
         self._waiting[ticket] = None
         try:
-            while next(iter(self._waiting)) is not ticket or not self._has_time():
+            while next(iter(self._waiting)) is not ticket or not self._has_time():  # noqa: ASYNC110 - once an iteration
                 await asyncio.sleep(0)
         finally:
             del self._waiting[ticket]
