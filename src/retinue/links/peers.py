@@ -196,8 +196,6 @@ class Peers:
         self._host = host
         self._peer_timeout_s = peer_timeout_ms / 1000
         self._heartbeat_s = min(heartbeat_ms, peer_timeout_ms / 3) / 1000
-        self._idle_heartbeat_s = max(self._heartbeat_s, min(IDLE_HEARTBEAT_S, self._peer_timeout_s / 3))
-        self._is_idle = False
         self._server_tls = server_tls
         self._members: dict[str, Member] = {}
         self._peers: dict[str, Peer] = {}
@@ -206,7 +204,7 @@ class Peers:
         self._last_refusal = ""
         self._dirty: list[Link] = []
         self._tasks: set[asyncio.Task[None]] = set()
-        self._dialing = False
+        self._dialing = self._is_idle = False
         self._snapshots = 0
         self._server: asyncio.Server | None = None
         self.set_members(members)
@@ -501,7 +499,9 @@ class Peers:
 
     def _heartbeat(self) -> None:
         # Reschedule first, so that heartbeats continue if the code below raises.
-        interval_s = self._idle_heartbeat_s if self._is_idle else self._heartbeat_s
+        interval_s = self._heartbeat_s
+        if self._is_idle:
+            interval_s = max(interval_s, min(IDLE_HEARTBEAT_S, self._peer_timeout_s / 3))
         self._heartbeat_handle = self._loop.call_later(interval_s, self._heartbeat)
         now_s = time.monotonic()
         late_s = now_s - self._next_heartbeat_s

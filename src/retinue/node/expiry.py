@@ -93,6 +93,8 @@ class Expiry:
         index, host = self._index, self._executor.host
         if index is None or self._stopped or host.now_ms < self._retry_ms:
             return
+        if self._in_flight and self._window < 2 * MIN_WINDOW:
+            return  # With no entry in flight, the executor need not check each key for pending writes: half the cost.
         now_ms = host.wall_ms()
         self._has_backlog = True
         while self._has_backlog and self._in_flight < self._window:
