@@ -25,6 +25,7 @@ from zlib_ng.zlib_ng import crc32
 
 from retinue.core.entries import Entry, Row, make_row
 from retinue.core.sorted_keys import SortedKeys, shrink
+from retinue.core.ttl_index import TtlIndex
 
 PLACE_BITS = 32
 SHARDS = 4096
@@ -59,6 +60,10 @@ def _packed(row: Row) -> _Stored:
     return _HEAD.pack(row.version, row.epoch) + row.value
 
 
+def _value_bytes(stored: _Stored) -> int:
+    return len(stored) - _HEAD.size if isinstance(stored, bytes) else len(stored.value)
+
+
 class _Rows(Mapping[str, Row]):
     """The mapping methods that a table and its snapshots share."""
 
@@ -79,7 +84,9 @@ class Table(_Rows):
         self.size_bytes = 0
         """The length of all keys and values."""
         self.ttl_count = 0
-        """How many rows have a TTL."""
+        """The number of rows with a TTL."""
+        self.ttl_index: TtlIndex | None = None
+        """If set, each write keeps it up to date."""
         self._count = 0
         self._small: dict[str, _Stored] | None = {}
         """All rows, until the table is split."""
@@ -212,13 +219,18 @@ class Table(_Rows):
     def _put(self, rows: dict[str, _Stored], key: str, stored: _Stored) -> None:
         old = rows.get(key)
         rows[key] = stored
+        if type(old) is Row and old.expires_ms:
+            self._forget_ttl(key, old.expires_ms)
         if isinstance(stored, bytes):
             self.size_bytes += len(stored) - _HEAD.size
         else:
             self.size_bytes += len(stored.value)
-            self.ttl_count += stored.expires_ms > 0
+            if stored.expires_ms:
+                self.ttl_count += 1
+                if self.ttl_index is not None:
+                    self.ttl_index.add(key, stored.expires_ms)
         if old is not None:
-            self._subtract(old)
+            self.size_bytes -= _value_bytes(old)
             return
         self._count += 1
         self.size_bytes += len(key)
@@ -229,18 +241,17 @@ class Table(_Rows):
         old = rows.pop(key, None)
         if old is not None:
             self._count -= 1
-            self.size_bytes -= len(key)
-            self._subtract(old)
+            self.size_bytes -= len(key) + _value_bytes(old)
             shrink(rows)
             if self._order is not None:
                 self._order.discard(key)
+            if type(old) is Row and old.expires_ms:
+                self._forget_ttl(key, old.expires_ms)
 
-    def _subtract(self, old: _Stored) -> None:
-        if isinstance(old, bytes):
-            self.size_bytes -= len(old) - _HEAD.size
-        else:
-            self.size_bytes -= len(old.value)
-            self.ttl_count -= old.expires_ms > 0
+    def _forget_ttl(self, key: str, expires_ms: int) -> None:
+        self.ttl_count -= 1
+        if self.ttl_index is not None:
+            self.ttl_index.discard(key, expires_ms)
 
     def _split(self) -> None:
         assert self._small is not None

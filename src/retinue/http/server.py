@@ -38,6 +38,18 @@ class _Server(uvicorn.Server):
 
     _listeners: Sequence[socket.socket] = ()
 
+    def __init__(self, config: uvicorn.Config) -> None:
+        super().__init__(config)
+        self.stopping = asyncio.Event()
+
+    async def main_loop(self) -> None:
+        """Renew the `Date` header once a second until `stopping`. uvicorn's own loop polls ten times as often."""
+        while not self.stopping.is_set():
+            await self.on_tick(0)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(1):
+                    await self.stopping.wait()
+
     @contextlib.contextmanager
     def capture_signals(self) -> Iterator[None]:
         yield
@@ -128,7 +140,7 @@ class HttpServer:
     async def stop(self) -> None:
         """Accept no more connections, give running requests `STOP_GRACE_S` to finish, then close what is left."""
         self.app.feed.stop()
-        self._server.should_exit = True
+        self._server.stopping.set()
         if self._serving is not None:
             await self._serving
         for connection in list(self.app.limits.open):

@@ -63,8 +63,6 @@ class Executor:
         self.timeout_ms = timeout_ms
         self.pending = 0
         """Commands without a result; at most `max_pending_writes`."""
-        self.on_ttl: Callable[[str, int], None] = lambda key, expires_ms: None
-        """Called for each value with a TTL that is written."""
         self.watchers = Watchers()
         self._requests = requests
         self._max_pending = replica.limits.max_pending_writes
@@ -193,9 +191,9 @@ class Executor:
 
     # --- submitting commands ---
 
-    def submit(self, lane: Lane, command: Command | SoloWrite) -> None:
-        """Run a command after the earlier ones of its lane."""
-        if self.pending >= self._max_pending:
+    def submit(self, lane: Lane, command: Command | SoloWrite, *, is_limited: bool = True) -> None:
+        """Run a command after the earlier ones of its lane. `is_limited`: by `max_pending_writes`, as clients are."""
+        if self.pending >= self._max_pending and is_limited:
             self.host.on_refused(1)
             command.finish(_OVERLOADED)
             return
@@ -352,9 +350,7 @@ class Executor:
             state.has_written = True
             self._owners[key] = batch
             batch.write(key, content, 0)
-            if isinstance(content, RichValue):
-                self._on_put(key, content.expires_ms)
-            elif content is not None and key in self.watchers:
+            if content is not None and key in self.watchers:
                 self.watchers.mark(key)
         return True
 
@@ -374,7 +370,8 @@ class Executor:
                 self._reply(lane, [lane.commands.popleft()], failure)
                 return
             for change in write.puts():
-                self._on_put(change.key, change.expires_ms)
+                if change.key in self.watchers:
+                    self.watchers.mark(change.key)
             self._owners.update(dict.fromkeys(write.keys, write))
         self._step_bytes -= write.size_bytes
         self._step_keys -= len(write.keys)
@@ -429,12 +426,6 @@ class Executor:
             batch.reads.update(state.reads)
             for key in state.reads:
                 self._owners.setdefault(key, batch)
-
-    def _on_put(self, key: str, expires_ms: int) -> None:
-        if key in self.watchers:
-            self.watchers.mark(key)
-        if expires_ms:
-            self.on_ttl(key, expires_ms)
 
     # --- results ---
 

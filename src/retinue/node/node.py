@@ -44,7 +44,6 @@ from retinue.links.network import NetworkPatch
 from retinue.node.batch import Finish
 from retinue.node.commands import LARGE_BYTES, Lane, SoloWrite
 from retinue.node.driver import Driver
-from retinue.node.expiry import Expiry
 from retinue.node.loading import LoadingTable
 from retinue.node.refusals import (
     lack_of_followers,
@@ -123,7 +122,7 @@ class Node:
         self.driver = Driver(settings, store, secret)
         self.replica = self.driver.replica
         self.executor = self.driver.executor
-        self.expiry = Expiry(self.executor)
+        self.expiry = self.driver.expiry
         self.watches = Watches(self.driver)
         self.leaders = self.driver.leaders
         self.jobs = self.driver.jobs
@@ -148,7 +147,6 @@ class Node:
         `on_failure` is called if the node can no longer keep its guarantees; the caller must then stop it.
         """
         await self.driver.start(uuid.uuid4().hex, on_failure)
-        self.expiry.start()
 
     def drain(self) -> None:
         """Begin to shut down: end watches and TTL expiry. Requests in flight can still finish until `stop`."""

@@ -18,7 +18,8 @@ from retinue.core.replica import Limits, Replica
 from retinue.errors import ClusterError
 from retinue.links.network import NetworkPatch
 from retinue.node.commands import Lane, SoloWrite
-from retinue.node.driver import RANGE_LIMIT_BYTES, TICK_S
+from retinue.node.driver import RANGE_LIMIT_BYTES
+from retinue.node.ticker import TICK_S
 from retinue.settings import Settings
 from retinue.simulator.network import Calls, NetworkFaults, Pairs, Query, SimulatedNetwork
 from retinue.simulator.node import SimulatedNode
