@@ -15,7 +15,7 @@ import msgspec
 
 from retinue.errors import ClusterError
 
-SOURCES = (Path(__file__).with_name("load.c"), Path(__file__).with_name("protocols.h"))
+SOURCES = tuple(Path(__file__).with_name(name) for name in ("load.c", "protocols.h", "paced.h"))
 WARM_UP_S = 0.5
 _GRACE_S = 40.0
 
@@ -34,6 +34,8 @@ class Load(msgspec.Struct, frozen=True, kw_only=True):
     """The minimum count that a `WAIT` or `WAITAOF` must return."""
     fill: bool = False
     warm_up: float = WARM_UP_S
+    rate: float = 0.0
+    """Requests a second of an open loop, in which `pipeline` is the size of one send; 0 for a closed loop."""
 
 
 class LoadResult(msgspec.Struct, frozen=True, kw_only=True):
@@ -58,6 +60,17 @@ class LoadResult(msgspec.Struct, frozen=True, kw_only=True):
     """User and system CPU of all server processes per request in `all`. Set by `System.work`; 0 if unknown."""
     errors: dict[str, int] = {}
     """Counts by kind."""
+    offered: int = 0
+    """In an open loop: the requests that were due, including the warm-up."""
+    sent: int = 0
+    """Those of them that TCP has taken."""
+    acknowledged: list[int] = []
+    """In an open loop: for each key, the `paced_number` of its last acknowledged write, or 0."""
+
+
+def paced_number(value: bytes) -> int:
+    """Which write of its connection stored this value in an open loop, counted from 1; 0 for any other value."""
+    return int(value[7::-1], 16) + 1 if value[8:9] == b"#" else 0
 
 
 def build(cache: Path) -> Path:

@@ -1,4 +1,4 @@
-/* A lightweight load generator: one thread, epoll, a closed loop on each connection.
+/* A lightweight load generator: one thread, epoll, a closed loop on each connection (an open loop: paced.h).
  *
  * Each connection sends its next request after the previous response. The warm-up begins when each has had a response.
  * One JSON line on standard output reports the responses after the warm-up, their latencies (a histogram with steps of
@@ -35,6 +35,7 @@ struct connection {
     int seen;           /* whether it has had a response */
     int failed;         /* whether a reply to the write in flight was an error */
     int64_t sent_ns;
+    uint64_t index, built, flushed, replied; /* the open loop: its place among the connections, and its requests */
     char *out, *in;
     size_t out_length, out_done, in_length, in_size;
 };
@@ -49,9 +50,9 @@ struct mode {
 static struct {
     const char *mode, *host;
     int port, connections, pipeline, value_bytes, replicas, fill;
-    double seconds, warm_up;
+    double seconds, warm_up, rate;
     uint64_t keys;
-} want = {"resp-set", "127.0.0.1", 6379, 1, 1, 100, 3, 0, 5.0, 0.5, 10000};
+} want = {"resp-set", "127.0.0.1", 6379, 1, 1, 100, 3, 0, 5.0, 0.5, 0.0, 10000};
 
 static uint64_t histogram[64 * STEPS], answered, sum_ns, max_ns, state_of_random = 88172645463325252ULL, sent, finished;
 static struct { char kind[32]; uint64_t count; } errors[ERROR_KINDS];
@@ -160,7 +161,7 @@ static void take_replies(struct connection *c) {
         next_request(c);
 }
 
-static void receive(struct connection *c) {
+static void receive(struct connection *c, void (*take)(struct connection *)) {
     for (;;) {
         if (c->in_length == c->in_size)
             die("an answer is longer than the buffer");
@@ -171,7 +172,7 @@ static void receive(struct connection *c) {
             return;
         size_t room = c->in_size - c->in_length;
         c->in_length += got;
-        take_replies(c);
+        take(c);
         if ((size_t)got < room)
             return; /* drained: more data triggers a new edge, so skip the empty read */
     }
@@ -206,8 +207,9 @@ static double cpu_seconds(void) {
     return usage.ru_utime.tv_sec + usage.ru_stime.tv_sec + (usage.ru_utime.tv_usec + usage.ru_stime.tv_usec) / 1e6;
 }
 
+/* The fields that every report has, and the end of its JSON object. */
 static void report(double seconds, double accepted, double cpu) {
-    printf("{\"mode\": \"%s\", \"connections\": %d, \"pipeline\": %d, \"value_bytes\": %d, \"keys\": %llu, ", want.mode,
+    printf("\"mode\": \"%s\", \"connections\": %d, \"pipeline\": %d, \"value_bytes\": %d, \"keys\": %llu, ", want.mode,
            want.connections, want.pipeline, want.value_bytes, (unsigned long long)want.keys);
     printf("\"all\": %llu, \"accepted_s\": %.3f, ", (unsigned long long)finished, accepted < 0 ? -1 : accepted);
     printf("\"count\": %llu, \"seconds\": %.6f, \"per_second\": %.1f, ", (unsigned long long)answered, seconds,
@@ -234,6 +236,7 @@ static void parse(int argc, char **argv) {
         else if (!strcmp(name, "--fill")) want.fill = atoi(text);
         else if (!strcmp(name, "--seconds")) want.seconds = atof(text);
         else if (!strcmp(name, "--warm-up")) want.warm_up = atof(text);
+        else if (!strcmp(name, "--rate")) want.rate = atof(text);
         else if (!strcmp(name, "--keys")) want.keys = strtoull(text, NULL, 10);
         else { fprintf(stderr, "load: unknown option %s\n", name); exit(2); }
     }
@@ -242,6 +245,10 @@ static void parse(int argc, char **argv) {
             mode = &modes[i];
     if (argc % 2 == 0 || !mode || want.connections < 1 || want.pipeline < 1 || want.value_bytes < 0 || !want.keys) {
         fprintf(stderr, "load: a mode that is not known, or a number that is not possible\n");
+        exit(2);
+    }
+    if (want.rate > 0 && (mode->replies != 1 || want.value_bytes < 9 || want.keys < (uint64_t)want.connections)) {
+        fprintf(stderr, "load: --rate needs a mode without WAIT, values of 9 bytes or more, and a key per connection\n");
         exit(2);
     }
 }
@@ -269,13 +276,16 @@ static void run(int poll_fd, struct connection *all) {
         for (int i = 0; i < count; i++) {
             flush_out(events[i].data.ptr);
             if (events[i].events & ~EPOLLOUT)
-                receive(events[i].data.ptr);
+                receive(events[i].data.ptr, take_replies);
         }
     }
     if (want.fill && finished < want.keys)
         count_error("not finished in time", 20);
+    printf("{");
     report((now - (want.fill ? opened : begin)) / 1e9, (all_heard - opened) / 1e9, cpu_seconds() - cpu_before);
 }
+
+#include "paced.h"
 
 int main(int argc, char **argv) {
     parse(argc, argv);
@@ -284,6 +294,6 @@ int main(int argc, char **argv) {
     for (int i = 0; i < want.value_bytes; i++)
         value[i] = 'a' + (i * 7 + i / 26) % 26;
     int poll_fd = epoll_create1(0);
-    run(poll_fd, open_connections(poll_fd));
+    (want.rate > 0 ? run_paced : run)(poll_fd, open_connections(poll_fd));
     return 0;
 }

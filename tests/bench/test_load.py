@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
-from bench.generator import Load, build, run
+from bench.generator import Load, build, paced_number, run
+from bench.overload import MODES, Plan, measure
+from bench.systems.contract import Tools
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError
+from tests.resp.serving import Raw
 
 pytestmark = pytest.mark.skipif(
     not any(shutil.which(name) for name in ("cc", "gcc", "clang")), reason="there is no C compiler to build load.c with"
@@ -96,3 +100,21 @@ def test_a_refused_connection_is_reported(generator: Path) -> None:
 def test_an_incr_reply_is_not_mistaken_for_a_replica_count(generator, resp_port, mode, replicas):
     counting = run(generator, replace(load(mode, resp_port), replicas=replicas))
     assert (counting.count > 0, counting.errors) == (True, {})
+
+
+def test_an_open_loop_keeps_its_pace_and_reports_the_acknowledged_writes(generator: Path, resp_port: int) -> None:
+    result = run(generator, replace(load("resp-set", resp_port, pipeline=8), rate=2000.0))
+    assert 0 < result.count <= result.sent <= result.offered <= 600
+    assert (len(result.acknowledged), result.errors) == (100, {})
+    with closing(Raw(resp_port)) as conn:
+        assert paced_number(conn("GET", f"key:{0:012}").split()[1]) >= result.acknowledged[0] > 0
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("protocol", MODES)
+def test_an_overloaded_cluster_keeps_its_leader_and_its_writes(generator: Path, tmp_path: Path, protocol: str) -> None:
+    plan = Plan(seconds=3, factor=10, connections=100, nodes=3, memory=True, keys=20_000)
+    verdicts = {check.what: check.is_met for check in measure(Tools(generator, tmp_path, tmp_path), protocol, plan)}
+    assert verdicts["elections"]
+    assert verdicts["peak RSS"]
+    assert verdicts["acknowledged writes lost"]

@@ -13,6 +13,10 @@ from retinue.resp.parser import RequestParser, lone_command, lone_get, lone_set,
 from tests.resp.serving import encoded
 
 PING = b"*1\r\n$4\r\nPING\r\n"
+TOO_BIG = (
+    "too big request: the limit is {} bytes (value_limit_bytes plus batch_limit_bytes), and each argument counts 64 "
+    "more than its size. Send fewer keys at once"
+)
 
 words = st.binary(max_size=40) | st.sampled_from([b"\r\n", b"*1\r\n$4\r\n", b"+\r\n", b"+", b"", b"$0\r\n\r\n", PING])
 requests = st.lists(st.lists(words, min_size=1, max_size=6), min_size=1, max_size=8)
@@ -54,7 +58,7 @@ def test_requests_are_the_same_however_their_bytes_are_cut(commands: list[list[b
         (b"x" * 70_000, 0, "too big inline request"),
         (b"*" + b"1" * 70_000, 0, "too big mbulk count string"),
         (b"*1\r\n$" + b"1" * 70_000, 0, "too big bulk count string"),
-        (b"*20\r\n" + b"$1000\r\n%b\r\n" % bytes(1000) * 11, 0, "too big request"),
+        (b"*20\r\n" + b"$1000\r\n%b\r\n" % bytes(1000) * 11, 0, TOO_BIG.format(10_000)),
     ],
 )
 def test_malformed_input_ends_the_connection_with_the_error_of_redis(sent: bytes, commands: int, error: str) -> None:
@@ -91,7 +95,7 @@ def test_a_partial_request_is_bounded_by_the_limit() -> None:
     assert not reading.error
     for _ in range(20):
         reading.feed(b"$1\r\nx\r\n")
-    assert reading.error == "Protocol error: too big request"
+    assert reading.error == f"Protocol error: {TOO_BIG.format(2000)}"
 
 
 def test_a_number_of_elements_takes_no_memory_before_they_come() -> None:

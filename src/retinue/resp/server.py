@@ -18,6 +18,7 @@ from retinue.resp.commands import COMMANDS
 from retinue.resp.connection import RespConnection
 from retinue.resp.keys import View
 from retinue.resp.replies import INTERNAL_ERROR, CommandError, error
+from retinue.resp.scheduler import Scheduler
 from retinue.resp.sentinel import SentinelEvents
 from retinue.tokens import Role, TokenFile
 
@@ -62,6 +63,7 @@ class RespServer(Collector):
         self.node = node
         self.settings = settings
         self.view = View(node)
+        self.scheduler = Scheduler(self)
         self.sentinel_events = SentinelEvents(self)
         self.connections: dict[int, RespConnection] = {}
         self.port = settings.resp_port
@@ -164,7 +166,8 @@ class RespServer(Collector):
         before_s = time.monotonic() - self.settings.idle_timeout_s
         for connection in list(self.connections.values()):
             connection.note_progress()
-            if connection.read_paused_at_s is not None and connection.read_paused_at_s < before_s:
+            paused_at_s = None if connection.is_waiting else connection.read_paused_at_s
+            if paused_at_s is not None and paused_at_s < before_s:
                 self._close(connection, "does not read its replies, or is blocked beyond idle_timeout_s")
             elif connection.role is Role.PUBLIC and connection.reset_at_s < before_s:
                 self._close(connection, "has not authenticated")

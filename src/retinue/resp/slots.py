@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from retinue.core.events import Outcome, Result
+from retinue.core.events import Outcome, Reason, Result
 from retinue.resp.replies import OK, refusal
 
 if TYPE_CHECKING:
@@ -35,6 +35,8 @@ class Slot:
     def settle(self, result: Result, reply: bytes = OK, count: int = 1) -> None:
         """Finish a write: with `reply` if it has committed, else with its error. `count` commands share this slot."""
         if result.outcome is not _COMMITTED:
+            if result.reason in (Reason.TIMEOUT, Reason.EXPIRED):
+                self.connection.scheduler.note_timeout()
             self.fill(refusal(self.connection.node, result) * count)
         elif self.connection.lone_slot is self:
             self.connection.reply_now(reply, result.version)

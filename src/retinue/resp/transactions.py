@@ -13,6 +13,7 @@ from retinue.node.watched_keys import WatchedKeys
 from retinue.resp.keys import View, key_of
 from retinue.resp.parser import ARGUMENT_OVERHEAD_BYTES
 from retinue.resp.replies import NO_LIST, OK, REPLY_LIMIT_BYTES, CommandError, array, error
+from retinue.resp.reply_budget import held
 from retinue.resp.slots import Slot
 from retinue.resp.writes import Changes, Steps, StoredValue, check_batch, content_for, stored_value_of, sum_of
 from retinue.tokens import Role
@@ -62,6 +63,11 @@ class Transaction:
     def queued(self) -> int:
         """The number of queued commands."""
         return len(self._commands)
+
+    @property
+    def argument_count(self) -> int:
+        """The number of arguments of all queued commands."""
+        return sum([len(arguments) for _, arguments in self._commands])
 
     @property
     def writes(self) -> bool:
@@ -118,7 +124,8 @@ class ExecCommand(Slot):
 
     def run(self, state: State) -> Writes:
         """Run all commands."""
-        self._commit_reply, writes = self._transaction.run(self.connection, state)
+        reply, writes = self._transaction.run(self.connection, state)
+        self._commit_reply = held(self.connection, reply)
         return writes
 
     def finish(self, result: Result) -> None:

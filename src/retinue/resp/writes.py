@@ -9,7 +9,8 @@ from retinue.core.entries import Change, Content, Encoding, RichValue, Row, cont
 from retinue.core.events import Outcome, Result
 from retinue.node.batch import State
 from retinue.node.commands import LARGE_BYTES, Writes
-from retinue.resp.replies import CommandError, integer
+from retinue.resp.replies import REPLY_LIMIT_BYTES, CommandError, integer
+from retinue.resp.reply_budget import SMALL_REPLY_BYTES, TOO_MANY_REPLIES, held
 from retinue.resp.slots import Slot
 
 if TYPE_CHECKING:
@@ -108,6 +109,11 @@ class StepsCommand(Slot):
             key = self.keys[0]
             before = stored_value_of(state.get(key))
             self.commit_reply, after = self._step(before)
+            if len(self.commit_reply) > SMALL_REPLY_BYTES:
+                if self.connection.reply_budget.held_bytes > REPLY_LIMIT_BYTES:
+                    self.commit_reply = TOO_MANY_REPLIES
+                    return ()
+                self.commit_reply = held(self.connection, self.commit_reply)
             return () if after is before else ((key, content_for(after)),)
         replies, writes = [], []
         for key in self.keys:

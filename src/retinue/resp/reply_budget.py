@@ -1,0 +1,77 @@
+"""Memory for the replies of writes that return a value, such as `GETEX`.
+
+Such a reply is built when the write runs, long after it was submitted, and is held until the write commits. So its size
+is estimated beforehand, and a connection submits no more writes than `BUDGET_BYTES` covers. If the values have grown
+meanwhile, the replies count towards the server's buffer limit, and beyond `REPLY_LIMIT_BYTES` the writes are refused.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from retinue.resp.replies import REPLY_LIMIT_BYTES, CommandError, error
+
+if TYPE_CHECKING:
+    from retinue.resp.commands import Command
+    from retinue.resp.connection import RespConnection
+    from retinue.resp.keys import View
+
+BUDGET_BYTES = 1 << 20
+
+SMALL_REPLY_BYTES = 1024
+"""Replies up to this size are not counted: the write window bounds their number."""
+
+TOO_MANY_REPLIES = error(
+    f"BUSY The pending replies of this connection have more than {REPLY_LIMIT_BYTES} bytes: nothing was written. Read "
+    "them, and try again."
+)
+
+_RETURN_VALUES = frozenset({"getex", "getset", "getdel"})
+
+
+class ReplyBudget:
+    """The replies of one connection's writes, since it last had none in flight."""
+
+    __slots__ = ("_expected_bytes", "_largest_write_bytes", "held_bytes")
+
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        """No write is in flight."""
+        self.held_bytes = self._expected_bytes = self._largest_write_bytes = 0
+
+    @property
+    def is_used_up(self) -> bool:
+        """Whether further writes must wait until all replies are sent."""
+        return self._expected_bytes > BUDGET_BYTES or self.held_bytes > BUDGET_BYTES
+
+    def estimate(self, view: View, raw_key: bytes) -> int:
+        """The size of a key's value when the next write runs: the current one, or that of a write in flight."""
+        with suppress(CommandError):  # The command will reply with this error.
+            if (row := view.row(raw_key)) is not None:
+                return max(len(row.value), self._largest_write_bytes)
+        return self._largest_write_bytes
+
+    def reserve(self, write_bytes: int, reply_bytes: int) -> None:
+        """Account for a write that is submitted."""
+        self._expected_bytes += reply_bytes
+        if write_bytes > self._largest_write_bytes:
+            self._largest_write_bytes = write_bytes
+
+
+def returns_value(command: Command, arguments: list[bytes]) -> bool:
+    """Whether the reply to this write is the value of its key."""
+    if command.name == "set":
+        return len(arguments) > 3 and any(len(word) == 3 and word.upper() == b"GET" for word in arguments[3:])
+    return command.name in _RETURN_VALUES
+
+
+def held(connection: RespConnection, reply: bytes) -> bytes:
+    """Account for a reply that waits for its commit, and return it; or nothing if the client is gone."""
+    if connection.transport.is_closing():
+        return b""
+    connection.reply_budget.held_bytes += len(reply)
+    connection.server.track_buffered(len(reply))
+    return reply
