@@ -28,7 +28,7 @@ from bench.generator import Load, LoadResult, paced_number
 from bench.generator import run as run_load
 from bench.harness import at_least, console, new_table, run_command
 from bench.results import MET, NOT_MET
-from bench.systems.contract import HOST, Tools
+from bench.systems.contract import HOST, Tools, cpu_seconds
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
 from retinue.errors import EXIT_DONE, EXIT_FAILED, ClusterError
@@ -81,9 +81,10 @@ def measure(tools: Tools, protocol: str, plan: Plan) -> list[Check]:
         closed = replace(single, seconds=max(plan.seconds / 6, 1))
         loops = [replace(closed, connections=count, pipeline=depth) for count, depth in PEAK_SHAPES[protocol]]
         peaks = [_watched(tools, cluster, load) for load in loops]
-        peak, normal_mb = max(result.per_second for result, _ in peaks), max(size_mb for _, size_mb in peaks)
+        peak = max((result for result, _ in peaks), key=lambda result: result.per_second)
+        normal_mb = max(size_mb for _, size_mb in peaks)
         paced = replace(single, connections=plan.connections, seconds=plan.seconds, pipeline=64, warm_up=1.0)
-        result, peak_mb = _watched(tools, cluster, replace(paced, rate=peak * plan.factor))
+        result, peak_mb = _watched(tools, cluster, replace(paced, rate=peak.per_second * plan.factor))
         time.sleep(RECOVERY_S)
         # A key that is not checked for lost writes.
         after = run_load(tools.generator, replace(single, keys=1))
@@ -106,7 +107,9 @@ def measure(tools: Tools, protocol: str, plan: Plan) -> list[Check]:
     ]
 
 
-def _rate_checks(result: LoadResult, peak: float, seconds: float) -> list[Check]:
+def _rate_checks(result: LoadResult, best: LoadResult, seconds: float) -> list[Check]:
+    peak = best.per_second
+
     def rate(per_second: float) -> str:
         return f"{per_second:,.0f}/s, {per_second / peak:.2f} of the peak"
 
@@ -115,6 +118,7 @@ def _rate_checks(result: LoadResult, peak: float, seconds: float) -> list[Check]
         Check("due", rate(result.offered / seconds)),
         Check("taken by TCP", rate(result.sent / seconds)),
         Check("goodput", rate(result.per_second), f">= {GOODPUT_SHARE}", result.per_second >= GOODPUT_SHARE * peak),
+        Check("CPU of all nodes per write", f"{result.servers_cpu_us:.1f} µs, at the peak {best.servers_cpu_us:.1f}"),
         Check("refused", ", ".join(f"{count:,} {kind}" for kind, count in result.errors.items()) or "0"),
     ]
 
@@ -122,11 +126,13 @@ def _rate_checks(result: LoadResult, peak: float, seconds: float) -> list[Check]
 def _watched(tools: Tools, cluster: Cluster, load: Load) -> tuple[LoadResult, float]:
     """Run a load. Also returns the largest RSS of a node in MB, sampled every 50 ms."""
     processes, largest = [cluster.process(name) for name in cluster.names], 0
+    before_s = sum(cpu_seconds(process.pid) for process in processes)
     with ThreadPoolExecutor(1) as pool:
         running = pool.submit(run_load, tools.generator, load)
         while wait([running], 0.05).not_done:
             largest = max(largest, *[process.memory_info().rss for process in processes])
-        return running.result(), largest / 1e6
+    result, used_s = running.result(), sum(cpu_seconds(process.pid) for process in processes) - before_s
+    return replace(result, servers_cpu_us=used_s / max(result.all, 1) * 1e6), largest / 1e6
 
 
 def _resp_port(cluster: Cluster, name: str) -> int:

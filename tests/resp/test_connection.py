@@ -246,7 +246,7 @@ def test_a_value_that_comes_alone_is_not_taken_for_a_command(
     conn.send(head)
     wait_until(lambda: any(each.parser.buffered_bytes for each in open_connections(served)))
     conn.send(value)
-    wait_until(lambda: any(each.input_bytes == len(head + value) for each in open_connections(served)))
+    wait_until(lambda: any(each.parser.missing_bytes == len(b"\r\n") for each in open_connections(served)))
     conn.send(b"\r\n")
     assert conn.reply() == b"+OK\r\n"
     assert conn("GET", "k") == b"$%d\r\n%b" % (len(value), value)
@@ -302,21 +302,15 @@ def test_connections_above_the_limit_are_refused(start_leader: StartLeader) -> N
         raw.close()
 
 
-def test_too_many_pending_writes_are_refused(start_leader: StartLeader, connect: Connect) -> None:
+def test_a_pipeline_waits_at_the_limit_of_pending_writes(start_leader: StartLeader, connect: Connect) -> None:
     conn = connect(start_leader(max_pending_writes=1))
     conn.send(b"".join([encoded("SET", "busy", n) for n in range(50)]))
-    replies = [conn.reply() for _ in range(50)]
-    assert replies[0] == b"+OK\r\n"
-    assert set(replies[1:]) <= {
-        b"+OK\r\n",
-        b"-BUSY Too many writes wait for their quorum: nothing was written, retry shortly.\r\n",
-    }
-    assert len(set(replies)) == 2
+    assert [conn.reply() for _ in range(50)] == [b"+OK\r\n"] * 50
     assert conn("SET", "busy", "x") == b"+OK"
 
 
-@pytest.mark.parametrize(("name", "count", "slots"), [("SET", 40, 1), ("SET", 42, 42), ("Set", 42, 42)])
-def test_a_pipeline_of_sets_shares_a_slot_unless_they_have_different_outcomes(
+@pytest.mark.parametrize(("name", "count", "slots"), [("SET", 40, 1), ("SET", 42, 1), ("Set", 42, 40)])
+def test_a_pipeline_of_sets_shares_a_slot_up_to_the_limit_of_pending_writes(
     host: Host, start_leader: StartLeader, connect: Connect, name: str, count: int, slots: int
 ) -> None:
     served = start_leader(max_pending_writes=40)
@@ -327,8 +321,8 @@ def test_a_pipeline_of_sets_shares_a_slot_unless_they_have_different_outcomes(
         return len(connection.slots)
 
     assert host.run(in_flight()) == slots
-    assert [conn.reply().split()[0] for _ in range(count)] == [b"+OK"] * 40 + [b"-BUSY"] * (count - 40)
-    assert conn("GET", "shared") == b"$2\r\n39"
+    assert [conn.reply().split()[0] for _ in range(count)] == [b"+OK"] * count
+    assert conn("GET", "shared") == b"$2\r\n%d" % (count - 1)
     assert served.node.executor.pending == 0
 
 
