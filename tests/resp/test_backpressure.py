@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import struct
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from retinue.core.entries import Change, Kind
+from retinue.node.commands import Lane
 from retinue.resp.parser import first_chunk, leading_sets
 from retinue.resp.replies import REPLY_LIMIT_BYTES
 from retinue.resp.scheduler import WINDOW
@@ -111,6 +114,17 @@ def test_a_client_that_is_gone_leaves_the_window(host, start_leader, connect):
     assert other.read(500) == b"+OK\r\n" * 100
 
 
+def test_a_reset_is_noticed_while_reading_is_paused(start_leader, connect):
+    served = start_leader()
+    [conn], [end] = clients(served, connect, 1)
+    conn.send(encoded("WAIT", "9", "0") + encoded("SET", "k", "v") * 3000)
+    wait_until(lambda: end.read_paused_at_s is not None)
+    conn.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    conn.close()
+    wait_until(lambda: end.closed)
+    assert connect(served)("EXISTS", "k") == b":0"
+
+
 @pytest.mark.parametrize("is_written_before", [True, False])
 def test_the_replies_of_pipelined_writes_wait_until_the_client_reads(start_leader, connect, is_written_before):
     served = start_leader()
@@ -126,10 +140,10 @@ def test_the_replies_of_pipelined_writes_wait_until_the_client_reads(start_leade
 
 def test_writes_are_refused_if_their_replies_outgrow_the_estimate_by_far(host, start_leader, connect):
     served = start_leader()
-    (_, conn), (writer, reader) = clients(served, connect, 2)
+    [conn], [reader] = clients(served, connect, 1)
 
     async def grow_the_value_meanwhile():
-        writer.data_received(encoded("SET", "large", LARGE))
+        served.node.submit_alone(Lane(), (Change(Kind.PUT, "large", LARGE),), lambda result: None)
         reader.data_received(encoded("GETEX", "large") * 80 + encoded("GETDEL", "large"))
 
     host.run(grow_the_value_meanwhile())
@@ -156,5 +170,5 @@ def test_a_pipeline_of_sets_takes_the_fast_path_wherever_it_is_cut():
 
 def test_a_chunk_ends_between_requests_if_possible():
     request = encoded("GET", "k")
-    assert first_chunk(request * 9, 2 * len(request) + 5, 0) == request * 2
-    assert first_chunk(bytes(100), 10, 50) == bytes(60)
+    assert first_chunk(memoryview(request * 9), 2 * len(request) + 5, 0) == request * 2
+    assert first_chunk(memoryview(bytes(100)), 10, 50) == bytes(60)

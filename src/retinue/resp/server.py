@@ -161,13 +161,15 @@ class RespServer(Collector):
             self._all_closed.set()
 
     def _sweep(self) -> None:
-        """Close stalled and unauthenticated connections, recheck tokens, and update the command rate."""
+        """Close reset, stalled and unauthenticated connections, recheck tokens, and update the command rate."""
         self._sweeper = self.loop.call_later(SWEEP_INTERVAL_S, self._sweep)
         before_s = time.monotonic() - self.settings.idle_timeout_s
         for connection in list(self.connections.values()):
             connection.note_progress()
             paused_at_s = None if connection.is_waiting else connection.read_paused_at_s
-            if paused_at_s is not None and paused_at_s < before_s:
+            if connection.read_paused_at_s is not None and connection.is_reset:
+                connection.transport.abort()
+            elif paused_at_s is not None and paused_at_s < before_s:
                 self._close(connection, "does not read its replies, or is blocked beyond idle_timeout_s")
             elif connection.role is Role.PUBLIC and connection.reset_at_s < before_s:
                 self._close(connection, "has not authenticated")
