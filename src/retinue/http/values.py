@@ -16,6 +16,7 @@ from retinue.core.entries import Encoding
 from retinue.errors import BadRequest, InvalidValue
 
 DEPTH_LIMIT = 32
+_CONTAINERS = (dict, list)
 _SPACES = " \t\n\r"
 
 # Looking up an enum member on every request is slow.
@@ -66,18 +67,21 @@ def _too_deep() -> InvalidValue:
     )
 
 
-def _check_depth(value: object, levels_left: int) -> None:
-    if isinstance(value, dict):
-        children = list(value.values())
-    elif isinstance(value, list):
-        children = value
-    else:
-        return
-    if levels_left == 0:
+def _check_depth(value: object) -> None:
+    """Walk the value a level at a time: a call for each object would take several times as long as parsing."""
+    level: list[Any] = [value] if isinstance(value, _CONTAINERS) else []
+    for _ in range(DEPTH_LIMIT):
+        if not level:
+            return
+        level = [
+            child
+            for parent in level
+            if parent
+            for child in (parent.values() if isinstance(parent, dict) else parent)
+            if isinstance(child, _CONTAINERS)
+        ]
+    if level:
         raise _too_deep()
-    for child in children:
-        if isinstance(child, dict | list):
-            _check_depth(child, levels_left - 1)
 
 
 def stored_from_json(value: object, encoding_name: object = None) -> tuple[bytes, Encoding]:
@@ -91,7 +95,7 @@ def stored_from_json(value: object, encoding_name: object = None) -> tuple[bytes
     try:
         if isinstance(value, str):
             return value.encode(), _RAW
-        _check_depth(value, DEPTH_LIMIT)
+        _check_depth(value)
         return _encoder.encode(value).encode(), Encoding.JSON
     except UnicodeEncodeError:
         raise InvalidValue("A string in the value contains a lone surrogate: send valid Unicode.") from None
