@@ -291,6 +291,16 @@ class DiskLowError(RetinueError):
     default_retry_after_s = 5
 
 
+class DataLimitReached(RetinueError):
+    """The write would take the data above `max_data_bytes`. It can succeed only after keys are deleted."""
+
+    status = 507
+    title = "Data limit reached"
+    resp_code = "OOM"
+    exit_code = EXIT_NOT_WRITTEN
+    outcome = NOT_WRITTEN
+
+
 class QuorumTimeout(RetinueError):
     """The outcome is unknown: the write timed out or its response was lost. It may be applied, now or later."""
 

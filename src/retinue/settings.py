@@ -301,6 +301,12 @@ class Settings:
         default_text="`67108864`, or enough for two of the largest values or batches",
         derive=lambda s: max(64 * MIB, 2 * s.value_limit_bytes, 2 * s.batch_limit_bytes),
     )
+    max_data_bytes: int | None = _setting(
+        optional(size(0, BYTES_MAX)),
+        "writes that would take the data above this size are refused; 0: no limit",
+        unit="bytes",
+        default_text="about two thirds of the memory that the node may use, less its buffers",
+    )
     log_retention: int = _setting(
         integer(0, COUNT_MAX), "versions of history to keep for catch-up and retries", 100_000, unit="versions"
     )

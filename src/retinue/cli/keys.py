@@ -18,7 +18,7 @@ from retinue.client.router import KeyValue, WriteReceipt
 from retinue.client.watching import KeyChange
 from retinue.cluster.local import addresses
 from retinue.errors import EXIT_DONE, BadRequest, KeyNotFound
-from retinue.settings import named
+from retinue.settings import MIB, named
 
 PROMOTE_TIMEOUT_S = 30.0
 _STATES = {"catching_up": "catching up", "snapshot": "receiving snapshot"}
@@ -177,6 +177,8 @@ def _status_lines(status: Mapping[str, Any]) -> Iterator[str]:
     if status.get("no_leader"):
         yield text("no_leader")
     yield f"committed up to version {text('commit')}; keys: {text('keys')}; pending writes: {text('pending_writes')}"
+    if "data_bytes" in status:
+        yield _data_line(status["data_bytes"], status.get("max_data_bytes") or 0)
     members = len(status.get("members") or ())
     yield (
         f"write quorum {text('write_quorum')} of {members - 1} followers; "
@@ -196,6 +198,13 @@ def _status_lines(status: Mapping[str, Any]) -> Iterator[str]:
         yield text("why_not_serving")
     if status.get("disk_low"):
         yield "low disk space: writes are refused"
+
+
+def _data_line(data_bytes: int, max_bytes: int) -> str:
+    size = f"data: {data_bytes / MIB:.1f} MiB"
+    if not max_bytes:
+        return f"{size}, without a limit"
+    return f"{size} of {max_bytes / MIB:.1f} MiB (max_data_bytes), {data_bytes / max_bytes:.0%}"
 
 
 def _follower_row(follower: Mapping[str, Any]) -> list[str]:

@@ -65,6 +65,7 @@ class Reason(enum.Enum):
     NO_QUORUM = "no_quorum"
     OVERLOADED = "overloaded"
     DISK_LOW = "disk_low"
+    DATA_LIMIT = "data_limit"
     CONDITION_FAILED = "condition_failed"
     NOT_FOUND = "not_found"
     REQUEST_ID_REUSED = "request_id_reused"

@@ -28,6 +28,8 @@ _NODE = {
     "commit": "Highest committed version that this node knows of",
     "floor": "Version up to which superseded history may be compacted",
     "keys": "Keys on this node",
+    "data_bytes": "Size of the data on this node, as max_data_bytes counts it",
+    "max_data_bytes": "Size of the data above which writes that add to it are refused; 0 for no limit",
     "pending_writes": "Writes waiting for their quorum",
     "watchers": "Open watches on this node",
     "write_quorum": "Followers that must acknowledge a write",

@@ -81,7 +81,7 @@ _READ_ERRORS = (404, 409)
 
 
 def _write(method: str, path: str, handler: Handler, body: Any = None) -> HttpRoute:
-    errors = _WRITE_ERRORS if body is not None else (404, *_WRITE_ERRORS)
+    errors = (*_WRITE_ERRORS, 507) if body is not None else (404, *_WRITE_ERRORS)
     return HttpRoute(method, path, Role.WRITE, handler, ReceiptAnswer, WriteQuery, body, errors)
 
 

@@ -5,7 +5,17 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from retinue.core.entries import ROW_BYTES, Change, Content, Row, encode_batch, encode_parts, encode_single, make_row
+from retinue.core.entries import (
+    ROW_BYTES,
+    Change,
+    Content,
+    RichValue,
+    Row,
+    encode_batch,
+    encode_parts,
+    encode_single,
+    make_row,
+)
 from retinue.core.events import Result, Write
 from retinue.core.replica import Replica
 from retinue.core.table import Table
@@ -22,6 +32,13 @@ PIPELINE_BYTES = 1 << 20
 
 Finish = Callable[[Result], object]
 """Called once, with the result of a client's writes."""
+
+
+def content_bytes(content: Content) -> int:
+    """The length of a value in bytes; 0 for a delete."""
+    if isinstance(content, RichValue):
+        return len(content.base64) or content_bytes(content.text)
+    return 0 if content is None else len(content) if content.isascii() else len(content.encode())
 
 
 class Batch:

@@ -48,21 +48,22 @@ class Update(Command, Protocol):
 
 
 class FailedCommand:
-    """Replaces a command that raised an exception: it writes nothing, whatever the outcome of the batch."""
+    """Replaces a command that raised or was refused: it writes nothing, whatever the outcome of the batch."""
 
     keys: Sequence[str] = ()
     reads = False
 
-    def __init__(self, command: Command) -> None:
+    def __init__(self, command: Command, reason: Reason = Reason.INTERNAL_ERROR) -> None:
         self._command = command
+        self._reason = reason
 
     def run(self, state: State) -> Writes:
         """Write nothing."""
         return ()
 
     def finish(self, result: Result) -> None:
-        """Report the exception as an internal error."""
-        self._command.finish(Result(Outcome.NOT_WRITTEN, Reason.INTERNAL_ERROR))
+        """Report why nothing was written."""
+        self._command.finish(Result(Outcome.NOT_WRITTEN, self._reason))
 
 
 class SoloWrite(Batch):

@@ -18,6 +18,8 @@ The rules, each with a mutant in `simulator/executor_mutants.py`:
 8. A value that a command read as present does not expire before that command's entry is trusted (`ttl.py`).
 9. No entry overtakes an earlier one that it would split for a reader (`core/commit_order.py`).
 
+A command that `max_data_bytes` has no room for is refused alone (`data_limit.py`).
+
 An idle connection has two fast paths, which need no lane. Unconditional puts join the open batch on arrival
 (`try_put`). A counter is updated when the batch leaves, if none of the rules concerns its key (`try_update`).
 """
@@ -27,13 +29,16 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Sequence
 from functools import partial
+from operator import itemgetter
 
 from retinue.core.entries import ROW_BYTES, Content, RichValue, Row
 from retinue.core.events import Outcome, Reason, Reply, Result, Write
 from retinue.core.leader import Leadership
 from retinue.core.replica import Replica
-from retinue.node.batch import PIPELINE_BYTES, Batch, Finish, State
+from retinue.core.table import KEY_OVERHEAD_BYTES
+from retinue.node.batch import PIPELINE_BYTES, Batch, Finish, State, content_bytes
 from retinue.node.commands import Command, FailedCommand, Lane, SoloWrite, Update, Writes
+from retinue.node.data_limit import DataLimit
 from retinue.node.host import Host
 from retinue.node.linger import Linger
 from retinue.node.requests import CoreResult, Requests
@@ -49,6 +54,8 @@ STEP_KEYS = 8192
 """A step runs commands for about this many keys, so that it does not block the event loop."""
 
 _OVERLOADED = Result(Outcome.NOT_WRITTEN, Reason.OVERLOADED)
+_DATA_LIMIT = Result(Outcome.NOT_WRITTEN, Reason.DATA_LIMIT)
+_PUT_BYTES = itemgetter(2)
 _UNDELIVERED = "a result could not be delivered"
 
 
@@ -63,7 +70,9 @@ class Executor:
         self.timeout_ms = timeout_ms
         self.pending = 0
         """Commands without a result; at most `max_pending_writes`."""
+        self.on_tick: Callable[[], None] = lambda: None
         self.watchers = Watchers()
+        self.data_limit = DataLimit(replica)
         self._requests = requests
         self._max_pending = replica.limits.max_pending_writes
         self._linger = Linger(host.call_later, self._wake)
@@ -88,8 +97,10 @@ class Executor:
 
         The connection must have no other write in flight, and start none until `finish`. `exclusive`: see `Batch`.
         """
-        if (self._held and key in self._held) or self.pending >= self._max_pending:
+        spare_bytes = self.data_limit.spare_bytes - size_bytes - KEY_OVERHEAD_BYTES
+        if (self._held and key in self._held) or self.pending >= self._max_pending or spare_bytes < 0:
             return False
+        self.data_limit.spare_bytes = spare_bytes
         batch = self._open
         if batch is None or size_bytes > batch.free_bytes or key in (batch.contents if exclusive else batch.exclusive):
             batch = self._open_batch()
@@ -108,13 +119,15 @@ class Executor:
 
     def try_put_all(self, puts: Sequence[tuple[str, Content, int]], finish: Finish) -> bool:
         """Like `try_put`, for a pipeline of puts with their sizes. They stay in one entry, so they have one result."""
-        if self.pending + len(puts) > self._max_pending:
+        spare_bytes = self.data_limit.spare_bytes - sum(map(_PUT_BYTES, puts)) - KEY_OVERHEAD_BYTES * len(puts)
+        if self.pending + len(puts) > self._max_pending or spare_bytes < 0:
             return False
         if self._held or self.watchers or (self._open is not None and self._open.exclusive):
             taken = self._held, self.watchers, () if self._open is None else self._open.exclusive
             if any(key in keys for keys in taken for key, _, _ in puts):
                 return False
         self.try_put(*puts[0], finish)
+        self.data_limit.spare_bytes = spare_bytes
         batch = self._open
         assert batch is not None
         for key, content, size_bytes in puts[1:]:
@@ -125,8 +138,10 @@ class Executor:
 
     def try_update(self, command: Update) -> bool:
         """Run a command without a lane if possible. The caller has the same obligations as with `try_put`."""
-        if self.pending >= self._max_pending or not self.replica.serving:
+        spare_bytes = self.data_limit.spare_bytes - len(command.key) - ROW_BYTES - KEY_OVERHEAD_BYTES
+        if self.pending >= self._max_pending or spare_bytes < 0 or not self.replica.serving:
             return False
+        self.data_limit.spare_bytes = spare_bytes
         self.pending += 1
         self._updates.append(command)
         if len(self._updates) == 1:
@@ -269,6 +284,7 @@ class Executor:
             self._held = {key for lane in self._lanes for key in lane.commands[0].keys}
             return
         lanes, self._lanes, self._held = self._lanes, [], set()
+        self.data_limit.recount((*self._closed, self._open))
         for batch in (*self._closed, self._open):
             if batch is not None:
                 self._owners.update(dict.fromkeys(batch.contents, batch))
@@ -325,9 +341,17 @@ class Executor:
                 # This is a step of the driver: an exception would stop the node.
                 log.exception("a command failed and wrote nothing")
                 command, writes = FailedCommand(command), ()
-            lane.needs_own_batch = not self._append(writes, state)
+            size_bytes = 0
+            for key, content in writes:
+                size_bytes += ROW_BYTES + len(key) + content_bytes(content)
+            lane.needs_own_batch = size_bytes > PIPELINE_BYTES and bool(batch.contents)  # To fit into a frame.
             if lane.needs_own_batch:
                 break
+            if self.data_limit.admit(writes, size_bytes):
+                self._append(writes, size_bytes, state)
+            else:
+                self.host.on_refused(1)
+                command = FailedCommand(command, Reason.DATA_LIMIT)
             commands.popleft()
             ran.append(command)
         self._step_bytes -= free_bytes - batch.free_bytes
@@ -338,13 +362,9 @@ class Executor:
         else:
             self._reply(lane, ran, Result(Outcome.COMMITTED, Reason.OK, state.version))
 
-    def _append(self, writes: Writes, state: State) -> bool:
-        """Add the writes of a command to the batch. False if they need one of their own, to fit into a frame."""
-        batch, size_bytes = state.batch, 0
-        for key, content in writes:
-            size_bytes += ROW_BYTES + len(key) + (len(content) if type(content) is str else _size_of(content))
-        if size_bytes > PIPELINE_BYTES and batch.contents:
-            return False
+    def _append(self, writes: Writes, size_bytes: int, state: State) -> None:
+        """Add the writes of a command to the batch."""
+        batch = state.batch
         batch.free_bytes -= size_bytes
         for key, content in writes:
             state.has_written = True
@@ -352,7 +372,6 @@ class Executor:
             batch.write(key, content, 0)
             if content is not None and key in self.watchers:
                 self.watchers.mark(key)
-        return True
 
     def _run_solo(
         self, lane: Lane, write: SoloWrite, leadership: Leadership, refusal: Reason | None, now_ms: int
@@ -368,6 +387,10 @@ class Executor:
                 return
             if (failure := write.failure(state)) is not None:
                 self._reply(lane, [lane.commands.popleft()], failure)
+                return
+            if not self.data_limit.admit_solo(write):
+                self.host.on_refused(1)
+                self._reply(lane, [lane.commands.popleft()], _DATA_LIMIT)
                 return
             for change in write.puts():
                 if change.key in self.watchers:
@@ -467,6 +490,8 @@ class Executor:
 
     def tick(self) -> None:
         """Enforce the request timeout: refuse writes that have reached their deadline without getting a version."""
+        self.on_tick()
+        self.data_limit.recount((*self._closed, self._open))
         if not self.pending:
             return
         leadership, now_ms = self.replica.leadership, self.host.now_ms
@@ -515,7 +540,3 @@ class Executor:
             watched.is_dirty = True
         if any(batch is not None and key in batch.contents for batch in (*self._closed, self._open)):
             watched.is_dirty = True
-
-
-def _size_of(content: Content) -> int:
-    return len(content.text) + len(content.base64) if isinstance(content, RichValue) else len(content or "")

@@ -45,6 +45,7 @@ from retinue.node.batch import Finish
 from retinue.node.commands import LARGE_BYTES, Lane, SoloWrite
 from retinue.node.driver import Driver
 from retinue.node.loading import LoadingTable
+from retinue.node.memory import MemoryMonitor
 from retinue.node.refusals import (
     lack_of_followers,
     not_leader,
@@ -123,6 +124,7 @@ class Node:
         self.replica = self.driver.replica
         self.executor = self.driver.executor
         self.expiry = self.driver.expiry
+        self.memory = MemoryMonitor(self.driver)
         self.watches = Watches(self.driver)
         self.leaders = self.driver.leaders
         self.jobs = self.driver.jobs
@@ -194,8 +196,8 @@ class Node:
         A `traced` write is shown on the live page, if that is open. The HTTP fast path calls this without a task, so it
         may await only futures (`http/fast_path.py`).
 
-        Raises `NotLeader`, `NoLeader`, `NoQuorum`, `Overloaded`, `DiskLowError`, `KeyNotFound`, `ConditionFailed` and
-        `RequestIdReused` when nothing was written, `QuorumTimeout` when the outcome is unknown.
+        Raises `NotLeader`, `NoLeader`, `NoQuorum`, `Overloaded`, `DiskLowError`, `DataLimitReached`, `KeyNotFound`,
+        `ConditionFailed` and `RequestIdReused` when nothing was written, `QuorumTimeout` when the outcome is unknown.
         """
         driver = self.driver
         traced = traced and driver.observer is not None
@@ -489,6 +491,7 @@ class Node:
             "followers": [member.http_url for member in self.members if member.name != self.name],
             "members": [member.name for member in self.members],
             "resp_port": self.resp_port,
+            "max_data_bytes": self.memory.max_data_bytes,
         }
         return config | self.driver.network.settings(self.name)
 

@@ -8,6 +8,7 @@ from retinue.core.events import Outcome, Reach, Reason, Result
 from retinue.errors import (
     ConditionFailed,
     Conflict,
+    DataLimitReached,
     DiskLowError,
     KeyNotFound,
     NoLeader,
@@ -123,6 +124,13 @@ def _other_refusal(reason: Reason, fields: dict[str, object]) -> RetinueError:
         return Overloaded("Too many writes wait for their quorum: nothing was written, retry shortly.", **fields)
     if reason is Reason.DISK_LOW:
         return DiskLowError("The leader's disk is nearly full: nothing was written. Free some space on it.", **fields)
+    if reason is Reason.DATA_LIMIT:
+        what = f"Key {fields['key']!r}" if "key" in fields else "This write"
+        return DataLimitReached(
+            f"{what} would take the data above max_data_bytes: nothing was written. Delete keys, or raise the limit on "
+            "every node.",
+            **fields,
+        )
     if reason is Reason.EXPIRED:
         return NoQuorum(
             "An earlier write was still waiting for its quorum or for the disk, so this one could not begin in time: "

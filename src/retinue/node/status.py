@@ -166,6 +166,8 @@ def cluster_status(node: Node) -> dict[str, object]:
         "floor": log.floor,
         "chain": f"{log.chain:08x}",
         "keys": len(log.rows),
+        "data_bytes": node.memory.data_bytes,
+        "max_data_bytes": node.memory.max_data_bytes,
         "pending_writes": 0 if leadership is None else leadership.pending.undecided,
         "watchers": node.watches.count,
         "write_quorum": node.write_quorum,

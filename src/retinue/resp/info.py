@@ -89,6 +89,7 @@ def _clients(server: RespServer) -> Section:
 def _memory(server: RespServer) -> Section:
     used = int(Path("/proc/self/statm").read_text(encoding="ascii").split()[1]) * _PAGE_BYTES
     peak = max(resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024, used)
+    limit = server.node.memory.max_data_bytes
     return {
         "used_memory": used,
         "used_memory_human": f"{used / 1_048_576:.2f}M",
@@ -97,8 +98,9 @@ def _memory(server: RespServer) -> Section:
         "used_memory_peak": peak,
         "used_memory_peak_human": f"{peak / 1_048_576:.2f}M",
         "mem_fragmentation_ratio": "1.00",  # By definition `used_memory_rss` over `used_memory`.
-        "maxmemory": 0,
-        "maxmemory_human": "0B",
+        "used_memory_dataset": server.node.memory.data_bytes,
+        "maxmemory": limit,
+        "maxmemory_human": f"{limit / 1_048_576:.2f}M" if limit else "0B",
         "maxmemory_policy": "noeviction",
     }
 
@@ -212,7 +214,7 @@ def redis_settings(server: RespServer) -> dict[str, str]:
         "databases": "1",
         "dir": "" if settings.memory else str(settings.data_dir),
         "maxclients": str(settings.max_connections),
-        "maxmemory": "0",
+        "maxmemory": str(server.node.memory.max_data_bytes),
         "maxmemory-policy": "noeviction",
         "min-replicas-to-write": str(server.node.write_quorum),
         "notify-keyspace-events": "",

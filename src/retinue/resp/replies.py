@@ -90,6 +90,10 @@ LOADING = "LOADING This node is taking over the leadership: retry shortly."
 UNKNOWN = "UNKNOWN The write quorum did not acknowledge in time; the write may still take effect."
 LOST = "UNKNOWN This node has lost the leadership; the write may still take effect."
 CONTENDED = "BUSY Earlier writes were still pending at the deadline: nothing was written, try again."
+OUT_OF_MEMORY = (
+    "OOM command not allowed when used memory > 'maxmemory'. Nothing was written: delete keys, or raise max_data_bytes "
+    "on every node."
+)
 INTERNAL_ERROR = "ERR internal error, see the log of the node"
 UNBLOCKED = "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"
 
@@ -122,6 +126,8 @@ def refusal(node: Node, result: Result) -> bytes:
         return error(LOADING)
     if reason is Reason.EXPIRED:
         return error(CONTENDED)
+    if reason is Reason.DATA_LIMIT:
+        return error(OUT_OF_MEMORY)
     if reason is Reason.INTERNAL_ERROR:
         return error(INTERNAL_ERROR)
     failure = write_error(result, "", None)

@@ -1,0 +1,71 @@
+"""The C allocator: its options, and returning the memory of deleted data to the system. Only glibc needs either."""
+
+from __future__ import annotations
+
+import ctypes
+import resource
+import time
+
+# Options of glibc's `mallopt`: the free memory that the heap keeps, and the size from which a block gets its own mmap.
+# Frames are below that size. Large dictionaries are above it, so they leave no holes in the heap when they grow.
+M_TRIM_THRESHOLD, M_MMAP_THRESHOLD, M_ARENA_MAX = -1, -3, -8
+KEPT_FREE_BYTES, MAPPED_BYTES = 64 << 20, 5 << 20
+
+STEP_BYTES = 64 << 20
+"""While data is being deleted, the heap is trimmed each time this much is gone, so that no trim has much to do."""
+
+MIN_BYTES = 4 << 20
+"""A smaller decrease of the data is not worth a trim."""
+
+FOLLOW_UPS_S = (2.0, 10.0, 40.0)
+"""The heap is also trimmed this long after the last decrease: the log and buffers hold deleted values for a while."""
+
+PAUSE_FACTOR = 10
+"""The pause after a trim, as a multiple of its duration."""
+
+_LIBRARY = ctypes.CDLL(None)
+_IS_GLIBC = hasattr(_LIBRARY, "malloc_trim")
+
+
+def tune_allocator() -> None:
+    """Release the memory used to load the store, and keep up to 64 MiB free from now on.
+
+    By default the heap shrinks after each burst of large values, and the next burst pays a page fault for every 4 kB.
+    """
+    if not _IS_GLIBC:
+        return
+    _LIBRARY.malloc_trim(0)
+    _LIBRARY.mallopt(M_TRIM_THRESHOLD, KEPT_FREE_BYTES)
+    _LIBRARY.mallopt(M_MMAP_THRESHOLD, MAPPED_BYTES)
+    if resource.getrlimit(resource.RLIMIT_AS)[0] != resource.RLIM_INFINITY:
+        _LIBRARY.mallopt(M_ARENA_MAX, 1)  # The arena of each thread would reserve 64 MiB of address space.
+
+
+class Trimmer:
+    """Trims the heap when the data has shrunk. It has no timer: call `tick` periodically."""
+
+    def __init__(self) -> None:
+        self._peak_bytes = 0
+        """The largest size of the data since the last decrease that counted."""
+        self._freed_bytes = 0
+        self._follow_ups_s: list[float] = []
+        self._paused_until_s = 0.0
+
+    def tick(self, data_bytes: int, now_s: float) -> bool:
+        """Trim if that is due at this size of the data, and return whether it was."""
+        self._peak_bytes = max(self._peak_bytes, data_bytes)
+        if self._peak_bytes - data_bytes >= MIN_BYTES:
+            self._freed_bytes += self._peak_bytes - data_bytes
+            self._peak_bytes = data_bytes
+            self._follow_ups_s = [now_s + delay_s for delay_s in FOLLOW_UPS_S]
+        if not self._follow_ups_s or now_s < self._paused_until_s:
+            return False
+        if self._freed_bytes < STEP_BYTES and now_s < self._follow_ups_s[0]:
+            return False
+        self._freed_bytes = 0
+        self._follow_ups_s = [due_s for due_s in self._follow_ups_s if due_s > now_s]
+        began_s = time.thread_time()
+        if _IS_GLIBC:
+            _LIBRARY.malloc_trim(0)
+        self._paused_until_s = now_s + (time.thread_time() - began_s) * PAUSE_FACTOR
+        return True

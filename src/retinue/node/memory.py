@@ -1,0 +1,135 @@
+"""The memory of a node: how much the process may use, the default of `max_data_bytes`, and the warning before it."""
+
+from __future__ import annotations
+
+import logging
+import os
+import resource
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path, PurePosixPath
+from urllib.parse import urlsplit
+
+from retinue.core.replica import Limits
+from retinue.links.handshake import Member
+from retinue.node.allocator import Trimmer
+from retinue.node.driver import Driver
+from retinue.settings import MIB, Settings, is_loopback
+
+log = logging.getLogger(__name__)
+
+BASE_BYTES = 64 * MIB
+"""The interpreter, its libraries and the caches of an empty node."""
+
+MAPPED_BYTES = 64 * MIB
+"""What an rlimit counts beyond that: thread stacks, and pages that are mapped but never used."""
+
+DATA_FRACTION = 2 / 3
+"""The data's share of the remaining memory. The rest is for indexes, fragmentation, snapshots and a start."""
+
+MIN_FRACTION = 1 / 8
+"""The default is at least this fraction of the memory, however little that is."""
+
+WARN_FRACTION, REARM_FRACTION = 0.8, 0.75
+
+_RLIMITS = (resource.RLIMIT_AS, resource.RLIMIT_DATA)
+_LIMIT_FILES = {"cgroup2": ("memory.max", "memory.high"), "cgroup": ("memory.limit_in_bytes",)}
+
+
+def cgroup_limits(root: Path = Path("/")) -> Iterator[int]:
+    """The memory limits of this process's cgroup and its ancestors, v1 or v2. `root` contains `proc` and the mounts."""
+    try:
+        groups = [line.split(":", 2) for line in os.fsdecode((root / "proc/self/cgroup").read_bytes()).splitlines()]
+        mounts = os.fsdecode((root / "proc/self/mountinfo").read_bytes()).splitlines()
+    except OSError:
+        return
+    for mount in mounts:
+        with suppress(ValueError):  # A line in an unknown format.
+            head, tail = mount.split(" - ", 1)
+            (top, mount_point), (kind, *_, options) = head.split()[3:5], tail.split()
+            controller = "" if kind == "cgroup2" else "memory"
+            if kind in _LIMIT_FILES and controller in ("", *options.split(",")):
+                (group,) = (PurePosixPath(path) for _, names, path in groups if controller in names.split(","))
+                # A container may see only its own cgroup, at the mount point.
+                below = group.relative_to(top) if group.is_relative_to(top) else PurePosixPath()
+                for level in (below, *below.parents):
+                    yield from _read_limits(root / mount_point.lstrip("/") / level, _LIMIT_FILES[kind])
+
+
+def _read_limits(directory: Path, names: Sequence[str]) -> Iterator[int]:
+    for name in names:
+        with suppress(OSError, ValueError):  # No such file, or "max".
+            yield int((directory / name).read_bytes())
+
+
+def data_bytes_within(memory_bytes: int, settings: Settings) -> int:
+    """How much data fits into this memory, beside all else that a node needs."""
+    # Pending writes are held as requests and as entries.
+    buffer_bytes = min(2 * settings.max_pending_bytes, memory_bytes // 3)
+    log_bytes = Limits().log_bytes if settings.memory else 0
+    remaining_bytes = memory_bytes - BASE_BYTES - buffer_bytes - log_bytes
+    return int(max(remaining_bytes * DATA_FRACTION, memory_bytes * MIN_FRACTION, MIB))
+
+
+def default_max_data_bytes(settings: Settings, local_nodes: int) -> int:
+    """The default of `max_data_bytes`, if `local_nodes` share the machine and the cgroup. An rlimit is not shared."""
+    machine_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    limits = [min([machine_bytes, *cgroup_limits()]) // local_nodes]
+    limits += [soft - MAPPED_BYTES for soft, _ in map(resource.getrlimit, _RLIMITS) if soft != resource.RLIM_INFINITY]
+    return data_bytes_within(min(limits), settings)
+
+
+def count_local_nodes(name: str, members: Sequence[Member]) -> int:
+    """How many members run on the machine of the member `name`, judged by their addresses."""
+    hosts = {member.name: urlsplit(member.http_url).hostname or "" for member in members}
+    own = hosts.pop(name, None)
+    return 1 + sum(host == own or is_loopback(host) for host in hosts.values())
+
+
+class MemoryMonitor:
+    """Sets a node's limit on data, warns when the data approaches it, and returns the memory of deleted data."""
+
+    def __init__(self, driver: Driver) -> None:
+        self._driver = driver
+        self._limit = driver.executor.data_limit
+        self._trimmer = Trimmer()
+        self._has_warned = False
+        self._set_limit()
+        self._limit.recount(())
+        driver.executor.on_tick = self._tick
+
+    @property
+    def data_bytes(self) -> int:
+        """The size of the data, as the limit counts it."""
+        return self._driver.replica.log.rows.data_bytes
+
+    @property
+    def max_data_bytes(self) -> int:
+        """The limit in force; 0 for none."""
+        return self._limit.max_bytes
+
+    def _set_limit(self) -> None:
+        driver = self._driver
+        self._members = driver.members
+        max_bytes = driver.settings.max_data_bytes
+        if max_bytes is None:
+            max_bytes = default_max_data_bytes(driver.settings, count_local_nodes(driver.name, driver.members))
+        self._limit.max_bytes = max_bytes
+
+    def _tick(self) -> None:
+        if self._driver.members is not self._members:  # A new follower learns them from the leader.
+            self._set_limit()
+        if self._driver.is_loading:
+            return
+        data_bytes, max_bytes = self.data_bytes, self.max_data_bytes
+        self._trimmer.tick(data_bytes, time.monotonic())
+        if data_bytes < max_bytes * REARM_FRACTION:
+            self._has_warned = False
+        elif data_bytes >= max_bytes * WARN_FRACTION > 0 and not self._has_warned:
+            self._has_warned = True
+            log.warning(
+                "The data takes %d bytes, %d %% of max_data_bytes=%d. At the limit, writes that add data are refused: "
+                "delete keys, or raise the limit on every node.",
+                *(data_bytes, 100 * data_bytes // max_bytes, max_bytes),
+            )

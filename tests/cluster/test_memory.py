@@ -1,0 +1,87 @@
+"""Node processes under a memory cap, and their memory after deletes."""
+
+import os
+import resource
+from contextlib import closing
+
+import pytest
+
+from retinue.cluster.local import Cluster
+from retinue.cluster.ports import free_ports
+from retinue.settings import MIB
+from tests.resp.serving import Raw, encoded
+from tests.waiting import wait_until
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+
+CAP_BYTES = 400 * MIB
+SETTINGS = {"synchronous": "OFF", "write_timeout_ms": "20000", "min_free_bytes": "0"}
+
+
+def connect(cluster):
+    wait_until(cluster.leader, "a leader", 60)
+    return closing(Raw(cluster.request(cluster.leader(), "GET", "/config").json()["resp_port"]))
+
+
+def write(conn, numbers, value, *options):
+    """The distinct codes of the replies."""
+    conn.send(b"".join(encoded("SET", f"key:{number:012}", value, *options) for number in numbers))
+    return {conn.reply().split()[0] for _ in numbers}
+
+
+def delete(conn, count):
+    for start in range(0, count, 500):
+        assert conn("DEL", *[f"key:{number:012}" for number in range(start, start + 500)]).startswith(b":")
+
+
+def start_capped(cluster):
+    for name in cluster.names:
+        cluster.launch([name])
+        resource.prlimit(cluster.pid(name), resource.RLIMIT_AS, (CAP_BYTES, CAP_BYTES))
+    cluster.start(timeout_s=120)
+
+
+@pytest.mark.parametrize(
+    ("size", "step", "options"),
+    [(100_000, 10, ()), (10, 2000, ()), (10, 2000, ("EX", 3600))],
+    ids=["large", "small", "ttl"],
+)
+def test_a_full_cluster_refuses_restarts_and_resumes(tmp_path, size, step, options):
+    cluster, value, count = Cluster(tmp_path, free_ports(3), SETTINGS), b"v" * size, 0
+    try:
+        start_capped(cluster)
+        with connect(cluster) as conn:
+            while (codes := write(conn, range(count, count + step), value, *options)) == {b"+OK"}:
+                count += step
+            assert codes - {b"+OK"} == {b"-OOM"}
+            keys = conn("DBSIZE")
+        for name in cluster.names:
+            assert cluster.request(name, "GET", "/kv?limit=1", timeout_s=60).status == 200
+            assert cluster.request(name, "GET", "/status").json()["data_bytes"] > CAP_BYTES / 5
+        cluster.stop()
+        start_capped(cluster)
+        with connect(cluster) as conn:
+            assert conn("DBSIZE") == keys
+            assert write(conn, [count + step], value, *options) == {b"-OOM"}
+            delete(conn, count // 2)
+            assert write(conn, range(step), value, *options) == {b"+OK"}
+        assert all(map(cluster.running, cluster.names))
+    finally:
+        cluster.stop()
+
+
+@pytest.mark.skipif("CS_GNU_LIBC_VERSION" not in os.confstr_names, reason="needs glibc")
+@pytest.mark.parametrize(
+    ("size", "count", "step"), [(100_000, 4000, 10), (100, 1_000_000, 2000)], ids=["large", "small"]
+)
+def test_deleted_data_returns_its_memory(tmp_path, size, count, step):
+    with Cluster(tmp_path, free_ports(1), SETTINGS) as cluster, connect(cluster) as conn:
+        process = cluster.process("leader")
+        empty_bytes = process.memory_info().rss
+        for start in range(0, count, step):
+            assert write(conn, range(start, start + step), b"v" * size) == {b"+OK"}
+        # The newest value stays, so that the heap cannot simply shrink from its end.
+        assert write(conn, [-1], b"v" * size) == {b"+OK"}
+        grown_bytes = process.memory_info().rss - empty_bytes
+        delete(conn, count)
+        wait_until(lambda: process.memory_info().rss - empty_bytes < grown_bytes / 5, "the memory is returned", 60)
