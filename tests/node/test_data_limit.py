@@ -7,10 +7,11 @@ import pytest
 from retinue import Client, errors
 from retinue.cli import main
 from retinue.core.entries import RichValue
-from retinue.core.events import Outcome, Reason
+from retinue.core.events import LinkDown, Outcome, Reason
 from retinue.core.table import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
 from retinue.node.data_limit import NEAR_BYTES
 from tests.core.cluster import Cluster, silent
+from tests.core.parts import FOLLOWERS, L
 from tests.node.test_executor import Harness, put
 from tests.resp.serving import Raw, encoded
 from tests.serving import Cluster as ServedCluster
@@ -209,3 +210,12 @@ def test_the_fast_path_closes_only_near_the_limit_and_opens_again():
     harness.step()
     harness.executor.tick()
     harness.fast("new")
+
+
+def test_a_full_leader_without_a_quorum_reports_the_quorum():
+    harness = limited(1)
+    for name in FOLLOWERS:
+        harness.cluster.step(L, LinkDown(name))
+    results = harness.solo("k")
+    harness.step()
+    assert results[0].reason is Reason.NO_QUORUM

@@ -54,7 +54,7 @@ STEP_KEYS = 8192
 """A step runs commands for about this many keys, so that it does not block the event loop."""
 
 _OVERLOADED = Result(Outcome.NOT_WRITTEN, Reason.OVERLOADED)
-_DATA_LIMIT = Result(Outcome.NOT_WRITTEN, Reason.DATA_LIMIT)
+_UPDATE_BYTES = 2048  # More than a new counter with the longest key adds to the data.
 _PUT_BYTES = itemgetter(2)
 _UNDELIVERED = "a result could not be delivered"
 
@@ -138,7 +138,7 @@ class Executor:
 
     def try_update(self, command: Update) -> bool:
         """Run a command without a lane if possible. The caller has the same obligations as with `try_put`."""
-        spare_bytes = self.data_limit.spare_bytes - len(command.key) - ROW_BYTES - KEY_OVERHEAD_BYTES
+        spare_bytes = self.data_limit.spare_bytes - _UPDATE_BYTES
         if self.pending >= self._max_pending or spare_bytes < 0 or not self.replica.serving:
             return False
         self.data_limit.spare_bytes = spare_bytes
@@ -390,7 +390,9 @@ class Executor:
                 return
             if not self.data_limit.admit_solo(write):
                 self.host.on_refused(1)
-                self._reply(lane, [lane.commands.popleft()], _DATA_LIMIT)
+                # A leader without its quorum may have a successor with room.
+                reason = leadership.reason_to_refuse(None, leadership.reachable, leadership.quorum) or Reason.DATA_LIMIT
+                self._reply(lane, [lane.commands.popleft()], leadership.refusal(reason, leadership.quorum))
                 return
             for change in write.puts():
                 if change.key in self.watchers:
