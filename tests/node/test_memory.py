@@ -1,12 +1,13 @@
 """The default of `max_data_bytes`, and when the heap is trimmed."""
 
+import os
 import subprocess
 import sys
 
 import pytest
 
 from retinue.links.handshake import Member
-from retinue.node.allocator import FOLLOW_UPS_S, MIN_BYTES, STEP_BYTES, Trimmer
+from retinue.node.allocator import FOLLOW_UPS_S, MIN_BYTES, STEP_BYTES, Trimmer, trim_step
 from retinue.node.memory import (
     MAPPED_BYTES,
     cgroup_limits,
@@ -78,7 +79,34 @@ def test_nodes_on_one_machine_share_it():
     assert default_max_data_bytes(Settings(), 6) < default_max_data_bytes(Settings(), 1) / 5
 
 
-def test_the_heap_is_trimmed_in_steps_and_then_left_alone():
+TRIM = """
+import psutil
+from retinue.node.allocator import trim_step, tune_allocator
+
+tune_allocator()
+values = [b"v" * 1_000_000 for _ in range(200)]
+kept = values[9::10]
+del values
+is_done, process = False, psutil.Process()
+while not is_done:
+    before = process.memory_info().rss
+    is_done = trim_step()
+    print(before - process.memory_info().rss)
+assert all(value.count(b"v") == 1_000_000 for value in kept)
+"""
+
+
+@pytest.mark.skipif("CS_GNU_LIBC_VERSION" not in os.confstr_names, reason="needs glibc")
+def test_a_step_returns_a_bounded_amount_of_memory():
+    printed = subprocess.run([sys.executable, "-c", TRIM], capture_output=True, check=True).stdout
+    steps = [int(line) for line in printed.split()]
+    assert sum(steps) > 170_000_000
+    assert max(steps) < STEP_BYTES * 1.1
+
+
+def test_the_heap_is_trimmed_while_data_shrinks_and_then_left_alone():
+    while not trim_step():  # Earlier tests may have left free memory.
+        pass
     trimmer = Trimmer()
     sizes = [4 * STEP_BYTES - number * STEP_BYTES // 2 for number in range(5)]
     assert [trimmer.tick(size, now_s) for now_s, size in enumerate(sizes)] == [False, False, True, False, True]

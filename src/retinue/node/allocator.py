@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ctypes
+import mmap
 import resource
 import time
 
@@ -12,7 +13,10 @@ M_TRIM_THRESHOLD, M_MMAP_THRESHOLD, M_ARENA_MAX = -1, -3, -8
 KEPT_FREE_BYTES, MAPPED_BYTES = 64 << 20, 5 << 20
 
 STEP_BYTES = 64 << 20
-"""While data is being deleted, the heap is trimmed each time this much is gone, so that no trim has much to do."""
+"""The heap is trimmed each time this much data is gone. One tick returns this much of its large free blocks."""
+
+BLOCK_SIZES = (4 << 20, 512 << 10)
+"""The sizes in which free memory is returned ahead of a trim; below `MAPPED_BYTES`, so that they come from the heap."""
 
 MIN_BYTES = 4 << 20
 """A smaller decrease of the data is not worth a trim."""
@@ -25,6 +29,12 @@ PAUSE_FACTOR = 10
 
 _LIBRARY = ctypes.CDLL(None)
 _IS_GLIBC = hasattr(_LIBRARY, "malloc_trim")
+if _IS_GLIBC:
+    _LIBRARY.malloc.restype = _LIBRARY.sbrk.restype = ctypes.c_void_p
+    _LIBRARY.malloc.argtypes, _LIBRARY.sbrk.argtypes = [ctypes.c_size_t], [ctypes.c_ssize_t]
+    _LIBRARY.free.argtypes = [ctypes.c_void_p]
+    _LIBRARY.madvise.argtypes = [ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int]
+    _LIBRARY.mincore.argtypes = [ctypes.c_void_p, ctypes.c_size_t, ctypes.c_char_p]
 
 
 def tune_allocator() -> None:
@@ -39,6 +49,43 @@ def tune_allocator() -> None:
     _LIBRARY.mallopt(M_MMAP_THRESHOLD, MAPPED_BYTES)
     if resource.getrlimit(resource.RLIMIT_AS)[0] != resource.RLIM_INFINITY:
         _LIBRARY.mallopt(M_ARENA_MAX, 1)  # The arena of each thread would reserve 64 MiB of address space.
+
+
+def trim_step() -> bool:
+    """Return some free memory to the system. True if that was the last of it.
+
+    `malloc_trim` cannot be interrupted, and takes about 0.1 s for each GB. So the large free blocks go first,
+    `STEP_BYTES` at a time: they are found by allocating them, which touches almost none of their pages.
+    """
+    if not _IS_GLIBC:
+        return True
+    blocks: list[int | None] = []
+    heap_end, returned_bytes = _LIBRARY.sbrk(0), 0
+    try:
+        for size_bytes in BLOCK_SIZES:
+            while returned_bytes < STEP_BYTES:
+                blocks.append(address := _LIBRARY.malloc(size_bytes))
+                if address is None or address + size_bytes > heap_end:  # No free block was large enough.
+                    break
+                returned_bytes += _discard_pages(address, size_bytes)
+    finally:
+        for address in blocks:
+            _LIBRARY.free(address)
+    if returned_bytes >= STEP_BYTES:
+        return False
+    _LIBRARY.malloc_trim(0)
+    return True
+
+
+def _discard_pages(address: int, size_bytes: int) -> int:
+    """Discard the whole pages of an allocated block, unless its middle one is gone already. Returns their size."""
+    page = mmap.PAGESIZE
+    start, end = -(-address // page) * page, (address + size_bytes) // page * page
+    residency = ctypes.create_string_buffer(1)
+    _LIBRARY.mincore((start + end) // 2 // page * page, page, residency)
+    if not residency.raw[0] & 1 or _LIBRARY.madvise(start, end - start, mmap.MADV_DONTNEED):
+        return 0
+    return end - start
 
 
 class Trimmer:
@@ -62,10 +109,9 @@ class Trimmer:
             return False
         if self._freed_bytes < STEP_BYTES and now_s < self._follow_ups_s[0]:
             return False
-        self._freed_bytes = 0
-        self._follow_ups_s = [due_s for due_s in self._follow_ups_s if due_s > now_s]
         began_s = time.thread_time()
-        if _IS_GLIBC:
-            _LIBRARY.malloc_trim(0)
-        self._paused_until_s = now_s + (time.thread_time() - began_s) * PAUSE_FACTOR
+        if trim_step():
+            self._freed_bytes = 0
+            self._follow_ups_s = [due_s for due_s in self._follow_ups_s if due_s > now_s]
+            self._paused_until_s = now_s + (time.thread_time() - began_s) * PAUSE_FACTOR
         return True
