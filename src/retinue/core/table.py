@@ -42,6 +42,9 @@ PAGE_KEYS = 1000
 KEY_OVERHEAD_BYTES = 160
 """The memory that a key takes beside its name and value, about."""
 
+TTL_OVERHEAD_BYTES = 128
+"""What a TTL adds to that: the row is not packed, and the leader indexes it."""
+
 _SHIFT = PLACE_BITS - (SHARDS - 1).bit_length()
 _HEAD = struct.Struct("<qq")
 _PACKED_BYTES = 256  # Each read copies a packed value, even to check that it exists.
@@ -100,7 +103,7 @@ class Table(_Rows):
     @property
     def data_bytes(self) -> int:
         """The memory that the keys and values take, about."""
-        return self.size_bytes + KEY_OVERHEAD_BYTES * self._count
+        return self.size_bytes + KEY_OVERHEAD_BYTES * self._count + TTL_OVERHEAD_BYTES * self.ttl_count
 
     @property
     def may_expire(self) -> bool:

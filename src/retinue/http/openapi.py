@@ -56,6 +56,7 @@ _STATUS_DESCRIPTIONS = {
     500: "Internal error",
     503: "Temporarily unavailable; nothing was written",
     504: "Timed out; the outcome of the write is not known yet",
+    507: "The data has reached max_data_bytes; nothing was written",
 }
 _ERRORS_ANYWHERE = (400, 421, 429, 431, 500, 503)
 _ERRORS_UNLESS_PUBLIC = (401, 403, 409)
