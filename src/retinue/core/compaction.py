@@ -8,13 +8,20 @@ A checkpoint is *fuzzy*: it saves each row as it is when its turn comes, so no o
 that is written meanwhile may be saved in either state, or not at all. That write is in the log after the checkpoint's
 version, and the trusted prefix is saved with each slice, so a restart replays it.
 
+A checkpoint is due when the log has outgrown the state, or when the state has halved. In the second case the node is
+*shrinking*: it takes larger steps, and tells the store to return the freed space. A workload that only overwrites never
+gets there, so its file keeps the size that each cycle needs again.
+
 A restart loads the slices in the order in which they were written, then replays the log. An incomplete checkpoint is
 harmless, because the log still has everything since the previous one.
 """
 
 from __future__ import annotations
 
+import math
+from bisect import bisect_right
 from collections.abc import Iterator
+from operator import itemgetter
 
 from retinue.core.entries import Slice, cut_slices
 from retinue.core.events import DropLog, Save, SaveSlice
@@ -22,6 +29,15 @@ from retinue.core.log import Log
 
 SNAPSHOT_LOG_FACTOR = 4
 """The log may grow to this multiple of its usual size while a follower receives a snapshot."""
+
+SHRINK_SLICES = 24
+"""While the node is shrinking, a tick saves or drops the size of this many slices."""
+
+MAX_SLICES = 64
+MAX_ROWS = 8192
+"""A tick saves no further slice once it has saved this many slices or rows, however much was written."""
+
+_VERSION, _BYTES = 0, 1  # The fields of a mark.
 
 
 class Compaction:
@@ -36,9 +52,13 @@ class Compaction:
         self._retention = retention
         self._log_bytes = log_bytes
         self._slice_bytes = slice_bytes
-        self._seen_bytes = self._kept_bytes = log.written_bytes  # `_kept_bytes`: approximate size of the stored log
+        self._seen_bytes = log.written_bytes
+        self._floor_bytes = 0.0  # `log.written_bytes` at the floor
         self._slices: Iterator[Slice] | None = None  # remaining slices of the checkpoint in progress
-        self._begun = self._begun_bytes = 0  # its version, and `log.written_bytes` when it began
+        self._begun = 0  # its version
+        self._begun_bytes = self._interpolate(_VERSION, log.covered)  # `log.written_bytes` when it began
+        self._peak_bytes = log.peak_bytes  # the largest size of the state since the node last began to shrink
+        self._is_shrinking = self._begun_bytes > 2 * log_bytes  # A restart interrupted the truncation.
 
     def step(self, snapshot_version: int | None = None, *, disk_low: bool = False) -> list[Save]:
         """Return what to save and delete now. The amount keeps pace with writes, so that no backlog builds up.
@@ -50,9 +70,12 @@ class Compaction:
         log.forget_requests(log.trusted - self._retention)
         fresh_bytes = log.written_bytes - self._seen_bytes
         self._seen_bytes = log.written_bytes
-        self._kept_bytes += fresh_bytes
+        self._peak_bytes = max(self._peak_bytes, log.rows.size_bytes)
         budget = max(self._slice_bytes, fresh_bytes)
         return [*(() if disk_low else self._save(budget)), *self._drop(2 * budget, snapshot_version)]
+
+    def _paced(self, budget: int) -> int:
+        return max(budget, SHRINK_SLICES * self._slice_bytes) if self._is_shrinking else budget
 
     def _save(self, budget: int) -> Iterator[Save]:
         """Yield the next slices of the checkpoint in progress, or start one that is due."""
@@ -61,17 +84,25 @@ class Compaction:
             log.covered = log.trusted
             return
         if self._slices is None:
-            if not self._is_due():
+            if self._has_halved():
+                self._is_shrinking, self._peak_bytes = True, log.rows.size_bytes
+            elif not self._is_due():
                 return
             self._begun, self._begun_bytes = log.trusted, log.written_bytes
             self._slices = cut_slices(log.rows.live_items(), dict(log.requests), self._slice_bytes)
-        while budget > 0 and self._slices is not None:
+        budget, rows = min(self._paced(budget), MAX_SLICES * self._slice_bytes), 0
+        while budget > 0 and rows < MAX_ROWS and self._slices is not None:
             part = next(self._slices, None)
             if part is None:
                 self._slices, log.covered = None, self._begun
             else:
                 budget -= part.size_bytes
+                rows += len(part.rows)
             yield SaveSlice(self._begun, part or Slice(), is_last=part is None)
+
+    def _has_halved(self) -> bool:
+        """Whether the state has lost half of its size, and enough to be worth a checkpoint."""
+        return self._peak_bytes > 2 * self._log.rows.size_bytes + self._log_bytes // 2
 
     def _is_due(self) -> bool:
         """Whether the log has grown by `log_bytes`, and by twice the size of the state, since the last checkpoint.
@@ -82,16 +113,30 @@ class Compaction:
 
     def _drop(self, budget: int, snapshot_version: int | None) -> Iterator[Save]:
         """Truncate the log that neither a restart nor a follower needs, up to `budget` bytes."""
-        log = self._log
-        versions = log.trusted - log.floor
-        if not versions:
-            return
-        entry_bytes = max(1.0, self._kept_bytes / versions)
-        kept = min(self._retention, int(self._log_bytes / entry_bytes))
-        floor = min(log.covered, log.trusted - kept, log.floor + 1 + int(budget / entry_bytes))
-        if snapshot_version is not None and self._kept_bytes < SNAPSHOT_LOG_FACTOR * self._log_bytes:
+        log, shrink = self._log, self._is_shrinking
+        too_large = math.ceil(self._interpolate(_BYTES, log.written_bytes - self._log_bytes))
+        unneeded = min(log.covered, max(log.trusted - self._retention, too_large))
+        floor = min(unneeded, 1 + int(self._interpolate(_BYTES, self._floor_bytes + self._paced(budget))))
+        kept_bytes = log.written_bytes - self._floor_bytes
+        if snapshot_version is not None and kept_bytes < SNAPSHOT_LOG_FACTOR * self._log_bytes:
             floor = min(floor, snapshot_version)
-        if floor > log.floor:
-            self._kept_bytes -= int((floor - log.floor) * entry_bytes)
-            log.floor = floor
-            yield DropLog(floor)
+        floor = max(floor, log.floor)
+        if floor >= unneeded and self._slices is None:
+            self._is_shrinking = False
+        # The end of shrinking is reported even with no log to drop: the old checkpoint may have held the space.
+        if floor > log.floor or shrink != self._is_shrinking:
+            self._floor_bytes, log.floor = self._interpolate(_VERSION, floor), floor
+            del log.marks[: bisect_right(log.marks, floor, key=itemgetter(_VERSION))]
+            yield DropLog(floor, shrink)
+
+    def _interpolate(self, field: int, value: float) -> float:
+        """Convert a version to `log.written_bytes` after it, or back, within the stored log. `field` is the given."""
+        log, other = self._log, 1 - field
+        index = bisect_right(log.marks, value, key=itemgetter(field))
+        low = log.marks[index - 1] if index else (log.floor, self._floor_bytes)
+        high = log.marks[index] if index < len(log.marks) else (log.trusted, log.written_bytes)
+        if value <= low[field]:
+            return low[other]
+        if value >= high[field]:
+            return high[other]
+        return low[other] + (value - low[field]) * (high[other] - low[other]) / (high[field] - low[field])

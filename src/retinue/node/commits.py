@@ -4,6 +4,8 @@ Fast commits run in the event loop, because dispatching one to a thread takes lo
 were slow, they run in a thread and the loop continues; so does installing a snapshot, which is large. A transaction
 that hits a full disk is retried until there is space: the core has already stepped, so nothing can be dropped or
 reordered.
+
+While the store has space to reclaim, it gets a bounded step between two transactions, with a pause after each.
 """
 
 from __future__ import annotations
@@ -27,6 +29,7 @@ WEIGHT = 0.1
 """The weight of one commit in that average: a single commit of 30 ms moves the next ones to the thread."""
 
 DISK_RETRY_S = 0.2
+RECLAIM_PAUSE_S = 0.06
 STOP_TIMEOUT_S = 5.0
 
 
@@ -42,6 +45,7 @@ class GroupCommit:
         self._executor = ThreadPoolExecutor(1, "commit")
         self._average_ms = 0.0
         self._stopped = False
+        self._is_reclaiming = False
 
     @property
     def busy(self) -> bool:
@@ -76,6 +80,26 @@ class GroupCommit:
         if not self.is_slow and Install not in map(type, saves):
             self._on_done(self._save(saves), saves, then)
             return
+        self._commit_in_thread(saves, then)
+
+    def reclaim(self, then: Callable[[], None]) -> None:
+        """Let the store reclaim space until it is done, unless it does already. `then` is called after each step."""
+        if self._store.can_reclaim and not self._is_reclaiming:
+            self._is_reclaiming = True
+            self._loop.call_later(RECLAIM_PAUSE_S, self._reclaim_step, then)
+
+    def _reclaim_step(self, then: Callable[[], None]) -> None:
+        def stepped() -> None:
+            self._is_reclaiming = False
+            self.reclaim(then)
+            then()
+
+        if self._stopped or self.busy:
+            self._is_reclaiming = False
+        else:
+            self._commit_in_thread((), stepped)
+
+    def _commit_in_thread(self, saves: Sequence[Save], then: Callable[[], None]) -> None:
         self._in_flight = self._loop.create_future()
         work = self._loop.run_in_executor(self._executor, self._save, saves)
         work.add_done_callback(lambda done: self._on_done(done.result(), saves, then))
@@ -87,7 +111,8 @@ class GroupCommit:
             self._store.commit(saves)
         except Exception as error:
             return error
-        self._average_ms += ((time.perf_counter() - began_s) * 1000 - self._average_ms) * WEIGHT
+        if saves:
+            self._average_ms += ((time.perf_counter() - began_s) * 1000 - self._average_ms) * WEIGHT
         return None
 
     def _on_done(self, error: Exception | None, saves: Sequence[Save], then: Callable[[], None]) -> None:
@@ -112,10 +137,9 @@ class GroupCommit:
         self._loop.call_later(DISK_RETRY_S, self._retry, saves, then)
 
     def _retry(self, saves: Sequence[Save], then: Callable[[], None]) -> None:
-        if self._stopped:
-            self._settle()
-        else:
-            self._on_done(self._save(saves), saves, then)
+        self._settle()
+        if not self._stopped:
+            self.commit(saves, then)
 
     def _settle(self) -> None:
         ended, self._in_flight = self._in_flight, None

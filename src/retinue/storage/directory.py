@@ -316,9 +316,9 @@ def _unusable(path: Path, error: OSError) -> StorageError:
 
 def is_blank(db: Database, where: str) -> bool:
     """Whether the database is empty. Raises `DataDirError` if it belongs to another application."""
-    identity = _query_value(db, "PRAGMA application_id")
-    tables = _query_value(db, "SELECT count(*) FROM sqlite_master")
-    if identity == 0 and tables == 0 and _query_value(db, "PRAGMA user_version") == 0:
+    identity = query_value(db, "PRAGMA application_id")
+    tables = query_value(db, "SELECT count(*) FROM sqlite_master")
+    if identity == 0 and tables == 0 and query_value(db, "PRAGMA user_version") == 0:
         return True
     if identity != APPLICATION_ID:
         raise DataDirError(
@@ -341,13 +341,13 @@ def read_format(db: Database, where: str) -> int:
 
 def configure(db: Database, where: str, synchronous: str) -> None:
     """Set the journal and sync modes, and verify them. Raises `DataDirError` if they had no effect."""
-    mode = _query_value(db, "PRAGMA journal_mode=WAL")
+    mode = query_value(db, "PRAGMA journal_mode=WAL")
     if mode != "wal":
         raise DataDirError(
             f"{where} cannot have a write-ahead log here (journal mode {mode}): put the data directory on a local disk."
         )
     db.execute(f"PRAGMA synchronous={synchronous}").close()
-    level = _query_value(db, "PRAGMA synchronous")
+    level = query_value(db, "PRAGMA synchronous")
     if level != SYNCHRONOUS[synchronous]:
         raise DataDirError(
             f"{where} ignored synchronous={synchronous} (it reports {level}), so commits would not be as durable as"
@@ -361,7 +361,8 @@ def configure(db: Database, where: str, synchronous: str) -> None:
     db.execute(f"PRAGMA journal_size_limit={WAL_KEPT_BYTES}").close()
 
 
-def _query_value(db: Database, sql: str) -> Any:
+def query_value(db: Database, sql: str) -> Any:
+    """The first column of the first row, or `None`."""
     cursor = db.execute(sql)
     row = cursor.fetchone()
     cursor.close()

@@ -17,6 +17,8 @@ from retinue.storage.store import Store
 class MemoryStore:
     """The interface of `retinue.storage.store.Store`, without persistence."""
 
+    can_reclaim = False
+
     def __init__(self, node_id: str = "") -> None:
         self.opened = OpenReport("The store in memory", fresh=True, clean=True, lost_commits=False, rows_checked=0)
         self.hard = HardState(node_id or uuid.uuid4().hex)
@@ -28,6 +30,10 @@ class MemoryStore:
     def load(self) -> Image:
         """Return the hard state, the epochs and the log."""
         return Image(self.hard, dict(self.epochs), [self.log[version] for version in sorted(self.log)])
+
+    def stream(self) -> Image:
+        """The same as `load`."""
+        return self.load()
 
     def commit(self, saves: Sequence[Save]) -> None:
         """Apply the saves in order."""

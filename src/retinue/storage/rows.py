@@ -107,6 +107,7 @@ ANY_VERSION = (-1 << 63, (1 << 63) - 1)
 """The bounds for all rows, also those whose version is damaged."""
 
 SELECT_SLICES = "SELECT number, version, place, is_last, CAST(state AS BLOB), checksum FROM slices ORDER BY number"
+SELECT_SLICE_HEADS = "SELECT number, version, place, is_last FROM slices ORDER BY number"
 
 StoredEntry = tuple[int, int, int, str, str | bytes, int, int, str, int]
 
@@ -165,13 +166,20 @@ def entries_of(rows: Iterable[Any]) -> Iterator[Entry]:
         yield entry
 
 
-def check_order(entries: list[Entry], floor: int, trusted: int) -> None:
-    """Raise `DamagedRow` unless the versions are above `floor`, and none up to `trusted` is missing."""
-    for expected, entry in enumerate(entries[: max(trusted - floor, 1)], floor + 1):
-        if entry.version <= floor or (entry.version != expected <= trusted):
-            raise DamagedRow(f"version {expected}", "it is missing")
-    if len(entries) < trusted - floor:
-        raise DamagedRow(f"version {floor + 1 + len(entries)}", "it is missing")
+def check_order(entries: Iterator[Entry], floor: int, trusted: int) -> Iterator[Entry]:
+    """Pass the entries on. Raises `DamagedRow` unless they are above `floor`, and none up to `trusted` is missing."""
+    expected = floor + 1
+    for entry in entries:
+        if entry.version != expected and (expected <= trusted or entry.version <= floor):
+            for _ in entries:  # A later row with a damaged version explains the gap better.
+                pass
+            break
+        expected += 1
+        yield entry
+    else:
+        if expected > trusted:
+            return
+    raise DamagedRow(f"version {expected}", "it is missing")
 
 
 # --- slices ---
@@ -188,23 +196,30 @@ def slice_checksum(state: bytes, *numbers: int) -> int:
     return crc32(state, crc32(_pack_slice(*numbers)))
 
 
-def slices_of(rows: Iterable[Any], floor: int) -> tuple[int, dict[int, Slice]]:
-    """Return the version of the last complete checkpoint, and its slices and all later ones by number.
+def last_checkpoint(heads: Iterable[Any]) -> tuple[int, int, int]:
+    """The version and the first slice of the last complete checkpoint, and the next free slice number.
 
-    `rows` come from `SELECT_SLICES`. Raises `DamagedRow`, also if the state at version `floor` is missing.
+    `heads` come from `SELECT_SLICE_HEADS`. They are unverified, so the result counts only once `slices_of` has ended.
     """
-    found: dict[int, Slice] = {}
-    first, covered = 0, 0
+    covered = first = end = gapless_from = 0
+    for number, version, place, is_last in heads:
+        if number != end:
+            gapless_from = number
+        end = number + 1
+        if is_last and type(version) is type(place) is int and number - place >= gapless_from:
+            covered, first = version, number - place
+    return covered, first, end
+
+
+def slices_of(rows: Iterable[Any], first: int) -> Iterator[Slice]:
+    """Verify all rows of `SELECT_SLICES`, and decode those from number `first` on. Raises `DamagedRow`."""
     for number, version, place, is_last, state, checksum in rows:
         try:
             if slice_checksum(state, number, version, place, is_last) != checksum:
                 raise ValueError
+            if number < first:
+                continue
             contents, requests = _decode_state(state)
         except (TypeError, ValueError, struct.error):
             raise DamagedRow(f"slice {number} of the state", "its checksum is wrong") from None
-        found[number] = Slice({key: make_row(at, 0, content) for key, (at, content) in contents.items()}, requests)
-        if is_last and all(before in found for before in range(number - place, number)):
-            first, covered = number - place, version
-    if covered < floor:
-        raise DamagedRow(f"the state at version {floor}", "a part of it is missing")
-    return covered, {number: part for number, part in found.items() if number >= first}
+        yield Slice({key: make_row(at, 0, content) for key, (at, content) in contents.items()}, requests)

@@ -44,28 +44,27 @@ from retinue.storage.directory import (
     is_blank,
     is_out_of_space,
     network_file_system,
+    query_value,
     read_format,
     storage_error,
 )
 from retinue.storage.migration import migrate_format3, update_views
+from retinue.storage.reading import StoredRows, check_structure, clean_marker, read_epochs
 from retinue.storage.rows import (
-    ANY_VERSION,
     APPLICATION_ID,
     FORMAT,
     INSERT_ENTRY,
     INSERT_SLICE,
     SELECT_ENTRIES,
-    SELECT_SLICES,
     TABLES,
     DamagedRow,
-    check_order,
     encode_state,
     entries_of,
     row_of,
     slice_checksum,
-    slices_of,
     text_checksum,
 )
+from retinue.storage.space import STEP_BYTES, Space, enable_vacuum
 
 log = logging.getLogger("retinue.storage")
 
@@ -98,7 +97,9 @@ class Store:
     """
 
     opened: OpenReport
-    """Set by `load`."""
+    """Set once everything is loaded."""
+    can_reclaim = False
+    """Whether a commit without saves may find old slices to delete or free space to return."""
 
     def __init__(
         self,
@@ -122,7 +123,7 @@ class Store:
             )
         self._connect = connect
         self._reader: Database | None = None
-        self._closed = self._broken = self._loaded = False
+        self._closed = self._broken = self._loaded = self._is_shrinking = False
         self._log_bytes = 0
         # The next slice's number, its position in its checkpoint, and the first slice that is not obsolete.
         self._slice = self._place = self._first_slice = 0
@@ -142,10 +143,13 @@ class Store:
     def _open(self, synchronous: str, member: str) -> None:
         with self._reading():
             self._fresh = is_blank(self._db, self._where)
+            if self._fresh:
+                enable_vacuum(self._db)
             configure(self._db, self._where, synchronous)
             # Check this first: a refused start closes the database, and SQLite then removes the write-ahead log.
             self._lost_commits = self._has_lost_commits()
             stored_format = FORMAT if self._fresh else read_format(self._db, self._where)
+            self._space = Space(self._db)
         if self._fresh:
             self._transact(self._initialize)
         state = self._get("state")
@@ -174,9 +178,9 @@ class Store:
 
     def _migrate(self) -> None:
         """Convert a format 3 database atomically. A damaged one is left unchanged."""
-        self._check_structure()
         with self._reading():
-            dict(self._epochs())
+            check_structure(self._db, self._where)
+            read_epochs(self._db, self._where)
             (marker,) = self._db.execute(format3.SELECT_MARK).fetchone()
         if self._clean not in (None, marker):
             raise damaged(self._where, f"it has {marker}, and was closed with {self._clean}")
@@ -222,58 +226,45 @@ class Store:
     # --- reading ---
 
     def load(self) -> Image:
-        """Load everything and verify every checksum. After an unclean shutdown, also check the file's structure."""
-        began = time.perf_counter()
+        """Load everything into lists; see `stream`."""
         with self._lock:
+            image = self.stream()
+            slices = list(image.slices)
+            return msgspec.structs.replace(image, slices=slices, entries=list(image.entries))
+
+    def stream(self) -> Image:
+        """The image, whose slices and then entries are read as they are iterated. Do that before the first commit.
+
+        Every checksum is verified, so the iterators raise `StorageError` too. After an unclean shutdown, the file's
+        structure is checked first.
+        """
+        began_s = time.perf_counter()
+        with self._reading():
             if self._clean is None and not (self._fresh or self._loaded):
-                self._check_structure()
-            with self._reading():
-                epochs = dict(self._epochs())
-            marker = self._clean_marker()
-            if self._clean not in (None, marker) and not self._loaded:
+                check_structure(self._db, self._where)
+            epochs = read_epochs(self._db, self._where)
+            if self._clean is not None and not self._loaded and (marker := clean_marker(self._db)) != self._clean:
                 raise damaged(self._where, f"it has {marker}, and was closed with {self._clean}")
-            covered, slices = self._load_slices()
-            entries = self._load_entries()
-            self._loaded = True
-        duration_ms = (time.perf_counter() - began) * 1000
+            rows = StoredRows(self._db, self._hard)
+        return Image(self._hard, epochs, self._stream_entries(rows, began_s), self._stream_slices(rows), rows.covered)
+
+    def _stream_slices(self, rows: StoredRows) -> Iterator[Slice]:
+        with self._reading():
+            yield from rows.slices()
+
+    def _stream_entries(self, rows: StoredRows, began_s: float) -> Iterator[Entry]:
+        """Yield the log. After its last entry everything is verified, and the store is ready."""
+        with self._reading():
+            yield from rows.entries()
+            self._first_slice, self._slice, self._place = rows.first_slice, rows.next_slice, 0
+            if not self._loaded:
+                if self._space.convert(self._where):
+                    self._checkpoint(truncate=True)
+                self._is_shrinking = self.can_reclaim = self._space.is_mostly_free or self._has_old_slices()
+        self._loaded = True
+        duration_ms = (time.perf_counter() - began_s) * 1000
         clean, lost = self._clean is not None, self._lost_commits
-        rows = len(entries) + sum(len(part.rows) for part in slices)
-        self.opened = OpenReport(self._where, self._fresh, clean, lost, rows, duration_ms, self._migrated_from)
-        return Image(self._hard, epochs, entries, slices, covered)
-
-    def _load_slices(self) -> tuple[int, list[Slice]]:
-        with self._reading(), closing(self._db.execute(SELECT_SLICES)) as rows:
-            covered, found = slices_of(rows, self._hard.floor)
-        self._first_slice = min(found, default=0)
-        self._slice, self._place = max(found, default=-1) + 1, 0
-        return covered, list(found.values())
-
-    def _load_entries(self) -> list[Entry]:
-        with self._reading(), closing(self._db.execute(SELECT_ENTRIES, ANY_VERSION)) as rows:
-            entries = list(entries_of(rows))
-            check_order(entries, self._hard.floor, self._hard.trusted)
-        return entries
-
-    def _check_structure(self) -> None:
-        with self._reading():
-            problem = self._db.execute("PRAGMA quick_check(1)").fetchone()[0]
-        if problem != "ok":
-            raise damaged(self._where, " ".join(problem.split()))
-
-    def _clean_marker(self) -> str:
-        """The clean-shutdown marker: row counts, which let the next start detect missing rows."""
-        with self._reading():
-            counts = [
-                self._db.execute(f"SELECT count(*) FROM {table}").fetchone()[0]  # noqa: S608 - names of our own
-                for table in ("entries", "slices", "epochs")
-            ]
-        return "{} entries, {} slices, {} epochs".format(*counts)
-
-    def _epochs(self) -> Iterator[tuple[int, int]]:
-        for epoch, start, checksum in self._db.execute("SELECT epoch, start, checksum FROM epochs"):
-            if text_checksum(epoch, start) != checksum:
-                raise damaged(self._where, f"the record of epoch {epoch} has a wrong checksum")
-            yield epoch, start
+        self.opened = OpenReport(self._where, self._fresh, clean, lost, rows.count, duration_ms, self._migrated_from)
 
     def read_range(self, after: int, upto: int, max_bytes: int) -> list[Entry]:
         """Read the entries from version `after + 1` to `upto`, stopping at the first gap or at about `max_bytes`.
@@ -297,8 +288,14 @@ class Store:
     # --- writing ---
 
     def commit(self, saves: Sequence[Save]) -> None:
-        """Write all saves in one transaction, durable on return. `DiskFull` changes nothing; retry later."""
+        """Write all saves in one transaction, durable on return. `DiskFull` changes nothing; retry later.
+
+        Without saves, take one step of reclaiming space (`can_reclaim`).
+        """
         with self._lock:
+            if not saves:
+                self._reclaim()
+                return
             before = self._slice, self._place, self._first_slice
             try:
                 if not self._commit_one(saves):
@@ -307,10 +304,25 @@ class Store:
                 self._slice, self._place, self._first_slice = before
                 raise
             for save in saves:
-                if isinstance(save, SaveState):
-                    self._hard = save.hard
+                if type(save) is not SaveEntries:
+                    self._after(save)
             if self._log_bytes >= CHECKPOINT_BYTES:
                 self._checkpoint()
+
+    def _after(self, save: Save) -> None:
+        """Follow up a save that is durable."""
+        match save:
+            case SaveState(hard=hard):
+                self._hard = hard
+            case SaveSlice(is_last=True):
+                self.can_reclaim = True
+            case DropLog(shrink=True):
+                self._is_shrinking = True
+                self._reclaim(is_dropping=True)
+            case Install():
+                self._checkpoint(truncate=True)
+                with self._reading():
+                    self._is_shrinking = self.can_reclaim = self._space.is_mostly_free
 
     def _commit_one(self, saves: Sequence[Save]) -> bool:
         """Fast path for a single entry, the most common save under load: it needs no explicit transaction."""
@@ -369,11 +381,43 @@ class Store:
     def _put_state(self, hard: HardState) -> None:
         self._put("state", _state_encoder.encode(hard).decode())
 
-    def _checkpoint(self) -> None:
-        """Run a WAL checkpoint, as far as open readers allow."""
+    def _has_old_slices(self) -> bool:
+        oldest = query_value(self._db, "SELECT min(number) FROM slices")
+        return oldest is not None and oldest < self._first_slice
+
+    def _reclaim(self, *, is_dropping: bool = False) -> None:
+        """Take one step of deleting old slices and, while the store is shrinking, of returning free space.
+
+        `is_dropping`: more of the log may be dropped next, so this is not the last step.
+        """
+        is_done = False
+        with suppress(DiskFull):  # The step needs room in the write-ahead log; a later one tries again.
+            self._transact(self._reclaim_step)
+            with self._reading():
+                is_done = not (self._has_old_slices() or (self._is_shrinking and self._space.surplus_bytes))
+        self._checkpoint(truncate=is_done and self._is_shrinking and not is_dropping)
+        self.can_reclaim = is_dropping or not is_done
+        self._is_shrinking &= self.can_reclaim
+
+    def _reclaim_step(self) -> None:
+        space = self._space
+        # Slices wait for the pages that are free already, so that the list of free pages stays short.
+        enough_bytes = space.free_bytes + STEP_BYTES - (space.surplus_bytes if self._is_shrinking else 0)
+        for _ in range(OLD_SLICES * 4):
+            if space.free_bytes >= enough_bytes or not self._has_old_slices():
+                break
+            self._delete_old_slices(1)
+        if self._is_shrinking:
+            space.release()
+
+    def _checkpoint(self, *, truncate: bool = False) -> None:
+        """Run a WAL checkpoint, as far as open readers allow. `truncate` also empties the file."""
         self._log_bytes = 0
         try:
-            self._execute("PRAGMA wal_checkpoint(PASSIVE)")
+            if truncate:
+                self._space.truncate_wal()
+            else:
+                self._execute("PRAGMA wal_checkpoint(PASSIVE)")
         except sqlite3.OperationalError as error:
             # The preceding commit is durable in the WAL, so ignore a full disk here: the next commit reports it.
             if not is_out_of_space(error, self._where):
@@ -473,7 +517,8 @@ class Store:
             if self._loaded and not self._broken:
                 # Without the marker the next start checks more, which is appropriate after an error here.
                 with suppress(StorageError):
-                    marker = self._clean_marker()
+                    with self._reading():
+                        marker = clean_marker(self._db, self._hard.trusted)
                     self._transact(self._put, "clean", marker)
             self._close_connections()
             self._directory.release()

@@ -1,0 +1,91 @@
+"""Reading a store's tables at a start, a row at a time. Functions raise `DamagedRow` and `sqlite3.Error`."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+
+from retinue.core.entries import Entry, HardState, Slice
+from retinue.storage.directory import Cursor, Database, damaged, query_value
+from retinue.storage.rows import (
+    ANY_VERSION,
+    SELECT_ENTRIES,
+    SELECT_SLICE_HEADS,
+    SELECT_SLICES,
+    DamagedRow,
+    check_order,
+    entries_of,
+    last_checkpoint,
+    slices_of,
+    text_checksum,
+)
+
+
+class StoredRows:
+    """The slices and the log of a database whose hard state is `hard`."""
+
+    def __init__(self, db: Database, hard: HardState) -> None:
+        self._db = db
+        self._hard = hard
+        with self._select(SELECT_SLICE_HEADS) as heads:
+            self.covered, self.first_slice, self.next_slice = last_checkpoint(heads)
+        self.count = 0
+        """The log entries and state rows that were read."""
+
+    def slices(self) -> Iterator[Slice]:
+        """The slices of the last complete checkpoint, and all later ones."""
+        with self._select(SELECT_SLICES) as rows:
+            for part in slices_of(rows, self.first_slice):
+                self.count += len(part.rows)
+                yield part
+        if self.covered < self._hard.floor:
+            raise DamagedRow(f"the state at version {self._hard.floor}", "a part of it is missing")
+
+    def entries(self) -> Iterator[Entry]:
+        """The log."""
+        with self._select(SELECT_ENTRIES, ANY_VERSION) as rows:
+            for entry in check_order(entries_of(rows), self._hard.floor, self._hard.trusted):
+                self.count += 1
+                yield entry
+
+    @contextmanager
+    def _select(self, sql: str, parameters: Sequence[object] = ()) -> Iterator[Cursor]:
+        rows = self._db.execute(sql, parameters)
+        try:
+            yield rows
+        finally:
+            with suppress(sqlite3.ProgrammingError):  # An abandoned iterator may outlive the connection.
+                rows.close()
+
+
+def read_epochs(db: Database, where: str) -> dict[int, int]:
+    """The first version of each epoch. Raises `DataDirError`."""
+    epochs = {}
+    for epoch, start, checksum in list(db.execute("SELECT epoch, start, checksum FROM epochs")):
+        if text_checksum(epoch, start) != checksum:
+            raise damaged(where, f"the record of epoch {epoch} has a wrong checksum")
+        epochs[epoch] = start
+    return epochs
+
+
+def check_structure(db: Database, where: str) -> None:
+    """Check every page of the file. Raises `DataDirError`."""
+    problem = query_value(db, "PRAGMA quick_check(1)")
+    if problem != "ok":
+        raise damaged(where, " ".join(problem.split()))
+
+
+def clean_marker(db: Database, trusted: int | None = None) -> str:
+    """The clean-shutdown marker: row counts, which let the next start detect missing rows.
+
+    The log has no gap up to `trusted`. If that is given, this part is not read.
+    """
+    if trusted is None:
+        entries = query_value(db, "SELECT count(*) FROM entries")
+    else:
+        first = query_value(db, "SELECT min(version) FROM entries")
+        entries = query_value(db, f"SELECT count(*) FROM entries WHERE version > {trusted:d}")  # noqa: S608 - a number
+        entries += 0 if first is None else max(0, trusted - first + 1)
+    slices, epochs = query_value(db, "SELECT count(*) FROM slices"), query_value(db, "SELECT count(*) FROM epochs")
+    return f"{entries} entries, {slices} slices, {epochs} epochs"

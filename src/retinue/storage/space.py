@@ -1,0 +1,106 @@
+"""Returning free space to the file system.
+
+SQLite keeps the pages of deleted rows for later writes, which is right for a steady workload. After the state has
+shrunk, the store returns them in bounded steps with `PRAGMA incremental_vacuum`, which moves pages from the end of the
+file into the gaps. SQLite searches its list of free pages for each of them: with 2 GB free, one page takes a
+millisecond. So the pages are returned as fast as they are freed, and the list stays short.
+
+A database of an earlier release lacks the pointer map that this needs. It gets one from a `VACUUM` at a start.
+"""
+
+from __future__ import annotations
+
+import logging
+import sqlite3
+import time
+
+from retinue.storage.directory import Database, query_value
+
+log = logging.getLogger("retinue.storage")
+
+STEP_BYTES = 4 << 20
+STEP_CPU_S = 0.02
+"""The limits of one step."""
+
+KEPT_BYTES = 4 << 20
+"""Free space that stays in the file."""
+
+CHEAP_VACUUM_BYTES = 16 << 20
+"""A database of an earlier release that holds no more than this is converted even if it has no free space."""
+
+_INCREMENTAL = 2
+# The errors of a `VACUUM` that lacks space, a temporary file or the lock. It is rolled back, and nothing was synced.
+_NOT_NOW = (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR_WRITE, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_BUSY)
+
+
+def enable_vacuum(db: Database) -> None:
+    """Request the pointer map. That takes effect in a blank database, or with the next `VACUUM`."""
+    db.execute(f"PRAGMA auto_vacuum={_INCREMENTAL}").close()
+
+
+class Space:
+    """The free pages of one database. Methods raise `sqlite3.Error`."""
+
+    def __init__(self, db: Database) -> None:
+        self._db = db
+        self._page_bytes: int = query_value(db, "PRAGMA page_size")
+        self._is_incremental = query_value(db, "PRAGMA auto_vacuum") == _INCREMENTAL
+
+    @property
+    def free_bytes(self) -> int:
+        """The size of the free pages."""
+        return int(query_value(self._db, "PRAGMA freelist_count")) * self._page_bytes
+
+    @property
+    def _used_bytes(self) -> int:
+        return int(query_value(self._db, "PRAGMA page_count")) * self._page_bytes - self.free_bytes
+
+    @property
+    def is_mostly_free(self) -> bool:
+        """Whether the file could shrink to less than half."""
+        return self.free_bytes > self._used_bytes + KEPT_BYTES
+
+    @property
+    def surplus_bytes(self) -> int:
+        """The free space that `release` can return."""
+        return max(0, self.free_bytes - KEPT_BYTES) if self._is_incremental else 0
+
+    def release(self) -> None:
+        """Return one step of free pages, inside a transaction. The file shrinks at the next WAL checkpoint."""
+        ends_s = time.thread_time() + STEP_CPU_S
+        for _ in range(min(self.surplus_bytes, STEP_BYTES) // self._page_bytes):
+            # Python's binding ends this statement after one page, whatever its argument.
+            self._db.execute("PRAGMA incremental_vacuum(1)").close()
+            if time.thread_time() >= ends_s:
+                break
+
+    def convert(self, where: str) -> bool:
+        """Rebuild a database of an earlier release if it is small or mostly free. Returns whether that was tried.
+
+        This is one transaction, so a crash or a full disk leaves the database as it was.
+        """
+        if self._is_incremental or not (self.is_mostly_free or self._used_bytes <= CHEAP_VACUUM_BYTES):
+            return False
+        try:
+            enable_vacuum(self._db)
+            self._db.execute("VACUUM").close()
+        except sqlite3.Error as error:
+            if getattr(error, "sqlite_errorcode", None) not in _NOT_NOW:
+                raise
+            log.warning(
+                "%s keeps its free space, because it could not be rebuilt (%s): the next start tries again, and needs"
+                " %d MB both beside it and in the directory for temporary files (TMPDIR).",
+                *(where, error, self._used_bytes // 10**6 + 1),
+            )
+        else:
+            self._is_incremental = True
+        return True
+
+    def truncate_wal(self) -> None:
+        """Run a WAL checkpoint and empty the write-ahead log, unless a reader uses it."""
+        timeout_ms = query_value(self._db, "PRAGMA busy_timeout")
+        self._db.execute("PRAGMA busy_timeout=0").close()
+        try:
+            self._db.execute("PRAGMA wal_checkpoint(TRUNCATE)").close()
+        finally:
+            self._db.execute(f"PRAGMA busy_timeout={timeout_ms}").close()
