@@ -29,7 +29,7 @@ WEIGHT = 0.1
 """The weight of one commit in that average: a single commit of 30 ms moves the next ones to the thread."""
 
 DISK_RETRY_S = 0.2
-RECLAIM_PAUSE_S = 0.06
+RECLAIM_PAUSE_S = 0.025
 STOP_TIMEOUT_S = 5.0
 
 

@@ -20,6 +20,7 @@ log = logging.getLogger("retinue.storage")
 
 STEP_BYTES = 4 << 20
 STEP_CPU_S = 0.02
+STEP_SLICES = 32
 """The limits of one step."""
 
 KEPT_BYTES = 4 << 20
@@ -39,7 +40,7 @@ def enable_vacuum(db: Database) -> None:
 
 
 class Space:
-    """The free pages of one database. Methods raise `sqlite3.Error`."""
+    """The obsolete slices and free pages of one database. Methods raise `sqlite3.Error`."""
 
     def __init__(self, db: Database) -> None:
         self._db = db
@@ -62,11 +63,34 @@ class Space:
 
     @property
     def surplus_bytes(self) -> int:
-        """The free space that `release` can return."""
+        """The free space that `reclaim` can return."""
         return max(0, self.free_bytes - KEPT_BYTES) if self._is_incremental else 0
 
-    def release(self) -> None:
-        """Return one step of free pages, inside a transaction. The file shrinks at the next WAL checkpoint."""
+    def has_slices(self, before: int) -> bool:
+        """Whether a slice has a number below `before`."""
+        oldest = query_value(self._db, "SELECT min(number) FROM slices")
+        return oldest is not None and oldest < before
+
+    def delete_slices(self, before: int, limit: int) -> None:
+        """Delete up to `limit` slices with a number below `before`."""
+        old = "SELECT number FROM slices WHERE number < ? ORDER BY number LIMIT ?"
+        self._db.execute(f"DELETE FROM slices WHERE number IN ({old})", (before, limit)).close()  # noqa: S608
+
+    def reclaim(self, first_slice: int, is_shrinking: bool) -> None:
+        """One step, inside a transaction: delete slices before `first_slice`, and return free pages if `is_shrinking`.
+
+        The file shrinks at the next WAL checkpoint.
+        """
+        # Slices wait for the pages that are free already, so that the list of free pages stays short.
+        enough_bytes = self.free_bytes + STEP_BYTES - (self.surplus_bytes if is_shrinking else 0)
+        for _ in range(STEP_SLICES):
+            if self.free_bytes >= enough_bytes or not self.has_slices(first_slice):
+                break
+            self.delete_slices(first_slice, 1)
+        if is_shrinking:
+            self._release()
+
+    def _release(self) -> None:
         ends_s = time.thread_time() + STEP_CPU_S
         for _ in range(min(self.surplus_bytes, STEP_BYTES) // self._page_bytes):
             # Python's binding ends this statement after one page, whatever its argument.

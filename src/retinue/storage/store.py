@@ -44,7 +44,6 @@ from retinue.storage.directory import (
     is_blank,
     is_out_of_space,
     network_file_system,
-    query_value,
     read_format,
     storage_error,
 )
@@ -64,7 +63,7 @@ from retinue.storage.rows import (
     slice_checksum,
     text_checksum,
 )
-from retinue.storage.space import STEP_BYTES, Space, enable_vacuum
+from retinue.storage.space import Space, enable_vacuum
 
 log = logging.getLogger("retinue.storage")
 
@@ -260,7 +259,8 @@ class Store:
             if not self._loaded:
                 if self._space.convert(self._where):
                     self._checkpoint(truncate=True)
-                self._is_shrinking = self.can_reclaim = self._space.is_mostly_free or self._has_old_slices()
+                self.can_reclaim = self._space.is_mostly_free or self._space.has_slices(self._first_slice)
+                self._is_shrinking = self.can_reclaim
         self._loaded = True
         duration_ms = (time.perf_counter() - began_s) * 1000
         clean, lost = self._clean is not None, self._lost_commits
@@ -353,10 +353,10 @@ class Store:
                     self._execute("INSERT OR IGNORE INTO epochs VALUES (?, ?, ?)", row)
                 case SaveSlice(version=version, slice=part, is_last=is_last):
                     self._save_slice(version, part, is_last=is_last)
-                    self._delete_old_slices(OLD_SLICES // 4)
+                    self._space.delete_slices(self._first_slice, OLD_SLICES // 4)
                 case DropLog(floor=floor):
                     self._execute("DELETE FROM entries WHERE version <= ?", (floor,))
-                    self._delete_old_slices(OLD_SLICES)
+                    self._space.delete_slices(self._first_slice, OLD_SLICES)
                 case Install(trusted=trusted, slices=slices):
                     self._execute("DELETE FROM entries WHERE version <= ?", (trusted,))
                     self._execute("DELETE FROM slices")
@@ -374,41 +374,22 @@ class Store:
         self._slice += 1
         self._place += 1
 
-    def _delete_old_slices(self, limit: int) -> None:
-        old = "SELECT number FROM slices WHERE number < ? ORDER BY number LIMIT ?"
-        self._execute(f"DELETE FROM slices WHERE number IN ({old})", (self._first_slice, limit))  # noqa: S608
-
     def _put_state(self, hard: HardState) -> None:
         self._put("state", _state_encoder.encode(hard).decode())
-
-    def _has_old_slices(self) -> bool:
-        oldest = query_value(self._db, "SELECT min(number) FROM slices")
-        return oldest is not None and oldest < self._first_slice
 
     def _reclaim(self, *, is_dropping: bool = False) -> None:
         """Take one step of deleting old slices and, while the store is shrinking, of returning free space.
 
         `is_dropping`: more of the log may be dropped next, so this is not the last step.
         """
-        is_done = False
+        space, is_done = self._space, False
         with suppress(DiskFull):  # The step needs room in the write-ahead log; a later one tries again.
-            self._transact(self._reclaim_step)
+            self._transact(space.reclaim, self._first_slice, self._is_shrinking)
             with self._reading():
-                is_done = not (self._has_old_slices() or (self._is_shrinking and self._space.surplus_bytes))
+                is_done = not (space.has_slices(self._first_slice) or (self._is_shrinking and space.surplus_bytes))
         self._checkpoint(truncate=is_done and self._is_shrinking and not is_dropping)
         self.can_reclaim = is_dropping or not is_done
         self._is_shrinking &= self.can_reclaim
-
-    def _reclaim_step(self) -> None:
-        space = self._space
-        # Slices wait for the pages that are free already, so that the list of free pages stays short.
-        enough_bytes = space.free_bytes + STEP_BYTES - (space.surplus_bytes if self._is_shrinking else 0)
-        for _ in range(OLD_SLICES * 4):
-            if space.free_bytes >= enough_bytes or not self._has_old_slices():
-                break
-            self._delete_old_slices(1)
-        if self._is_shrinking:
-            space.release()
 
     def _checkpoint(self, *, truncate: bool = False) -> None:
         """Run a WAL checkpoint, as far as open readers allow. `truncate` also empties the file."""

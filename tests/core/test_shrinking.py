@@ -1,0 +1,114 @@
+"""Compaction after the state has shrunk, and the size of its steps."""
+
+from __future__ import annotations
+
+from retinue.core.compaction import MAX_ROWS, MAX_SLICES, SHRINK_SLICES, Compaction
+from retinue.core.entries import HardState, encode_batch
+from retinue.core.events import DropLog, SaveEntries, SaveSlice, SaveState
+from retinue.core.log import MARK_BYTES, Log
+from retinue.simulator.disk import SimulatedDisk
+from tests.core.parts import only
+
+LOG_BYTES, SLICE_BYTES = 1 << 20, 32 << 10
+VALUE = "v" * 50_000
+
+
+class Node:
+    """A log with its compaction and its disk."""
+
+    def __init__(self, retention=100_000):
+        self.disk, self.retention = SimulatedDisk("d.1"), retention
+        self.restart()
+
+    def restart(self):
+        self.log = Log(self.disk.load())
+        self.compaction = Compaction(self.log, self.retention, LOG_BYTES, SLICE_BYTES)
+
+    def write(self, keys, value):
+        entry = encode_batch({f"k{key}": value for key in keys}).at(self.log.trusted + 1, 1)
+        self.log.accept(entry)
+        self.log.settle()
+        self.disk.commit([SaveEntries([entry])])
+
+    def fill(self, keys=200):
+        saves = []
+        for key in range(keys):
+            self.write([key], VALUE)
+            saves += self.tick()
+        return saves
+
+    def tick(self):
+        saves = self.compaction.step()
+        self.disk.commit([*saves, SaveState(HardState("d.1", trusted=self.log.trusted, floor=self.log.floor))])
+        return saves
+
+    def rest(self):
+        """Tick until nothing is saved. Returns the bytes by which each tick shortened the log."""
+        steps = []
+        while (before := self.log_bytes, self.tick())[1]:
+            steps.append(before - self.log_bytes)
+        assert [self.tick() for _ in range(3)] == [[]] * 3
+        return steps
+
+    @property
+    def log_bytes(self):
+        return sum(entry.size_bytes for entry in self.disk.log.values())
+
+
+def test_the_log_is_dropped_in_even_steps_although_its_entries_are_uneven():
+    node = Node()
+    node.fill()
+    for key in range(2000):
+        node.write([key], None)
+    steps = node.rest()
+    assert len(steps) < 15
+    assert max(steps) < SHRINK_SLICES * SLICE_BYTES + MARK_BYTES
+    assert LOG_BYTES - MARK_BYTES < node.log_bytes < LOG_BYTES + MARK_BYTES
+
+
+def test_a_checkpoint_is_replaced_when_most_of_it_is_deleted():
+    node = Node(retention=1)
+    for _ in range(3):
+        node.fill()
+    node.rest()
+    assert len(node.disk.slices) > 200
+    node.write(range(150), None)
+    node.disk.commit([SaveState(HardState("d.1", trusted=node.log.trusted, floor=node.log.floor))])
+    node.restart()
+    node.rest()
+    assert sum(len(part.rows) for part in node.disk.slices) == 50
+
+
+def test_the_store_is_told_to_shrink_even_if_no_log_is_dropped():
+    node = Node()
+    node.fill(15)
+    node.write(range(15), None)
+    assert only(node.tick(), DropLog) == [DropLog(0, shrink=True)]
+    assert node.tick() == []
+
+
+def test_shrinking_goes_on_after_a_restart():
+    node = Node()
+    node.fill()
+    node.write(range(200), None)
+    assert only(node.tick(), DropLog)
+    node.restart()
+    assert only(node.tick(), DropLog)[0].shrink
+    assert len(node.rest()) < 15
+
+
+def test_overwriting_never_shrinks():
+    node = Node()
+    drops = [drop for _ in range(10) for drop in only(node.fill(50), DropLog)]
+    assert drops
+    assert not any(drop.shrink for drop in drops)
+
+
+def test_a_burst_of_writes_does_not_make_a_large_step():
+    for keys, value in ((100, VALUE), (3 * MAX_ROWS, "v" * 50)):
+        node = Node()
+        for _ in range(3):
+            node.write(range(keys), value)
+        slices = [save.slice for save in only(node.tick(), SaveSlice)]
+        assert 1 < len(slices) <= MAX_SLICES
+        assert sum(len(part.rows) for part in slices[:-1]) < MAX_ROWS
