@@ -112,3 +112,11 @@ def test_a_burst_of_writes_does_not_make_a_large_step():
         slices = [save.slice for save in only(node.tick(), SaveSlice)]
         assert 1 < len(slices) <= MAX_SLICES
         assert sum(len(part.rows) for part in slices[:-1]) < MAX_ROWS
+
+
+def test_shrinking_waits_for_the_store():
+    node = Node()
+    node.fill()
+    node.write(range(200), None)
+    node.compaction.store_is_behind = True
+    assert 0 < max(node.rest()) < 4 * SLICE_BYTES

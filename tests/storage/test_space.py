@@ -70,7 +70,9 @@ def test_a_start_holds_a_few_rows_at_a_time(tmp_path: Path) -> None:
 def test_the_files_shrink_in_bounded_steps(tmp_path: Path) -> None:
     with closing(filled(tmp_path)) as store:
         empty(store, shrink=True)
+        assert store.is_behind
         assert max(reclaim(store, tmp_path)) < STEP_BYTES * 1.01
+        assert not store.is_behind
         assert size(tmp_path) < SMALL_BYTES
     image = load(tmp_path)
     assert (image.slices, image.entries) == ([state(160, k=b"kept")], puts(160, 1, VALUE))

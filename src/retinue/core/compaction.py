@@ -48,6 +48,8 @@ class Compaction:
     """
 
     def __init__(self, log: Log, retention: int, log_bytes: int, slice_bytes: int) -> None:
+        self.store_is_behind = False
+        """Set by the driver while the store has not returned the space that was freed; shrinking then slows down."""
         self._log = log
         self._retention = retention
         self._log_bytes = log_bytes
@@ -116,7 +118,8 @@ class Compaction:
         log, shrink = self._log, self._is_shrinking
         too_large = math.ceil(self._interpolate(_BYTES, log.written_bytes - self._log_bytes))
         unneeded = min(log.covered, max(log.trusted - self._retention, too_large))
-        floor = min(unneeded, 1 + int(self._interpolate(_BYTES, self._floor_bytes + self._paced(budget))))
+        budget = budget if self.store_is_behind else self._paced(budget)
+        floor = min(unneeded, 1 + int(self._interpolate(_BYTES, self._floor_bytes + budget)))
         kept_bytes = log.written_bytes - self._floor_bytes
         if snapshot_version is not None and kept_bytes < SNAPSHOT_LOG_FACTOR * self._log_bytes:
             floor = min(floor, snapshot_version)

@@ -17,7 +17,7 @@ from retinue.storage.store import Store
 class MemoryStore:
     """The interface of `retinue.storage.store.Store`, without persistence."""
 
-    can_reclaim = False
+    can_reclaim = is_behind = False
 
     def __init__(self, node_id: str = "") -> None:
         self.opened = OpenReport("The store in memory", fresh=True, clean=True, lost_commits=False, rows_checked=0)

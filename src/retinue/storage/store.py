@@ -63,7 +63,7 @@ from retinue.storage.rows import (
     slice_checksum,
     text_checksum,
 )
-from retinue.storage.space import Space, enable_vacuum
+from retinue.storage.space import STEP_BYTES, Space, enable_vacuum
 
 log = logging.getLogger("retinue.storage")
 
@@ -99,6 +99,8 @@ class Store:
     """Set once everything is loaded."""
     can_reclaim = False
     """Whether a commit without saves may find old slices to delete or free space to return."""
+    is_behind = False
+    """Whether more than one step of free space waits to be returned."""
 
     def __init__(
         self,
@@ -386,7 +388,9 @@ class Store:
         with suppress(DiskFull):  # The step needs room in the write-ahead log; a later one tries again.
             self._transact(space.reclaim, self._first_slice, self._is_shrinking)
             with self._reading():
-                is_done = not (space.has_slices(self._first_slice) or (self._is_shrinking and space.surplus_bytes))
+                surplus_bytes = space.surplus_bytes if self._is_shrinking else 0
+                is_done = not (surplus_bytes or space.has_slices(self._first_slice))
+                self.is_behind = surplus_bytes > STEP_BYTES
         self._checkpoint(truncate=is_done and self._is_shrinking and not is_dropping)
         self.can_reclaim = is_dropping or not is_done
         self._is_shrinking &= self.can_reclaim
