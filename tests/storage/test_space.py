@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import random
 import sqlite3
 import tracemalloc
 from contextlib import closing
@@ -12,11 +13,13 @@ import pytest
 
 from retinue.core.entries import HardState, Slice
 from retinue.core.events import DropLog, Install, SaveEntries, SaveSlice, SaveState
+from retinue.errors import SyncFailed
 from retinue.node.commits import GroupCommit
 from retinue.storage.directory import Database, connect_sqlite
 from retinue.storage.space import KEPT_BYTES, STEP_BYTES
 from retinue.storage.store import Store
 from tests.storage.samples import load, puts, state
+from tests.storage.test_power import Disk
 
 VALUE = b"v" * 100_000
 SMALL_BYTES = KEPT_BYTES + 1_000_000
@@ -139,3 +142,26 @@ def test_space_is_reclaimed_without_further_commits(tmp_path: Path) -> None:
         empty(store, shrink=True)
         asyncio.run(run(store))
         assert size(tmp_path) < SMALL_BYTES
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_old", [False, True])
+@pytest.mark.parametrize("seed", range(10))
+def test_a_power_cut_while_the_file_shrinks_loses_nothing(tmp_path: Path, seed: int, is_old: bool) -> None:
+    rng, disk = random.Random(seed), Disk()
+    with closing(Store(tmp_path, connect=disk.connect)) as store:
+        store.load()
+        store.commit([SaveEntries(puts(1, 100, VALUE)), SaveSlice(100, Slice(), True)])
+    if is_old:
+        with closing(disk.connect(str(tmp_path / "retinue.db"))) as db:
+            db.execute("PRAGMA auto_vacuum=NONE; VACUUM")
+    with closing(Store(tmp_path, connect=disk.connect)) as store:
+        store.load()
+        store.commit([DropLog(90), SaveState(HardState("n", trusted=100, floor=90))])
+    with closing(Store(tmp_path, connect=disk.connect)) as store:
+        disk.strength = rng.randrange(1, 800)
+        with pytest.raises(SyncFailed):  # noqa: PT012 - the cut comes in either step
+            store.load()
+            reclaim(store, tmp_path)
+    with closing(Store(tmp_path, connect=disk.reboot(rng).connect)) as store:
+        assert store.load().entries == puts(91, 10, VALUE)
