@@ -120,3 +120,13 @@ def test_shrinking_waits_for_the_store():
     node.write(range(200), None)
     node.compaction.store_is_behind = True
     assert 0 < max(node.rest()) < 4 * SLICE_BYTES
+
+
+def test_a_checkpoint_in_progress_speeds_up_when_the_state_halves():
+    node = Node()
+    node.fill()
+    node.write(range(10), VALUE)
+    node.write(range(98), None)
+    assert len(only(node.tick() + node.tick(), SaveSlice)) < 15
+    node.write(range(98, 120), None)
+    assert len(node.rest()) < 30

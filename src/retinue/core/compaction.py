@@ -85,9 +85,11 @@ class Compaction:
         if not self._slice_bytes:
             log.covered = log.trusted
             return
+        if has_halved := self._has_halved():
+            self._is_shrinking = True  # A checkpoint in progress speeds up, and another one follows it.
         if self._slices is None:
-            if self._has_halved():
-                self._is_shrinking, self._peak_bytes = True, log.rows.size_bytes
+            if has_halved:
+                self._peak_bytes = log.rows.size_bytes
             elif not self._is_due():
                 return
             self._begun, self._begun_bytes = log.trusted, log.written_bytes
