@@ -349,6 +349,8 @@ class DropLog(msgspec.Struct, frozen=True):
     """Delete the log up to version `floor`, which a complete checkpoint covers."""
 
     floor: int
+    shrink: bool = False
+    """The state has shrunk, so the store should return its free space instead of keeping it for later writes."""
 
 
 class Install(msgspec.Struct, frozen=True):

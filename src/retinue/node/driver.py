@@ -93,7 +93,7 @@ class Driver:
     def __init__(self, settings: Settings, store: AnyStore, secret: bytes = b"") -> None:
         self.settings = settings
         self.store = store
-        image = store.load()
+        image = store.stream()
         self.members = known_members(settings, store.get_meta("members"), image.hard.nodes)
         name = settings.name if settings.role == "leader" else (image.hard.name or settings.name)
         self.name = name
@@ -435,6 +435,8 @@ class Driver:
             self._refuse_queued()
         self.executor.tick()
         self.expiry.tick()
+        self.replica.compaction.store_is_behind = self.store.is_behind
+        self._commits.reclaim(partial(self._committed, []))
         if self._commits.busy or self.is_loading:
             self.waiting.expire((now_s - TIMEOUT_GRACE_S) * 1000)
         if not self.disk_full and not any(isinstance(event, Tick) for event in self._inbox[:8]):

@@ -31,7 +31,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from operator import itemgetter
 
-from retinue.core.entries import ROW_BYTES, Content, RichValue, Row
+from retinue.core.entries import ROW_BYTES, Content, Row
 from retinue.core.events import Outcome, Reason, Reply, Result, Write
 from retinue.core.leader import Leadership
 from retinue.core.replica import Replica
