@@ -100,6 +100,15 @@ def test_without_commits_waiting_writes_fail_and_reads_are_served(host, connect)
         cluster.stop()
 
 
+def test_a_refused_write_before_a_wait_holds_no_part_of_the_window(start_leader, connect):
+    served = start_leader()
+    waiting, other = connect(served), connect(served)
+    waiting.send(encoded("MSET", *range(2 * WINDOW + 1)) + encoded("WAIT", 1, 0))
+    wait_until(lambda: any(end.follower_wait for end in served.resp.connections.values()))
+    other.send(encoded("SET", "k", "v") * 100)
+    assert other.read(500) == b"+OK\r\n" * 100
+
+
 def test_a_client_that_is_gone_leaves_the_window(host, start_leader, connect):
     served = start_leader(max_pending_writes=10)
     (_, other), (end, _) = clients(served, connect, 2)

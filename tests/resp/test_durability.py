@@ -155,9 +155,28 @@ def test_a_client_that_waits_for_followers_costs_nothing(tmp_path: Path) -> None
         writer.write(encoded("WAIT", "1", "0"))
         await asyncio.sleep(1)
         # Polling for followers would set about 30 times as many timers.
-        assert max(loop.timers.values()) <= 2 * loop.timers["Driver._on_timer"], loop.timers
+        assert max(loop.timers.values()) <= 2 * loop.timers["Ticker.tick"], loop.timers
         writer.write_eof()
         assert await reader.read() == b":0\r\n"
         writer.close()
 
     on_slow_disk(tmp_path, work, lambda: loop)
+
+
+def test_steady_writes_do_not_starve_a_read_that_waits_for_the_disk(tmp_path: Path) -> None:
+    async def work(store: SlowStore, port: int) -> None:
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        flooders = [(await asyncio.open_connection("127.0.0.1", port))[1] for _ in range(20)]
+        for flooder in flooders:
+            flooder.write(encoded("SET", "k", 1) * 5000)
+        while store.commits < 8:  # noqa: ASYNC110 - the store has no event
+            await asyncio.sleep(0.01)
+        before = store.commits
+        for _ in range(3):
+            writer.write(encoded("DBSIZE"))
+            assert await reader.readline() == b":1\r\n"
+        for each in (writer, *flooders):
+            each.transport.abort()
+        assert store.commits - before <= 6
+
+    on_slow_disk(tmp_path, work)

@@ -81,6 +81,9 @@ DISK_CHECK_S = 1.0
 TIMEOUT_GRACE_S = 0.5
 """Grace period after a request's deadline while the disk is slow; then the driver returns an unknown outcome."""
 
+READ_GAP_S = 0.001
+"""The pause between two transactions in which the reads that waited for `settled` run."""
+
 RANGE_LIMIT_BYTES = 4 << 20
 
 # Looked up by type: `isinstance` calls the metaclass of every class that does not match.
@@ -129,9 +132,10 @@ class Driver:
         self.observer: WriteObserver | None = None
         # Called after each step of the core, for clients that wait for a change of its state.
         self.after_step: set[Callable[[], None]] = set()
+        self.on_settled: list[Callable[[], None]] = []  # Called once, when the transaction in flight is durable.
         self._decided = 0
         self._inbox: list[Event] = []
-        self._scheduled = False
+        self._scheduled = self._has_blocked_reads = False
         self._commits = GroupCommit(store, self.fail)
         self._disk_checked_s = 0.0
         self._stopped = False
@@ -242,6 +246,7 @@ class Driver:
         The two differ only with a write quorum of 0: any acknowledgement is processed after this node's own fsync.
         """
         while self.is_unsettled():
+            self._has_blocked_reads = True
             await self._commits.finished()
 
     async def durable_prefix(self) -> int:
@@ -325,7 +330,14 @@ class Driver:
         self._run()
 
     def _committed(self, others: list[Effect]) -> None:
+        if self._has_blocked_reads or self.on_settled:  # Else steady writes would starve these reads.
+            self._has_blocked_reads, self._scheduled = False, True
+            self._loop.call_later(READ_GAP_S, self._run)
         self._perform(others)
+        if self.on_settled:
+            callbacks, self.on_settled = self.on_settled, []
+            for callback in callbacks:
+                callback()
         if self._inbox or (self.executor.pending and self.executor.has_work):
             self.schedule()
 

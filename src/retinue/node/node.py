@@ -139,7 +139,7 @@ class Node:
         self.submit = self.executor.submit
         """Run a command after the earlier ones of its lane."""
         self.is_unsettled = self.driver.is_unsettled
-        """Whether a read must first await `settled`."""
+        """Whether a read must wait for the disk; see `when_settled`."""
 
     # --- lifecycle ---
 
@@ -341,9 +341,9 @@ class Node:
         result = await self._submit_read(key, StrongRead(0, key, deadline))
         return self._read_response(key, result, session, at_ms)
 
-    async def settled(self) -> None:
-        """Wait until all that this node exposes as committed is durable. Raises `NotServing` while the disk is full."""
-        await self.driver.settled()
+    def when_settled(self, callback: Callable[[], None]) -> None:
+        """While `is_unsettled`: call `callback` as soon as that ends, before the next write. It must not raise."""
+        self.driver.on_settled.append(callback)
 
     async def wait_until_trusted(self, version: int) -> None:
         """Wait until the trusted prefix includes `version`. Raises `NotServing` and `Conflict`."""

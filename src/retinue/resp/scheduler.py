@@ -17,6 +17,8 @@ import time
 from collections import deque
 from typing import TYPE_CHECKING
 
+from retinue.resp.slots import DeferredSlot
+
 if TYPE_CHECKING:
     from retinue.resp.connection import RespConnection
     from retinue.resp.server import RespServer
@@ -72,6 +74,7 @@ class Scheduler:
         self._max_pending = server.settings.max_pending_writes
         self._window = min(WINDOW, self._max_pending)
         self._for_time, self._for_window = _Queue(), _Queue()
+        self._for_disk: dict[RespConnection, None] = {}
         self._stalled_until_s = 0.0
         self._is_scheduled = False
 
@@ -100,6 +103,21 @@ class Scheduler:
         """Queue a connection whose next command is a write for which it has no allowance."""
         self._for_window.add(connection)
         self._schedule()
+
+    def wait_for_disk(self, connection: RespConnection) -> None:
+        """Queue a connection whose read must not see a write that is not durable yet."""
+        if not self._for_disk:
+            self._server.node.when_settled(self._on_settled)
+        self._for_disk[connection] = None
+
+    def _on_settled(self) -> None:
+        """Serve those reads now, in the order in which they began to wait: the next transaction is about to start."""
+        waiting, self._for_disk = self._for_disk, {}
+        self.left_s = BUDGET_S
+        for connection in waiting:
+            if self.left_s > 0 and not connection.is_waiting:
+                self._run_turn(connection, may_write=not self._for_window.count)
+            connection.schedule_flush()
 
     def charge(self, begun_s: float) -> None:
         """Take the time since `begun_s` from the budget."""
@@ -155,7 +173,7 @@ class Scheduler:
     def _add_to_window(self, connection: RespConnection, weight: int) -> None:
         """Count the writes of a turn until the last pending one is finished; a connection's writes finish in order."""
         for slot in reversed(connection.slots):
-            if slot.reply is None:
+            if slot.reply is None and not isinstance(slot, DeferredSlot):
                 self.in_flight += weight
                 connection.turns_in_flight.append((slot, weight))
                 return

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.registry import Collector
 
-from retinue.errors import RetinueError, SettingsError
+from retinue.errors import SettingsError
 from retinue.resp.commands import COMMANDS
 from retinue.resp.connection import RespConnection
 from retinue.resp.keys import View
@@ -23,7 +23,7 @@ from retinue.resp.sentinel import SentinelEvents
 from retinue.tokens import Role, TokenFile
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator, Iterator
+    from collections.abc import Generator, Iterator
 
     from prometheus_client import CollectorRegistry, Metric
 
@@ -37,7 +37,6 @@ log = logging.getLogger(__name__)
 BACKLOG = 511
 SWEEP_INTERVAL_S = 1.0
 STOP_GRACE_S = 2.0
-SETTLE_RETRY_S = 0.05
 
 # The limit on unread replies and unfinished requests, across all clients.
 BUFFER_LIMIT_BYTES = 256 << 20
@@ -76,8 +75,6 @@ class RespServer(Collector):
         self._dirty: list[RespConnection] = []
         self._server: asyncio.Server | None = None
         self._sweeper: asyncio.TimerHandle | None = None
-        self._settling: asyncio.Task[None] | None = None
-        self._unsettled: list[Callable[[], None]] = []
         self._seen_commands = 0
         self._buffered_since_check = 0
         self._all_closed: asyncio.Event | None = None
@@ -134,8 +131,6 @@ class RespServer(Collector):
                 await asyncio.wait_for(self._all_closed.wait(), STOP_GRACE_S)
         if self._sweeper is not None:
             self._sweeper.cancel()
-        if self._settling is not None:
-            self._settling.cancel()
         for connection in list(self.connections.values()):
             connection.transport.abort()
         await self._server.wait_closed()
@@ -222,23 +217,6 @@ class RespServer(Collector):
         if role is None:
             raise CommandError(WRONG_TOKEN)
         return role
-
-    def when_settled(self, callback: Callable[[], None]) -> None:
-        """Call `callback` when the state that this node exposes is durable."""
-        self._unsettled.append(callback)
-        if self._settling is None:
-            self._settling = self.loop.create_task(self._wait_until_settled())
-
-    async def _wait_until_settled(self) -> None:
-        while self.node.is_unsettled():
-            try:
-                await self.node.settled()
-            except RetinueError:
-                await asyncio.sleep(SETTLE_RETRY_S)
-        self._settling = None
-        waiting, self._unsettled = self._unsettled, []
-        for callback in waiting:
-            callback()
 
     @property
     def commands_processed(self) -> int:

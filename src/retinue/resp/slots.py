@@ -42,3 +42,9 @@ class Slot:
             self.connection.reply_now(reply, result.version)
         else:
             self.fill(reply * count, result.version)
+
+
+class DeferredSlot(Slot):
+    """The slot of a command that writes nothing and may take any time, such as `WAIT` or `KEYS`."""
+
+    __slots__ = ()
