@@ -199,3 +199,19 @@ def test_a_corrupt_lock_file_is_rewritten(healthy: Path, tmp_path: Path) -> None
     directory = Path(shutil.copytree(healthy, tmp_path / "copy"))
     (directory / "lock").write_bytes(b'{"pid":1,"boot":"\xff"}')
     assert load(directory).hard == HARD
+
+
+@pytest.mark.parametrize("place", [10, 200], ids=["header", "first frame"])
+def test_a_database_that_only_seems_blank_has_lost_its_commits(tmp_path: Path, place: int) -> None:
+    directory = tmp_path / "copy"
+    directory.mkdir()
+    with closing(Store(tmp_path / "running")) as store:
+        store.load()
+        for version in range(1, 21):
+            store.commit([SaveEntries(puts(version, 1))])
+        for name in (FILE, LOG):
+            shutil.copy(tmp_path / "running" / name, directory)
+    damaged = bytearray((directory / LOG).read_bytes())
+    damaged[place] ^= 1
+    (directory / LOG).write_bytes(damaged)
+    assert load(directory).hard.lost_commits

@@ -44,6 +44,7 @@ from retinue.storage.directory import (
     is_blank,
     is_out_of_space,
     network_file_system,
+    query_value,
     read_format,
     storage_error,
 )
@@ -144,7 +145,8 @@ class Store:
     def _open(self, synchronous: str, member: str) -> None:
         with self._reading():
             self._fresh = is_blank(self._db, self._where)
-            if self._fresh:
+            # Not if it only seems blank because its write-ahead log is damaged: a write would hide the loss.
+            if query_value(self._db, "PRAGMA page_count") == 0:
                 enable_vacuum(self._db)
             configure(self._db, self._where, synchronous)
             # Check this first: a refused start closes the database, and SQLite then removes the write-ahead log.
