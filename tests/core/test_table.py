@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from retinue.core.entries import Change, Kind, Row, encode_batch, merge_changes
-from retinue.core.table import KEY_OVERHEAD_BYTES, PAGE_KEYS, SHARDS, SMALL_KEYS, Table, place_of
+from retinue.core.table import KEY_OVERHEAD_BYTES, PAGE_KEYS, SHARDS, SMALL_KEYS, Table, TableReplaced, place_of
 
 keys, numbers = st.sampled_from("abc"), st.integers(0, 2**53 - 1)
 values = st.text().map(str.encode) | st.binary() | st.just(b"x" * 300)
@@ -77,9 +77,9 @@ def test_loaded_rows_equal_written_ones():
 @pytest.mark.parametrize("count", [100, SMALL_KEYS - 50, LARGE], ids=["small", "split meanwhile", "large"])
 def test_a_snapshot_is_read_while_the_table_changes(count):
     table, rng = filled(count), random.Random(1)
-    expected, snapshot = sorted(table.items()), table.snapshot()
+    expected, drained, snapshot = sorted(table.items()), table.snapshot(), table.snapshot()
     unordered, ordered = [], []
-    for number, item in enumerate(snapshot.items()):
+    for number, item in enumerate(drained.drain()):
         unordered.append(item)
         if number % 50 == 0:
             churn(table, rng, count)
@@ -89,6 +89,9 @@ def test_a_snapshot_is_read_while_the_table_changes(count):
         ordered += page
         churn(table, rng, count)
     assert sorted(unordered) == ordered == expected
+    write(table, dict.fromkeys(table))
+    assert not any(drained._old.values())
+    assert not any(any(old.values()) for old in snapshot._old.values())
 
 
 @pytest.mark.parametrize("count", [0, 100, 3000, LARGE])
@@ -155,12 +158,13 @@ def test_memory_follows_the_data(held_bytes):
     assert held_bytes() < 0.2 * full_bytes
 
 
-def test_a_replaced_table_is_freed_in_steps_unless_a_snapshot_reads_it():
+def test_a_replaced_table_is_freed_in_steps_and_its_snapshots_do_not_seem_complete():
     table = filled(LARGE)
-    snapshot = table.snapshot()
-    assert (list(table.release()), len(dict(snapshot))) == ([], LARGE)
-    del snapshot
-    assert len(list(table.sorted_keys())) == LARGE
+    readers = [table.snapshot().drain(), table.snapshot().sorted_pages()]
+    assert all(map(next, readers))
     assert len(list(table.release())) > SHARDS
     assert list(table) == []
+    for reader in readers:
+        with pytest.raises(TableReplaced):
+            list(reader)
     assert len(list(filled(1).release())) == 1

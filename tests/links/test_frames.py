@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import random
 import tracemalloc
 from collections.abc import Iterator
@@ -182,6 +183,9 @@ def test_a_snapshot_waits_on_disk_and_leaves_no_file(tmp_path) -> None:
     assert held_bytes < CHUNK_BYTES
     assert sum(len(part.rows) for part in snapshot.slices) == 1000
     assert list(tmp_path.iterdir()) == []
+    os.pwrite(snapshot.slices._file.fileno(), b"!", 1000)
+    with pytest.raises(OSError, match="chunk 0 of a snapshot was damaged"):
+        snapshot.slices[0]
 
 
 def test_a_snapshot_that_cannot_be_spooled_names_the_directory(tmp_path) -> None:

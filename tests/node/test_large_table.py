@@ -9,7 +9,7 @@ import pytest
 from retinue.core.table import SMALL_KEYS
 from retinue.node.jobs import Jobs
 from retinue.node.loading import LoadingTable
-from retinue.node.node import PAGE_EXPIRED_KEYS
+from retinue.node.node import MAX_SNAPSHOTS, PAGE_EXPIRED_KEYS
 from tests.resp.serving import Raw
 from tests.serving import Cluster, lone_leader
 from tests.waiting import wait_until
@@ -102,3 +102,15 @@ def test_a_page_of_a_list_skips_a_bounded_number_of_expired_keys(host):
 
 async def stop_expiry(served):
     served.node.expiry.stop()
+
+
+def test_few_dumps_of_a_large_table_run_at_once(host):
+    served = lone_leader(host, write_timeout_ms=100)
+    try:
+        fill(served, "v")
+        dumps = [host.run(served.node.dump()) for _ in range(MAX_SNAPSHOTS)]
+        assert served("GET", "/dump").status == 429
+        dumps.pop()
+        assert len(served("GET", "/dump").json()) == len(KEYS)
+    finally:
+        host.stop(served)

@@ -5,7 +5,7 @@ No operation takes time in proportion to the number of keys, because the node do
 * A large table is split into shards by a hash of the key, its *place*. That bounds a resize, and gives `SCAN` its
   order. A small table is one dictionary, which saves the hash.
 * The size is kept up to date by each write.
-* A snapshot copies nothing. It keeps the old rows of the keys that are written while it exists.
+* A snapshot of a large table copies nothing. It keeps the old rows of keys that are written before it has read them.
 * The ordered index is built on first use, in steps (`sort`).
 
 Under load a follower spends about a third of its time replacing rows, mostly waiting for memory. So a short value
@@ -140,9 +140,19 @@ class Table(_Rows):
 
     def snapshot(self) -> TableSnapshot:
         """The table as it is now; later writes do not change that."""
+        if self._small is not None:
+            frozen = Table()
+            frozen._small, frozen._count = self._small.copy(), self._count
+            return TableSnapshot(frozen)
         snapshot = TableSnapshot(self)
         self._snapshots.append(weakref.ref(snapshot))
         return snapshot
+
+    def live_snapshots(self) -> list[TableSnapshot]:
+        """The snapshots that each write must serve."""
+        snapshots = [snapshot for reference in self._snapshots if (snapshot := reference()) is not None]
+        self._snapshots = [weakref.ref(snapshot) for snapshot in snapshots]
+        return snapshots
 
     # --- by place, for SCAN ---
 
@@ -265,20 +275,19 @@ class Table(_Rows):
 
     def _preserve(self, contents: Mapping[str, object]) -> None:
         """Give the snapshots the rows that are about to change."""
-        snapshots = [snapshot for reference in self._snapshots if (snapshot := reference()) is not None]
-        self._snapshots = [weakref.ref(snapshot) for snapshot in snapshots]
-        for snapshot in snapshots:
+        for snapshot in self.live_snapshots():
             for key, content in contents.items():
                 snapshot.preserve(key, is_deleted=content is None)
 
     def release(self) -> Iterator[None]:
-        """Free the rows of a table that was replaced, a shard a step. A snapshot that still reads it keeps it whole."""
-        if not any(reference() is not None for reference in self._snapshots):
-            for rows in self._shards if self._small is None else [self._small]:
-                rows.clear()
-                yield
-            if self._order is not None:
-                yield from self._order.release()
+        """Free the rows of a table that was replaced, a shard a step. Its live snapshots raise from now on."""
+        for snapshot in self.live_snapshots():
+            snapshot.is_void = True
+        for rows in self._shards if self._small is None else [self._small]:
+            rows.clear()
+            yield
+        if self._order is not None:
+            yield from self._order.release()
 
 
 def _from_place(keys: Iterable[str], place: int, end: int, count: int) -> tuple[list[str], int]:
@@ -291,22 +300,37 @@ def _from_place(keys: Iterable[str], place: int, end: int, count: int) -> tuple[
     return ordered[first : bisect_right(ordered, last_place, key=place_of)], last_place + 1
 
 
+class TableReplaced(Exception):
+    """A snapshot cannot be read to its end, because the node has installed another state."""
+
+
 class TableSnapshot(_Rows):
-    """A table as it was at one time. While it is referenced, it holds the old rows of the keys written since."""
+    """A table as it was at one time.
+
+    It holds the old rows of the keys written since. `drain` and `sorted_pages` read it once, and free what they pass.
+    """
 
     def __init__(self, table: Table) -> None:
+        self.is_void = False
+        """The table is being freed."""
         self._table = table
         self._count = len(table)
-        self._old: dict[int, dict[str, Row | None]] = {}
+        self._old: dict[int, dict[str, _Stored | None]] = {}
         """What differs from the table, by shard. `None`: the key did not exist."""
         self._deleted = SortedKeys()
         """Includes every key of the snapshot that the table lacks."""
+        self._drained_shards = 0
+        self._after = ""
+        """The last key that `sorted_pages` has passed."""
 
     def preserve(self, key: str, *, is_deleted: bool) -> None:
-        """The table is about to write or delete `key`."""
-        old = self._old.setdefault(place_of(key) >> _SHIFT, {})
+        """The table, which is split, is about to write or delete `key`."""
+        shard = place_of(key) >> _SHIFT
+        if shard < self._drained_shards or key <= self._after:
+            return
+        old = self._old.setdefault(shard, {})
         if key not in old:
-            old[key] = self._table.find(key)
+            old[key] = self._table._shards[shard].get(key)
         if is_deleted and old[key] is not None:
             self._deleted.add(key)
 
@@ -316,30 +340,52 @@ class TableSnapshot(_Rows):
         self._old.setdefault(place_of(key) >> _SHIFT, {})[key] = row
         self._deleted.add(key)
 
+    def _check(self) -> None:
+        if self.is_void:
+            raise TableReplaced("the node installed a snapshot while its previous state was being read")
+
     def find(self, key: str) -> Row | None:
-        """The row of a key, or `None`."""
+        """The row of a key, or `None`. Raises `TableReplaced`."""
+        self._check()
         if self._old and key in (old := self._old.get(place_of(key) >> _SHIFT, {})):
-            return old[key]
+            row = old[key]
+            if not isinstance(row, bytes):
+                return row
+            version, epoch = _HEAD.unpack_from(row)
+            return Row(version, epoch, row[_HEAD.size :])
         return self._table.find(key)
 
     def __len__(self) -> int:
         return self._count
 
     def __iter__(self) -> Iterator[str]:
-        """The keys, in no order. The table may change meanwhile."""
-        is_small = self._table._small is not None
+        return chain.from_iterable(self._key_pages())
+
+    def _key_pages(self) -> Iterator[list[str]]:
         for shard, keys in enumerate(self._table.key_pages()):
-            parts = list(self._old.values()) if is_small else [self._old.get(shard, {})]
+            self._check()
+            parts = [self._old.get(shard, {})] if self._table._small is None else self._old.values()
             old = {key: row for part in parts for key, row in part.items()}
-            yield from [key for key in keys if key not in old] + [key for key, row in old.items() if row is not None]
+            yield [key for key in keys if key not in old] + [key for key, row in old.items() if row is not None]
+
+    def drain(self) -> Iterator[tuple[str, Row]]:
+        """All rows, in no order. The table may change meanwhile. Raises `TableReplaced`."""
+        for shard, keys in enumerate(self._key_pages()):
+            for key in keys:
+                yield key, self[key]
+            self._drained_shards = shard + 1
+            self._old.pop(shard, None)
 
     def sorted_pages(self) -> Iterator[list[tuple[str, Row]]]:
-        """All rows in the order of their keys, in pages that may be empty. The table may change between pages."""
-        after: str | None = None
+        """All rows by key, in pages that may be empty. The table may change between pages. Raises `TableReplaced`."""
         while True:
-            sources = self._table.sorted_keys("", after), self._deleted.among("", after)
+            self._check()
+            sources = self._table.sorted_keys("", self._after), self._deleted.among("", self._after)
             keys = sorted({key for source in sources for key in islice(source, PAGE_KEYS)})[:PAGE_KEYS]
             if not keys:
                 return
-            after = keys[-1]
-            yield [(key, row) for key in keys if (row := self.find(key)) is not None]
+            page = [(key, row) for key in keys if (row := self.find(key)) is not None]
+            self._after = keys[-1]
+            for key in keys if self._old else ():
+                self._old.get(place_of(key) >> _SHIFT, {}).pop(key, None)
+            yield page

@@ -16,9 +16,10 @@ from collections.abc import Generator, Iterator
 import msgspec
 from zlib_ng.zlib_ng import crc32
 
-from retinue.core.entries import Entry, Kind, Slice, check_batch, decode_migrated
+from retinue.core.entries import Entry, Kind, Slice, check_batch, cut_slices, decode_migrated
 from retinue.core.log import decode_configuration
 from retinue.core.messages import Message, Snapshot
+from retinue.core.table import TableSnapshot
 from retinue.links.network import NetworkPatch
 
 # The largest frame holds all writes that a leader with a slow disk batches together (64 MiB), plus overhead.
@@ -193,7 +194,8 @@ def snapshot_frames(stream: int, head: Snapshot, state: Slice) -> Generator[byte
     """Lazily encode a snapshot as a head, snapshot chunks and an end frame."""
     crc, count = 0, 0
     yield encode_frame(SnapshotHead(stream, head))
-    for part in state.cut(CHUNK_BYTES):
+    rows = state.rows.drain() if isinstance(state.rows, TableSnapshot) else state.rows.items()
+    for part in cut_slices(rows, state.requests, CHUNK_BYTES):
         encoded = _encoder.encode(part)
         crc = crc32(encoded, crc)
         count += 1

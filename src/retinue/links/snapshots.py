@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import logging
 import os
 import tempfile
@@ -27,6 +28,7 @@ class SpooledSlices(Sequence[Slice]):
         self._file = tempfile.TemporaryFile(dir=directory, buffering=0)  # noqa: SIM115 - closed by the finalizer
         weakref.finalize(self, self._file.close)
         self._offsets = [0]
+        self._checksums: list[int] = []
 
     def append(self, encoded: bytes) -> None:
         """Add a slice. Raises `OSError`."""
@@ -34,6 +36,7 @@ class SpooledSlices(Sequence[Slice]):
         while rest:
             rest = rest[self._file.write(rest) :]
         self._offsets.append(self._offsets[-1] + len(encoded))
+        self._checksums.append(crc32(encoded))
 
     def __len__(self) -> int:
         return len(self._offsets) - 1
@@ -41,7 +44,10 @@ class SpooledSlices(Sequence[Slice]):
     def __getitem__(self, index: int) -> Slice:  # type: ignore[override]  # no slicing
         number = range(len(self))[index]
         start, end = self._offsets[number : number + 2]
-        return _decode_slice(os.pread(self._file.fileno(), end - start, start))
+        encoded = os.pread(self._file.fileno(), end - start, start)
+        if crc32(encoded) != self._checksums[number]:
+            raise OSError(errno.EIO, f"chunk {number} of a snapshot was damaged in its temporary file")
+        return _decode_slice(encoded)
 
 
 class SnapshotAssembly:

@@ -445,6 +445,8 @@ class Driver:
             self._forget_delays()
         if self.disk_full:
             self._refuse_queued()
+        if self.is_loading and not self.replica.is_candidate:
+            self.executor.refuse(Reason.NOT_LEADER, math.inf)
         self.executor.tick()
         self.expiry.tick()
         self.replica.compaction.store_is_behind = self.store.is_behind

@@ -36,6 +36,7 @@ from retinue.errors import (
     InvalidValue,
     KeyNotFound,
     NotFound,
+    Overloaded,
     RetinueError,
     SettingsConflict,
 )
@@ -66,6 +67,9 @@ CONFIGURE_TIMEOUT_MS = 10_000.0
 PROMOTE_TIMEOUT_MS = 5_000.0
 POLL_S = 0.02
 PAGE_BYTES = 1 << 20
+MAX_SNAPSHOTS = 4
+"""A dump of a large table waits while this many snapshots are read, because each of them slows every write."""
+
 PAGE_EXPIRED_KEYS = 5000
 """A page of a list ends early after skipping this many expired keys."""
 
@@ -412,9 +416,16 @@ class Node:
     async def dump(self) -> Iterator[list[tuple[str, Row]]]:
         """All keys in order, in pages that may be empty: the committed state on the leader, else the newest rows.
 
-        The pages show the state at the end of this call. Raises `NotServing` on a leader that is still recovering.
+        The pages show the state at the end of this call. Raises `NotServing` on a leader that is still recovering, and
+        `Overloaded` if `MAX_SNAPSHOTS` stay open.
         """
         await self._sort_keys()
+        deadline_ms = self.driver.now_ms + self.settings.write_timeout_ms
+        while len(self.replica.log.rows.live_snapshots()) >= MAX_SNAPSHOTS:
+            if self.driver.now_ms >= deadline_ms:
+                raise Overloaded(f"{MAX_SNAPSHOTS} clients or replicas are reading all keys: retry, or list /kv.")
+            await asyncio.sleep(POLL_S)
+            await self._sort_keys()
         if self.replica.leadership is not None:
             self._refuse_unrecovered()
         at_ms, pages = now_ms(), self.replica.all_rows().sorted_pages()

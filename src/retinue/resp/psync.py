@@ -14,11 +14,12 @@ import logging
 import secrets
 from typing import TYPE_CHECKING
 
+from retinue.core.table import Table, TableSnapshot
 from retinue.errors import RetinueError
 from retinue.resp.replies import array, bulk
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterator
 
     from retinue.core.entries import Row
     from retinue.resp.connection import RespConnection
@@ -52,7 +53,7 @@ class PsyncReplica:
         self.may_send.set()
         replica_log = client.node.replica.log
         # Copy the table, so that later writes do not change the snapshot.
-        self._rows: Mapping[str, Row] = {} if client.rdb_without_keys else replica_log.rows.snapshot()
+        self._rows = (Table() if client.rdb_without_keys else replica_log.rows).snapshot()
         self._version = replica_log.trusted
         if with_offset:
             # A random replication id, so that no partial resynchronization can ever continue from this stream.
@@ -88,7 +89,7 @@ class PsyncReplica:
         await self._send(b"$EOF:%b\r\n%b" % (eof_marker, _HEAD))
         for chunk in _rdb_chunks(self._rows):
             await self._send(chunk)
-        self._rows = {}
+        self._rows = Table().snapshot()
         await self._send(_END + eof_marker)
 
     async def _send_changes(self) -> None:
@@ -107,11 +108,11 @@ class PsyncReplica:
         await self.may_send.wait()
 
 
-def _rdb_chunks(rows: Mapping[str, Row]) -> Iterator[bytes]:
+def _rdb_chunks(rows: TableSnapshot) -> Iterator[bytes]:
     """Encode the rows as chunks of the RDB file."""
     parts: list[bytes] = []
     size_bytes = 0
-    for key, row in rows.items():
+    for key, row in rows.drain():
         raw_key = key.encode()
         if row.expires_ms:
             parts += (_EXPIRES_MS, row.expires_ms.to_bytes(8, "little"))
