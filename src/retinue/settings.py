@@ -293,7 +293,9 @@ class Settings:
     batch_limit_bytes: int = _setting(
         size(1, 64 * MIB), "maximum body size of a batch, up to 12 MiB", 4 * MIB, unit="bytes", ceiling=12 * MIB
     )
-    max_pending_writes: int = _setting(integer(1, COUNT_MAX), "maximum pending writes; more are refused", 65_536)
+    max_pending_writes: int = _setting(
+        integer(1, COUNT_MAX), "maximum pending writes; more are refused, but Redis pipelines wait", 65_536
+    )
     max_pending_bytes: int = _setting(
         size(1, BYTES_MAX),
         "maximum bytes of pending values; more are refused",

@@ -52,6 +52,10 @@ A node keeps its data in one SQLite file, `retinue.db`, with a write-ahead log b
   does both, and a shell without `-readonly` can. The node itself writes through one connection.
 - **A full disk or an exhausted quota** stops writes until space is freed; the node keeps running. `min_free_bytes`
   checks the free space of the disk, not a user's quota. Any error during a sync stops the node.
+- **The file shrinks** after at least half of the data is deleted, unless free space is below `min_free_bytes`.
+- **A file of an earlier release** first needs a `VACUUM`, which a start runs if it is more than half free or holds at
+  most 16 MiB. Without room for the data, beside the file and in `TMPDIR`, the node warns and starts anyway. Earlier
+  releases can still open the file.
 """
 
 
