@@ -17,9 +17,9 @@ _INTRODUCTION = """\
 # Settings
 
 Precedence, from highest: a flag of `retinue serve`, the environment, a file (`--config FILE`: TOML or an env file with
-one `name = value` per line), the default. All environment names of a setting are equivalent; if two conflict, the node
-does not start. An empty variable counts as unset. A misspelled `RETINUE_` variable is reported with the closest name;
-those that Kubernetes and Docker set for a service called retinue are ignored.
+one `name = value` per line), the default. Each setting is the variable `RETINUE_<NAME>`; aliases are in parentheses.
+If two names conflict, the node does not start. An empty variable counts as unset. A misspelled `RETINUE_` variable is
+reported with the closest name; those that Kubernetes and Docker set for a service called retinue are ignored.
 
 | kind of value | examples | |
 |---|---|---|
@@ -38,7 +38,7 @@ the duration `1,500`, is refused.
 _CLUSTER = """\
 A local cluster (`./run.sh start`, `retinue start`, `retinue up`) takes the same names for the settings that its nodes
 share, and sets the per-node ones itself. `PORT` is the leader's port, and the followers use the next ones. `DATA_DIR`
-(default `.retinue`) gets a subdirectory for each node. `FOLLOWER_COUNT` (at most 99) is the number of followers: by
+(default `.retinue`) gets a subdirectory for each node. `FOLLOWER_COUNT` is the number of followers: by
 default 5, or the number that the existing data was created with.
 
 ## The data directory
@@ -81,15 +81,15 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
 
 def settings_page() -> str:
     """The documentation of all settings, as Markdown."""
-    head = "| setting | environment | default | meaning |\n|---|---|---|---|"
+    head = "| setting | default | meaning |\n|---|---|---|"
     rows = [_row(definition) for definition in DEFINITIONS]
     return "\n".join([_INTRODUCTION, head, *rows, "", _CLUSTER])
 
 
 def _row(definition: Setting) -> str:
-    names = ", ".join(f"`{name}`" for name in _documented_names(definition))
-    unit = f" ({definition.unit})" if definition.unit else ""
-    return f"| `{definition.name}` | {names} | {_default(definition)} | {definition.help}{unit} |"
+    aliases = ", ".join(f"`{name}`" for name in definition.aliases)
+    names = f"`{definition.name}` ({aliases})" if aliases else f"`{definition.name}`"
+    return f"| {names} | {_default(definition)} | {definition.help} |"
 
 
 def _documented_names(definition: Setting) -> tuple[str, ...]:
