@@ -95,7 +95,6 @@ def test_a_snapshot_leaves_no_write_ahead_log_and_no_old_space(tmp_path: Path) -
     with closing(filled(tmp_path)) as store:
         store.commit([Install(200, [state(200, k=VALUE), Slice()])])
         assert size(tmp_path, "*-wal") == 0
-        reclaim(store, tmp_path)
         assert size(tmp_path) < SMALL_BYTES
 
 

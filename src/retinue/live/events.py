@@ -1,6 +1,6 @@
 """Schemas of the events of `GET /events`, shared by nodes, the dashboard and the page.
 
-docs/http.md documents them. Timestamps (`t`, `since`) are in ms since 1970, durations in ms. Fields that a node cannot
+Timestamps (`t`, `since`) are in ms since 1970, durations in ms. Fields that a node cannot
 know have a default, and `retinue dashboard` fills them in. Class docstrings are published in `/openapi.json`, so they
 describe the fields.
 """

@@ -5,7 +5,8 @@ shrunk, the store returns them in bounded steps with `PRAGMA incremental_vacuum`
 file into the gaps. SQLite searches its list of free pages for each of them: with 2 GB free, one page takes a
 millisecond. So the pages are returned as fast as they are freed, and the list stays short.
 
-A database of an earlier release lacks the pointer map that this needs. It gets one from a `VACUUM` at a start.
+A database of an earlier release lacks the pointer map that this needs. It gets one from a `VACUUM` at a start. A start
+and a snapshot also `VACUUM` a file that is mostly free: they pass over all its data anyway, and its list is long.
 """
 
 from __future__ import annotations
@@ -98,12 +99,12 @@ class Space:
             if time.thread_time() >= ends_s:
                 break
 
-    def convert(self, where: str) -> bool:
-        """Rebuild a database of an earlier release if it is small or mostly free. Returns whether that was tried.
+    def rebuild(self, where: str) -> bool:
+        """`VACUUM` a database that is mostly free, or small and of an earlier release. Returns whether that was tried.
 
         This is one transaction, so a crash or a full disk leaves the database as it was.
         """
-        if self._is_incremental or not (self.is_mostly_free or self._used_bytes <= CHEAP_VACUUM_BYTES):
+        if not self.is_mostly_free and (self._is_incremental or self._used_bytes > CHEAP_VACUUM_BYTES):
             return False
         try:
             enable_vacuum(self._db)

@@ -261,7 +261,7 @@ class Store:
             yield from rows.entries()
             self._first_slice, self._slice, self._place = rows.first_slice, rows.next_slice, 0
             if not self._loaded:
-                if self._space.convert(self._where):
+                if self._space.rebuild(self._where):
                     self._checkpoint(truncate=True)
                 self.can_reclaim = self._space.is_mostly_free or self._space.has_slices(self._first_slice)
                 self._is_shrinking = self.can_reclaim
@@ -326,6 +326,8 @@ class Store:
             case Install():
                 self._checkpoint(truncate=True)
                 with self._reading():
+                    if self._space.is_mostly_free and self._space.rebuild(self._where):
+                        self._checkpoint(truncate=True)
                     self._is_shrinking = self.can_reclaim = self._space.is_mostly_free
 
     def _commit_one(self, saves: Sequence[Save]) -> bool:
