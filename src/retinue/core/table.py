@@ -255,7 +255,8 @@ class Table(_Rows):
         if old is not None:
             self._count -= 1
             self.size_bytes -= len(key) + _value_bytes(old)
-            shrink(rows)
+            if not len(rows) & 15:  # Checking at every delete would cost a tenth of it.
+                shrink(rows)
             if self._order is not None:
                 self._order.discard(key)
             if type(old) is Row and old.expires_ms:

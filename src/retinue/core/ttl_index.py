@@ -38,7 +38,9 @@ class TtlIndex:
 
     def discard(self, key: str, expires_ms: int) -> None:
         """Remove a key with this timestamp, if it is there."""
-        index = bisect_right(self._starts, (expires_ms, key)) - 1
+        starts, item = self._starts, (expires_ms, key)
+        # An expired key is in the first chunk, or was taken from it.
+        index = 0 if len(starts) > 1 and item < starts[1] else bisect_right(starts, item) - 1
         chunk = self._chunks[index]
         if chunk.pop(key, None) is None:
             return

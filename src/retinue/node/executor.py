@@ -366,8 +366,8 @@ class Executor:
         """Add the writes of a command to the batch."""
         batch = state.batch
         batch.free_bytes -= size_bytes
+        state.has_written = state.has_written or bool(writes)
         for key, content in writes:
-            state.has_written = True
             self._owners[key] = batch
             batch.write(key, content, 0)
             if content is not None and key in self.watchers:
@@ -408,6 +408,8 @@ class Executor:
         batch = state.batch
         if reads and not leadership.recovered:
             return True
+        if not (self._held or self._owners or batch.exclusive or leadership.log.above):
+            return False
         for key in keys:
             # A blind write delays no waiting command further if this step has an entry on its key anyway.
             if (key in self._held and (reads or key not in self._owners)) or key in batch.exclusive:

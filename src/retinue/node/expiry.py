@@ -21,7 +21,7 @@ from retinue.node.executor import Executor
 COMMAND_KEYS = 1000
 """Keys in one delete command, and in one step of the job that fills the index."""
 
-MIN_WINDOW, MAX_WINDOW = 4 * COMMAND_KEYS, 128 * COMMAND_KEYS
+MIN_WINDOW, MAX_WINDOW = 2 * COMMAND_KEYS, 128 * COMMAND_KEYS
 RETRY_MS = 1000
 """The pause after a delete that was refused or timed out."""
 
