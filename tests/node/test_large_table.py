@@ -3,6 +3,7 @@
 import asyncio
 import json
 from contextlib import closing
+from itertools import islice
 
 import pytest
 
@@ -10,7 +11,7 @@ from retinue.core.table import SMALL_KEYS
 from retinue.node.jobs import Jobs
 from retinue.node.loading import LoadingTable
 from retinue.node.node import MAX_SNAPSHOTS, PAGE_EXPIRED_KEYS
-from tests.resp.serving import Raw
+from tests.resp.serving import Raw, encoded
 from tests.serving import Cluster, lone_leader
 from tests.waiting import wait_until
 
@@ -114,3 +115,31 @@ def test_few_dumps_of_a_large_table_run_at_once(host):
         assert len(served("GET", "/dump").json()) == len(KEYS)
     finally:
         host.stop(served)
+
+
+def test_a_long_read_runs_in_slices_and_shows_one_instant(host):
+    served = lone_leader(host)
+    try:
+        fill(served, "old")
+        slices = []
+        job = served.resp.view.read_many([key.encode() for key in KEYS], slices.append)
+        host.run(step(job))
+        served("POST", "/batch", {"writes": [{"key": key, "delete": True} for key in (KEYS[0], KEYS[-1])]}).checked()
+        host.run(step(job, len(KEYS)))
+        assert max(map(len, slices)) == 1000
+        assert [row.value for rows in slices for row in rows] == [b"old"] * len(KEYS)
+        with closing(Raw(served.resp.port)) as client:
+            assert client("EXISTS", *KEYS) == b":%d" % (len(KEYS) - 2)
+            client.send(encoded("MGET", *KEYS[:3000]) + encoded("SET", KEYS[2999], "new"))
+            expected = b"*3000\r\n$-1\r\n" + b"$3\r\nold\r\n" * 2999 + b"+OK\r\n"
+            assert client.read(len(expected)) == expected
+            assert client("MGET", *KEYS[:3000], "").startswith(b"-ERR a key has")
+            client("MULTI")
+            client("EXISTS", *KEYS[:3000])
+            assert client("EXEC") == b"*1\r\n:2999"
+    finally:
+        host.stop(served)
+
+
+async def step(job, count=1):
+    list(islice(job, count))

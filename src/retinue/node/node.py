@@ -56,7 +56,7 @@ from retinue.node.refusals import (
     write_error,
 )
 from retinue.node.requests import new_future, resolve
-from retinue.node.ttl import alive, now_ms, read_time
+from retinue.node.ttl import alive, alive_now, now_ms, read_time
 from retinue.node.versions import check_assigned, wait_until_trusted
 from retinue.node.watched_keys import WatchedKeys
 from retinue.node.watches import Watches
@@ -428,8 +428,8 @@ class Node:
             await self._sort_keys()
         if self.replica.leadership is not None:
             self._refuse_unrecovered()
-        at_ms, pages = now_ms(), self.replica.all_rows().sorted_pages()
-        return ([item for item in page if alive(self.replica, *item, at_ms) is not None] for page in pages)
+        is_alive, pages = alive_now(self.replica), self.replica.all_rows().sorted_pages()
+        return ([item for item in page if is_alive(*item)] for page in pages)
 
     # --- role and addresses ---
 

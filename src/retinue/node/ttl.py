@@ -11,6 +11,7 @@ value is *pinned* until that entry is trusted.
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 
 from retinue.core.entries import Row
 from retinue.core.replica import Replica
@@ -32,6 +33,13 @@ def alive(replica: Replica, key: str, row: Row | None, at_ms: int | None = None)
     if row is None or not row.expires_ms or row.expires_ms > (now_ms() if at_ms is None else at_ms):
         return row
     return row if is_pinned(replica, key, row) else None
+
+
+def alive_now(replica: Replica) -> Callable[[str, Row], bool]:
+    """A test of rows by the clock and the pins of this instant, for a snapshot that is read later."""
+    at_ms, reads = now_ms(), () if replica.leadership is None else replica.leadership.commit_order.reads.values()
+    pinned = {item for each in reads for item in each.items() if item[1]}
+    return lambda key, row: not 0 < row.expires_ms <= at_ms or (key, row.version) in pinned
 
 
 def read_time(replica: Replica, key: str, at_ms: int) -> int:

@@ -22,7 +22,18 @@ from retinue.core.entries import Change, Encoding, Kind
 from retinue.node.ttl import now_ms
 from retinue.resp import info, sentinel
 from retinue.resp.floats import add_floats, parse_float
-from retinue.resp.keys import PATTERN_LIMIT_BYTES, Pattern, find_all, find_some, key_of
+from retinue.resp.keys import (
+    KEYS_PER_SLICE,
+    PATTERN_LIMIT_BYTES,
+    Job,
+    Pattern,
+    Values,
+    count_many,
+    find_all,
+    find_some,
+    get_many,
+    key_of,
+)
 from retinue.resp.psync import MAX_FULL_SYNCS, PsyncReplica
 from retinue.resp.replies import (
     LOADING,
@@ -30,7 +41,6 @@ from retinue.resp.replies import (
     NULLS,
     OK,
     ONE,
-    REPLY_LIMIT_BYTES,
     ZERO,
     CommandError,
     array,
@@ -220,15 +230,24 @@ def get(client: RespConnection, arguments: list[bytes]) -> bytes:
 
 
 @command("mget", -2, READ, ALL_KEYS)
-def mget(client: RespConnection, arguments: list[bytes]) -> bytes:
+def mget(client: RespConnection, arguments: list[bytes]) -> bytes | None:
     """MGET key [key ...]: the values of keys."""
-    rows, size_bytes = [], 0
-    for row in map(client.view.row, arguments[1:]):
-        rows.append(row)
-        size_bytes += 0 if row is None else len(row.value)
-        if size_bytes > REPLY_LIMIT_BYTES:
-            raise CommandError(f"ERR the values have more than {REPLY_LIMIT_BYTES} bytes: request fewer keys at once")
-    return array([NULLS[client.protocol] if row is None else bulk(row.value) for row in rows])
+    values = Values(NULLS[client.protocol])
+    if _is_long(client, arguments):
+        _start_read(client, get_many(client.view, arguments[1:], values))
+        return None
+    values.add([client.view.row(raw) for raw in arguments[1:]])
+    return values.reply()
+
+
+def _is_long(client: RespConnection, arguments: list[bytes]) -> bool:
+    """Whether a read has too many keys for one step. In a transaction, which has its own view, it must be one."""
+    return len(arguments) > 2 * KEYS_PER_SLICE and client.view is client.server.view
+
+
+def _start_read(client: RespConnection, job: Job) -> None:
+    next(job)  # It takes its snapshot now if it can: the state is durable at this point.
+    client.start_job(job)
 
 
 @command("strlen", 2, READ, ONE_KEY)
@@ -250,8 +269,11 @@ def getrange(client: RespConnection, arguments: list[bytes]) -> bytes:
 
 
 @command("exists", -2, READ, ALL_KEYS)
-def exists(client: RespConnection, arguments: list[bytes]) -> bytes:
+def exists(client: RespConnection, arguments: list[bytes]) -> bytes | None:
     """EXISTS key [key ...]: how many of these keys exist; a key that is given twice counts twice."""
+    if _is_long(client, arguments):
+        _start_read(client, count_many(client.view, arguments[1:]))
+        return None
     return integer(sum([client.view.row(raw) is not None for raw in arguments[1:]]))
 
 

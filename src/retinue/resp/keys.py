@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import re
 import secrets
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from itertools import islice
 from typing import TYPE_CHECKING
 
 from retinue.core.entries import Row
-from retinue.core.table import PLACE_BITS, Table, place_of
+from retinue.core.table import PLACE_BITS, Table, TableReplaced, place_of
 from retinue.errors import NotServing
-from retinue.node.ttl import alive
-from retinue.resp.replies import LOADING, REPLY_LIMIT_BYTES, CommandError, array, strings, text
+from retinue.node.ttl import alive, alive_now
+from retinue.resp.replies import LOADING, REPLY_LIMIT_BYTES, CommandError, array, bulk, integer, strings, text
 from retinue.settings import KEY_LIMIT_BYTES
 
 if TYPE_CHECKING:
@@ -52,6 +52,7 @@ class View:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._replica = node.replica
+        self._has_snapshot = False
 
     def row(self, raw_key: bytes) -> Row | None:
         """The row of a key; `None` for a key without a value."""
@@ -86,6 +87,26 @@ class View:
 
     def _exists(self, key: str) -> bool:
         return self.find(key) is not None
+
+    def read_many(self, raw_keys: list[bytes], take: Callable[[list[Row | None]], None]) -> Generator[None, None, None]:
+        """Pass the rows of these keys to `take` in slices, all as of one instant.
+
+        Such reads run one at a time, because the snapshot of each slows every write.
+        """
+        while self._has_snapshot or self._node.is_unsettled():
+            yield
+        self._has_snapshot = True
+        try:
+            self._untrusted()  # Raises on a leader that does not know what is committed.
+            snapshot, is_alive = self._replica.all_rows(), alive_now(self._replica)
+            for start in range(0, len(raw_keys), KEYS_PER_SLICE):
+                found = [(key, snapshot.find(key)) for key in map(key_of, raw_keys[start : start + KEYS_PER_SLICE])]
+                take([row if row is not None and is_alive(key, row) else None for key, row in found])
+                yield
+        except (NotServing, TableReplaced):
+            raise CommandError(LOADING_SNAPSHOT) from None
+        finally:
+            self._has_snapshot = False
 
     def count(self) -> int:
         """How many keys there are. An expired value counts until it is deleted, as in Redis."""
@@ -188,6 +209,40 @@ def _one_of(listed: bytes, negated: bytes) -> bytes:
 
 
 # --- long-running commands ---
+
+
+class Values:
+    """The reply to MGET, built in parts. `null` is the reply for an absent key."""
+
+    def __init__(self, null: bytes) -> None:
+        self._null = null
+        self._parts: list[bytes] = []
+        self._count = self._size_bytes = 0
+
+    def add(self, rows: list[Row | None]) -> None:
+        """Add the next rows. Raises `CommandError` if the reply gets too large."""
+        self._count += len(rows)
+        self._size_bytes += sum([len(row.value) for row in rows if row is not None])
+        if self._size_bytes > REPLY_LIMIT_BYTES:
+            raise CommandError(f"ERR the values have more than {REPLY_LIMIT_BYTES} bytes: request fewer keys at once")
+        self._parts.append(b"".join([self._null if row is None else bulk(row.value) for row in rows]))
+
+    def reply(self) -> bytes:
+        """The whole reply."""
+        return b"".join([b"*%d\r\n" % self._count, *self._parts])
+
+
+def get_many(view: View, raw_keys: list[bytes], values: Values) -> Job:
+    """The reply to a long MGET."""
+    yield from view.read_many(raw_keys, values.add)
+    return values.reply()
+
+
+def count_many(view: View, raw_keys: list[bytes]) -> Job:
+    """The reply to a long EXISTS."""
+    counts: list[int] = []
+    yield from view.read_many(raw_keys, lambda rows: counts.append(sum([row is not None for row in rows])))
+    return integer(sum(counts))
 
 
 def find_all(view: View, pattern: Pattern) -> Job:
