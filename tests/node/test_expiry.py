@@ -110,6 +110,8 @@ def test_a_new_leader_indexes_in_steps_and_only_if_there_are_ttls():
     assert [len(list(job)) for job in new.jobs] == [3]
     new.expiry.tick()
     new.commit()
+    assert new.expiry.deleted == MIN_WINDOW
+    new.commit()
     assert new.expiry.deleted == 3 * COMMAND_KEYS
     old.expiry.tick()
     assert old.cluster[L].log.rows.ttl_index is None

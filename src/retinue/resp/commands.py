@@ -236,7 +236,7 @@ def mget(client: RespConnection, arguments: list[bytes]) -> bytes | None:
     if _is_long(client, arguments):
         _start_read(client, get_many(client.view, arguments[1:], values))
         return None
-    values.add([client.view.row(raw) for raw in arguments[1:]])
+    values.add(map(client.view.row, arguments[1:]))
     return values.reply()
 
 

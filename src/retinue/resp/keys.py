@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import secrets
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterable
 from itertools import islice
 from typing import TYPE_CHECKING
 
@@ -219,13 +219,18 @@ class Values:
         self._parts: list[bytes] = []
         self._count = self._size_bytes = 0
 
-    def add(self, rows: list[Row | None]) -> None:
-        """Add the next rows. Raises `CommandError` if the reply gets too large."""
-        self._count += len(rows)
-        self._size_bytes += sum([len(row.value) for row in rows if row is not None])
-        if self._size_bytes > REPLY_LIMIT_BYTES:
-            raise CommandError(f"ERR the values have more than {REPLY_LIMIT_BYTES} bytes: request fewer keys at once")
-        self._parts.append(b"".join([self._null if row is None else bulk(row.value) for row in rows]))
+    def add(self, rows: Iterable[Row | None]) -> None:
+        """Add the next rows. Raises `CommandError` as soon as the reply gets too large."""
+        found, size_bytes = [], self._size_bytes
+        for row in rows:
+            found.append(row)
+            size_bytes += 0 if row is None else len(row.value)
+            if size_bytes > REPLY_LIMIT_BYTES:
+                raise CommandError(
+                    f"ERR the values have more than {REPLY_LIMIT_BYTES} bytes: request fewer keys at once"
+                )
+        self._count, self._size_bytes = self._count + len(found), size_bytes
+        self._parts.append(b"".join([self._null if row is None else bulk(row.value) for row in found]))
 
     def reply(self) -> bytes:
         """The whole reply."""
