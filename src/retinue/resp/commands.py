@@ -26,8 +26,8 @@ from retinue.resp.keys import (
     KEYS_PER_SLICE,
     PATTERN_LIMIT_BYTES,
     Job,
+    MgetReply,
     Pattern,
-    Values,
     count_many,
     find_all,
     find_some,
@@ -232,7 +232,7 @@ def get(client: RespConnection, arguments: list[bytes]) -> bytes:
 @command("mget", -2, READ, ALL_KEYS)
 def mget(client: RespConnection, arguments: list[bytes]) -> bytes | None:
     """MGET key [key ...]: the values of keys."""
-    values = Values(NULLS[client.protocol])
+    values = MgetReply(NULLS[client.protocol])
     if _is_long(client, arguments):
         _start_read(client, get_many(client.view, arguments[1:], values))
         return None

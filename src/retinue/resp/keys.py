@@ -211,7 +211,7 @@ def _one_of(listed: bytes, negated: bytes) -> bytes:
 # --- long-running commands ---
 
 
-class Values:
+class MgetReply:
     """The reply to MGET, built in parts. `null` is the reply for an absent key."""
 
     def __init__(self, null: bytes) -> None:
@@ -237,7 +237,7 @@ class Values:
         return b"".join([b"*%d\r\n" % self._count, *self._parts])
 
 
-def get_many(view: View, raw_keys: list[bytes], values: Values) -> Job:
+def get_many(view: View, raw_keys: list[bytes], values: MgetReply) -> Job:
     """The reply to a long MGET."""
     yield from view.read_many(raw_keys, values.add)
     return values.reply()

@@ -68,7 +68,7 @@ def returns_value(command: Command, arguments: list[bytes]) -> bool:
     return command.name in _RETURN_VALUES
 
 
-def held(connection: RespConnection, reply: bytes) -> bytes:
+def charge_reply(connection: RespConnection, reply: bytes) -> bytes:
     """Account for a reply that waits for its commit, and return it; or nothing if the client is gone."""
     if connection.transport.is_closing():
         return b""

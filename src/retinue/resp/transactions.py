@@ -13,7 +13,7 @@ from retinue.node.watched_keys import WatchedKeys
 from retinue.resp.keys import View, key_of
 from retinue.resp.parser import ARGUMENT_OVERHEAD_BYTES
 from retinue.resp.replies import NO_LIST, OK, REPLY_LIMIT_BYTES, CommandError, array, error
-from retinue.resp.reply_budget import held
+from retinue.resp.reply_budget import charge_reply
 from retinue.resp.slots import Slot
 from retinue.resp.writes import Changes, Steps, StoredValue, check_batch, content_for, stored_value_of, sum_of
 from retinue.tokens import Role
@@ -125,7 +125,7 @@ class ExecCommand(Slot):
     def run(self, state: State) -> Writes:
         """Run all commands."""
         reply, writes = self._transaction.run(self.connection, state)
-        self._commit_reply = held(self.connection, reply)
+        self._commit_reply = charge_reply(self.connection, reply)
         return writes
 
     def finish(self, result: Result) -> None:

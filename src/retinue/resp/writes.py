@@ -10,7 +10,7 @@ from retinue.core.events import Outcome, Result
 from retinue.node.batch import State
 from retinue.node.commands import LARGE_BYTES, Writes
 from retinue.resp.replies import REPLY_LIMIT_BYTES, CommandError, integer
-from retinue.resp.reply_budget import SMALL_REPLY_BYTES, TOO_MANY_REPLIES, held
+from retinue.resp.reply_budget import SMALL_REPLY_BYTES, TOO_MANY_REPLIES, charge_reply
 from retinue.resp.slots import Slot
 
 if TYPE_CHECKING:
@@ -113,7 +113,7 @@ class StepsCommand(Slot):
                 if self.connection.reply_budget.held_bytes > REPLY_LIMIT_BYTES:
                     self.commit_reply = TOO_MANY_REPLIES
                     return ()
-                self.commit_reply = held(self.connection, self.commit_reply)
+                self.commit_reply = charge_reply(self.connection, self.commit_reply)
             return () if after is before else ((key, content_for(after)),)
         replies, writes = [], []
         for key in self.keys:
