@@ -38,7 +38,9 @@ def content_bytes(content: Content) -> int:
     """The length of a value in bytes; 0 for a delete."""
     if isinstance(content, RichValue):
         return len(content.base64) or content_bytes(content.text)
-    return 0 if content is None else len(content) if content.isascii() else len(content.encode())
+    if content is None:
+        return 0
+    return len(content) if content.isascii() else len(content.encode())
 
 
 class Batch:

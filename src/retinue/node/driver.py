@@ -217,7 +217,10 @@ class Driver:
             self.schedule()
 
     def _receive_while_idle(self, received: list[Received]) -> None:
-        """Tick before a heartbeat, which must find the run time up to date. Wake for all but it and its response."""
+        """Leave the idle state, unless these are only heartbeats or their acknowledgements.
+
+        A heartbeat is preceded by a tick, so that the election timer is current when the heartbeat resets it.
+        """
         kinds = {type(each.message) for each in received}
         if kinds == {Heartbeat}:
             self._scheduled = self.replica.leadership is None  # A follower is about to step anyway.

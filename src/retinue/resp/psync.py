@@ -52,7 +52,6 @@ class PsyncReplica:
         """Cleared for backpressure, while the replica does not read."""
         self.may_send.set()
         replica_log = client.node.replica.log
-        # Copy the table, so that later writes do not change the snapshot.
         self._rows = (Table() if client.rdb_without_keys else replica_log.rows).snapshot()
         self._version = replica_log.trusted
         if with_offset:

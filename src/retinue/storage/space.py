@@ -6,7 +6,7 @@ file into the gaps. SQLite searches its list of free pages for each of them: wit
 millisecond. So the pages are returned as fast as they are freed, and the list stays short.
 
 A database of an earlier release lacks the pointer map that this needs. It gets one from a `VACUUM` at a start. A start
-and a snapshot also `VACUUM` a file that is mostly free: they pass over all its data anyway, and its list is long.
+and a snapshot also `VACUUM` a file that is mostly free: they pass over all its data anyway, and steps would be slow.
 """
 
 from __future__ import annotations
