@@ -228,7 +228,7 @@ class HeadersTooLarge(RetinueError):
 
 
 class Overloaded(RetinueError):
-    """Too many requests are pending. This one was refused before a version was assigned."""
+    """A limit on pending requests, connections, buffers or readers was reached. Nothing was written."""
 
     status = 429
     title = "Overloaded"

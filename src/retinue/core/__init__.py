@@ -63,11 +63,11 @@ Reading order
 4. `follower`: how a node responds to a leader. `Follower._acknowledge` is where it acknowledges writes.
    `readiness` decides when it has caught up enough to be offered for reads.
 5. `leader`: the write path. `Leadership._count` is where the write quorum is counted. `progress` is the leader's state
-   for one follower.
+   for one follower, and `replicator` decides what each follower is sent.
 6. `waits`: the requests in flight on a leader, and why a strong read needs a round.
 7. `takeover`: from the first link to leadership. `Merge` reconciles what the other nodes hold.
 8. `election`: which node tries to lead, and when. `transfer`: leadership transfer.
-9. `reconfiguration`: changing the write quorum, and promoting a replaced node to voter.
+9. `reconfiguration`: changing the write quorum, and admitting a replaced node as a voter.
 10. `replica`: a node's role, its durable state, and what a read may return.
 
 Non-goals

@@ -5,7 +5,7 @@ saves become one transaction with one fsync (group commit), and the other effect
 is durable. While a transaction is in flight, new events queue up and form the next group. A follower steps
 synchronously, in the call that delivers its entries.
 
-New entries are the exception: they are sent to the followers before the leader's own fsync, so that all disks work in
+Only new entries do not wait: they are sent to the followers before the leader's own fsync, so that all disks work in
 parallel. That is safe because acknowledgements go through the inbox: nothing counts as committed before this node has
 it too. If this node crashes in between, the entry was never committed, like others that a take-over finds.
 

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 _ARITIES = {b"INCR": 2, b"incr": 2, b"INCRBY": 3, b"incrby": 3}
 _DIGITS = 18
-"""The sum of two numbers of this length matches into 64 bits."""
+"""The sum of two numbers of this length fits into 64 bits."""
 
 
 def _is_small(digits: bytes) -> bool:
