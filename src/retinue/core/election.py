@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from retinue.core.entries import Configuration, Kind
+from retinue.core.entries import Kind
 from retinue.core.events import CloseLinks, LinkUp, OpenLinks, Reason, Send
 from retinue.core.log import decode_configuration
 from retinue.core.messages import PreVote, PreVoteResponse
@@ -332,7 +332,7 @@ class Election:
     def needed(self) -> int:
         """Voters that must miss a leader, this node included, whichever of the known configurations is in force."""
         replica, log = self.replica, self.replica.log
-        configurations = [log.configuration or Configuration(replica.bootstrap_quorum)]
+        configurations = [replica.trusted_configuration]
         configurations += [decode_configuration(entry) for entry in log.above.values() if entry.kind == Kind.CONFIG]
         quorums = {configuration.write_quorum for configuration in configurations}
         return max(max(replica.promises_needed(k), replicas_needed(k)) for k in quorums)

@@ -196,7 +196,7 @@ class Takeover:
         """Nodes that must take part, as far as this node knows yet."""
         if self.mode is Mode.RETURN:
             return self.replica.election.needed  # with fewer it could not write, but would replace a leader that can
-        promises = self.replica.promises_needed(self._bootstrap_quorum())
+        promises = self.replica.promises_needed(self.replica.trusted_configuration.write_quorum)
         return max(promises, self.blank_needed) if self.is_bootstrapping else promises
 
     @property
@@ -207,7 +207,7 @@ class Takeover:
     @property
     def blank_needed(self) -> int:
         """Nodes that must report being blank before this node bootstraps a cluster, itself included."""
-        return replicas_needed(self._bootstrap_quorum())
+        return replicas_needed(self.replica.trusted_configuration.write_quorum)
 
     @property
     def absent(self) -> list[str]:
@@ -310,17 +310,21 @@ class Takeover:
         if peer in self.parts and self.parts[peer].node_id != node_id:
             del self.parts[peer]
         after, mode = self._received_upto(peer), self.mode.value
-        message = Seal(self.epoch, replica.cluster_id, first_node_id, True, self._bootstrap_quorum(), after, mode)
+        message = Seal(
+            self.epoch,
+            replica.cluster_id,
+            first_node_id,
+            True,
+            self.replica.trusted_configuration.write_quorum,
+            after,
+            mode,
+        )
         replica.out.append(Send(peer, message))
 
     def _resend_seals(self) -> None:
         for peer in sorted(self.links):
             if peer not in self.promises:
                 self._seal(peer)
-
-    def _bootstrap_quorum(self) -> int:
-        configuration = self.replica.log.configuration
-        return self.replica.bootstrap_quorum if configuration is None else configuration.write_quorum
 
     def promised(self, peer: str, message: Promise) -> None:
         """Handle a member's promise of the epoch, which arrives in chunks if it is large."""

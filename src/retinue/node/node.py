@@ -444,8 +444,7 @@ class Node:
         replica = self.replica
         if replica.leadership is not None:
             return replica.leadership.quorum
-        configuration = replica.log.configuration
-        return replica.bootstrap_quorum if configuration is None else configuration.write_quorum
+        return replica.trusted_configuration.write_quorum
 
     def leader_url(self) -> str | None:
         """The HTTP URL of the leader; `None` if clients should try another node.
