@@ -46,7 +46,7 @@ def health(node: Node) -> dict[str, object]:
         "epoch": replica.epoch,
         "version": replica.log.trusted,
         "leader": node.leader_url(),
-        "no_leader": node.driver.leaders.why_nobody_leads(),
+        "no_leader": node.leaders.why_nobody_leads(),
         "write_quorum": node.write_quorum,
         "uptime_s": round(time.monotonic() - node.started_s, 3),
     }
@@ -140,7 +140,7 @@ def lag(node: Node) -> dict[str, float]:
 def cluster_status(node: Node) -> dict[str, object]:
     """The body of `GET /status`: the cluster as this node sees it."""
     replica, log = node.replica, node.replica.log
-    leadership, leaders = replica.leadership, node.driver.leaders
+    leadership, leaders = replica.leadership, node.leaders
     return {
         "node": node.name,
         "node_id": replica.node_id,
@@ -172,7 +172,7 @@ def cluster_status(node: Node) -> dict[str, object]:
         "watchers": node.watches.count,
         "write_quorum": node.write_quorum,
         "takeover_quorum": promises_needed(max(replica.nodes, 1), node.write_quorum),
-        "disk_low": replica.disk_low or node.driver.disk_full,
+        "disk_low": replica.disk_low or node.disk_full,
         "lag": lag(node),
         "members": [{"name": member.name, "url": member.http_url} for member in node.driver.members],
         "without_vote": [] if leadership is None else [*leadership.reach.learners],
