@@ -177,7 +177,7 @@ class Router:
         self, puts: Mapping[str, object], deletes: Iterable[str] = (), **options: Unpack[WriteOptions]
     ) -> Steps[WriteReceipt]:
         """Write several keys atomically."""
-        pairs = list(arguments.key_value_pairs(puts))
+        pairs = arguments.key_value_pairs(puts)
         writes = [{"key": key, **_value_fields(value)} for key, value in pairs]
         writes += [{"key": key, "delete": True} for key in arguments.key_list(deletes)]
         steps = self._write("POST", None, _json({"writes": writes}), {"Content-Type": JSON}, **options)
