@@ -216,7 +216,7 @@ class Router:
         try:
             response = yield from send(headers | cluster_header(sent.cluster if "If-Match" in headers else ""))
         except Conflict as error:
-            if not self.restarts(sent, error):
+            if not self.try_restart_session(sent, error):
                 raise
             # A version of the old cluster means nothing here. No key has version 0, so this condition fails.
             response = yield from send(headers | _if_match(0))
@@ -299,11 +299,11 @@ class Router:
         try:
             return (yield from read(sent))
         except Conflict as error:
-            if not self.restarts(sent, error):
+            if not self.try_restart_session(sent, error):
                 raise
         return (yield from read(self.seen.state))
 
-    def restarts(self, sent: SessionState, error: Conflict) -> bool:
+    def try_restart_session(self, sent: SessionState, error: Conflict) -> bool:
         """Restart the session if `error` shows that the cluster is another one, or lacks the session's version."""
         cluster, last = error.fields.get("cluster"), error.fields.get("last_version")
         if not isinstance(cluster, str) or (isinstance(last, int) and version_of(sent.token) <= last):

@@ -72,7 +72,7 @@ class Watching:
                     changes += yield from self._list()
                 yield from self._open()
             except (Compacted, Conflict) as error:
-                restarted = isinstance(error, Conflict) and self._router.restarts(self._seen, error)
+                restarted = isinstance(error, Conflict) and self._router.try_restart_session(self._seen, error)
                 if not self._lists or (self._since is None and not restarted):
                     raise
                 self._since = None
