@@ -68,7 +68,9 @@ def _dashboard(parsed: argparse.Namespace) -> int:
     else:
         cluster = Cluster.load(parsed.data_dir)
         if cluster is None or cluster.stopped:
-            raise ClusterError(f"No cluster is running in {parsed.data_dir}: start it with `retinue start --data-dir`.")
+            raise ClusterError(
+                f"No cluster is running in {parsed.data_dir}: run `retinue start --data-dir {parsed.data_dir}`."
+            )
         if cluster.settings.get("token_file") and not tokens.from_environment():
             raise SettingsError("The nodes require a token: set RETINUE_TOKEN to one with the role admin, and retry.")
         run(Plan(_urls(cluster), cluster, parsed.allow_faults, port), _print_address)

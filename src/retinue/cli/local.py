@@ -256,7 +256,7 @@ def _nodes(parsed: argparse.Namespace) -> int:
         if nodes:
             output.show_rows(nodes)
         else:
-            output.print_line("No cluster exists here yet: start one.")
+            output.print_line("No cluster exists here yet: start one with `retinue start`.")
         if page is not None:
             output.print_line(f"Dashboard (pid {page.pid}): {page.address}")
 
@@ -275,7 +275,7 @@ def _node_fields(node: NodeStatus) -> dict[str, object]:
 def _logs(parsed: argparse.Namespace) -> int:
     cluster = _existing(parsed)
     if cluster is None:
-        raise ClusterError("No cluster exists here yet: start one.")
+        raise ClusterError("No cluster exists here yet: start one with `retinue start`.")
     names = _chosen(parsed) or cluster.names
     read_bytes = dict.fromkeys(names, 0)
     while True:
