@@ -132,7 +132,6 @@ class Driver:
         self.observer: WriteObserver | None = None
         # Called after each step of the core, for clients that wait for a change of its state.
         self.after_step: set[Callable[[], None]] = set()
-        self.before_tick: Callable[[], None] = lambda: None
         self.on_settled: list[Callable[[], None]] = []  # Called once, when the transaction in flight is durable.
         self._decided = 0
         self._inbox: list[Event] = []
@@ -451,7 +450,6 @@ class Driver:
             self._refuse_queued()
         if self.is_loading and not self.replica.is_candidate:
             self.executor.refuse(Reason.NOT_LEADER, math.inf)
-        self.before_tick()
         self.executor.tick()
         self.expiry.tick()
         self.replica.compaction.store_is_behind = self.store.is_behind

@@ -70,6 +70,7 @@ class Executor:
         self.timeout_ms = timeout_ms
         self.pending = 0
         """Commands without a result; at most `max_pending_writes`."""
+        self.on_tick: Callable[[], None] = lambda: None
         self.watchers = Watchers()
         self.data_limit = DataLimit(replica)
         self._requests = requests
@@ -493,6 +494,7 @@ class Executor:
 
     def tick(self) -> None:
         """Enforce the request timeout: refuse writes that have reached their deadline without getting a version."""
+        self.on_tick()
         self.data_limit.recount((*self._closed, self._open))
         if not self.pending:
             return

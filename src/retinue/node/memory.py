@@ -97,7 +97,7 @@ class MemoryMonitor:
         self._has_warned = False
         self._set_limit()
         self._limit.recount(())
-        driver.before_tick = self._tick
+        driver.executor.on_tick = self._tick
 
     @property
     def data_bytes(self) -> int:
