@@ -17,7 +17,7 @@ from retinue.core.entries import Change, Encoding, Kind
 from retinue.core.events import Outcome
 from retinue.errors import BadRequest, ConditionFailed, InvalidValue, KeyNotFound
 from retinue.http.etags import entity_tag, matches, parse_tags, provisional_tag
-from retinue.http.requests import checked_key
+from retinue.http.requests import LARGE_BODY_BYTES, checked_key
 from retinue.http.responses import BYTES, LINES, JsonResponse, encode_json, streamed
 from retinue.http.schemas import (
     PAGE_LIMIT,
@@ -274,7 +274,11 @@ async def batch(request: NodeRequest) -> Response:
     if not 1 <= len(writes) <= settings.batch_limit:
         raise InvalidValue(f"A batch must have 1 to {settings.batch_limit} writes: split it.")
     # Only the last write of each key is applied.
-    changes = {item.key: _change(request, item) for item in writes}
+    changes: dict[str, Change] = {}
+    for item in writes:
+        change = changes[item.key] = _change(request, item)
+        if change.encoding and len(change.value) > LARGE_BODY_BYTES:
+            await asyncio.sleep(0)  # Encoding it took a while.
     receipt = await _write(request, tuple(changes.values()), batch=True)
     body = _receipt_body(receipt, "Batch")
     body.first_version, body.writes = body.version, len(changes)

@@ -34,6 +34,8 @@ if TYPE_CHECKING:
 ESCAPE_FACTOR = 6
 ENVELOPE_BYTES = 8192
 
+LARGE_BODY_BYTES = 128 << 10
+
 _BAD_PERCENT = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 _JSON = re.compile(rb"application/(.+\+)?json")
 _REQUEST_ID = re.compile(rb"[\x21-\x7e]{1,255}")
@@ -143,7 +145,7 @@ class NodeRequest:
 
     async def read_object(self, limit_bytes: int) -> dict[str, object]:
         """The body as a JSON object; raises `BadRequest` or `InvalidValue` for anything else."""
-        document = parse_json(await self.read_body(limit_bytes))
+        document = await _parse(await self.read_body(limit_bytes))
         if not isinstance(document, dict):
             raise InvalidValue("The body must be a JSON object, such as {}.")
         return document
@@ -155,7 +157,7 @@ class NodeRequest:
         # Too long even if each backslash begins an escape of six characters: do not parse it.
         if len(body) - (ESCAPE_FACTOR - 1) * body.count(b"\\") > limit_bytes + ENVELOPE_BYTES:
             raise _value_too_large(limit_bytes)
-        document = parse_json(body)
+        document = await _parse(body)
         if not isinstance(document, dict):
             raise BadRequest('The body must be a JSON object, such as {"value": "blue"}.')
         return document
@@ -235,6 +237,14 @@ class NodeRequest:
         own, json = weights.get(media_type, 0.0), weights.get("application/json", 0.0)
         names = list(weights)
         return own > json or (own == json > 0 and names.index(media_type) < names.index("application/json"))
+
+
+async def _parse(body: bytes) -> object:
+    """Parse a JSON body. Other requests run after a large one, because converting its values takes as long again."""
+    document = parse_json(body)
+    if len(body) > LARGE_BODY_BYTES:
+        await asyncio.sleep(0.001)
+    return document
 
 
 @lru_cache(64)
