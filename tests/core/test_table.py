@@ -168,3 +168,13 @@ def test_a_replaced_table_is_freed_in_steps_and_its_snapshots_do_not_seem_comple
         with pytest.raises(TableReplaced):
             list(reader)
     assert len(list(filled(1).release())) == 1
+
+
+def test_a_snapshot_of_few_large_values_is_counted_and_keeps_only_what_it_has_not_read():
+    table = Table()
+    write(table, {f"k{number}": "v" * (1 << 20) for number in range(5)})
+    snapshot = table.snapshot()
+    assert table.live_snapshots() == [snapshot]
+    assert len(list(snapshot.drain())) == 5
+    write(table, dict.fromkeys(table))
+    assert not any(snapshot._old.values())

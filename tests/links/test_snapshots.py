@@ -10,6 +10,7 @@ import pytest
 from retinue.core.entries import Configuration, Row, Slice
 from retinue.core.events import LinkDown, SnapshotArriving, SnapshotLeft
 from retinue.core.messages import Heartbeat, Snapshot
+from retinue.core.table import Table
 from retinue.links.network import NetworkPatch
 from tests.links.linking import linked
 from tests.waiting import in_loop, until
@@ -84,3 +85,13 @@ async def test_an_aborted_snapshot_is_reported_and_not_delivered(how: str) -> No
         (left,) = leader.events_of(SnapshotLeft)
         assert left.whole == (how in ("no link", "lost")), "this node cannot know that it will not arrive"
         assert follower.messages == []
+
+
+@in_loop
+async def test_a_snapshot_of_a_table_that_is_replaced_meanwhile_is_reported_as_aborted() -> None:
+    async with linked("leader", "follower1") as (leader, _):
+        table = Table()
+        table.load(state(20_000).rows)
+        leader.peers.send_snapshot("follower1", HEAD, Slice(table.snapshot()))
+        list(table.release())
+        await until(lambda: [left.whole for left in leader.events_of(SnapshotLeft)] == [False])

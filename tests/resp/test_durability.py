@@ -18,6 +18,7 @@ from retinue.cluster.ports import free_ports
 from retinue.core.events import Save, SaveEntries
 from retinue.node.node import Node
 from retinue.resp import RespServer
+from retinue.resp.keys import View
 from retinue.settings import Settings
 from retinue.storage.store import Store
 from tests.resp.serving import encoded
@@ -62,7 +63,7 @@ def on_slow_disk(
 
     async def run() -> None:
         store = SlowStore(data_dir)
-        node = Node(settings, store)
+        node = store.node = Node(settings, store)
         server = RespServer(node, settings, CollectorRegistry())
         await node.start(lambda error: None)
         await server.start()
@@ -178,5 +179,45 @@ def test_steady_writes_do_not_starve_a_read_that_waits_for_the_disk(tmp_path: Pa
         for each in (writer, *flooders):
             each.transport.abort()
         assert store.commits - before <= 6
+
+    on_slow_disk(tmp_path, work)
+
+
+def test_pipelined_counters_do_not_starve_an_http_read_that_waits_for_the_disk(tmp_path: Path) -> None:
+    async def work(store: SlowStore, port: int) -> None:
+        flooders = [(await asyncio.open_connection("127.0.0.1", port))[1] for _ in range(20)]
+        for number, flooder in enumerate(flooders):
+            flooder.write(encoded("INCR", number) * 20_000)
+        while store.commits < 4:  # noqa: ASYNC110 - the store has no event
+            await asyncio.sleep(0.01)
+        before = store.commits
+        for _ in range(3):
+            while not store.node.is_unsettled():  # noqa: ASYNC110
+                await asyncio.sleep(0.001)
+            await store.node.read("0", None)
+        for flooder in flooders:
+            flooder.transport.abort()
+        assert store.commits - before <= 6
+
+    on_slow_disk(tmp_path, work)
+
+
+def test_a_long_read_sleeps_until_its_snapshot_is_durable(tmp_path: Path) -> None:
+    async def work(store: SlowStore, port: int) -> None:
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        writer.write(encoded("SET", "k", "new"))
+        while not store.node.is_unsettled():  # noqa: ASYNC110 - the node has no event
+            await asyncio.sleep(0)
+        pauses, seen = [], []
+
+        def job():
+            for pause in View(store.node).read_many([b"k"], lambda rows: seen.append((rows[0].value, store.durable))):
+                pauses.append(pause)
+                yield pause
+
+        await store.node.jobs.run(job())
+        assert (seen, len(pauses)) == ([(b"new", b"new")], 2)
+        await reader.readline()
+        writer.close()
 
     on_slow_disk(tmp_path, work)

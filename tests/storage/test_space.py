@@ -93,7 +93,9 @@ def test_free_space_is_kept_for_later_writes_until_a_start_finds_mostly_that(tmp
 
 def test_a_snapshot_leaves_no_write_ahead_log_and_no_old_space(tmp_path: Path) -> None:
     with closing(filled(tmp_path)) as store:
+        empty(store, shrink=True)
         store.commit([Install(200, [state(200, k=VALUE), Slice()])])
+        assert not store.is_behind
         assert size(tmp_path, "*-wal") == 0
         assert size(tmp_path) < SMALL_BYTES
 

@@ -33,6 +33,9 @@ SMALL_KEYS = 16_384
 """A table with more keys is split into shards. So is one with more than `SMALL_SCAN_KEYS` when it is scanned."""
 
 SMALL_SCAN_KEYS = 1024
+SMALL_SNAPSHOT_BYTES = 4 << 20
+"""A larger table is split for a snapshot: a copy would keep all its values until the reader is done."""
+
 PAGES_PER_SHARD = 64
 """Each page of a scan hashes its whole shard, so it returns at least this fraction of it."""
 
@@ -140,6 +143,8 @@ class Table(_Rows):
 
     def snapshot(self) -> TableSnapshot:
         """The table as it is now; later writes do not change that."""
+        if self._small is not None and self.size_bytes > SMALL_SNAPSHOT_BYTES:
+            self._split()
         if self._small is not None:
             frozen = Table()
             frozen._small, frozen._count = self._small.copy(), self._count

@@ -20,6 +20,7 @@ from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, cast, get_args
 
 from retinue.core.events import Received, SnapshotArriving
+from retinue.core.table import TableReplaced
 from retinue.links.frames import (
     CHUNK_BYTES,
     FRAME_LIMIT_BYTES,
@@ -257,7 +258,11 @@ class Link(asyncio.Protocol):
         self._pumping = False
         if self._stream is None or self._paused:
             return
-        frame = next(self._stream, None)
+        try:
+            frame = next(self._stream, None)
+        except TableReplaced:
+            self._end_stream()
+            return
         if frame is None:
             self._end_stream(whole=True)
             return

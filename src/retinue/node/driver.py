@@ -335,7 +335,8 @@ class Driver:
     def _committed(self, others: list[Effect]) -> None:
         if self._has_blocked_reads or self.on_settled:  # Else steady writes would starve these reads.
             self._has_blocked_reads, self._scheduled = False, True
-            self._loop.call_later(READ_GAP_S, self._run)
+            # A read in `settled` wakes two loop iterations from now, and on a busy loop the timer is due before that.
+            self._loop.call_later(READ_GAP_S, self._loop.call_soon, self._loop.call_soon, self._run)
         self._perform(others)
         if self.on_settled:
             callbacks, self.on_settled = self.on_settled, []

@@ -1,7 +1,8 @@
 """Sliced work: the one mechanism for work that grows with the data, such as `KEYS`, sorting or loading a snapshot.
 
 A job is a generator that yields after each step of at most a few milliseconds. All jobs of a node share `SLICE_S` of
-each iteration of the event loop, in turn, so requests and heartbeats are served between them.
+each iteration of the event loop, in turn, so requests and heartbeats are served between them. A job that has to wait
+yields a future, and gets its next step when that is done.
 """
 
 from __future__ import annotations
@@ -10,9 +11,13 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import Generator, Iterator
+from functools import partial
 from typing import Any, TypeVar
 
 SLICE_S = 0.002
+
+Pause = asyncio.Future[None] | None
+"""What a job yields."""
 
 _T = TypeVar("_T")
 
@@ -21,10 +26,10 @@ class Jobs:
     """The jobs of one node."""
 
     def __init__(self) -> None:
-        self._queue: deque[tuple[Iterator[None], asyncio.Future[Any]]] = deque()
+        self._queue: deque[tuple[Iterator[Pause], asyncio.Future[Any]]] = deque()
         self._handle: asyncio.Handle | None = None
 
-    def run(self, job: Generator[None, None, _T]) -> asyncio.Future[_T]:
+    def run(self, job: Generator[Pause, None, _T]) -> asyncio.Future[_T]:
         """Start a job. The future gets what it returns or raises; cancelling the future ends the job."""
         future: asyncio.Future[_T] = asyncio.get_running_loop().create_future()
         self._queue.append((job, future))
@@ -48,11 +53,18 @@ class Jobs:
             if future.cancelled():
                 continue
             try:
-                next(job)
+                awaited = next(job)
             except StopIteration as done:
                 future.set_result(done.value)
             except Exception as error:
                 future.set_exception(error)
             else:
-                queue.append((job, future))
+                if awaited is None:
+                    queue.append((job, future))
+                else:
+                    awaited.add_done_callback(partial(self._resume, job, future))
+        self._schedule()
+
+    def _resume(self, job: Iterator[Pause], future: asyncio.Future[Any], _awaited: object) -> None:
+        self._queue.append((job, future))
         self._schedule()

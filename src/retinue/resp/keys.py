@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 import secrets
 from collections.abc import Callable, Generator, Iterable
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING
 
 from retinue.core.entries import Row
 from retinue.core.table import PLACE_BITS, Table, TableReplaced, place_of
 from retinue.errors import NotServing
+from retinue.node.jobs import Pause
 from retinue.node.ttl import alive, alive_now
 from retinue.resp.replies import LOADING, REPLY_LIMIT_BYTES, CommandError, array, bulk, integer, strings, text
 from retinue.settings import KEY_LIMIT_BYTES
@@ -18,7 +21,7 @@ from retinue.settings import KEY_LIMIT_BYTES
 if TYPE_CHECKING:
     from retinue.node.node import Node
 
-Job = Generator[None, None, bytes]
+Job = Generator[Pause, None, bytes]
 """A long-running command: yields where other clients may run, and returns the reply."""
 
 KEYS_PER_SLICE = 1000
@@ -52,7 +55,8 @@ class View:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._replica = node.replica
-        self._has_snapshot = False
+        self._long_read: asyncio.Future[None] | None = None
+        """Done when the call of `read_many` that holds a snapshot ends."""
 
     def row(self, raw_key: bytes) -> Row | None:
         """The row of a key; `None` for a key without a value."""
@@ -88,25 +92,34 @@ class View:
     def _exists(self, key: str) -> bool:
         return self.find(key) is not None
 
-    def read_many(self, raw_keys: list[bytes], take: Callable[[list[Row | None]], None]) -> Generator[None, None, None]:
+    def read_many(
+        self, raw_keys: list[bytes], take: Callable[[list[Row | None]], None]
+    ) -> Generator[Pause, None, None]:
         """Pass the rows of these keys to `take` in slices, all as of one instant.
 
         Such reads run one at a time, because the snapshot of each slows every write.
         """
-        while self._has_snapshot or self._node.is_unsettled():
-            yield
-        self._has_snapshot = True
+        while self._long_read is not None:
+            yield self._long_read
+        loop = asyncio.get_running_loop()
+        ended = self._long_read = loop.create_future()
         try:
             self._untrusted()  # Raises on a leader that does not know what is committed.
             snapshot, is_alive = self._replica.all_rows(), alive_now(self._replica)
+            if self._node.is_unsettled():  # The snapshot may show a commit that is not durable yet.
+                settled = loop.create_future()
+                self._node.when_settled(partial(settled.set_result, None))
+                while not settled.done():
+                    yield settled
             for start in range(0, len(raw_keys), KEYS_PER_SLICE):
                 found = [(key, snapshot.find(key)) for key in map(key_of, raw_keys[start : start + KEYS_PER_SLICE])]
                 take([row if row is not None and is_alive(key, row) else None for key, row in found])
-                yield
+                yield None
         except (NotServing, TableReplaced):
             raise CommandError(LOADING_SNAPSHOT) from None
         finally:
-            self._has_snapshot = False
+            self._long_read = None
+            ended.set_result(None)
 
     def count(self) -> int:
         """How many keys there are. An expired value counts until it is deleted, as in Redis."""

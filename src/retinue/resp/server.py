@@ -14,6 +14,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.registry import Collector
 
 from retinue.errors import SettingsError
+from retinue.node.jobs import Pause
 from retinue.resp.commands import COMMANDS
 from retinue.resp.connection import RespConnection
 from retinue.resp.keys import View
@@ -244,7 +245,7 @@ class RespServer(Collector):
                 connection.flush()
 
 
-def _fill(slot: Slot, job: Job) -> Generator[None, None, None]:
+def _fill(slot: Slot, job: Job) -> Generator[Pause, None, None]:
     """Step a job while its client is connected."""
     try:
         while not slot.connection.closed:

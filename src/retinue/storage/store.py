@@ -329,6 +329,7 @@ class Store:
                     if self._space.is_mostly_free and self._space.rebuild(self._where):
                         self._checkpoint(truncate=True)
                     self._is_shrinking = self.can_reclaim = self._space.is_mostly_free
+                    self.is_behind = self.is_behind and self.can_reclaim
 
     def _commit_one(self, saves: Sequence[Save]) -> bool:
         """Fast path for a single entry, the most common save under load: it needs no explicit transaction."""
