@@ -75,4 +75,4 @@ def test_every_dependency_is_pinned() -> None:
     for suffix, wanted in lists.items():
         name = f"requirements{suffix}.txt"
         pinned = set(re.findall(r"^([a-z0-9-]+)==", (ROOT / name).read_text(encoding="utf-8"), re.MULTILINE))
-        assert {re.split(r"[=<>]", requirement)[0] for requirement in wanted} <= pinned
+        assert {re.split(r"[=<>]", requirement)[0].replace(".", "-") for requirement in wanted} <= pinned
