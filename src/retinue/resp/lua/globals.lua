@@ -1,0 +1,168 @@
+-- What a script sees: the base functions, `table`, `math`, and read-only views of every library.
+local S = ...
+local type, select, error, rawget, rawset, next, pairs, unpack = type, select, error, rawget, rawset, next, pairs, unpack
+local concat, insert, remove, sort, floor = table.concat, table.insert, table.remove, table.sort, math.floor
+local afford, writable, read_only, contents = S.afford, S.writable, S.read_only, S.contents
+local bad_argument, expected, integer_argument = S.bad_argument, S.expected, S.integer_argument
+
+local function pick(from, names)
+  local picked = {}
+  for name in string.gmatch(names, "%S+") do picked[name] = from[name] end
+  return picked
+end
+
+local function length(name, list)
+  if type(list) ~= "table" then expected(1, name, "table", list) end
+  return #list
+end
+
+-- A position that C's `int` holds with room to spare.
+local function position(argument, name, value, default)
+  value = integer_argument(argument, name, value, default)
+  if value < -2 ^ 30 or value > 2 ^ 30 then bad_argument(argument, name, "position out of bounds") end
+  return value
+end
+
+-- A table with holes can have a length of billions, and a position can lie far before its start.
+local function afford_shift(slots)
+  if slots > 100 then afford(slots * 5e-8) end
+end
+
+local tables = pick(table, "getn maxn")
+
+function tables.insert(list, ...)
+  local last = length("insert", list)
+  writable(list)
+  if select("#", ...) == 2 then afford_shift(last - position(2, "insert", (...))) end
+  insert(list, ...)
+end
+
+function tables.remove(list, at)
+  local last = length("remove", list)
+  writable(list)
+  at = position(2, "remove", at, last)
+  if at >= 1 then afford_shift(last - at) end
+  return remove(list, at)
+end
+
+function tables.concat(list, separator, first, last)
+  local size = length("concat", list)
+  separator = separator == nil and "" or S.string_argument(2, "concat", separator)
+  first, last, size = position(3, "concat", first, 1), position(4, "concat", last, size), 0
+  S.trust()
+  for index = first, last do
+    local item = rawget(list, index)
+    if item == nil then break end
+    size = size + #separator + (type(item) == "string" and #item + 8 or 128) -- formatting a number is slow
+  end
+  if size > 4096 then afford(size * 4e-9) end
+  local text = concat(list, separator, first, last)
+  S.distrust(#text)
+  return text
+end
+
+local function ascending(left, right) return left < right end
+
+-- The hook sees every comparison, because each goes through a Lua function.
+function tables.sort(list, before)
+  length("sort", list)
+  writable(list)
+  if before ~= nil and type(before) ~= "function" then expected(2, "sort", "function", before) end
+  sort(list, before and function(left, right) return before(left, right) end or ascending)
+end
+
+function tables.foreach(list, visit)
+  length("foreach", list)
+  for key, item in next, list do
+    local result = visit(key, item)
+    if result ~= nil then return result end
+  end
+end
+
+function tables.foreachi(list, visit)
+  for index = 1, length("foreachi", list) do
+    local result = visit(index, rawget(list, index))
+    if result ~= nil then return result end
+  end
+end
+
+local maths = pick(math, [[abs acos asin atan atan2 ceil cos cosh deg exp floor fmod frexp huge ldexp log log10 mod modf
+  pi pow rad sin sinh sqrt tan tanh]])
+
+-- Each argument may be a long string to convert.
+for name, choose in pairs(pick(math, "max min")) do
+  maths[name] = function(...)
+    local arguments, best = { ... }, nil
+    for index = 1, select("#", ...) do
+      local number = tonumber(arguments[index]) or expected(index, name, "number", arguments[index])
+      best = choose(best or number, number)
+    end
+    return best or expected(1, name, "number")
+  end
+end
+
+-- The generator of POSIX's lrand48, as in Redis, in two halves of 24 bits. Each run starts from a new seed.
+local HALF, RANDOM_MAX = 2 ^ 24, 2 ^ 31 - 1
+local high, low
+
+function maths.randomseed(seed)
+  local state = integer_argument(1, "randomseed", seed) % 2 ^ 32 * 2 ^ 16 + 0x330E
+  high, low = floor(state / HALF), state % HALF
+end
+
+function maths.random(...)
+  if not high then maths.randomseed(S.from_host(S.host_seed())) end
+  local product = low * 0xECE66D + 0xB
+  high, low = (high * 0xECE66D + low * 0x5DE + floor(product / HALF)) % HALF, product % HALF
+  local fraction = floor((high * HALF + low) / 2 ^ 17) % RANDOM_MAX / RANDOM_MAX
+  local count, first, last = select("#", ...), ...
+  if count == 0 then return fraction elseif count > 2 then error("wrong number of arguments") end
+  first = integer_argument(1, "random", first)
+  if count == 1 then first, last = 1, first else last = integer_argument(2, "random", last) end
+  if first > last then bad_argument(count, "random", "interval is empty") end
+  return floor(fraction * (last - first + 1)) + first
+end
+
+local globals = pick(_G, "_VERSION assert error getmetatable ipairs rawequal select setmetatable tonumber tostring type")
+globals.pcall, globals.xpcall = S.pcall, S.xpcall
+
+function globals.rawset(target, key, value)
+  writable(target)
+  return rawset(target, key, value)
+end
+
+function globals.rawget(target, key) return rawget(contents[target] or target, key) end
+
+function globals.next(target, key) return next(contents[target] or target, key) end
+
+function globals.pairs(target)
+  if contents[target] then return globals.next, target, nil end
+  return pairs(target)
+end
+
+function globals.unpack(list, first, last)
+  local size = length("unpack", list)
+  first, last = integer_argument(2, "unpack", first, 1), integer_argument(3, "unpack", last, size)
+  if last - first >= 8000 then error("too many results to unpack") end
+  return unpack(list, position(2, "unpack", first), position(3, "unpack", last))
+end
+
+globals.table, globals.math, globals.string = read_only(tables), read_only(maths), read_only(S.string)
+globals.redis = read_only(S.redis)
+globals.server = globals.redis
+globals.cjson, globals.bit = S.cjson and read_only(S.cjson), S.bit and read_only(S.bit)
+
+local LEFT_OUT = "cmsgpack collectgarbage coroutine gcinfo getfenv load loadstring newproxy os setfenv struct"
+S.environment = read_only(S.leave_out(globals, "", LEFT_OUT, function(name)
+  if type(name) ~= "string" and type(name) ~= "number" then name = type(name) end
+  error("Script attempted to access nonexistent global variable '" .. name .. "'")
+end))
+globals._G = S.environment
+
+local strings = getmetatable("")
+strings.__index, strings.__metatable = S.string, read_only({ __index = globals.string })
+
+-- Everything that differs from one run to the next.
+function S.reset(keys, arguments)
+  globals.KEYS, globals.ARGV, S.script_version, high = keys, arguments, 2, nil
+end

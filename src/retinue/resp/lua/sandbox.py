@@ -1,0 +1,211 @@
+"""The Lua interpreter, its caps, and the few Python functions that our Lua code calls.
+
+Lua reports a failed allocation with a long jump, which must never cross lupa's frames: that hangs or ends the process.
+So the memory cap is in force only while Lua code runs. It is lifted whenever Python hands Lua a string or a table, and
+the Lua side puts it back with `arm`.
+"""
+
+from __future__ import annotations
+
+import gc
+import hashlib
+import logging
+import secrets
+import time
+from collections import OrderedDict
+from collections.abc import Callable, Sequence
+from importlib import resources
+from typing import Any, NoReturn
+
+from lupa import lua51
+
+from retinue.resp.info import REDIS_VERSION
+from retinue.resp.lua.bytecode import without_tail_calls
+from retinue.resp.lua.shebang import body_of
+from retinue.resp.replies import CommandError
+
+log = logging.getLogger(__name__)
+
+TIME_LIMIT_SECONDS = 0.05
+MEMORY_LIMIT_BYTES = 16 << 20
+REPLY_LIMIT_BYTES = 4 << 20  # also of the arguments of one command that a script calls
+NESTING_LIMIT = 100
+SOURCE_LIMIT_BYTES = 128 << 10
+CACHE_LIMIT_BYTES = 1 << 20  # of bytecode
+
+_CACHE_ENTRY_BYTES = 512
+_STRING_OVERHEAD_BYTES = 48
+_LOG_LINE_BYTES = 1024
+_LOG_LINES_PER_RUN = 100
+_LOG_LEVELS = (logging.DEBUG, logging.DEBUG, logging.INFO, logging.WARNING)
+_MODULES = ("limits", "errors", "resp", "redis", "strings", "globals", "run")
+_CAPS = {
+    b"time": (f"used more than {TIME_LIMIT_SECONDS * 1000:.0f} ms of CPU time", "do less in one script"),
+    b"memory": (f"needed more than {MEMORY_LIMIT_BYTES >> 20} MiB of memory", "handle less data in one script"),
+    b"reply": (f"returned a reply of more than {REPLY_LIMIT_BYTES >> 20} MiB", "return less"),
+    b"command": (f"called a command with more than {REPLY_LIMIT_BYTES >> 20} MiB of arguments", "split the command"),
+    b"nesting": (f"returned tables nested more than {NESTING_LIMIT} deep", "return a flatter table, without cycles"),
+}
+
+Call = Callable[[list[bytes], int], bytes]
+
+
+class ScriptAborted(CommandError):
+    """A script went past a cap: its writes must be discarded."""
+
+
+def _aborted(cap: bytes) -> ScriptAborted:
+    what, advice = _CAPS[cap]
+    return ScriptAborted(f"ERR The script {what} and was stopped. Nothing was written: {advice}.")
+
+
+def _no_attributes(_object: object, _name: object, _setting: bool) -> NoReturn:
+    raise AttributeError("Lua may not look into Python objects")
+
+
+class Sandbox:
+    """Runs one script at a time, on one thread at a time."""
+
+    def __init__(self) -> None:
+        self._lua = lua51.LuaRuntime(
+            encoding=None,
+            register_eval=False,
+            register_builtins=False,
+            attribute_filter=_no_attributes,
+            max_memory=0,
+        )
+        self._functions: OrderedDict[str, tuple[Any, int]] = OrderedDict()
+        self._cached_bytes = 0
+        self._deadline = 0.0
+        self._memory_limit = 0
+        self._log_lines_left = 0
+        self._call: Call | None = None
+        self._failure: BaseException | None = None
+        shared = self._lua.table_from(
+            {
+                b"host_arm": self._arm,
+                b"host_seconds_left": self._seconds_left,
+                b"host_command": self._guarded(self._command),
+                b"host_sha1": self._guarded(
+                    lambda data: hashlib.sha1(data, usedforsecurity=False).hexdigest().encode()
+                ),
+                b"host_log": self._guarded(self._log),
+                b"host_seed": self._guarded(lambda: b"%d" % secrets.randbits(32)),
+                b"REDIS_VERSION": REDIS_VERSION.encode(),
+                b"MEMORY_LIMIT": MEMORY_LIMIT_BYTES,
+                b"REPLY_LIMIT": REPLY_LIMIT_BYTES,
+                b"NESTING_LIMIT": NESTING_LIMIT,
+            }
+        )
+        load = self._lua.globals()[b"loadstring"]
+        for name in _MODULES:
+            load((resources.files(__package__) / f"{name}.lua").read_bytes(), b"=sandbox")(shared)
+        self._dump, self._load, self._run, self._tidy = (shared[name] for name in (b"dump", b"load", b"run", b"tidy"))
+
+    def check(self, source: bytes) -> None:
+        """Raises `CommandError` unless the script compiles."""
+        self._deadline = time.thread_time() + TIME_LIMIT_SECONDS
+        self._bytecode(source)
+
+    def run(
+        self, sha: str, source: bytes, keys: Sequence[bytes], args: Sequence[bytes], call: Call, protocol: int
+    ) -> bytes:
+        """The reply of a script, which may be an error, for a client that speaks RESP version `protocol`.
+
+        `call(arguments, version)` runs a command and returns its reply; what it raises ends the script and is raised
+        here. Raises `ScriptAborted` past a cap, and `CommandError` if the script does not compile.
+        """
+        assert self._call is None, "a script cannot run a script"
+        self._deadline = time.thread_time() + TIME_LIMIT_SECONDS
+        function = self._function(sha, source)
+        size = (len(keys) + len(args)) * _STRING_OVERHEAD_BYTES
+        if size > MEMORY_LIMIT_BYTES or size + sum(map(len, keys)) + sum(map(len, args)) > MEMORY_LIMIT_BYTES:
+            raise _aborted(b"memory")
+        self._call, self._log_lines_left = call, _LOG_LINES_PER_RUN
+        collecting = gc.isenabled()
+        gc.disable()  # a full collection of the node's heap is not the script's time
+        try:
+            reply = self._protected(self._run, function, sha.encode(), protocol, keys, args)
+        finally:
+            self._call = None
+            if collecting:
+                gc.enable()
+        return reply
+
+    def _function(self, sha: str, source: bytes) -> Any:
+        if (cached := self._functions.get(sha)) is not None:
+            self._functions.move_to_end(sha)
+            return cached[0]
+        code = without_tail_calls(self._bytecode(source))
+        function, size = self._load(code), len(code) + _CACHE_ENTRY_BYTES
+        self._functions[sha] = function, size
+        self._cached_bytes += size
+        while self._cached_bytes > CACHE_LIMIT_BYTES:
+            self._cached_bytes -= self._functions.popitem(last=False)[1][1]
+        return function
+
+    def _bytecode(self, source: bytes) -> bytes:
+        if len(source) > SOURCE_LIMIT_BYTES:
+            raise CommandError(
+                f"ERR The script has {len(source)} bytes; the limit is {SOURCE_LIMIT_BYTES}: pass data as arguments."
+            )
+        code, problem = self._dump(body_of(source))
+        self._tidy()
+        if code is not None:
+            return bytes(code)
+        if problem == b"time":
+            raise _aborted(b"time")
+        raise CommandError(f"ERR Error compiling script (new function): {problem.decode('utf-8', 'surrogateescape')}")
+
+    def _protected(
+        self, run: Any, function: Any, sha: bytes, protocol: int, keys: Sequence[bytes], args: Sequence[bytes]
+    ) -> bytes:
+        lua = self._lua
+        self._memory_limit = lua.get_memory_used() + MEMORY_LIMIT_BYTES
+        try:
+            reply, cap = run(function, sha, protocol, lua.table(*keys), lua.table(*args))
+        except lua51.LuaMemoryError:
+            reply, cap = None, b"memory"
+        finally:
+            lua.set_max_memory(0)
+            self._tidy()
+        failure, self._failure = self._failure, None
+        if failure is not None:
+            raise failure
+        if reply is None:
+            raise _aborted(cap)
+        return bytes(reply)
+
+    # --- called from Lua; none of these may raise, or Lua would hold the exception ---
+
+    def _arm(self) -> None:
+        self._lua.set_max_memory(self._memory_limit)
+
+    def _seconds_left(self) -> float:
+        return self._deadline - time.thread_time()
+
+    def _guarded(self, function: Callable[..., bytes]) -> Callable[..., bytes | None]:
+        """Lifts the memory cap for the result. An exception is kept for `run`, and Lua gets nil, on which it aborts."""
+
+        def guarded(*arguments: object) -> bytes | None:
+            self._lua.set_max_memory(0)
+            try:
+                return function(*arguments)
+            except BaseException as failure:
+                self._failure = failure
+                return None
+
+        return guarded
+
+    def _command(self, version: int, *arguments: bytes) -> bytes:
+        assert self._call is not None
+        reply = self._call(list(arguments), version)
+        if self._lua.get_memory_used() + len(reply) > self._memory_limit:
+            raise _aborted(b"memory")
+        return reply
+
+    def _log(self, level: int, message: bytes) -> bytes:
+        if self._log_lines_left:
+            self._log_lines_left -= 1
+            log.log(_LOG_LEVELS[level], "script: %r", message[:_LOG_LINE_BYTES].decode("utf-8", "replace"))
+        return b""

@@ -1,0 +1,39 @@
+-- The library `string`. Functions that take time linear in one argument are Lua's own.
+local S = ...
+local select, type, rep, format = select, type, string.rep, string.format
+local abort, afford, look = S.abort, S.afford, S.look
+local string_argument, integer_argument = S.string_argument, S.integer_argument
+
+local library = {}
+for name in string.gmatch("byte char len lower reverse sub upper", "%S+") do library[name] = string[name] end
+
+function library.rep(text, count)
+  text, count = string_argument(1, "rep", text), integer_argument(2, "rep", count)
+  if text == "" or count <= 0 then return "" end
+  if #text * count > S.MEMORY_LIMIT then abort("memory") end
+  if count > 1024 then -- Lua's own takes its time for each copy, however short
+    afford(#text * count * 3e-9)
+    text = rep(rep(text, 1024), count / 1024) .. rep(text, count % 1024)
+  else
+    text = rep(text, count)
+  end
+  look()
+  return text
+end
+
+function library.format(...)
+  local arguments, size = { ... }, 0
+  for index = 1, select("#", ...) do
+    if type(arguments[index]) == "string" then size = size + #arguments[index] end
+  end
+  -- A number can take 400 digits; `%q` goes byte by byte.
+  if size > 1024 or #arguments > 8 then afford(size * 8e-9 + #arguments * 5e-6) end
+  local text = format(...)
+  look()
+  return text
+end
+
+for name, search in pairs(S.patterns or {}) do library[name] = search end
+library.gfind = library.gmatch
+
+S.string = S.leave_out(library, "string.", "dump")
