@@ -10,6 +10,9 @@ So a version does not commit before an earlier one that
 * is a batch and writes one of its keys, or
 * has read one of its keys.
 
+A flush involves all keys: it waits for every earlier version, and every later one waits for it. So a flush is trusted
+as soon as it commits.
+
 It is still replicated immediately. Links deliver in order, so this matters only with simulated delays or after a
 message is lost.
 """
@@ -38,10 +41,14 @@ class CommitOrder:
         if version == self._log.trusted + 1:
             return False
         keys = self._log.keys_at(version)
-        if not (self.follows_batch(version, keys) or self.follows_reader(version, keys)):
+        if not (self.follows_flush(version) or self.follows_batch(version, keys) or self.follows_reader(version, keys)):
             return False
         self.deferred.add(version)
         return True
+
+    def follows_flush(self, version: int) -> bool:
+        """Whether `version` or an untrusted one below it is a flush."""
+        return any(flush <= version for flush in self._log.flushes)
 
     def follows_batch(self, version: int, keys: Collection[str]) -> bool:
         """Whether an uncommitted batch below `version` writes one of `keys`."""

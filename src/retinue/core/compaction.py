@@ -69,7 +69,7 @@ class Compaction:
         is saved while the disk is low, because a checkpoint takes space before it frees any.
         """
         log = self._log
-        log.forget_requests(log.trusted - self._retention)
+        log.forget_requests(log.trusted - self._retention, self._retention)
         fresh_bytes = log.written_bytes - self._seen_bytes
         self._seen_bytes = log.written_bytes
         self._peak_bytes = max(self._peak_bytes, log.rows.size_bytes)

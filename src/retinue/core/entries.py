@@ -23,6 +23,8 @@ class Kind(enum.IntEnum):
     DELETE = 2
     BATCH = 3
     CONFIG = 4
+    FLUSH = 5
+    """Deletes all keys. For watches, the value lists them like a batch of deletes; it is empty if they are many."""
 
 
 KindNumber = Annotated[int, msgspec.Meta(ge=min(Kind).value, le=max(Kind).value)]
@@ -204,9 +206,14 @@ def merge_changes(changes: Sequence[Change]) -> Change:
 ROW_BYTES = 80
 """Approximate size of a row without its key and value."""
 
-_PUT, _DELETE, _BATCH = int(Kind.PUT), int(Kind.DELETE), int(Kind.BATCH)
+_PUT, _DELETE, _BATCH, _FLUSH = int(Kind.PUT), int(Kind.DELETE), int(Kind.BATCH), int(Kind.FLUSH)
 
 _pack_head = struct.Struct("<qqqqIII").pack
+
+
+def encode_requests(fingerprints: Mapping[str, int]) -> str:
+    """The `request_id` of an entry that lists its requests: each id and fingerprint after a space, which no id has."""
+    return "".join([f" {request_id} {fingerprint}" for request_id, fingerprint in fingerprints.items()])
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -227,17 +234,31 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """
     encoding: EncodingNumber = 0
     request_id: str = ""
+    """One request id, or a list of ids with their fingerprints (`encode_requests`)."""
     expires_ms: Timestamp = 0
 
     @property
     def size_bytes(self) -> int:
         """Approximate size of the entry."""
-        return ROW_BYTES + len(self.key) + len(self.value)
+        return ROW_BYTES + len(self.key) + len(self.value) + len(self.request_id)
 
     @property
     def change(self) -> Change:
         """The entry's change, without its position in the log."""
         return Change(self.kind, self.key, self.value, self.encoding, self.expires_ms)
+
+    def request_ids(self) -> list[str]:
+        """The ids of the requests that this entry performs."""
+        if self.request_id.startswith(" "):
+            return self.request_id.split()[::2]
+        return [self.request_id] if self.request_id else []
+
+    def requests(self) -> dict[str, int]:
+        """Those ids, each with its fingerprint. Raises `ValueError` for a malformed list."""
+        if self.request_id and not self.request_id.startswith(" "):
+            return {self.request_id: self.change.fingerprint()}
+        words = self.request_id.split()
+        return dict(zip(words[::2], map(int, words[1::2]), strict=True))
 
     def contents(self) -> Mapping[str, Content]:
         """The keys that this entry puts or deletes, each with its content; none for a noop or a configuration."""
@@ -245,6 +266,8 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
             return decode_batch(self.value)
         if self.kind == _PUT:
             return {self.key: RichValue("", self.value, self.encoding, self.expires_ms)}
+        if self.kind == _FLUSH and self.value:
+            return decode_batch(self.value)
         return {self.key: None} if self.kind == _DELETE else {}
 
     def rows(self) -> dict[str, Row]:

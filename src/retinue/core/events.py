@@ -54,6 +54,11 @@ class Write(msgspec.Struct, frozen=True):
     Each maps to the version that was read if its value has a TTL, else to 0. A key with 0 may be omitted if the write
     changes it.
     """
+    fingerprints: Mapping[str, int] | None = None
+    """The entry's request ids with their fingerprints, if these do not follow from `request_id` and `change`.
+
+    Without `request_id`, several requests share the entry, and none of them may be a retry.
+    """
 
 
 class Reason(enum.Enum):
@@ -77,6 +82,7 @@ class Reason(enum.Enum):
     NOT_VOTER = "not_voter"
     NOT_FOLLOWER = "not_follower"
     BEYOND_WINDOW = "beyond_window"
+    OLD_MEMBER = "old_member"
     INTERNAL_ERROR = "internal_error"
 
 

@@ -285,7 +285,7 @@ class Table(_Rows):
             for key, content in contents.items():
                 snapshot.preserve(key, is_deleted=content is None)
 
-    def release(self) -> Iterator[None]:
+    def release(self) -> Generator[None, None, None]:
         """Free the rows of a table that was replaced, a shard a step. Its live snapshots raise from now on."""
         for snapshot in self.live_snapshots():
             snapshot.is_void = True

@@ -23,6 +23,7 @@ The simulator's mutants override methods of both classes, to show that the tests
 from __future__ import annotations
 
 import enum
+from bisect import bisect_left
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
@@ -65,7 +66,7 @@ class Merge:
         self.requests = requests
         """The request ids that the candidate trusts, with their versions, once it trusts everything up to `base`."""
         self.retention = retention
-        """A leader forgets a request id after this many versions."""
+        """A leader forgets a request id after this many versions, or this many other ids."""
         self.epochs: dict[int, int] = {}
         """The first version of each epoch, as far as any of these nodes knows."""
         for promise in promises:
@@ -104,23 +105,30 @@ class Merge:
 
         If the candidate already trusts an entry with that request id, both become noops: the request has taken effect.
         Entries further apart than `retention` are two requests: the leader had forgotten the first.
+
+        An entry that loses for one of its ids was never committed, so its other requests can go with it.
         """
         kept: dict[str, Entry] = {}
         repeated: set[int] = set()
+        id_versions = sorted([version for version, _ in self.requests.values()])
+        id_versions += [entry.version for entry in entries for _ in entry.request_ids()]
+
+        def is_retained(earlier: int, later: int) -> bool:
+            ids_between = bisect_left(id_versions, later) - bisect_left(id_versions, earlier)
+            return max(later - earlier, ids_between) <= self.retention
+
         for entry in entries:
-            if not entry.request_id:
-                continue
-            oldest = entry.version - self.retention
-            trusted, rival = self.requests.get(entry.request_id), kept.get(entry.request_id)
-            if trusted is not None and trusted[0] >= oldest:
-                repeated.add(entry.version)
-            elif rival is None or rival.version < oldest:
-                kept[entry.request_id] = entry
-            elif entry.epoch > rival.epoch:
-                repeated.add(rival.version)
-                kept[entry.request_id] = entry
-            else:
-                repeated.add(entry.version)
+            for request_id in entry.request_ids():
+                trusted, rival = self.requests.get(request_id), kept.get(request_id)
+                if trusted is not None and is_retained(trusted[0], entry.version):
+                    repeated.add(entry.version)
+                elif rival is None or not is_retained(rival.version, entry.version):
+                    kept[request_id] = entry
+                elif entry.epoch > rival.epoch:
+                    repeated.add(rival.version)
+                    kept[request_id] = entry
+                else:
+                    repeated.add(entry.version)
         return [self.fill(entry.version) if entry.version in repeated else entry for entry in entries]
 
     def renew(self, entries: list[Entry]) -> list[Entry]:

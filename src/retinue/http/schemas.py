@@ -271,9 +271,10 @@ class VersionAnswer(msgspec.Struct):
 
     version: Count
     state: Literal["committed", "pending", "unknown"]
-    kind: Literal["put", "delete", "batch", "noop", "config"] | None
+    kind: Literal["put", "delete", "batch", "noop", "config", "flush"] | None
     keys: list[str]
     idempotency_key: str | None
+    idempotency_keys: list[str]
     acks: Count
     required_quorum: Count
     acked_by: list[str]

@@ -10,6 +10,7 @@ either does not match.
 
 from __future__ import annotations
 
+import re
 import struct
 from collections.abc import Generator, Iterator
 
@@ -30,7 +31,8 @@ CHUNK_BYTES = 2**20
 
 LENGTH_BYTES = 4
 
-_BATCH, _CONFIG = int(Kind.BATCH), int(Kind.CONFIG)
+_REQUEST_LIST = re.compile(r"(?: \S++ [0-9]{1,10}+)++")
+_BATCH, _CONFIG, _FLUSH = int(Kind.BATCH), int(Kind.CONFIG), int(Kind.FLUSH)
 
 _unpack_length = struct.Struct(">I").unpack_from
 
@@ -122,6 +124,10 @@ def _check_content(entry: Entry) -> None:
             decode_migrated(entry.key)
     elif entry.kind == _CONFIG:
         decode_configuration(entry)
+    elif entry.kind == _FLUSH and entry.value:
+        check_batch(entry.value)
+    if entry.request_id.startswith(" ") and not _REQUEST_LIST.fullmatch(entry.request_id):
+        raise msgspec.ValidationError(f"the request ids of version {entry.version} are malformed")
 
 
 def encode_entry(entry: Entry) -> msgspec.Raw:

@@ -40,10 +40,13 @@ class Protocols(NamedTuple):
         return version if version >= max(self.oldest, other.oldest) else None
 
 
-PROTOCOLS = Protocols(6, 6)
+PROTOCOLS = Protocols(6, 7)
 """A new kind of message or entry, or a field that must not be dropped, raises `newest`. A message may use it only on a
 link of that version, and an entry only when the links to all members have it. Raising `oldest` ends rolling upgrades
 from the releases below it."""
+
+FLUSH_PROTOCOL = SHARED_IDS_PROTOCOL = 7
+"""The versions from which a node understands a flush, and an entry that lists request ids."""
 
 NONCE_BYTES = 32
 

@@ -200,6 +200,8 @@ class Peers:
         self._members: dict[str, Member] = {}
         self._peers: dict[str, Peer] = {}
         self._links: set[Link] = set()
+        self._spoken: dict[str, int] = {}  # the protocol version of the last link to each member
+        self._oldest_spoken = protocols.newest
         self._unauthenticated: dict[Link, None] = {}  # an ordered set, oldest first
         self._last_refusal = ""
         self._dirty: list[Link] = []
@@ -437,8 +439,18 @@ class Peers:
     def opened(self, link: Link, welcome: Welcome) -> None:
         """Register an outbound link whose handshake succeeded."""
         self._peer(link.peer).dialed = link
+        self._note_protocol(link)
         link.ping()
         self.on_event(LinkUp(link.peer, welcome.node_id, welcome.cluster_id, welcome.promised))
+
+    def _note_protocol(self, link: Link) -> None:
+        if link.protocol is not None:
+            self._spoken[link.peer] = link.protocol
+            self._oldest_spoken = min(self._spoken.values())
+
+    def all_speak(self, protocol: int, peers: int) -> bool | None:
+        """Whether the last links to all `peers` members had this version; `None` if it is true of fewer."""
+        return self._oldest_spoken >= protocol and (len(self._spoken) >= peers or None)
 
     def hello(self, challenge: Challenge, your_name: str) -> Hello:
         """Build this node's hello for the member `your_name`."""
@@ -467,6 +479,7 @@ class Peers:
         self._last_refusal = ""
         del self._unauthenticated[link]
         link.open(frame.name)
+        self._note_protocol(link)
         link.send_now(encode_frame(make_welcome(link.challenge, frame, self.identity(), self.secret)))
         peer = self._peer(link.peer)
         older, peer.accepted = peer.accepted, link

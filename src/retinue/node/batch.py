@@ -47,7 +47,8 @@ class Batch:
     """Ordered writes that have no version yet, and the clients that wait for them."""
 
     __slots__ = (
-        "_part", "_parts", "clients", "commands", "contents", "deadline", "exclusive", "free_bytes", "reads", "since_ms"
+        "_part", "_parts", "clients", "commands", "contents", "deadline", "exclusive", "fingerprints", "free_bytes",
+        "reads", "since_ms",
     )  # fmt: skip
 
     def __init__(self, since_ms: float, deadline: float) -> None:
@@ -64,6 +65,8 @@ class Batch:
         """Keys that no other write in this batch may change: a client gets the version as the ETag of its value."""
         self.reads: dict[str, int] = {}
         """See `Write.reads`."""
+        self.fingerprints: dict[str, int] = {}
+        """See `Write.fingerprints`."""
         # Writes are stored as dictionaries without repeated keys. Usually there is just one, `contents` itself.
         self._part = self.contents
         self._parts: list[dict[str, Content]] = []
@@ -98,7 +101,7 @@ class Batch:
         reads = None
         if self.reads:
             reads = {key: version for key, version in self.reads.items() if version or key not in self.contents}
-        return Write(call_id, self._encode(), self.deadline, reads=reads)
+        return Write(call_id, self._encode(), self.deadline, reads=reads, fingerprints=self.fingerprints or None)
 
     def _encode(self) -> Change:
         if self._parts:
@@ -112,7 +115,7 @@ class Batch:
 class State:
     """The view of one lane's commands: the batch so far over committed state, without expired values."""
 
-    __slots__ = ("_replica", "batch", "has_read_batch", "has_written", "now_ms", "reads", "version")
+    __slots__ = ("_replica", "batch", "has_read_batch", "has_written", "now_ms", "reads", "version", "work")
 
     def __init__(self, replica: Replica, batch: Batch, now_ms: int) -> None:
         self._replica = replica
@@ -123,6 +126,8 @@ class State:
         """The keys read from committed state; see `Write.reads`."""
         self.version = 0
         """The highest committed version that was read."""
+        self.work = 0
+        """What a command has cost beyond its keys, in keys; a script sets it."""
         self.has_read_batch = self.has_written = False
         """If either is set, the replies are valid only if the batch commits."""
 

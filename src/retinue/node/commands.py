@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
+from itertools import chain
 from typing import Protocol
+
+import msgspec
 
 from retinue.core.entries import Change, Content, Kind, merge_changes
 from retinue.core.events import Condition, Outcome, Reason, Result, Write
@@ -12,6 +15,9 @@ from retinue.node.batch import Batch, Finish, State
 
 LARGE_BYTES = 16 << 10
 """A lone put of this size gets its own entry: encoding and decoding it in a batch would cost more."""
+
+LISTED_KEYS, LISTED_BYTES = 10_000, 1 << 20
+"""A flush of up to so many keys, with names of this total length, reaches watchers as a delete of each."""
 
 Writes = Sequence[tuple[str, Content]]
 """Keys with their new contents, in order; `None` deletes."""
@@ -22,7 +28,7 @@ class Command(Protocol):
 
     @property
     def keys(self) -> Sequence[str]:
-        """All keys that it may read or write."""
+        """All keys that it may read or write. `run` may add some; it is run again if those have to wait."""
 
     @property
     def reads(self) -> bool:
@@ -69,7 +75,7 @@ class FailedCommand:
 class SoloWrite(Batch):
     """Changes that get a log entry of their own, if all `conditions` hold.
 
-    Used for a write that is large, or has a condition, a request id, or its own write quorum or timeout.
+    Used for a write that is large, or has a condition, or its own write quorum or timeout.
     """
 
     __slots__ = ("_change", "acks", "changes", "conditions", "finish", "keys", "request_id", "size_bytes", "traced")
@@ -83,6 +89,7 @@ class SoloWrite(Batch):
         *,
         conditions: Sequence[tuple[str, Condition]] = (),
         request_id: str = "",
+        fingerprint: int | None = None,
         acks: int | None = None,
         traced: bool = False,
     ) -> None:
@@ -92,12 +99,17 @@ class SoloWrite(Batch):
         self.finish = finish
         self.conditions = conditions
         self.request_id = request_id
+        if request_id and fingerprint is not None:
+            self.fingerprints[request_id] = fingerprint
         self.acks = acks
         self.traced = traced
         """Whether the live page traces this write."""
         self.keys = [change.key for change in changes] + [key for key, _ in conditions]
-        self._change = merge_changes(changes)
-        self.size_bytes = len(self._change.value)
+        self._set_change(merge_changes(changes))
+
+    def _set_change(self, change: Change) -> None:
+        self._change = change
+        self.size_bytes = len(change.value)
 
     def failure(self, state: State) -> Result | None:
         """The result to return if a condition fails; `None` if all hold."""
@@ -116,7 +128,40 @@ class SoloWrite(Batch):
         """Build the `Write` that is proposed to the core."""
         written = {change.key for change in self.changes} if self.reads else ()
         reads = {key: version for key, version in self.reads.items() if version or key not in written}
-        return Write(call_id, self._change, self.deadline, self.request_id, self.acks, reads)
+        return Write(call_id, self._change, self.deadline, self.request_id, self.acks, reads, self.fingerprints or None)
+
+
+class Renewal(SoloWrite):
+    """Gives the current value of a key another expiry. Its one change has key and expiry; a condition must read it."""
+
+    __slots__ = ()
+
+    def failure(self, state: State) -> Result | None:
+        """Check the conditions, and take the value."""
+        (change,) = self.changes
+        if (failure := super().failure(state)) is not None:
+            return failure
+        row = state.get(change.key)
+        assert row is not None, "the conditions of a renewal hold for no absent key"
+        self.changes = [Change(change.kind, change.key, row.value, row.encoding, change.expires_ms)]
+        self._set_change(self.changes[0])
+        return None
+
+
+class Flush(SoloWrite):
+    """Deletes all keys."""
+
+    __slots__ = ()
+
+    def __init__(self, finish: Finish, since_ms: float, deadline: float) -> None:
+        super().__init__([Change(Kind.FLUSH, "")], finish, since_ms, deadline)
+        self.keys = []
+
+    def list_keys(self, *sources: Collection[str]) -> None:
+        """List the keys that may exist before the flush, unless they are too many."""
+        keys = dict.fromkeys(chain(*sources)) if sum(map(len, sources)) <= LISTED_KEYS else None
+        is_listed = keys is not None and sum(map(len, keys)) <= LISTED_BYTES
+        self._set_change(Change(Kind.FLUSH, "", msgspec.json.encode(keys) if is_listed else b""))
 
 
 def _unmet(condition: Condition, current: int) -> Reason | None:

@@ -359,6 +359,10 @@ class Driver:
         """Whether each step costs a slow fsync."""
         return self._commits.is_slow
 
+    def members_speak(self, protocol: int) -> bool | None:
+        """Whether all members speak this peer protocol, judged by the last link to each; `None` if one had none."""
+        return self.peers.all_speak(protocol, len(self.members) - 1)
+
     def call_later(self, delay_s: float, callback: Callable[[], None]) -> asyncio.TimerHandle:
         """Set a timer."""
         return self._loop.call_later(delay_s, callback)
@@ -453,6 +457,8 @@ class Driver:
             self.executor.refuse(Reason.NOT_LEADER, math.inf)
         self.executor.tick()
         self.expiry.tick()
+        if self.replica.log.flushed:
+            self._free_flushed()
         self.replica.compaction.store_is_behind = self.store.is_behind
         self._commits.reclaim(partial(self._committed, []))
         if self._commits.busy or self.is_loading:
@@ -460,6 +466,16 @@ class Driver:
         if not self.disk_full and not any(isinstance(event, Tick) for event in self._inbox[:8]):
             self._inbox.append(Tick())
             self.schedule()
+
+    def _free_flushed(self) -> None:
+        """Free the tables that flushes have replaced, once no snapshot reads them."""
+        log = self.replica.log
+        flushed, log.flushed = log.flushed, []
+        for table in flushed:
+            if table.live_snapshots():
+                log.flushed.append(table)
+            else:
+                self.jobs.run(table.release())
 
     def _check_disk(self) -> None:
         if self.settings.memory or self._stopped:

@@ -18,7 +18,8 @@ The rules, each with a mutant in `simulator/executor_mutants.py`:
 8. A value that a command read as present does not expire before that command's entry is trusted (`ttl.py`).
 9. No entry overtakes an earlier one that it would split for a reader (`core/commit_order.py`).
 
-A command that `max_data_bytes` has no room for is refused alone (`data_limit.py`).
+A flush counts as a write of every key. A command that `max_data_bytes` has no room for is refused alone
+(`data_limit.py`).
 
 An idle connection has two fast paths, which need no lane. Unconditional puts join the open batch on arrival
 (`try_put`). A counter is updated when the batch leaves, if none of the rules concerns its key (`try_update`).
@@ -36,8 +37,9 @@ from retinue.core.events import Outcome, Reason, Reply, Result, Write
 from retinue.core.leader import Leadership
 from retinue.core.replica import Replica
 from retinue.core.table import KEY_OVERHEAD_BYTES
+from retinue.links.handshake import FLUSH_PROTOCOL, SHARED_IDS_PROTOCOL
 from retinue.node.batch import PIPELINE_BYTES, Batch, Finish, State, content_bytes
-from retinue.node.commands import Command, FailedCommand, Lane, SoloWrite, Update, Writes
+from retinue.node.commands import Command, FailedCommand, Flush, Lane, SoloWrite, Update, Writes
 from retinue.node.data_limit import DataLimit
 from retinue.node.host import Host
 from retinue.node.linger import Linger
@@ -93,7 +95,7 @@ class Executor:
     # --- the fast paths ---
 
     def try_put(self, key: str, content: Content, size_bytes: int, finish: Finish, exclusive: bool = False) -> bool:
-        """The fast path of `SET`: add a small put without a TTL to the open batch. If false, use `submit` instead.
+        """The fast path of `SET`: add a small put to the open batch. If false, use `submit` instead.
 
         The connection must have no other write in flight, and start none until `finish`. `exclusive`: see `Batch`.
         """
@@ -136,6 +138,21 @@ class Executor:
         self.pending += len(puts) - 1
         return True
 
+    def try_put_once(
+        self, key: str, content: Content, size_bytes: int, finish: Finish, request_id: str, fingerprint: int
+    ) -> bool:
+        """An exclusive `try_put` for a request with an id. False for a retry, which must be a solo write."""
+        if self.replica.log.request(request_id) is not None or not self.host.members_speak(SHARED_IDS_PROTOCOL):
+            return False
+        for batch in (*self._closed, self._open):
+            if batch is not None and request_id in batch.fingerprints:
+                return False
+        if self.separates_writes or not self.try_put(key, content, size_bytes + len(request_id), finish, True):
+            return False
+        assert self._open is not None
+        self._open.fingerprints[request_id] = fingerprint
+        return True
+
     def try_update(self, command: Update) -> bool:
         """Run a command without a lane if possible. The caller has the same obligations as with `try_put`."""
         spare_bytes = self.data_limit.spare_bytes - _UPDATE_BYTES
@@ -174,7 +191,8 @@ class Executor:
         """Whether this step may have one shared entry, and the core will give it a version."""
         if self._closed or self.separates_writes or not leadership.recovered or self.transfers_leadership(leadership):
             return False
-        return leadership.reason_to_refuse(None, leadership.reachable, leadership.quorum) is None
+        refusal = leadership.reason_to_refuse(None, leadership.reachable, leadership.quorum)
+        return refusal is None and not leadership.log.flushes
 
     def _open_batch(self) -> Batch:
         """Close the open batch, and begin the next one."""
@@ -296,6 +314,8 @@ class Executor:
             first = lane.commands[0]
             if self._step_bytes <= 0 or self._step_keys <= 0:
                 self.hold(lane)
+            elif isinstance(first, Flush):
+                self._run_flush(lane, first, leadership, now_ms)
             elif isinstance(first, SoloWrite):
                 reason = leadership.reason_to_refuse(first.acks, reachable, quorum) if first.conditions else None
                 self._run_solo(lane, first, leadership, reason, now_ms)
@@ -334,13 +354,17 @@ class Executor:
             command = commands[0]
             if isinstance(command, SoloWrite) or self.must_wait(command.keys, command.reads, state, leadership):
                 break
-            self._step_keys -= len(command.keys) or 1
+            known_keys = len(command.keys)
             try:
                 writes = command.run(state)
             except Exception:
                 # This is a step of the driver: an exception would stop the node.
                 log.exception("a command failed and wrote nothing")
                 command, writes = FailedCommand(command), ()
+            self._step_keys -= (len(command.keys) or 1) + state.work
+            state.work = 0
+            if len(command.keys) > known_keys and self.must_wait(command.keys, True, state, leadership):
+                break
             size_bytes = 0
             for key, content in writes:
                 size_bytes += ROW_BYTES + len(key) + content_bytes(content)
@@ -378,6 +402,8 @@ class Executor:
     ) -> None:
         """Check the conditions of a solo write. A retry skips them: the core returns the first attempt's result."""
         state = State(self.replica, write, now_ms)
+        if write.fingerprints and self.host.members_speak(SHARED_IDS_PROTOCOL) is False:
+            write.fingerprints.clear()
         if not (write.request_id and self.replica.log.request(write.request_id)):
             if refusal is not None:
                 self._refuse_lane(lane, leadership.refusal(refusal, max(leadership.quorum, write.acks or 0)))
@@ -403,10 +429,19 @@ class Executor:
         self._join(write, state, lane, [lane.commands.popleft()])
         self._close()
 
+    def _run_flush(self, lane: Lane, flush: Flush, leadership: Leadership, now_ms: int) -> None:
+        if self.host.members_speak(FLUSH_PROTOCOL) is False:
+            self._reply(lane, [lane.commands.popleft()], Result(Outcome.NOT_WRITTEN, Reason.OLD_MEMBER))
+            return
+        flush.list_keys(leadership.log.rows, leadership.log.versions_of, self._owners)
+        self._step_keys = 0  # The next step finds the flush in the log.
+        self._join(flush, State(self.replica, flush, now_ms), lane, [lane.commands.popleft()])
+        self._close()
+
     def must_wait(self, keys: Sequence[str], reads: bool, state: State, leadership: Leadership) -> bool:
         """Rules 2 and 4: whether a command on these keys cannot join the batch of `state` now."""
         batch = state.batch
-        if reads and not leadership.recovered:
+        if reads and (not leadership.recovered or leadership.log.flushes):
             return True
         if not (self._held or self._owners or batch.exclusive or leadership.log.above):
             return False

@@ -54,9 +54,9 @@ class Expiry:
         self._stopped = True
 
     def tick(self) -> None:
-        """Follow a change of the leadership, and delete what is due."""
+        """Follow a change of the leadership or a flush, and delete what is due."""
         epoch = self._serving_epoch
-        if epoch != self._epoch:
+        if epoch != self._epoch or (epoch and self._table is not self._replica.log.rows):
             self._epoch = epoch
             self._drop_index()
             if epoch:

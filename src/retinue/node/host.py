@@ -24,6 +24,9 @@ class Host(Protocol):
     def commits_are_slow(self) -> bool:
         """Whether a step is so expensive that it should take all queued bytes."""
 
+    def members_speak(self, protocol: int) -> bool | None:
+        """Whether all members speak this peer protocol; `None` if that is unknown of some, and true of the rest."""
+
     def wall_ms(self) -> int:
         """The clock of TTLs."""
 

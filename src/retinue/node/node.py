@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from copy import copy
 from functools import partial
 from itertools import islice
+from typing import Any
 from urllib.parse import urlsplit
 
 import msgspec
@@ -31,6 +32,7 @@ from retinue.core.events import (
     SessionRead,
     StrongRead,
 )
+from retinue.core.table import TTL_OVERHEAD_BYTES
 from retinue.errors import (
     ConditionFailed,
     InvalidValue,
@@ -43,7 +45,7 @@ from retinue.errors import (
 from retinue.links.handshake import Member
 from retinue.links.network import NetworkPatch
 from retinue.node.batch import Finish
-from retinue.node.commands import LARGE_BYTES, Lane, SoloWrite
+from retinue.node.commands import LARGE_BYTES, Flush, Lane, Renewal, SoloWrite
 from retinue.node.driver import Driver
 from retinue.node.loading import LoadingTable
 from retinue.node.memory import MemoryMonitor
@@ -191,11 +193,15 @@ class Node:
         batch: bool = False,
         condition: Condition | None = None,
         request_id: str = "",
+        fingerprint: int | None = None,
         acks: int | None = None,
         timeout_ms: float | None = None,
         traced: bool = False,
+        solo_class: type[SoloWrite] = SoloWrite,
     ) -> Receipt:
         """Write one change, or several atomically. Deleting a single key requires it to exist.
+
+        `fingerprint` identifies the request if a retry may have other changes, as with a relative TTL.
 
         A `traced` write is shown on the live page, if that is open. The HTTP fast path calls this without a task, so it
         may await only futures (`http/fast_path.py`).
@@ -209,17 +215,18 @@ class Node:
             condition = Condition(present=True)
         begun_ms, future = driver.now_ms, new_future()
         finish = partial(resolve, future)
-        is_solo = batch or condition is not None or request_id or acks is not None or timeout_ms is not None or traced
-        if is_solo or not self._try_put(changes[0], finish):
+        is_solo = batch or condition is not None or acks is not None or timeout_ms is not None or traced
+        if is_solo or not self._try_put(changes[0], request_id, fingerprint, finish):
             deadline = begun_ms + (self.settings.write_timeout_ms if timeout_ms is None else timeout_ms)
             conditions = () if condition is None else ((changes[0].key, condition),)
-            write = SoloWrite(
+            write = solo_class(
                 changes,
                 finish,
                 begun_ms,
                 deadline,
                 conditions=conditions,
                 request_id=request_id,
+                fingerprint=fingerprint,
                 acks=acks,
                 traced=traced,
             )
@@ -230,6 +237,20 @@ class Node:
             raise self._write_error(result, "" if batch else changes[0].key)
         drawn = driver.drawn.get(result.version)
         return Receipt(result, driver.now_ms - begun_ms, None if drawn is None else drawn.delays_ms or None)
+
+    async def renew(self, key: str, expires_ms: int, *, condition: Condition | None = None, **options: Any) -> Receipt:
+        """Write the current value of `key` again, with another expiry (0: none). Options and errors as in `write`."""
+        if condition is None or condition.versions is None or 0 in condition.versions:
+            condition = msgspec.structs.replace(condition or Condition(), present=True)
+        change = Change(Kind.PUT, key, expires_ms=expires_ms)
+        if options.get("fingerprint") is None:
+            options["fingerprint"] = change.fingerprint()
+        return await self.write((change,), condition=condition, solo_class=Renewal, **options)
+
+    def submit_flush(self, lane: Lane, finish: Finish) -> None:
+        """Delete all keys, after the earlier commands of `lane`."""
+        begun_ms = self.driver.now_ms
+        self.submit(lane, Flush(finish, begun_ms, begun_ms + self.settings.write_timeout_ms))
 
     def submit_alone(self, lane: Lane, changes: tuple[Change, ...], finish: Finish) -> None:
         """Write `changes` as a log entry of their own, after the earlier commands of `lane`."""
@@ -244,13 +265,17 @@ class Node:
         """Undo all calls of `watch_key` for `watched`."""
         self.executor.watchers.remove(watched)
 
-    def _try_put(self, change: Change, finish: Finish) -> bool:
+    def _try_put(self, change: Change, request_id: str, fingerprint: int | None, finish: Finish) -> bool:
         """Batch a small put with writes of other keys, if the executor's fast path accepts it."""
         key, value = change.key, change.value
-        if len(value) >= LARGE_BYTES or change.expires_ms:
+        if len(value) >= LARGE_BYTES:
             return False
-        size_bytes = ROW_BYTES + len(key) + len(value)
-        return self.executor.try_put(key, content_of(value, change.encoding), size_bytes, finish, exclusive=True)
+        size_bytes = ROW_BYTES + len(key) + len(value) + (TTL_OVERHEAD_BYTES if change.expires_ms else 0)
+        content = content_of(value, change.encoding, change.expires_ms)
+        if not request_id:
+            return self.executor.try_put(key, content, size_bytes, finish, exclusive=True)
+        fingerprint = change.fingerprint() if fingerprint is None else fingerprint
+        return self.executor.try_put_once(key, content, size_bytes, finish, request_id, fingerprint)
 
     def _write_error(self, result: Result, key: str) -> RetinueError:
         """The error of a failed write. A failed condition reveals the state of `key`, so it has a session token."""
@@ -263,7 +288,7 @@ class Node:
     def write_state(self, version: int) -> dict[str, object]:
         """The state of a version: `committed`, `pending`, or `unknown` on a follower that does not know yet.
 
-        `kind`, `keys` and `idempotency_key` identify the write: a take-over may have given the version to another
+        `kind`, `keys` and `idempotency_keys` identify the write: a take-over may have given the version to another
         write, or to none (`noop`). `kind` is `None` if that part of the log is compacted. Raises `NotFound` for a
         version that this node has not seen.
         """
@@ -279,12 +304,14 @@ class Node:
         entry = replica.log.above.get(version)
         if entry is None:
             entry = next(iter(self.driver.store.read_range(version - 1, version, 1)), None)
+        request_ids = [] if entry is None else entry.request_ids()
         return {
             "version": version,
             "state": state,
             "kind": None if entry is None else Kind(entry.kind).name.lower(),
             "keys": [] if entry is None else list(entry.contents()),
-            "idempotency_key": (entry.request_id or None) if entry is not None else None,
+            "idempotency_key": request_ids[0] if len(request_ids) == 1 else None,
+            "idempotency_keys": request_ids,
             "acks": len(holders),
             "required_quorum": self.write_quorum,
             "acked_by": holders,

@@ -71,7 +71,7 @@ def write_error(result: Result, key: str, leader: str | None) -> RetinueError:
             **fields,
         )
     if reason is Reason.NOT_FOUND:
-        return KeyNotFound(f"Key {key!r} has no value, so nothing was deleted.", **fields)
+        return KeyNotFound(f"Key {key!r} has no value, so nothing was changed.", **fields)
     if reason is Reason.REQUEST_ID_REUSED:
         return RequestIdReused(
             "This idempotency key was used before for another request: use a new one for a new request.", **fields

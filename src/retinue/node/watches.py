@@ -15,9 +15,10 @@ import asyncio
 import time
 from collections.abc import AsyncGenerator, Iterator
 from contextlib import contextmanager, suppress
+from itertools import takewhile
 from typing import NamedTuple
 
-from retinue.core.entries import ROW_BYTES, Row
+from retinue.core.entries import ROW_BYTES, Entry, Kind, Row
 from retinue.errors import Compacted, NotServing, StorageError
 from retinue.node.driver import Driver
 from retinue.node.turns import Turns
@@ -54,8 +55,24 @@ class _Written(NamedTuple):
     """One version: the rows that it wrote, and their size."""
 
     version: int
-    rows: list[tuple[str, Row]]
+    rows: list[tuple[str, Row]] | None
+    """`None` for a flush of too many keys to list."""
     size_bytes: int
+
+
+def _rows_of(entry: Entry) -> list[tuple[str, Row]] | None:
+    return None if entry.kind == Kind.FLUSH and not entry.value else entry.writes()
+
+
+def _up_to_flush(chunk: list[_Written]) -> list[_Written]:
+    """The versions before a flush whose keys are not listed. Raises `Compacted` if it is the first."""
+    if chunk and chunk[0].rows is None:
+        raise Compacted(
+            f"Version {chunk[0].version} deleted all keys, too many to report each: list the keys again, then watch "
+            "from the version of the list.",
+            floor=chunk[0].version,
+        )
+    return list(takewhile(lambda written: written.rows is not None, chunk))
 
 
 class Watches:
@@ -118,7 +135,7 @@ class Watches:
     async def follow(self, prefix: str, since: int) -> AsyncGenerator[WatchUpdate, None]:
         """Yield an empty update at `since`, then the later changes of keys with `prefix`, until the node stops.
 
-        Raises `Compacted` for a watcher that is too slow, and `NotServing` when this node is quarantined.
+        Raises `Compacted` for a watcher that is too slow or at a large flush, and `NotServing` in quarantine.
         """
         yield WatchUpdate(since, [])
         reached, quiet_until_s = since, time.monotonic() + self._bookmark_s
@@ -127,10 +144,10 @@ class Watches:
             if self._stopped:
                 return
             self._refuse_if_ended()
-            chunk = self._next(reached)
+            chunk = _up_to_flush(self._next(reached))
             if chunk:
                 reached = chunk[-1].version
-            changes = [(key, row) for part in chunk for key, row in part.rows if key.startswith(prefix)]
+            changes = [(key, row) for part in chunk for key, row in part.rows or () if key.startswith(prefix)]
             if changes or time.monotonic() >= quiet_until_s:
                 yield WatchUpdate(reached, changes)
                 quiet_until_s = time.monotonic() + self._bookmark_s
@@ -195,7 +212,7 @@ class Watches:
         except StorageError as error:
             self._driver.fail(error)
             raise
-        return [_Written(entry.version, entry.writes(), ROW_BYTES + len(entry.value)) for entry in entries]
+        return [_Written(entry.version, _rows_of(entry), ROW_BYTES + len(entry.value)) for entry in entries]
 
     def _refuse_compacted(self, after: int) -> None:
         floor = self._driver.replica.log.floor

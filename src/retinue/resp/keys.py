@@ -81,7 +81,7 @@ class View:
     def _rows(self) -> Table:
         if self._node.is_loading:
             raise CommandError(LOADING_SNAPSHOT)
-        return self._replica.log.rows
+        return self._replica.visible_rows
 
     def _untrusted(self) -> list[str]:
         """Keys with versions above the trusted prefix."""

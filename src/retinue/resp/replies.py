@@ -94,6 +94,10 @@ OUT_OF_MEMORY = (
     "OOM command not allowed when used memory > 'maxmemory'. Nothing was written: delete keys, or raise max_data_bytes "
     "on every node."
 )
+OLD_MEMBER = (
+    "ERR a member runs an earlier release, which cannot flush. Nothing was deleted: upgrade all members, or use SCAN "
+    "and DEL."
+)
 INTERNAL_ERROR = "ERR internal error, see the log of the node"
 UNBLOCKED = "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"
 
@@ -128,6 +132,8 @@ def refusal(node: Node, result: Result) -> bytes:
         return error(CONTENDED)
     if reason is Reason.DATA_LIMIT:
         return error(OUT_OF_MEMORY)
+    if reason is Reason.OLD_MEMBER:
+        return error(OLD_MEMBER)
     if reason is Reason.INTERNAL_ERROR:
         return error(INTERNAL_ERROR)
     failure = write_error(result, "", None)

@@ -373,6 +373,9 @@ class _Host:
     def separates_writes(self) -> bool:
         return not self._node.cluster.network.delays.quiet
 
+    def members_speak(self, protocol: int) -> bool:
+        return True
+
     def wall_ms(self) -> int:
         return int(self.now_ms)
 

@@ -21,18 +21,21 @@ from retinue.core.entries import Entry, Number, RichValue, Slice, content_of, ma
 FORMAT = 4
 """Version of the layout; `migration` converts the files of earlier releases."""
 
+FLUSH_FORMAT = 5
+"""The same layout, from the first flush on: a release that knows only `FORMAT` would bring the deleted keys back."""
+
 APPLICATION_ID = 0x52544E55
 """`PRAGMA application_id` of our files, "RTNU" in ASCII; SQLite keeps it in the file's header."""
 
 ENTRIES_TABLE = """CREATE TABLE entries (
   version INTEGER PRIMARY KEY,
   epoch INTEGER NOT NULL,   -- the leadership under which this copy was last written
-  kind INTEGER NOT NULL,    -- 0 noop, 1 put, 2 delete, 3 several keys at once, 4 configuration
+  kind INTEGER NOT NULL,    -- 0 noop, 1 put, 2 delete, 3 several keys at once, 4 configuration, 5 flush
   key TEXT NOT NULL,
   value NOT NULL,           -- TEXT; a BLOB where the bytes are not text; of kind 3 a JSON object: {key: value, ...}
   encoding INTEGER NOT NULL, -- 0 string or bytes, 1 JSON
   expires_ms INTEGER NOT NULL, -- absent from then on, in milliseconds since 1970; 0: never
-  request_id TEXT NOT NULL,
+  request_id TEXT NOT NULL, -- or, after a space, several ids, each with the fingerprint of its request
   checksum INTEGER NOT NULL -- CRC-32 of the other columns
 )"""
 SLICES_TABLE = """CREATE TABLE slices (
@@ -64,7 +67,7 @@ VIEWS = {
     "writes": """CREATE VIEW writes
   (version, place, epoch, kind, key, value, encoding, expires_ms, request_id, in_batch) AS
 SELECT version, 0, epoch,
-  CASE kind WHEN 0 THEN 'noop' WHEN 1 THEN 'put' WHEN 2 THEN 'delete' ELSE 'configuration' END,
+  CASE kind WHEN 0 THEN 'noop' WHEN 1 THEN 'put' WHEN 2 THEN 'delete' WHEN 5 THEN 'flush' ELSE 'configuration' END,
   key, value, encoding, expires_ms, request_id, 0
 FROM entries WHERE kind != 3
 UNION ALL
@@ -92,6 +95,7 @@ SELECT key, value FROM (
     WHERE number >= (SELECT ifnull(max(number - place), 0) FROM slices WHERE is_last)
   ))
 WHERE age = 1 AND kind = 'put' AND (expires_ms = 0 OR expires_ms > strftime('%s', 'now') * 1000)
+  AND version > (SELECT ifnull(max(version), 0) FROM entries WHERE kind = 5)
 ORDER BY key""",
 }
 

@@ -28,7 +28,7 @@ from typing import NoReturn
 
 import msgspec
 
-from retinue.core.entries import Entry, HardState, Image, Slice
+from retinue.core.entries import Entry, HardState, Image, Kind, Slice
 from retinue.core.events import DropLog, Install, Save, SaveEntries, SaveEpoch, SaveSlice, SaveState
 from retinue.errors import DataDirError, DiskFull, StorageError, SyncFailed
 from retinue.storage import format3
@@ -52,6 +52,7 @@ from retinue.storage.migration import migrate_format3, update_views
 from retinue.storage.reading import StoredRows, check_structure, clean_marker, read_epochs
 from retinue.storage.rows import (
     APPLICATION_ID,
+    FLUSH_FORMAT,
     FORMAT,
     INSERT_ENTRY,
     INSERT_SLICE,
@@ -79,6 +80,7 @@ _COMMIT_BYTES = 3 * 4096  # The pages that every commit rewrites: the tail of th
 _ROW_BYTES = 64  # A row without key and value, roughly.
 
 _PUT_META = "INSERT OR REPLACE INTO meta VALUES (?, ?, ?)"
+_FLUSH = int(Kind.FLUSH)
 _RESERVED = ("clean", "format", "state")
 
 _state_encoder = msgspec.json.Encoder()
@@ -170,7 +172,7 @@ class Store:
                 " directory of this node with the setting data_dir."
             )
         self._clean = self._get("clean")
-        self._migrated_from = None if stored_format == FORMAT else stored_format
+        self._migrated_from = None if stored_format >= FORMAT else stored_format
         if self._migrated_from is not None:
             self._migrate()
         self._transact(self._mark_in_use)
@@ -336,6 +338,8 @@ class Store:
         save = saves[0]
         if len(saves) > 1 or type(save) is not SaveEntries or len(save.entries) != 1 or save.removed:
             return False
+        if save.entries[0].kind == _FLUSH:
+            return False
         self._raise_if_broken()
         try:
             self._control.execute(INSERT_ENTRY, row_of(save.entries[0]))
@@ -352,6 +356,8 @@ class Store:
                     if removed:
                         self._db.executemany("DELETE FROM entries WHERE version = ?", [(each,) for each in removed])
                     self._db.executemany(INSERT_ENTRY, map(row_of, entries))
+                    if _FLUSH in [entry.kind for entry in entries]:
+                        self._put("format", str(FLUSH_FORMAT))
                     self._log_bytes += sum([_ROW_BYTES + len(entry.value) for entry in entries])
                 case SaveState(hard=hard):
                     self._put_state(hard)
