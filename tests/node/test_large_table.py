@@ -133,7 +133,7 @@ def test_a_long_read_runs_in_slices_and_shows_one_instant(host):
             client.send(encoded("MGET", *KEYS[:3000]) + encoded("SET", KEYS[2999], "new"))
             expected = b"*3000\r\n$-1\r\n" + b"$3\r\nold\r\n" * 2999 + b"+OK\r\n"
             assert client.read(len(expected)) == expected
-            assert client("MGET", *KEYS[:3000], "").startswith(b"-ERR a key has")
+            assert client("EXISTS", *KEYS[:3000], "", b"\xff") == b":2999"
             client("MULTI")
             client("EXISTS", *KEYS[:3000])
             assert client("EXEC") == b"*1\r\n:2999"

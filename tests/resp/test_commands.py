@@ -164,7 +164,7 @@ CONVERSATION: list[tuple[str, str]] = [
     ("GET", "-ERR wrong number of arguments for 'get' command"),
     ("GET a b", "-ERR wrong number of arguments for 'get' command"),
     ("FOO", "-ERR unknown command 'FOO', with args beginning with: "),
-    ("FLUSHALL a b", "-ERR unknown command 'FLUSHALL', with args beginning with: 'a' 'b' "),
+    ("FLUSHALL a b", f"-{SYNTAX}"),
     ("PUBLISH a b", "-ERR unknown command 'PUBLISH', with args beginning with: 'a' 'b' "),
     ("AUTH x", f"-{NO_TOKENS}"),
     ("AUTH default x", "+OK"),
@@ -198,7 +198,6 @@ OUR_OWN = {
     "MEMORY USAGE c:a": "other memory",
     "CONFIG GET appendonly databases": "one database",
     "CONFIG SET a b": "not there",
-    "FLUSHALL a b": "not there",
     "PUBLISH a b": "not there",
     "SCAN 18446744073709551615": "cursors of our own",
 }
@@ -219,7 +218,7 @@ def test_valkey_gives_the_same_replies(
     assert {sent for sent, our, their in replies if our != their} == set(OUR_OWN)
 
 
-@pytest.mark.parametrize("command", ["CLIENT", "COMMAND", "CONFIG", "MEMORY", "OBJECT"])
+@pytest.mark.parametrize("command", ["CLIENT", "COMMAND", "CONFIG", "MEMORY", "OBJECT", "SCRIPT"])
 def test_the_help_that_errors_refer_to_exists(conn: Raw, command: str) -> None:
     refused = conn(command, "FOO")
     assert refused.endswith(f"Try {command} HELP.".encode())
@@ -253,13 +252,22 @@ def test_values_are_bytes(conn: Raw) -> None:
 def test_invalid_keys_are_refused(conn: Raw, key: bytes) -> None:
     for command in (
         (b"SET", key, b"v"),
-        (b"GET", key),
         (b"INCR", key),
-        (b"DEL", b"k", key),
+        (b"RENAME", b"k", key),
         (b"MSET", b"k", b"v", key, b"v"),
     ):
         assert conn(*command) == b"-ERR a key has 1 to 1024 bytes of UTF-8"
     assert conn("SET", "x" * 1024, "v") == b"+OK"
+
+
+@pytest.mark.parametrize("key", [b"", b"x" * 1025, b"\xff", b"\xed\xa0\x80"])
+def test_a_key_that_cannot_be_stored_is_absent(conn: Raw, key: bytes) -> None:
+    reads = ["GET", "MGET", "EXISTS", "TTL", "TYPE", "STRLEN", "GETRANGE 0 1", "WATCH"]
+    for command in [*reads, "DEL", "GETDEL", "GETEX EX 1", "EXPIRE 1", "PERSIST", "DELIFEQ v", "COPY to", "RENAME to"]:
+        name, *rest = command.split()
+        assert conn(name, key, *rest) == conn(name, "never written", *rest)
+    conn("SET", "c:beside", "v")
+    assert conn("DEL", key, "c:beside") == b":1"
 
 
 def test_values_beyond_the_limit_are_refused(start_leader: StartLeader, connect: Connect) -> None:

@@ -201,7 +201,6 @@ class Peers:
         self._peers: dict[str, Peer] = {}
         self._links: set[Link] = set()
         self._spoken: dict[str, int] = {}  # the protocol version of the last link to each member
-        self._oldest_spoken = protocols.newest
         self._unauthenticated: dict[Link, None] = {}  # an ordered set, oldest first
         self._last_refusal = ""
         self._dirty: list[Link] = []
@@ -446,11 +445,10 @@ class Peers:
     def _note_protocol(self, link: Link) -> None:
         if link.protocol is not None:
             self._spoken[link.peer] = link.protocol
-            self._oldest_spoken = min(self._spoken.values())
 
     def all_speak(self, protocol: int, peers: int) -> bool | None:
         """Whether the last links to all `peers` members had this version; `None` if it is true of fewer."""
-        return self._oldest_spoken >= protocol and (len(self._spoken) >= peers or None)
+        return min(self._spoken.values(), default=self.protocols.newest) >= protocol and (len(self._spoken) >= peers or None)
 
     def hello(self, challenge: Challenge, your_name: str) -> Hello:
         """Build this node's hello for the member `your_name`."""

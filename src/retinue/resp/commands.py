@@ -8,6 +8,8 @@ A function takes the client and the arguments, the command name first. It return
 * `bytes`, the reply, for a read. A read runs once all earlier commands have their replies;
 * `Changes` for a blind write, which reads nothing;
 * `Steps` for a read-modify-write command; see `writes.py`;
+* `Atomic` for one that moves values between keys, and for a script; see `draft.py`;
+* `FlushAll`;
 * `None` for a deferred reply: the command has called `client.defer_reply` or `client.start_job`.
 """
 
@@ -16,11 +18,13 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from retinue.core.entries import Change, Encoding, Kind
 from retinue.node.ttl import now_ms
 from retinue.resp import info, sentinel
+from retinue.resp.draft import Atomic, Draft
 from retinue.resp.floats import add_floats, parse_float
 from retinue.resp.keys import (
     KEYS_PER_SLICE,
@@ -33,6 +37,7 @@ from retinue.resp.keys import (
     find_some,
     get_many,
     key_of,
+    key_to_find,
 )
 from retinue.resp.psync import MAX_FULL_SYNCS, PsyncReplica
 from retinue.resp.replies import (
@@ -55,7 +60,7 @@ from retinue.resp.replies import (
     strings,
     text,
 )
-from retinue.resp.writes import Changes, Steps, StoredValue, check_batch
+from retinue.resp.writes import Changes, FlushAll, Steps, StoredValue, check_batch
 from retinue.tokens import Role
 
 if TYPE_CHECKING:
@@ -64,11 +69,13 @@ if TYPE_CHECKING:
 PUBLIC, READ, WRITE = Role.PUBLIC, Role.READ, Role.WRITE
 
 # Key positions among the arguments: first, last, and step.
-NO_KEY, ONE_KEY, ALL_KEYS, PAIRS = (0, 0, 0), (1, 1, 1), (1, -1, 1), (1, -1, 2)
+NO_KEY, ONE_KEY, TWO_KEYS, ALL_KEYS, PAIRS = (0, 0, 0), (1, 1, 1), (1, 2, 1), (1, -1, 1), (1, -1, 2)
 
 ECHOED_NAME_BYTES = 128
 
-Run = Callable[["RespConnection", list[bytes]], "bytes | Changes | Steps | None"]
+_EVALS = frozenset({"eval", "evalsha", "eval_ro", "evalsha_ro"})
+
+Run = Callable[["RespConnection", list[bytes]], "bytes | Changes | Steps | Atomic | FlushAll | None"]
 
 
 class Command(NamedTuple):
@@ -81,7 +88,7 @@ class Command(NamedTuple):
     arity: int
     """The number of arguments, including the name; negative for a minimum."""
     role: Role
-    """The role that a client needs. A command that needs `WRITE` returns changes or steps."""
+    """The role that a client needs. A command that needs `WRITE` returns a write, never a reply."""
     keys: tuple[int, int, int]
     summary: str
     """One line of help that begins with the syntax."""
@@ -98,6 +105,8 @@ class Command(NamedTuple):
 
     def keys_in(self, arguments: list[bytes]) -> list[bytes]:
         """The keys among the arguments of a request."""
+        if self.name in _EVALS:
+            return arguments[3 : 3 + int(arguments[2])] if _INTEGER.fullmatch(arguments[2]) else []
         first, last, step = self.keys
         return arguments[first : last + 1 or None : step] if first else []
 
@@ -138,6 +147,20 @@ def find(client: RespConnection, arguments: list[bytes]) -> Command:
         raise CommandError(f"ERR unknown subcommand '{_printable(arguments[1])}'. Try {word_of(arguments[0])} HELP.")
     if not found.takes(arguments):
         raise CommandError(f"ERR wrong number of arguments for '{found.full_name}' command")
+    if found.name in ("eval", "evalsha") and client.role >= WRITE and client.node.replica.role != "follower":
+        return found._replace(role=WRITE)  # Otherwise the script runs as a read, and its writes get errors.
+    return found
+
+
+def find_for_script(arguments: list[bytes]) -> Command:
+    """Look up a command that a script calls. Raises `CommandError`."""
+    found = COMMANDS.get(arguments[0].lower())
+    if found is None or (found := _subcommand(found, arguments)) is None:
+        raise CommandError("ERR Unknown Redis command called from script")
+    if not found.takes(arguments):
+        raise CommandError("ERR Wrong number of args calling Redis command from script")
+    if found.name == "watch" or (found.keys == NO_KEY and found.name not in _IN_SCRIPTS_WITHOUT_KEYS):
+        raise CommandError("ERR This Redis command is not allowed from script")
     return found
 
 
@@ -164,6 +187,7 @@ def _printable(raw: bytes) -> str:
 INTEGER_MIN, INTEGER_MAX = -(1 << 63), (1 << 63) - 1
 NO_INTEGER = "ERR value is not an integer or out of range"
 SYNTAX_ERROR = "ERR syntax error"
+TOO_LONG = "ERR string exceeds maximum allowed size (proto-max-bulk-len)"
 
 _INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 _PUT = int(Kind.PUT)  # a bare int, because it is compared and encoded with every entry
@@ -207,12 +231,12 @@ def options_of(arguments: list[bytes], flags: tuple[str, ...], valued: tuple[str
 def limited(client: RespConnection, value: bytes) -> bytes:
     """Return `value`. Raises `CommandError` if it exceeds the value limit."""
     if len(value) > client.value_limit:
-        raise CommandError("ERR string exceeds maximum allowed size (proto-max-bulk-len)")
+        raise CommandError(TOO_LONG)
     return value
 
 
-@command("client config memory object", -2, READ)
-@command("client|help command|help config|help memory|help object|help", 2, READ)
+@command("client config memory object script", -2, READ)
+@command("client|help command|help config|help memory|help object|help script|help", 2, READ)
 def help_(client: RespConnection, arguments: list[bytes]) -> bytes:
     """HELP: lists the subcommands of this command."""
     summaries = {known.summary for known in SUBCOMMANDS[arguments[0].lower().decode()].values()}
@@ -436,12 +460,31 @@ def setex(client: RespConnection, arguments: list[bytes]) -> Changes:
 @command("mset", -3, WRITE, PAIRS)
 def mset(client: RespConnection, arguments: list[bytes]) -> Changes:
     """MSET key value [key value ...]: sets several keys, all or none; of a key given twice the last value counts."""
+    return tuple([Change(_PUT, key, value) for key, value in _pairs(client, arguments).items()])
+
+
+@command("msetnx", -3, WRITE, PAIRS)
+def msetnx(client: RespConnection, arguments: list[bytes]) -> Atomic:
+    """MSETNX key value [key value ...]: sets several keys if none of them has a value."""
+    wanted = _pairs(client, arguments)
+
+    def work(draft: Draft) -> bytes:
+        if any(draft.find(key) is not None for key in wanted):
+            return ZERO
+        for key, value in wanted.items():
+            draft.put(key, StoredValue(value))
+        return ONE
+
+    return Atomic(list(wanted), work)
+
+
+def _pairs(client: RespConnection, arguments: list[bytes]) -> dict[str, bytes]:
     if len(arguments) % 2 == 0:
-        raise CommandError("ERR wrong number of arguments for 'mset' command")
+        raise CommandError(f"ERR wrong number of arguments for '{word_of(arguments[0]).lower()}' command")
     pairs = zip(arguments[1::2], arguments[2::2], strict=True)
     wanted = {key_of(raw): limited(client, value) for raw, value in pairs}
     check_batch(client, len(wanted), sum(map(len, arguments)))
-    return tuple([Change(_PUT, key, value) for key, value in wanted.items()])
+    return wanted
 
 
 @command("setnx", 3, WRITE, ONE_KEY)
@@ -461,20 +504,20 @@ def getset(client: RespConnection, arguments: list[bytes]) -> Steps:
 @command("getdel", 2, WRITE, ONE_KEY)
 def getdel(client: RespConnection, arguments: list[bytes]) -> Steps:
     """GETDEL key: deletes a key and returns its value."""
-    return Steps([key_of(arguments[1])], lambda stored: (_old(client, stored), None))
+    return Steps([key_to_find(arguments[1])], lambda stored: (_old(client, stored), None))
 
 
 @command("del unlink", -2, WRITE, ALL_KEYS)
 def delete(client: RespConnection, arguments: list[bytes]) -> Steps:
     """DEL key [key ...]: deletes keys; UNLINK is the same."""
-    return Steps(list(map(key_of, arguments[1:])), lambda stored: (ZERO, None) if stored is None else (ONE, None))
+    return Steps(list(map(key_to_find, arguments[1:])), lambda stored: (ZERO, None) if stored is None else (ONE, None))
 
 
 @command("delifeq", 3, WRITE, ONE_KEY)
 def delifeq(client: RespConnection, arguments: list[bytes]) -> Steps:
     """DELIFEQ key value: deletes a key if this is its value."""
     return Steps(
-        [key_of(arguments[1])],
+        [key_to_find(arguments[1])],
         lambda stored: (ONE, None) if stored is not None and stored.value == arguments[2] else (ZERO, stored),
     )
 
@@ -492,6 +535,72 @@ def append(client: RespConnection, arguments: list[bytes]) -> Steps:
         return integer(len(value)), StoredValue(value, Encoding.RAW, before.expires_ms)
 
     return Steps([key_of(arguments[1])], step)
+
+
+@command("setrange", 4, WRITE, ONE_KEY)
+def setrange(client: RespConnection, arguments: list[bytes]) -> Steps:
+    """SETRANGE key offset value: overwrites a part of a value, which is padded with zero bytes if it is too short."""
+    offset, part = integer_of(arguments[2]), arguments[3]
+    if offset < 0:
+        raise CommandError("ERR offset is out of range")
+    if part and offset + len(part) > client.value_limit:
+        raise CommandError(TOO_LONG)
+
+    def step(stored: StoredValue | None) -> tuple[bytes, StoredValue | None]:
+        before = stored or StoredValue(b"")
+        if not part:
+            return integer(len(before.value)), stored
+        value = before.value[:offset].ljust(offset, b"\0") + part + before.value[offset + len(part) :]
+        return integer(len(value)), StoredValue(value, Encoding.RAW, before.expires_ms)
+
+    return Steps([key_of(arguments[1])], step)
+
+
+@command("rename renamenx", 3, WRITE, TWO_KEYS)
+def rename(client: RespConnection, arguments: list[bytes]) -> Atomic:
+    """RENAME key newkey: moves a value with its TTL. RENAMENX: only if newkey has no value."""
+    source, target, replaces = key_to_find(arguments[1]), key_of(arguments[2]), word_of(arguments[0]) == "RENAME"
+
+    def work(draft: Draft) -> bytes:
+        if (stored := draft.get(source)) is None:
+            raise CommandError("ERR no such key")
+        if not replaces and draft.find(target) is not None:
+            return ZERO
+        if source != target:
+            draft.put(source, None)
+            draft.put(target, stored)
+        return OK if replaces else ONE
+
+    return Atomic([source, target], work)
+
+
+@command("copy", -3, WRITE, TWO_KEYS)
+def copy(client: RespConnection, arguments: list[bytes]) -> Atomic:
+    """COPY source destination [DB 0] [REPLACE]: copies a value with its TTL."""
+    options = options_of(arguments[3:], ("REPLACE",), ("DB",))
+    for word, raw in options:
+        if word == "DB":
+            _check_database(raw)
+    if arguments[1] == arguments[2]:
+        raise CommandError("ERR source and destination objects are the same")
+    source, target = key_to_find(arguments[1]), key_of(arguments[2])
+
+    def work(draft: Draft) -> bytes:
+        stored = draft.get(source)
+        if stored is None or ("REPLACE" not in dict(options) and draft.find(target) is not None):
+            return ZERO
+        draft.put(target, stored)
+        return ONE
+
+    return Atomic([source, target], work)
+
+
+@command("flushall flushdb", -1, WRITE)
+def flushall(client: RespConnection, arguments: list[bytes]) -> FlushAll:
+    """FLUSHALL [SYNC | ASYNC]: deletes all keys; FLUSHDB is the same."""
+    if len(options_of(arguments[1:], ("SYNC", "ASYNC"), ())) > 1:
+        raise CommandError(SYNTAX_ERROR)
+    return FlushAll()
 
 
 # --- counters ---
@@ -565,7 +674,7 @@ def expire(client: RespConnection, arguments: list[bytes]) -> Steps:
         )
         return (ZERO, stored) if refused else (ONE, _with_expiry(stored, timestamp))
 
-    return Steps([key_of(arguments[1])], step)
+    return Steps([key_to_find(arguments[1])], step)
 
 
 @command("persist", 2, WRITE, ONE_KEY)
@@ -575,7 +684,7 @@ def persist(client: RespConnection, arguments: list[bytes]) -> Steps:
     def step(stored: StoredValue | None) -> tuple[bytes, StoredValue | None]:
         return (ZERO, stored) if stored is None or not stored.expires_ms else (ONE, stored._replace(expires_ms=0))
 
-    return Steps([key_of(arguments[1])], step)
+    return Steps([key_to_find(arguments[1])], step)
 
 
 @command("getex", -2, WRITE, ONE_KEY)
@@ -591,12 +700,12 @@ def getex(client: RespConnection, arguments: list[bytes]) -> Steps:
             return _old(client, stored), stored
         return bulk(stored.value), _with_expiry(stored, timestamps[0])
 
-    return Steps([key_of(arguments[1])], step)
+    return Steps([key_to_find(arguments[1])], step)
 
 
 # --- transactions ---
 
-# These are slow or defer their reply, and a transaction runs without interruption.
+# These are slow, defer their reply or need an entry of their own, and a transaction runs without interruption.
 NOT_IN_MULTI = frozenset(
     {
         "wait",
@@ -613,7 +722,7 @@ NOT_IN_MULTI = frozenset(
         "psync",
         "sync",
     }
-    | {"subscribe", "psubscribe", "unsubscribe", "punsubscribe"}
+    | {"subscribe", "psubscribe", "unsubscribe", "punsubscribe", "flushall", "flushdb"}
 )
 # These run immediately between MULTI and EXEC.
 NOT_QUEUED = frozenset({"multi", "exec", "discard", "watch", "quit", "reset"})
@@ -669,6 +778,55 @@ def unwatch(client: RespConnection, arguments: list[bytes]) -> bytes:
     """UNWATCH: unwatches all keys."""
     client.discard()
     return OK
+
+
+# --- scripts ---
+
+_IN_SCRIPTS_WITHOUT_KEYS = frozenset({"dbsize", "echo", "keys", "ping", "randomkey", "select", "time"})
+
+
+@command("eval evalsha eval_ro evalsha_ro", -3, READ)
+def eval_(client: RespConnection, arguments: list[bytes]) -> Atomic:
+    """EVAL script numkeys [key ...] [arg ...]: runs a Lua script atomically. EVALSHA: by its SHA-1. _RO: read-only."""
+    word, count = word_of(arguments[0]), integer_of(arguments[2])
+    if count > len(arguments) - 3:
+        raise CommandError("ERR Number of keys can't be greater than number of args")
+    if count < 0:
+        raise CommandError("ERR Number of keys can't be negative")
+    keys, args = arguments[3 : 3 + count], arguments[3 + count :]
+    work = partial(
+        client.server.scripts.evaluate, arguments[1], keys, args, is_sha="SHA" in word, is_read_only="_RO" in word
+    )
+    return Atomic(list(map(key_to_find, keys)), work)
+
+
+@command("script|load", 3, READ)
+def script_load(client: RespConnection, arguments: list[bytes]) -> Atomic:
+    """SCRIPT LOAD script: keeps a script on this node for EVALSHA, and returns its SHA-1."""
+    return Atomic([], lambda draft: bulk(client.server.scripts.load(arguments[2], draft)))
+
+
+@command("script|exists", -3, READ)
+def script_exists(client: RespConnection, arguments: list[bytes]) -> bytes:
+    """SCRIPT EXISTS sha1 [sha1 ...]: whether this node has these scripts."""
+    return array([integer(sha in client.server.scripts) for sha in arguments[2:]])
+
+
+@command("script|flush", -2, READ)
+def script_flush(client: RespConnection, arguments: list[bytes]) -> bytes:
+    """SCRIPT FLUSH [SYNC | ASYNC]: drops the scripts of this node."""
+    if client.role < WRITE:
+        raise CommandError("NOPERM this user has no permissions to run the 'script|flush' command")
+    if [word_of(raw) for raw in arguments[2:]] not in ([], ["SYNC"], ["ASYNC"]):
+        raise CommandError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
+    client.server.scripts.flush()
+    return OK
+
+
+@command("script|kill", 2, READ)
+def script_kill(client: RespConnection, arguments: list[bytes]) -> bytes:
+    """SCRIPT KILL: an error, because a script ends by itself before any other command runs."""
+    raise CommandError("NOTBUSY No scripts in execution right now.")
 
 
 # --- replication ---
@@ -829,9 +987,13 @@ def echo(client: RespConnection, arguments: list[bytes]) -> bytes:
 @command("select", 2, READ)
 def select(client: RespConnection, arguments: list[bytes]) -> bytes:
     """SELECT 0: chooses the only database."""
-    if integer_between(arguments[1], -(1 << 31), (1 << 31) - 1) != 0:
-        raise CommandError("ERR DB index is out of range")
+    _check_database(arguments[1])
     return OK
+
+
+def _check_database(raw: bytes) -> None:
+    if integer_between(raw, -(1 << 31), (1 << 31) - 1) != 0:
+        raise CommandError("ERR DB index is out of range")
 
 
 @command("quit", -1, PUBLIC)
@@ -1048,7 +1210,7 @@ def command_getkeys(client: RespConnection, arguments: list[bytes]) -> bytes:
     known = COMMANDS.get(request[0].lower())
     if known is None or (known := _subcommand(known, request)) is None:
         raise CommandError("ERR Invalid command specified")
-    if known.keys == NO_KEY:
+    if known.keys == NO_KEY and known.name not in _EVALS:
         raise CommandError("ERR The command has no key arguments")
     if not known.takes(request):
         raise CommandError("ERR Invalid number of arguments specified for command")
@@ -1065,7 +1227,7 @@ def command_docs(client: RespConnection, arguments: list[bytes]) -> bytes:
 
 
 # They read keys without naming any.
-_KEYSPACE_READS = frozenset({"keys", "scan", "dbsize", "randomkey"})
+_KEYSPACE_READS = frozenset({"keys", "scan", "dbsize", "randomkey", "eval_ro", "evalsha_ro"})
 
 
 def _command_entry(client: RespConnection, known: Command) -> bytes:
@@ -1075,7 +1237,9 @@ def _command_entry(client: RespConnection, known: Command) -> bytes:
         flags, categories = ["write"], ["@write"]
     elif known.name in _KEYSPACE_READS or (known.keys != NO_KEY and known.name != "watch"):
         flags, categories = ["readonly"], ["@read"]
-    if known.name not in NOT_IN_MULTI:
+    if known.name in _EVALS:
+        flags.append("movablekeys")
+    elif known.name not in NOT_IN_MULTI:
         flags.append("fast")
     return array(
         [
@@ -1091,5 +1255,5 @@ def _command_entry(client: RespConnection, known: Command) -> bytes:
     )
 
 
-# The commands without subcommands, for the fast path of `find`.
-FAST_COMMANDS = {word: known for word, known in COMMANDS.items() if known.name not in SUBCOMMANDS}
+# For the fast path of `find`.
+FAST_COMMANDS = {word: known for word, known in COMMANDS.items() if known.name not in {*SUBCOMMANDS, *_EVALS}}

@@ -36,13 +36,21 @@ PATTERN_LIMIT_BYTES = KEY_LIMIT_BYTES
 
 
 def key_of(raw: bytes) -> str:
-    """Decode a key. Raises `CommandError` for an invalid one."""
+    """Decode a key that may get a value. Raises `CommandError` for an invalid one."""
     try:
         if 0 < len(raw) <= KEY_LIMIT_BYTES:
             return raw.decode()
     except UnicodeDecodeError:
         pass
     raise CommandError(f"ERR a key has 1 to {KEY_LIMIT_BYTES} bytes of UTF-8")
+
+
+def key_to_find(raw: bytes) -> str:
+    """Decode a key that is only read or deleted. Bytes that are not UTF-8 become "", which never has a value."""
+    try:
+        return raw.decode()
+    except UnicodeDecodeError:
+        return ""
 
 
 class View:
@@ -60,7 +68,7 @@ class View:
 
     def row(self, raw_key: bytes) -> Row | None:
         """The row of a key; `None` for a key without a value."""
-        return self.find(key_of(raw_key))
+        return self.find(key_to_find(raw_key))
 
     def find(self, key: str) -> Row | None:
         """Like `row`, for a decoded key."""
@@ -112,7 +120,9 @@ class View:
                 while not settled.done():
                     yield settled
             for start in range(0, len(raw_keys), KEYS_PER_SLICE):
-                found = [(key, snapshot.find(key)) for key in map(key_of, raw_keys[start : start + KEYS_PER_SLICE])]
+                found = [
+                    (key, snapshot.find(key)) for key in map(key_to_find, raw_keys[start : start + KEYS_PER_SLICE])
+                ]
                 take([row if row is not None and is_alive(key, row) else None for key, row in found])
                 yield None
         except (NotServing, TableReplaced):

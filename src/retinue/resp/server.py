@@ -15,11 +15,12 @@ from prometheus_client.registry import Collector
 
 from retinue.errors import SettingsError
 from retinue.node.jobs import Pause
-from retinue.resp.commands import COMMANDS
+from retinue.resp.commands import COMMANDS, find_for_script
 from retinue.resp.connection import RespConnection
 from retinue.resp.keys import View
 from retinue.resp.replies import INTERNAL_ERROR, CommandError, error
 from retinue.resp.scheduler import Scheduler
+from retinue.resp.scripts import Scripts
 from retinue.resp.sentinel import SentinelEvents
 from retinue.tokens import Role, TokenFile
 
@@ -63,6 +64,7 @@ class RespServer(Collector):
         self.node = node
         self.settings = settings
         self.view = View(node)
+        self.scripts = Scripts(find_for_script)
         self.scheduler = Scheduler(self)
         self.sentinel_events = SentinelEvents(self)
         self.connections: dict[int, RespConnection] = {}

@@ -41,6 +41,10 @@ class Steps(NamedTuple):
     step: KeyStep
 
 
+class FlushAll:
+    """A command that deletes all keys."""
+
+
 def stored_value_of(row: Row | None) -> StoredValue | None:
     """The stored value of a row."""
     return None if row is None else StoredValue(row.value, row.encoding, row.expires_ms)

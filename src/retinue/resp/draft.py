@@ -1,0 +1,172 @@
+"""Atomic work on several keys: a transaction, a script, or a command such as `RENAME`.
+
+The work runs against a *draft*, its own changes over the state. The executor then writes the last change of each key as
+part of one entry.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from retinue.core.entries import Row
+from retinue.core.events import Result
+from retinue.node.batch import State
+from retinue.node.commands import Writes
+from retinue.node.ttl import alive, now_ms
+from retinue.resp.keys import View
+from retinue.resp.replies import OK, REPLY_LIMIT_BYTES, CommandError, error
+from retinue.resp.reply_budget import SMALL_REPLY_BYTES, TOO_MANY_REPLIES, charge_reply
+from retinue.resp.slots import Slot
+from retinue.resp.writes import Changes, Steps, StoredValue, check_batch, content_for, stored_value_of, sum_of
+
+if TYPE_CHECKING:
+    from retinue.resp.commands import Command
+    from retinue.resp.connection import RespConnection
+
+KEY_S = 2.5e-6
+"""The time of a script counts towards a step of the executor like one key for each such span."""
+
+
+class Aborted(Exception):
+    """The work ends with this error as its only reply, and writes nothing."""
+
+
+class Atomic(msgspec.Struct, frozen=True):
+    """A command that works on a draft, and returns its reply. It may use more keys than these."""
+
+    keys: list[str]
+    work: Callable[[Draft], bytes]
+
+
+class Draft(View):
+    """The view of atomic work. Without a `state` it reads what `GET` reads, and must not be changed."""
+
+    def __init__(self, client: RespConnection, state: State | None = None) -> None:
+        super().__init__(client.node)
+        self.client = client
+        self.used: dict[str, None] = {}
+        """The keys that were read or changed."""
+        self.script_s = 0.0
+        """The CPU time of its scripts."""
+        self.is_writable = state is not None
+        self._state = state
+        self._now_ms = now_ms() if state is None else state.now_ms
+        self._changed: dict[str, StoredValue | None] = {}
+        self._changed_bytes = 0
+
+    def run(self, work: Callable[[Draft], bytes]) -> tuple[bytes, Writes]:
+        """The reply of `work`, and the last write of each key."""
+        client = self.client
+        view, client.view = client.view, self
+        try:
+            reply = work(self)
+            self.check_size()
+        except (Aborted, CommandError) as failed:
+            return error(str(failed)), ()
+        finally:
+            client.view = view
+        return reply, [(key, content_for(stored)) for key, stored in self._changed.items()]
+
+    def check_size(self) -> None:
+        """Raise `CommandError` if one batch cannot hold the changes."""
+        if len(self._changed) > 1:
+            check_batch(self.client, len(self._changed), self._changed_bytes)
+
+    # --- reading ---
+
+    def find(self, key: str) -> Row | None:
+        """The row of a key. No value expires while the work runs."""
+        self.used[key] = None
+        if key in self._changed:
+            row = self._row(key)
+            return None if row is None or 0 < row.expires_ms <= self._now_ms else row
+        if self._state is None:
+            return alive(self._replica, key, super()._row(key), self._now_ms)
+        return self._state.get(key)
+
+    def get(self, key: str) -> StoredValue | None:
+        """The stored value of a key."""
+        return stored_value_of(self.find(key))
+
+    def candidates(self) -> Iterable[str]:
+        """Every key that may exist, once."""
+        return {*self._rows, *self._untrusted()}
+
+    def _row(self, key: str) -> Row | None:
+        if key in self._changed:
+            stored = self._changed[key]
+            return None if stored is None else Row(0, 0, *stored)
+        return super()._row(key) if self._state is None else self._state.stored(key)
+
+    def _untrusted(self) -> list[str]:
+        return list({*super()._untrusted(), *self._changed, *(self._state.batch.contents if self._state else ())})
+
+    # --- writing ---
+
+    def put(self, key: str, stored: StoredValue | None) -> None:
+        """Change a key; `None` deletes it."""
+        if (before := self._changed.get(key)) is not None:
+            self._changed_bytes -= len(before.value)
+        if stored is not None:
+            self._changed_bytes += len(stored.value)
+        self._changed[key] = stored
+        self.used[key] = None
+
+    def reply(self, command: Command, arguments: list[bytes]) -> bytes:
+        """Run a command and return its reply."""
+        try:
+            # The client's token may have lost the role since the command was queued.
+            command.allow(self.client.role)
+            result = command.run(self.client, arguments)
+            if isinstance(result, Atomic):
+                return result.work(self)
+            assert isinstance(result, bytes | tuple), "a flush or a command with a deferred reply is never run here"
+            return result if isinstance(result, bytes) else self._write(result)
+        except CommandError as failed:
+            return error(str(failed))
+
+    def _write(self, wanted: Changes | Steps) -> bytes:
+        if not isinstance(wanted, Steps):
+            for change in wanted:
+                self.put(change.key, StoredValue(change.value, change.encoding, change.expires_ms))
+            return OK
+        replies = []
+        for key in wanted.keys:
+            before = self.get(key)
+            reply, after = wanted.step(before)
+            if after is not before:
+                self.put(key, after)
+            replies.append(reply)
+        return sum_of(replies)
+
+
+class AtomicCommand(Slot):
+    """Atomic work as the executor runs it."""
+
+    __slots__ = ("_commit_reply", "_work", "keys")
+    reads = True
+
+    def __init__(self, connection: RespConnection, atomic: Atomic) -> None:
+        super().__init__(connection)
+        self.keys = list(dict.fromkeys(atomic.keys))
+        self._work = atomic.work
+        self._commit_reply = b""
+
+    def run(self, state: State) -> Writes:
+        """Do the work, and add the keys that it turned out to use."""
+        connection, draft = self.connection, Draft(self.connection, state)
+        reply, writes = draft.run(self._work)
+        self.keys = list(dict.fromkeys(self.keys) | draft.used)
+        state.work = int(draft.script_s / KEY_S)
+        if len(reply) > SMALL_REPLY_BYTES and connection.reply_budget.held_bytes > REPLY_LIMIT_BYTES:
+            self._commit_reply = TOO_MANY_REPLIES
+            return ()
+        self._commit_reply = charge_reply(connection, reply)
+        return writes
+
+    def finish(self, result: Result) -> None:
+        """Reply."""
+        self.settle(result, self._commit_reply)

@@ -1,0 +1,140 @@
+"""Scripts: the cache of a node, and what a script may call. `lua/` has the sandbox.
+
+A script runs on a draft (`draft.py`), so only its writes are replicated.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import time
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, TypeVarTuple
+
+from retinue.resp.draft import Aborted, Draft
+from retinue.resp.keys import Pattern
+from retinue.resp.replies import CommandError, error, read_only, strings
+from retinue.tokens import Role
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from retinue.resp.commands import Command
+    from retinue.resp.lua import Sandbox
+
+CACHE_BYTES = 16 << 20
+SCRIPT_OVERHEAD_BYTES = 256
+
+TRANSACTION_S = 0.05
+"""No further script of a transaction starts after its scripts have taken this much CPU time."""
+
+MAX_KEYS, KEYS_S = 10_000, 0.025
+"""`KEYS` in a script works on so many keys, if it matches them in this CPU time."""
+
+NO_SCRIPT = "NOSCRIPT No matching script. Please use EVAL."
+
+_Arguments = TypeVarTuple("_Arguments")
+
+
+class Scripts:
+    """The scripts that clients have sent to this node. Beyond `CACHE_BYTES`, the least recently used are dropped."""
+
+    def __init__(self, look_up: Callable[[list[bytes]], Command]) -> None:
+        self._look_up = look_up
+        self._sources: dict[bytes, bytes] = {}
+        self._size_bytes = 0
+
+    @cached_property
+    def _sandbox(self) -> Sandbox:
+        from retinue.resp.lua import Sandbox  # Most nodes never need Lua.
+
+        return Sandbox()
+
+    def __contains__(self, sha: bytes) -> bool:
+        return sha.lower() in self._sources
+
+    def load(self, source: bytes, draft: Draft) -> bytes:
+        """Add a script, and return its SHA-1. Raises `CommandError` if it does not compile, and `Aborted`."""
+        return _timed(draft, self._load, source, self._sandbox)
+
+    def _load(self, source: bytes, sandbox: Sandbox) -> bytes:
+        sha = hashlib.sha1(source, usedforsecurity=False).hexdigest().encode()
+        if sha not in self._sources:
+            sandbox.check(source)
+            self._sources[sha] = source
+            self._size_bytes += len(source) + SCRIPT_OVERHEAD_BYTES
+            while self._size_bytes > CACHE_BYTES and len(self._sources) > 1:
+                self._size_bytes -= len(self._sources.pop(next(iter(self._sources)))) + SCRIPT_OVERHEAD_BYTES
+        return sha
+
+    def flush(self) -> None:
+        """Drop all scripts."""
+        self._sources, self._size_bytes = {}, 0
+
+    def evaluate(
+        self, script: bytes, keys: list[bytes], args: list[bytes], draft: Draft, *, is_sha: bool, is_read_only: bool
+    ) -> bytes:
+        """Run a script, given by its source or SHA-1, and return its reply. Raises `CommandError` and `Aborted`."""
+        sha = script.lower() if is_sha else self.load(script, draft)
+        return _timed(draft, self._run, sha, keys, args, draft, is_read_only)
+
+    def _run(self, sha: bytes, keys: list[bytes], args: list[bytes], draft: Draft, is_read_only: bool) -> bytes:
+        if sha not in self._sources:
+            raise CommandError(NO_SCRIPT)
+        from retinue.resp.lua import flags_of
+
+        source = self._sources[sha] = self._sources.pop(sha)
+        call = partial(self._call, draft, is_read_only or "no-writes" in flags_of(source))
+        protocol = draft.client.protocol
+        try:
+            return self._sandbox.run(sha.decode(), source, keys, args, call, protocol)
+        except CommandError as past_limit:
+            raise Aborted(str(past_limit)) from None
+        finally:
+            draft.client.protocol = protocol
+
+    def _call(self, draft: Draft, is_read_only: bool, arguments: list[bytes], protocol: int) -> bytes:
+        """`redis.call`. An error that this raises, rather than returns, ends the script."""
+        client = draft.client
+        client.protocol = protocol
+        try:
+            command = self._look_up(arguments)
+            command.allow(client.role)
+            if command.role is Role.WRITE and is_read_only:
+                raise CommandError("ERR Write commands are not allowed from read-only scripts.")
+            if command.role is Role.WRITE and not draft.is_writable:
+                raise CommandError(read_only(client.node))
+            if command.name == "keys":
+                return _keys(draft, Pattern(arguments[1]))
+        except CommandError as refused:
+            return error(str(refused))
+        reply = draft.reply(command, arguments)
+        draft.check_size()
+        return reply
+
+
+def _timed(draft: Draft, work: Callable[[*_Arguments], bytes], *arguments: *_Arguments) -> bytes:
+    """Do work that the sandbox bounds, and bound its sum in one transaction."""
+    if draft.script_s > TRANSACTION_S:
+        raise Aborted(
+            f"ERR the scripts of a transaction have {TRANSACTION_S * 1000:.0f} ms in all. Nothing was written: send "
+            "them in a pipeline without MULTI."
+        )
+    begun_s = time.thread_time()
+    try:
+        return work(*arguments)
+    finally:
+        draft.script_s += time.thread_time() - begun_s
+
+
+def _keys(draft: Draft, pattern: Pattern) -> bytes:
+    """The reply to `KEYS`, which a script cannot get in slices."""
+    too_many = CommandError(f"ERR KEYS in a script needs a short pattern and at most {MAX_KEYS} keys: use SCAN outside")
+    if draft.count() > MAX_KEYS:
+        raise too_many
+    matching, ends_s = pattern.among(sorted(draft.candidates())), time.thread_time() + KEYS_S
+    try:
+        while time.thread_time() < ends_s:
+            next(matching)
+    except StopIteration as done:
+        return strings([key for key in done.value if draft.find(key) is not None])
+    raise too_many
