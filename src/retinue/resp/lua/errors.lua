@@ -4,11 +4,11 @@ local getinfo, error, type, rawget, select, unpack, xpcall = debug.getinfo, erro
 local setmetatable, tonumber, find, sub, format = setmetatable, tonumber, string.find, string.sub, string.format
 local rethrow_cap, distrust = S.rethrow_cap, S.distrust
 
--- The innermost line of the script on the stack. Finding a level takes as long as it is deep.
+-- The innermost line of the script above the last `pcall`. Finding a level takes as long as it is deep.
 local function script_line()
   for level = 2, 2500 do
-    local frame = getinfo(level, "Sl")
-    if not frame then break end
+    local frame = getinfo(level, "Slf")
+    if not frame or frame.func == xpcall then break end
     if frame.source == "@user_script" then return frame.currentline end
   end
 end
@@ -27,7 +27,7 @@ local function bad_argument(position, name, why)
 end
 
 local function expected(position, name, kind, value)
-  bad_argument(position, name, kind .. " expected, got " .. (value == nil and "no value" or type(value)))
+  bad_argument(position, name, kind .. " expected, got " .. type(value))
 end
 
 function S.string_argument(position, name, value)
@@ -46,6 +46,7 @@ function S.integer_argument(position, name, value, default)
 end
 
 local function caught(problem)
+  S.host_arm() -- a stack overflow may have come between lifting the memory cap and putting it back
   rethrow_cap(problem)
   distrust(type(problem) == "string" and #problem or 0)
 end
@@ -61,7 +62,8 @@ end
 function S.pcall(...)
   local count, call = select("#", ...), { ... }
   if count == 0 then bad_argument(1, "pcall", "value expected") end
-  return after_pcall(xpcall(function() return (nil or call[1])(unpack(call, 2, count)) end, relocate))
+  if type(call[1]) ~= "function" and not getmetatable(call[1]) then return pcall(call[1]) end -- for its message
+  return after_pcall(xpcall(function() return call[1](unpack(call, 2, count)) end, relocate))
 end
 
 -- The script's handler runs after the stack has unwound: inside a hook's error it would run without hooks.
@@ -106,4 +108,5 @@ function S.leave_out(fields, prefix, names, otherwise)
   })
 end
 
-S.script_line, S.relocate, S.bad_argument, S.expected, S.contents = script_line, relocate, bad_argument, expected, contents
+S.script_line, S.relocate, S.contents = script_line, relocate, contents
+S.bad_argument, S.expected = bad_argument, expected

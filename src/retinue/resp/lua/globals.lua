@@ -1,6 +1,7 @@
 -- What a script sees: the base functions, `table`, `math`, and read-only views of every library.
 local S = ...
-local type, select, error, rawget, rawset, next, pairs, unpack = type, select, error, rawget, rawset, next, pairs, unpack
+local type, select, error, unpack = type, select, error, unpack
+local rawget, rawset, next, pairs = rawget, rawset, next, pairs
 local concat, insert, remove, sort, floor = table.concat, table.insert, table.remove, table.sort, math.floor
 local afford, writable, read_only, contents = S.afford, S.writable, S.read_only, S.contents
 local bad_argument, expected, integer_argument = S.bad_argument, S.expected, S.integer_argument
@@ -31,9 +32,8 @@ end
 local tables = pick(table, "getn maxn")
 
 function tables.insert(list, ...)
-  local last = length("insert", list)
-  writable(list)
-  if select("#", ...) == 2 then afford_shift(last - position(2, "insert", (...))) end
+  if contents[list] then writable(list) end
+  if select("#", ...) == 2 then afford_shift(length("insert", list) - position(2, "insert", (...))) end
   insert(list, ...)
 end
 
@@ -123,7 +123,8 @@ function maths.random(...)
   return floor(fraction * (last - first + 1)) + first
 end
 
-local globals = pick(_G, "_VERSION assert error getmetatable ipairs rawequal select setmetatable tonumber tostring type")
+local globals = pick(_G, [[_VERSION assert error getmetatable ipairs rawequal select setmetatable tonumber tostring
+  type]])
 globals.pcall, globals.xpcall = S.pcall, S.xpcall
 
 function globals.rawset(target, key, value)
@@ -150,7 +151,7 @@ end
 globals.table, globals.math, globals.string = read_only(tables), read_only(maths), read_only(S.string)
 globals.redis = read_only(S.redis)
 globals.server = globals.redis
-globals.cjson, globals.bit = S.cjson and read_only(S.cjson), S.bit and read_only(S.bit)
+globals.cjson, globals.bit = read_only(S.cjson), read_only(S.bit)
 
 local LEFT_OUT = "cmsgpack collectgarbage coroutine gcinfo getfenv load loadstring newproxy os setfenv struct"
 S.environment = read_only(S.leave_out(globals, "", LEFT_OUT, function(name)

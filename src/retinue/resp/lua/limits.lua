@@ -5,7 +5,7 @@
 -- five instructions. The collector runs only when we say so, so the heap's growth between two looks bounds them.
 local S = ...
 local clock, sethook, collectgarbage, gcinfo, error = os.clock, debug.sethook, collectgarbage, gcinfo, error
-local floor, log, max, min = math.floor, math.log, math.max, math.min
+local floor, log, max, min, concat = math.floor, math.log, math.max, math.min, table.concat
 local seconds_left, arm = S.host_seconds_left, S.host_arm
 
 local SLOW_KIB = 1024 -- with strings this long, every instruction is followed by a look at the clock
@@ -29,11 +29,13 @@ local function set_longest(kib)
   longest, step = kib, max(1, floor(log(SLOW_KIB / kib) / GROWTH))
 end
 
+local function next_collection() return heap + max(SLACK_KIB, min(heap, (ceiling - heap) / 4)) end
+
 local function collect()
   collectgarbage("collect")
   collectgarbage("stop")
   heap = gcinfo()
-  collect_at = heap + max(SLACK_KIB, min(heap, (ceiling - heap) / 4))
+  collect_at = next_collection()
 end
 
 -- Aborts unless this many seconds are left.
@@ -58,6 +60,8 @@ end
 
 -- Our own loops do nothing slow unannounced, so they run with fewer looks. They must not run a script's code.
 function S.trust()
+  local grown = gcinfo() - heap
+  if grown > longest then set_longest(grown) end
   trusted = true
   sethook(look, "", TRUSTED_STEP)
 end
@@ -80,27 +84,38 @@ end
 -- To be called wherever an error is caught: a cap cannot be.
 function S.rethrow_cap(problem)
   if aborted or problem == "not enough memory" then abort("memory") end
+  if type(problem) == "userdata" and getmetatable(problem) then abort("host") end -- such as KeyboardInterrupt
 end
+
+-- Joins strings of this size in all.
+function S.join(parts, bytes)
+  if bytes > 4096 then afford(#parts * 3e-8 + bytes * 2e-9) end
+  return concat(parts)
+end
+
+S.after_run = {} -- functions that drop what a library still holds of a script's data
 
 local resting -- KiB after the last collection between two scripts
 
--- Called on the script's coroutine.
-function S.begin()
+-- Called on the script's coroutine. No constant or argument of the script is longer than `bytes`.
+function S.begin(bytes)
   aborted, trusted, ask_at = nil, false, 0
   ceiling = resting + S.MEMORY_LIMIT / 1024
   arm()
-  look() -- which sees the arguments
-  sethook(look, "", step)
+  heap = gcinfo()
+  collect_at = next_collection()
+  S.distrust(bytes)
 end
 
-function S.aborted() return aborted end
+-- The cap that ended the script's coroutine with this error, if one did.
+function S.aborted(problem)
+  if problem == "not enough memory" then aborted = aborted or "memory" end
+  return aborted
+end
 
 -- Between scripts. Garbage strings can come back to life without growth, so `longest` holds until they are gone.
 function S.collect_if_due()
-  if resting and longest <= 16 and gcinfo() < resting + SLACK_KIB then
-    heap = gcinfo()
-    return
-  end
+  if resting and not aborted and longest <= 16 and gcinfo() < resting + SLACK_KIB then return end
   ceiling = math.huge
   collect()
   resting = heap

@@ -1,6 +1,6 @@
 -- Redis's conversions between replies and Lua values. Both directions run as trusted code.
 local S = ...
-local type, rawget, next, tonumber, concat = type, rawget, next, tonumber, table.concat
+local type, rawget, next, tonumber = type, rawget, next, tonumber
 local find, format, gsub, match, rep, sub =
   string.find, string.format, string.gsub, string.match, string.rep, string.sub
 local abort, afford, look, REPLY_LIMIT, NESTING_LIMIT = S.abort, S.afford, S.look, S.REPLY_LIMIT, S.NESTING_LIMIT
@@ -9,7 +9,8 @@ local LONG, HUGE = 4096, math.huge
 -- The shortest text that reads back as the same number, laid out as Valkey does.
 local function number_text(number)
   if number % 1 == 0 and number >= -2 ^ 62 and number <= 2 ^ 62 then return format("%d", number) end
-  if number ~= number then return "nan" elseif number == HUGE then return "inf" elseif number == -HUGE then return "-inf" end
+  if number ~= number then return "nan" end
+  if number == HUGE then return "inf" elseif number == -HUGE then return "-inf" end
   local text
   for precision = 14, 16 do
     text = format("%." .. precision .. "e", number)
@@ -156,9 +157,9 @@ end
 function S.encode_reply(value, client_version, script_version)
   parts, count, size, resp3, booleans = {}, 0, 0, client_version == 3, script_version == 3
   add_value(value, 0)
-  return concat(parts)
+  return S.join(parts, size)
 end
 
-function S.forget_reply() parts = nil end
+S.after_run[#S.after_run + 1] = function() parts = nil end
 
 S.decode_reply, S.error_reply, S.one_line, S.number_text = decode, error_reply, one_line, number_text

@@ -1,7 +1,7 @@
 -- Compiling and running: the functions that Python calls.
 local S = ...
 local create, resume, sethook, dump, sub = coroutine.create, coroutine.resume, debug.sethook, string.dump, string.sub
-local type, rawget, tostring, xpcall = type, rawget, tostring, xpcall
+local type, rawget, tostring, xpcall, after_run = type, rawget, tostring, xpcall, S.after_run
 local PIECE = 256 -- bytes compiled between two looks at the clock: long chains of `or` take quadratic time
 
 -- The bytecode of a script; or nil and "time" or the compiler's message.
@@ -17,8 +17,22 @@ function S.dump(source)
   return dump(compiled), nil
 end
 
-function S.load(bytecode)
-  return setfenv(assert(loadstring(bytecode)), S.environment)
+local scripts = {}
+
+-- Keeps a compiled script, or drops it.
+function S.store(sha, bytecode)
+  scripts[sha] = bytecode and setfenv(assert(loadstring(bytecode)), S.environment)
+end
+
+local keys, arguments, longest = {}, {}, 0 -- of the next run
+
+-- The keys and then the arguments, of which `before` have come already.
+function S.add_inputs(key_count, before, ...)
+  for offset, input in ipairs({ ... }) do
+    local index = before + offset
+    if index <= key_count then keys[index] = input else arguments[index - key_count] = input end
+    if #input > longest then longest = #input end
+  end
 end
 
 local line -- of the error that ended the script
@@ -34,10 +48,10 @@ local function error_text(problem)
   return (type(text) == "string" or type(text) == "number") and text or "ERR unknown error"
 end
 
-local function reply_of(script, sha, client_version)
+local function reply_of(sha, client_version, source_bytes)
   line = nil
-  S.begin()
-  local ok, result = xpcall(script, locate)
+  S.begin(source_bytes > longest and source_bytes or longest)
+  local ok, result = xpcall(scripts[sha], locate)
   if not ok then S.rethrow_cap(result) end
   S.trust()
   if ok then return S.encode_reply(result, client_version, S.script_version) end
@@ -48,19 +62,20 @@ end
 local thread -- the hook is set on the script's coroutine alone
 
 -- The reply; or nil and the cap that the script went past.
-function S.run(script, sha, client_version, keys, arguments)
+function S.run(sha, client_version, source_bytes)
   S.reset(keys, arguments)
   thread = create(reply_of)
-  local ok, reply = resume(thread, script, sha, client_version)
+  local ok, reply = resume(thread, sha, client_version, source_bytes)
   if ok then return reply, nil end
-  return nil, S.aborted() or "memory"
+  local cap = S.aborted(reply)
+  return nil, cap or error(reply, 0)
 end
 
--- After each of the above, without the memory cap.
+-- After compiling or running, without the memory cap.
 function S.tidy()
   if thread then sethook(thread) end
-  thread = nil
+  thread, keys, arguments, longest = nil, {}, {}, 0
   S.reset()
-  S.forget_reply()
+  for index = 1, #after_run do after_run[index]() end
   S.collect_if_due()
 end

@@ -1,8 +1,9 @@
 """The Lua interpreter, its caps, and the few Python functions that our Lua code calls.
 
 Lua reports a failed allocation with a long jump, which must never cross lupa's frames: that hangs or ends the process.
-So the memory cap is in force only while Lua code runs. It is lifted whenever Python hands Lua a string or a table, and
-the Lua side puts it back with `arm`.
+So the memory cap is in force only while Lua code runs. It is lifted whenever Python hands Lua a string, and the Lua
+side puts it back with `arm`. After the start, only strings and numbers cross: lupa releases other objects at times of
+its own choosing.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ import time
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from importlib import resources
-from typing import Any, NoReturn
+from typing import NoReturn
 
 from lupa import lua51
 
@@ -30,20 +31,35 @@ TIME_LIMIT_SECONDS = 0.05
 MEMORY_LIMIT_BYTES = 16 << 20
 REPLY_LIMIT_BYTES = 4 << 20  # also of the arguments of one command that a script calls
 NESTING_LIMIT = 100
+INPUT_LIMIT = 50_000  # keys and arguments
 SOURCE_LIMIT_BYTES = 128 << 10
 CACHE_LIMIT_BYTES = 1 << 20  # of bytecode
 
 _CACHE_ENTRY_BYTES = 512
-_STRING_OVERHEAD_BYTES = 48
+_INPUT_BATCH = 16
 _LOG_LINE_BYTES = 1024
 _LOG_LINES_PER_RUN = 100
 _LOG_LEVELS = (logging.DEBUG, logging.DEBUG, logging.INFO, logging.WARNING)
-_MODULES = ("limits", "errors", "resp", "redis", "strings", "globals", "run")
+_MODULES = (
+    "limits",
+    "errors",
+    "resp",
+    "redis",
+    "matcher",
+    "patterns",
+    "strings",
+    "json_encode",
+    "json_decode",
+    "bit",
+    "globals",
+    "run",
+)
 _CAPS = {
     b"time": (f"used more than {TIME_LIMIT_SECONDS * 1000:.0f} ms of CPU time", "do less in one script"),
     b"memory": (f"needed more than {MEMORY_LIMIT_BYTES >> 20} MiB of memory", "handle less data in one script"),
     b"reply": (f"returned a reply of more than {REPLY_LIMIT_BYTES >> 20} MiB", "return less"),
     b"command": (f"called a command with more than {REPLY_LIMIT_BYTES >> 20} MiB of arguments", "split the command"),
+    b"inputs": (f"got more than {INPUT_LIMIT} keys and arguments", "split the call"),
     b"nesting": (f"returned tables nested more than {NESTING_LIMIT} deep", "return a flatter table, without cycles"),
 }
 
@@ -74,7 +90,7 @@ class Sandbox:
             attribute_filter=_no_attributes,
             max_memory=0,
         )
-        self._functions: OrderedDict[str, tuple[Any, int]] = OrderedDict()
+        self._cached: OrderedDict[str, int] = OrderedDict()  # sizes of the compiled scripts, which Lua holds
         self._cached_bytes = 0
         self._deadline = 0.0
         self._memory_limit = 0
@@ -100,12 +116,16 @@ class Sandbox:
         load = self._lua.globals()[b"loadstring"]
         for name in _MODULES:
             load((resources.files(__package__) / f"{name}.lua").read_bytes(), b"=sandbox")(shared)
-        self._dump, self._load, self._run, self._tidy = (shared[name] for name in (b"dump", b"load", b"run", b"tidy"))
+        self._dump, self._store, self._add_inputs = shared[b"dump"], shared[b"store"], shared[b"add_inputs"]
+        self._run, self._tidy = shared[b"run"], shared[b"tidy"]
 
     def check(self, source: bytes) -> None:
         """Raises `CommandError` unless the script compiles."""
         self._deadline = time.thread_time() + TIME_LIMIT_SECONDS
-        self._bytecode(source)
+        try:
+            self._bytecode(source)
+        finally:
+            self._tidy()
 
     def run(
         self, sha: str, source: bytes, keys: Sequence[bytes], args: Sequence[bytes], call: Call, protocol: int
@@ -117,32 +137,54 @@ class Sandbox:
         """
         assert self._call is None, "a script cannot run a script"
         self._deadline = time.thread_time() + TIME_LIMIT_SECONDS
-        function = self._function(sha, source)
-        size = (len(keys) + len(args)) * _STRING_OVERHEAD_BYTES
-        if size > MEMORY_LIMIT_BYTES or size + sum(map(len, keys)) + sum(map(len, args)) > MEMORY_LIMIT_BYTES:
-            raise _aborted(b"memory")
-        self._call, self._log_lines_left = call, _LOG_LINES_PER_RUN
         collecting = gc.isenabled()
         gc.disable()  # a full collection of the node's heap is not the script's time
         try:
-            reply = self._protected(self._run, function, sha.encode(), protocol, keys, args)
+            self._compile(sha, source)
+            self._call, self._log_lines_left = call, _LOG_LINES_PER_RUN
+            self._memory_limit = self._lua.get_memory_used() + MEMORY_LIMIT_BYTES
+            self._pass_inputs(keys, args)
+            reply: bytes | None
+            reply, cap = self._run(sha.encode(), protocol, len(source))
+        except lua51.LuaMemoryError:
+            reply, cap = None, b"memory"
         finally:
-            self._call = None
+            self._lua.set_max_memory(0)
+            failure, self._failure, self._call = self._failure, None, None
             if collecting:
                 gc.enable()
+            self._tidy()
+        if failure is not None:
+            raise failure
+        if reply is None:
+            raise _aborted(cap)
         return reply
 
-    def _function(self, sha: str, source: bytes) -> Any:
-        if (cached := self._functions.get(sha)) is not None:
-            self._functions.move_to_end(sha)
-            return cached[0]
+    def _pass_inputs(self, keys: Sequence[bytes], args: Sequence[bytes]) -> None:
+        """In batches: Lua hashes only some bytes of a long string, so similar ones take quadratic time."""
+        if len(keys) + len(args) > INPUT_LIMIT:
+            raise _aborted(b"inputs")
+        inputs = [*keys, *args]
+        if sum(map(len, inputs)) > MEMORY_LIMIT_BYTES:
+            raise _aborted(b"memory")
+        for start in range(0, len(inputs), _INPUT_BATCH):
+            if start and self._seconds_left() <= 0:
+                raise _aborted(b"time")
+            self._add_inputs(len(keys), start, *inputs[start : start + _INPUT_BATCH])
+
+    def _compile(self, sha: str, source: bytes) -> None:
+        if sha in self._cached:
+            self._cached.move_to_end(sha)
+            return
         code = without_tail_calls(self._bytecode(source))
-        function, size = self._load(code), len(code) + _CACHE_ENTRY_BYTES
-        self._functions[sha] = function, size
+        size = len(code) + _CACHE_ENTRY_BYTES
+        while self._cached and self._cached_bytes + size > CACHE_LIMIT_BYTES:
+            oldest, freed = self._cached.popitem(last=False)
+            self._cached_bytes -= freed
+            self._store(oldest.encode(), None)
+        self._store(sha.encode(), code)
+        self._cached[sha] = size
         self._cached_bytes += size
-        while self._cached_bytes > CACHE_LIMIT_BYTES:
-            self._cached_bytes -= self._functions.popitem(last=False)[1][1]
-        return function
 
     def _bytecode(self, source: bytes) -> bytes:
         if len(source) > SOURCE_LIMIT_BYTES:
@@ -150,31 +192,11 @@ class Sandbox:
                 f"ERR The script has {len(source)} bytes; the limit is {SOURCE_LIMIT_BYTES}: pass data as arguments."
             )
         code, problem = self._dump(body_of(source))
-        self._tidy()
         if code is not None:
             return bytes(code)
         if problem == b"time":
             raise _aborted(b"time")
         raise CommandError(f"ERR Error compiling script (new function): {problem.decode('utf-8', 'surrogateescape')}")
-
-    def _protected(
-        self, run: Any, function: Any, sha: bytes, protocol: int, keys: Sequence[bytes], args: Sequence[bytes]
-    ) -> bytes:
-        lua = self._lua
-        self._memory_limit = lua.get_memory_used() + MEMORY_LIMIT_BYTES
-        try:
-            reply, cap = run(function, sha, protocol, lua.table(*keys), lua.table(*args))
-        except lua51.LuaMemoryError:
-            reply, cap = None, b"memory"
-        finally:
-            lua.set_max_memory(0)
-            self._tidy()
-        failure, self._failure = self._failure, None
-        if failure is not None:
-            raise failure
-        if reply is None:
-            raise _aborted(cap)
-        return bytes(reply)
 
     # --- called from Lua; none of these may raise, or Lua would hold the exception ---
 

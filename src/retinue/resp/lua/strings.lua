@@ -1,11 +1,11 @@
 -- The library `string`. Functions that take time linear in one argument are Lua's own.
 local S = ...
-local select, type, rep, format = select, type, string.rep, string.format
+local select, type, char, rep, format = select, type, string.char, string.rep, string.format
 local abort, afford, look = S.abort, S.afford, S.look
 local string_argument, integer_argument = S.string_argument, S.integer_argument
 
 local library = {}
-for name in string.gmatch("byte char len lower reverse sub upper", "%S+") do library[name] = string[name] end
+for name in string.gmatch("byte len lower reverse sub upper", "%S+") do library[name] = string[name] end
 
 function library.rep(text, count)
   text, count = string_argument(1, "rep", text), integer_argument(2, "rep", count)
@@ -21,19 +21,28 @@ function library.rep(text, count)
   return text
 end
 
-function library.format(...)
+-- For a C function that reads all its arguments.
+local function afford_arguments(seconds_each, ...)
   local arguments, size = { ... }, 0
   for index = 1, select("#", ...) do
     if type(arguments[index]) == "string" then size = size + #arguments[index] end
   end
-  -- A number can take 400 digits; `%q` goes byte by byte.
-  if size > 1024 or #arguments > 8 then afford(size * 8e-9 + #arguments * 5e-6) end
+  if size > 1024 or #arguments > 8 then afford(size * 8e-9 + #arguments * seconds_each) end
+end
+
+function library.char(...)
+  afford_arguments(0, ...)
+  return char(...)
+end
+
+function library.format(...)
+  afford_arguments(1e-5, ...) -- a number can take 400 digits
   local text = format(...)
   look()
   return text
 end
 
-for name, search in pairs(S.patterns or {}) do library[name] = search end
+for name, search in pairs(S.patterns) do library[name] = search end
 library.gfind = library.gmatch
 
 S.string = S.leave_out(library, "string.", "dump")
