@@ -19,6 +19,7 @@ from pathlib import Path
 
 from retinue.errors import SettingsError
 from retinue.parsing import unquoted
+from retinue.platforms import file_system_type
 
 log = logging.getLogger("retinue.tokens")
 
@@ -42,6 +43,9 @@ class Role(enum.IntEnum):
 
 TOKEN_BYTES = 32
 MIN_SECRET_BYTES = 32
+
+_WINDOWS_DRIVES = ("9p", "drvfs", "virtiofs")
+"""The file system types under which WSL mounts the drives of Windows."""
 
 
 def from_environment() -> str:
@@ -72,7 +76,7 @@ def create(file: Path, role: str) -> str:
     token = secrets.token_urlsafe(TOKEN_BYTES)
     line = f"{role} {hashlib.sha256(token.encode()).hexdigest()}\n"
     try:
-        descriptor = os.open(file, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        descriptor = os.open(file, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
         with os.fdopen(descriptor, "a", encoding="ascii") as lines:
             _check_private(file, lines.fileno())
             lines.write(line)
@@ -143,8 +147,15 @@ def _parsed(file: Path, number: int, line: str) -> TokenHash:
 
 
 def _check_private(file: Path, descriptor: int) -> None:
-    if stat.S_IMODE(os.fstat(descriptor).st_mode) & 0o077:
-        raise SettingsError(f"The token file {file} is accessible to other users: run `chmod 600 {file}`.")
+    if not stat.S_IMODE(os.fstat(descriptor).st_mode) & 0o077:
+        return
+    cure = f"run `chmod 600 {file}`."
+    if file_system_type(file) in _WINDOWS_DRIVES:
+        cure += (
+            " On a Windows drive in WSL, such as /mnt/c, that has no effect by default: move the file to your Linux"
+            " home directory first."
+        )
+    raise SettingsError(f"The token file {file} is accessible to other users: {cure}")
 
 
 class TokenFile:

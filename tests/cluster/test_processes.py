@@ -62,7 +62,7 @@ def test_a_keeper_does_not_wait_for_zombies(tmp_path: Path) -> None:
     keeper = processes.Keeper(folder)
     for _ in range(3):
         keeper.keep(processes.spawn(["/bin/sleep", "60"], os.environ, folder / "log"))
-    assert keeper._shell.stdin is not None
-    keeper._shell.stdin.close()  # as when this program is killed
+    assert keeper._watchdog.stdin is not None
+    keeper._watchdog.stdin.close()  # as when this program is killed
     wait_until(lambda: not folder.exists(), "the folder is gone")
     keeper.end()

@@ -17,12 +17,14 @@ from retinue import __version__
 from retinue.cli import dashboard, info, keys, local, output, up
 from retinue.cluster.processes import restore_signals
 from retinue.errors import EXIT_DONE, EXIT_FAILED, RetinueError
+from retinue.platforms import IS_WINDOWS, require_posix
 from retinue.redaction import RedactingParser
 
 EXIT_INTERRUPTED = 130
 SHELLS = ("bash", "zsh", "fish")
 
-_OUTPUT_ERRNOS = (errno.EPIPE, errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+# Windows reports a closed pipe as EINVAL.
+_OUTPUT_ERRNOS = (errno.EPIPE, errno.ENOSPC, errno.EDQUOT, errno.EFBIG, *([errno.EINVAL] if IS_WINDOWS else []))
 
 LABORATORY = {
     "simulate": ("retinue.simulator.command", "run whole clusters on virtual time and check every guarantee"),
@@ -44,11 +46,16 @@ def build_parser(laboratory: Collection[str] = ()) -> argparse.ArgumentParser:
     parser.add_argument("--version", action="version", version=f"retinue {__version__}")
     parser.add_argument("--completion", choices=SHELLS, help="print the completion script of a shell")
     subcommands = parser.add_subparsers(title="subcommands", metavar="SUBCOMMAND", dest="subcommand")
-    for group in (local, up, dashboard, keys, info):
+    for group in (local, up, dashboard):
+        group.register(subcommands)
+    for subparser in subcommands.choices.values():
+        subparser.set_defaults(needs_posix=True)
+    for group in (keys, info):
         group.register(subcommands)
     for subcommand, (module_name, help_text) in LABORATORY.items():
         subparser = subcommands.add_parser(subcommand, help=help_text, description=help_text)
-        if subcommand in laboratory:
+        subparser.set_defaults(needs_posix=True)
+        if subcommand in laboratory and not IS_WINDOWS:
             module = importlib.import_module(module_name)
             module.add_arguments(subparser)
             subparser.set_defaults(run=module.run)
@@ -97,6 +104,10 @@ def _run(argv: list[str]) -> int:
     parsed = argparse.Namespace()
     try:
         parser = build_parser(laboratory=argv)
+        if IS_WINDOWS:  # The laboratory has no options there, so refuse it before they are checked.
+            parsed, _ = parser.parse_known_args(argv, argparse.Namespace(json="--json" in argv))
+            if getattr(parsed, "needs_posix", False):
+                require_posix(f"retinue {parsed.subcommand}")
         parsed = parser.parse_args(argv)
         if parsed.completion:
             print(_completion(parsed.completion))

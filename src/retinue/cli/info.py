@@ -11,6 +11,7 @@ from retinue import __version__, tokens
 from retinue.cli import output
 from retinue.cli.options import Subparsers, add_subcommand, warn_of_unknown_variables
 from retinue.errors import EXIT_DONE
+from retinue.platforms import require_posix
 from retinue.settings import DEFINITIONS, Setting
 
 _INTRODUCTION = """\
@@ -120,6 +121,7 @@ def _settings(parsed: argparse.Namespace) -> int:
 
 
 def _create_token(parsed: argparse.Namespace) -> int:
+    require_posix("retinue token create")  # Nodes accept the file only with the permissions of POSIX.
     token = tokens.create(parsed.file, parsed.role)
 
     def show() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import codecs
 import json
 import os
 import sys
@@ -48,8 +49,12 @@ def safe(text: object, keep: str = "") -> str:
 
 
 def safe_json(value: object, indent: int | None = 2) -> str:
-    """Encode JSON for a terminal: control characters are escaped, other non-ASCII characters are kept."""
-    text = json.dumps(value, ensure_ascii=False, indent=indent)
+    """Encode JSON for a terminal: control characters are escaped, other non-ASCII characters are kept.
+
+    Unless standard output is UTF-8 (on Windows a pipe is not), those are escaped too, so that the text stays JSON.
+    """
+    is_utf8 = codecs.lookup(sys.stdout.encoding or "utf-8").name == "utf-8"
+    text = json.dumps(value, ensure_ascii=not is_utf8, indent=indent)
     return "".join(char if char == "\n" or not _is_control(char) else json.dumps(char)[1:-1] for char in text)
 
 

@@ -7,9 +7,7 @@ import os
 import select
 import signal
 import sys
-import termios
 import threading
-import tty
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import FrameType
@@ -121,6 +119,9 @@ def _restart(cluster: Cluster, name: str) -> str:
 @contextmanager
 def _single_keys() -> Iterator[Callable[[float], str]]:
     """Put the terminal in cbreak mode, and yield a function that returns the next key, or "" on timeout."""
+    import termios  # not at the top, because the command imports this module on Windows too
+    import tty
+
     descriptor = sys.stdin.fileno()
     before = termios.tcgetattr(descriptor)
 

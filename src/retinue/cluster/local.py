@@ -28,6 +28,7 @@ from retinue.cluster.ports import taken_port
 from retinue.cluster.state import ClusterState, NodeRecord
 from retinue.errors import ClusterError, RetinueError, SettingsError
 from retinue.parsing import cleaned, path, unquoted
+from retinue.platforms import IS_WINDOWS
 from retinue.settings import DEFINITIONS, PEER_PORT_OFFSET, PREFIX, Settings, join_address, names_of
 
 START_TIMEOUT_S = 30.0
@@ -481,6 +482,8 @@ def _running(directory: str | Path) -> tuple[str, ...]:
 
     The directory must belong to this user, because another user could put any address in it.
     """
+    if IS_WINDOWS:
+        return ()
     try:
         data_dir = path(directory)
         owned = data_dir.stat().st_uid == os.getuid()

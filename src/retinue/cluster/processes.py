@@ -1,12 +1,14 @@
 """Detached processes: spawn them, find them again, signal them and clean up after them.
 
-A process is identified by its pid and start time, so one that reuses the pid is never signalled.
+A process is identified by its pid and start time, so one that reuses the pid is never signalled. The command
+imports this module on Windows too, where only `restore_signals` is called.
 """
 
 from __future__ import annotations
 
+import functools
 import os
-import resource
+import shutil
 import signal
 import subprocess
 import sys
@@ -17,13 +19,21 @@ from pathlib import Path
 
 import psutil
 
+from retinue.platforms import IS_MACOS
+
 _POLL_S = 0.01
 _EXIT_TIMEOUT_S = 10.0
+
+
+def _signals(*names: str) -> tuple[signal.Signals, ...]:
+    """Those of these signals that the system has."""
+    return tuple(getattr(signal, name) for name in names if hasattr(signal, name))
+
 
 RETINUE = (sys.executable, "-Pm", "retinue")
 """The command that runs this program. -P keeps the current directory, where others may write, off `sys.path`."""
 
-TERMINATION_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+TERMINATION_SIGNALS = _signals("SIGINT", "SIGTERM", "SIGHUP")
 """The termination signals: Ctrl-C, `kill`, and a closed terminal."""
 
 OPEN_FILES = 8192
@@ -35,7 +45,8 @@ def spawn(arguments: Sequence[str], environment: Mapping[str, str], log_file: Pa
     Standard output is discarded: it may contain secrets, such as the dashboard's token.
     """
     appending = os.O_WRONLY | os.O_APPEND | os.O_CREAT
-    pid = os.posix_spawn(
+    start = functools.partial(
+        os.posix_spawn,
         arguments[0],
         list(arguments),
         dict(environment),
@@ -44,10 +55,13 @@ def spawn(arguments: Sequence[str], environment: Mapping[str, str], log_file: Pa
             (os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_WRONLY, 0),
             (os.POSIX_SPAWN_OPEN, 2, str(log_file), appending, 0o600),
         ],
-        setsid=True,
         setsigmask=(),
         setsigdef=(signal.SIGINT, signal.SIGQUIT, signal.SIGPIPE, signal.SIGTERM, signal.SIGHUP, signal.SIGCHLD),
     )
+    try:
+        pid = start(setsid=True)
+    except NotImplementedError:  # a Python built for macOS before 10.15; a process group also keeps Ctrl-C away
+        pid = start(setpgroup=0)
     return psutil.Process(pid)
 
 
@@ -68,8 +82,11 @@ def as_user(user: str, command: Sequence[str]) -> list[str]:
 
 
 def started_s(process: psutil.Process) -> float:
-    """The start time of a process in seconds since boot, which changes of the wall clock do not affect."""
-    return round(process.create_time() - psutil.boot_time(), 2)
+    """The start time of a process in seconds, as the kernel keeps it, so that changes of the clock do not affect it.
+
+    Linux counts it from the boot, and macOS from the epoch.
+    """
+    return round(process.create_time() - (0 if IS_MACOS else psutil.boot_time()), 2)
 
 
 def find(pid: int, started: float) -> psutil.Process | None:
@@ -87,6 +104,8 @@ def has_argument(process: psutil.Process, word: str) -> bool:
         return word in process.cmdline()
     except psutil.NoSuchProcess:
         return True
+    except psutil.AccessDenied:  # macOS hides the command lines of other users
+        return False
 
 
 def alive(process: psutil.Process) -> bool:
@@ -122,42 +141,46 @@ def restore_signals() -> None:
     Ignored signals are inherited, for example from a shell script that starts a program with `&`. SIGHUP stays ignored,
     because that is the purpose of `nohup`.
     """
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGCHLD):
+    for number in _signals("SIGINT", "SIGTERM", "SIGCHLD"):
         if signal.getsignal(number) is signal.SIG_IGN:
             signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
 
 
-def raise_open_file_limit() -> None:
-    """Raise the open-file limit, which child nodes inherit: each request in flight needs a connection."""
+def raise_open_file_limit(wanted: int = OPEN_FILES) -> int:
+    """Raise the open-file limit as far towards `wanted` as the system allows, and return how many of them it grants.
+
+    Child processes inherit the limit. Each request in flight needs a connection.
+    """
+    import resource
+
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = OPEN_FILES if hard == resource.RLIM_INFINITY else min(OPEN_FILES, hard)
-    if soft < wanted:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+    granted = wanted if soft == resource.RLIM_INFINITY else min(soft, wanted)
+    # A binary search, because macOS has a maximum below the hard limit that it reports.
+    trying, refused = wanted, wanted + 1
+    while trying > granted:
+        try:
+            resource.setrlimit(resource.RLIMIT_NOFILE, (trying, hard))
+            granted = trying
+        except (OSError, OverflowError, ValueError):
+            refused = trying
+        trying = (granted + refused) // 2
+    return granted
 
 
 class Keeper:
     """A watchdog that stops processes and removes their directory, on `end` or when this program is killed.
 
-    A shell reads pids from a pipe; each line has the full list. The pipe closes however this program exits. The shell
-    then sends `signal_name` to each process group. It does not wait for zombies: in a container they may never be
-    reaped.
+    A separate process reads pids from a pipe; each line has the full list. The pipe closes however this program exits.
+    That process then sends `signal_name` to each process group. It does not wait for zombies: in a container they may
+    never be reaped.
     """
 
-    _SCRIPT = """
-        runs() { grep -qs '^State:.[^Z]' /proc/"$1"/task/*/status; }
-        while read -r line; do pids=$line; done
-        for pid in $pids; do kill -s "$1" -- "-$pid"; done
-        for pid in $pids; do
-            tries=200
-            while runs "$pid" && [ $((tries -= 1)) -gt 0 ]; do sleep 0.05; done
-        done
-        rm -rf "$2"
-    """
+    _PROGRAM = "import sys; from retinue.cluster.processes import _keep; _keep(*sys.argv[1:])"
 
     def __init__(self, folder: Path, signal_name: str = "KILL") -> None:
         self._processes: list[psutil.Process] = []
-        self._shell = subprocess.Popen(
-            ["/bin/sh", "-c", self._SCRIPT, "keeper", signal_name, str(folder)],
+        self._watchdog = subprocess.Popen(
+            [sys.executable, "-Pc", self._PROGRAM, signal_name, str(folder)],
             stdin=subprocess.PIPE,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
@@ -176,8 +199,8 @@ class Keeper:
         self._send_pids()
 
     def _send_pids(self) -> None:
-        assert self._shell.stdin is not None
-        print(*(process.pid for process in self._processes), file=self._shell.stdin, flush=True)
+        assert self._watchdog.stdin is not None
+        print(*(process.pid for process in self._processes), file=self._watchdog.stdin, flush=True)
 
     @property
     def ended(self) -> bool:
@@ -186,7 +209,20 @@ class Keeper:
 
     def end(self) -> None:
         """Stop the processes, and wait until the cleanup is complete."""
-        assert self._shell.stdin is not None
-        self._shell.stdin.close()
+        assert self._watchdog.stdin is not None
+        self._watchdog.stdin.close()
         wait(self._processes, _EXIT_TIMEOUT_S)  # reap them
-        self._shell.wait()
+        self._watchdog.wait()
+
+
+def _keep(signal_name: str, folder: str) -> None:
+    """The program of a `Keeper`'s process."""
+    lines = sys.stdin.read().splitlines()
+    kept = []
+    for pid in map(int, lines[-1].split() if lines else ()):
+        with suppress(psutil.NoSuchProcess):
+            kept.append(psutil.Process(pid))
+        with suppress(ProcessLookupError, PermissionError):  # macOS gives the latter for a group of zombies
+            os.killpg(pid, signal.Signals[f"SIG{signal_name}"])
+    wait(kept, _EXIT_TIMEOUT_S)
+    shutil.rmtree(folder, ignore_errors=True)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -78,6 +77,8 @@ def write(data_dir: Path, state: ClusterState) -> None:
 @contextmanager
 def locked(data_dir: Path) -> Iterator[None]:
     """Hold the lock that lets one program at a time start and stop nodes. Creates the directory."""
+    import fcntl  # not at the top, because the command imports this module on Windows too
+
     try:
         data_dir.mkdir(_DIRECTORY_MODE, parents=True, exist_ok=True)
         (data_dir / LOCK_FILE).touch(_FILE_MODE)

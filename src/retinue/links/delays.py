@@ -11,12 +11,8 @@ it, gets it no sooner.
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import ctypes
 import heapq
 import math
-import os
-import struct
 import time
 from collections.abc import Callable, Iterable, Mapping
 from typing import Generic, NamedTuple, TypeVar
@@ -25,6 +21,7 @@ import msgspec
 
 from retinue.core.entries import Entry
 from retinue.core.messages import Append
+from retinue.links.alarms import new_alarm
 from retinue.links.frames import append_frame, append_frames, encode_entry, encode_frame
 from retinue.links.link import Link
 from retinue.links.network import LinkConditions, Network
@@ -35,18 +32,11 @@ WAITING_ENTRY_BYTES = 300
 
 Item = TypeVar("Item")
 
-_TIMER_ABSOLUTE = 1  # TFD_TIMER_ABSTIME
-_TIMER_SPEC = struct.Struct("4l")  # struct itimerspec: interval and value, each in seconds and nanoseconds
-
 
 class DeadlineTimer(Generic[Item]):
     """A precise timer that fires each item at its deadline (seconds of `time.monotonic`), never earlier.
 
     `on_due` receives all items that are due at a wake-up in one call, ordered by deadline.
-
-    `loop.call_later` is too coarse for millisecond delays: uvloop counts whole milliseconds, and can be more than one
-    early or late. So the loop watches a Linux timerfd, which is about 0.1 ms late. It is called through the C library
-    because Python exposes it only from 3.13 on.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, on_due: Callable[[list[Item]], None]) -> None:
@@ -55,11 +45,7 @@ class DeadlineTimer(Generic[Item]):
         self._heap: list[tuple[float, int, Item]] = []
         self._sequence = 0
         self._armed_s = math.inf
-        self._library = ctypes.CDLL(None, use_errno=True)
-        self._fd: int = self._library.timerfd_create(time.CLOCK_MONOTONIC, os.O_NONBLOCK | os.O_CLOEXEC)
-        if self._fd < 0:
-            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-        loop.add_reader(self._fd, self._wake)
+        self._alarm = new_alarm(loop, self._wake)
 
     def __len__(self) -> int:
         """The number of pending items."""
@@ -78,21 +64,16 @@ class DeadlineTimer(Generic[Item]):
         heapq.heapify(self._heap)
 
     def close(self) -> None:
-        """Drop all items and release the timerfd."""
+        """Drop all items and release the alarm."""
         self._heap.clear()
-        self._loop.remove_reader(self._fd)
-        os.close(self._fd)
+        self._alarm.close()
 
     def _arm(self) -> None:
         if self._heap and self._heap[0][0] < self._armed_s:
             self._armed_s = self._heap[0][0]
-            # Rounded up to a nanosecond, so that the float's rounding cannot make it early.
-            seconds, nanoseconds = divmod(int(self._armed_s * 1e9) + 1, 10**9)
-            self._library.timerfd_settime(self._fd, _TIMER_ABSOLUTE, _TIMER_SPEC.pack(0, 0, seconds, nanoseconds), None)
+            self._alarm.set(self._armed_s)
 
     def _wake(self) -> None:
-        with contextlib.suppress(BlockingIOError):
-            os.read(self._fd, 8)
         self._armed_s = math.inf
         now_s = time.monotonic()
         due: list[Item] = []

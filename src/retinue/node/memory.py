@@ -11,6 +11,8 @@ from contextlib import suppress
 from pathlib import Path, PurePosixPath
 from urllib.parse import urlsplit
 
+import psutil
+
 from retinue.core.replica import Limits
 from retinue.links.handshake import Member
 from retinue.node.allocator import Trimmer
@@ -74,7 +76,7 @@ def data_bytes_within(memory_bytes: int, settings: Settings) -> int:
 
 def default_max_data_bytes(settings: Settings, local_nodes: int) -> int:
     """The default of `max_data_bytes`, if `local_nodes` share the machine and the cgroup. An rlimit is not shared."""
-    machine_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    machine_bytes = psutil.virtual_memory().total
     limits = [min([machine_bytes, *cgroup_limits()]) // local_nodes]
     limits += [soft - MAPPED_BYTES for soft, _ in map(resource.getrlimit, _RLIMITS) if soft != resource.RLIM_INFINITY]
     return data_bytes_within(min(limits), settings)

@@ -7,11 +7,13 @@ import resource
 import sys
 import time
 from collections.abc import Callable, Collection
-from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
+import psutil
+
 from retinue import __version__
+from retinue.platforms import IS_MACOS
 from retinue.resp.replies import array, integer, leader_address, strings, text
 
 if TYPE_CHECKING:
@@ -24,7 +26,7 @@ REDIS_VERSION = "7.2.0"
 # The longest that a take-over takes if no node is missing. ioredis retries after this time, by default after 1 s.
 TAKEOVER_S = 0.1
 
-_PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
+_MAXRSS_UNIT_BYTES = 1 if IS_MACOS else 1024
 
 Section = dict[str, object]
 
@@ -87,8 +89,8 @@ def _clients(server: RespServer) -> Section:
 
 
 def _memory(server: RespServer) -> Section:
-    used = int(Path("/proc/self/statm").read_text(encoding="ascii").split()[1]) * _PAGE_BYTES
-    peak = max(resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024, used)
+    used = psutil.Process().memory_info().rss
+    peak = max(resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * _MAXRSS_UNIT_BYTES, used)
     limit = server.node.memory.max_data_bytes
     return {
         "used_memory": used,

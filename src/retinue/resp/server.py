@@ -46,6 +46,14 @@ BUFFER_LIMIT_BYTES = 256 << 20
 # TCP keepalive idle time and user timeout, to detect a client whose machine is gone.
 KEEPALIVE_S = 60
 USER_TIMEOUT_MS = 120_000
+# Each is set where the system has it. macOS calls the idle time TCP_KEEPALIVE, and has no user timeout.
+_TCP_OPTIONS = {
+    "TCP_KEEPIDLE": KEEPALIVE_S,
+    "TCP_KEEPALIVE": KEEPALIVE_S,
+    "TCP_KEEPINTVL": KEEPALIVE_S // 4,
+    "TCP_KEEPCNT": 4,
+    "TCP_USER_TIMEOUT": USER_TIMEOUT_MS,
+}
 
 WRONG_TOKEN = "WRONGPASS invalid username-password pair or user is disabled."  # noqa: S105
 NO_TOKENS = (
@@ -111,9 +119,9 @@ class RespServer(Collector):
         for listening in self._server.sockets:
             # Connections inherit these.
             listening.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_S)
-            listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_S // 4)
-            listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, USER_TIMEOUT_MS)
+            for name, value in _TCP_OPTIONS.items():
+                if hasattr(socket, name):
+                    listening.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
         self.port = self._server.sockets[0].getsockname()[1]
         self.node.advertise_resp_port(self.port)
         self.node.add_step_listener(self.sentinel_events.poll)

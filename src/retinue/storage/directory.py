@@ -19,9 +19,9 @@ from pathlib import Path
 from typing import Any, Protocol
 
 import msgspec
-import psutil
 
 from retinue.errors import DataDirError, DiskFull, StorageError, SyncFailed
+from retinue.platforms import boot_id, file_system_type
 from retinue.storage import format3
 from retinue.storage.rows import APPLICATION_ID, FLUSH_FORMAT, FORMAT
 
@@ -38,11 +38,11 @@ BUSY_TIMEOUT_S = 5.0
 WAL_KEPT_BYTES = 64 << 20
 """A write-ahead log that a large transaction grew beyond this size is truncated after its checkpoint."""
 
-_BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 _LOCK_BYTES = 256
 _PROBE_BYTES = 256 << 10
 _NETWORK_FILE_SYSTEMS = frozenset(
     {"9p", "afs", "ceph", "ceph-fuse", "cifs", "glusterfs", "lustre", "nfs", "nfs4", "s3fs", "smb3", "smbfs", "sshfs"}
+    | {"afpfs", "webdav"}  # of macOS
 )
 _NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 
@@ -181,7 +181,7 @@ class DataDirectory:
         try:
             fcntl.flock(self._lock_file, fcntl.LOCK_EX | fcntl.LOCK_NB)
             before = self._read_lock_info()
-            boot = _boot_id()
+            boot = boot_id()
             same_boot = before is not None and before.boot == boot != ""
             self._previous_index = (before.unchecked or _read_index(self.database)) if before and same_boot else None
             self._write_lock_info(_LockInfo(os.getpid(), boot, self._previous_index))
@@ -230,7 +230,7 @@ class DataDirectory:
         """Discard the previous WAL index. Call this once the result of `has_lost_commits` is durable."""
         self._previous_index = None
         try:
-            self._write_lock_info(_LockInfo(os.getpid(), _boot_id()))
+            self._write_lock_info(_LockInfo(os.getpid(), boot_id()))
         except OSError as error:
             raise _unusable(self.path, error) from error
 
@@ -281,14 +281,6 @@ def _commits_after(log: int, salts: bytes, frames: int, page_bytes: int) -> int:
     ends = range(_HEADER_BYTES + frames * frame_bytes, os.fstat(log).st_size, frame_bytes)
     heads = (os.pread(log, _FRAME_HEADER_BYTES, start) for start in ends)
     return sum(head[8:16] == salts and head[4:8] != bytes(4) for head in heads)
-
-
-def _boot_id() -> str:
-    """The kernel's boot id; empty if it is unavailable."""
-    try:
-        return _BOOT_ID.read_text(encoding="ascii").strip()
-    except OSError:
-        return ""
 
 
 def _mkdir_durably(path: Path) -> None:
@@ -353,6 +345,9 @@ def configure(db: Database, where: str, synchronous: str) -> None:
             f"{where} ignored synchronous={synchronous} (it reports {level}), so commits would not be as durable as"
             " promised: use another build of SQLite."
         )
+    # On macOS, fsync leaves the data in the drive's cache; F_FULLFSYNC flushes it. Other systems ignore these two.
+    db.execute("PRAGMA fullfsync=ON").close()
+    db.execute("PRAGMA checkpoint_fullfsync=ON").close()
     # The store runs WAL checkpoints itself: SQLite's automatic checkpoint hides failed syncs.
     db.execute("PRAGMA wal_autocheckpoint=0").close()
     # Some builds, such as Debian's, zero every page that the log frees, which doubles the bytes written. FAST zeros
@@ -438,12 +433,7 @@ def damaged(where: str, what: str) -> DataDirError:
 
 def network_file_system(data_dir: Path) -> str | None:
     """The type of the file system under a directory, if it is a network file system."""
-    try:
-        place, mounts = data_dir.resolve(), psutil.disk_partitions(all=True)
-    except (OSError, psutil.Error):
-        return None
-    types = {Path(mount.mountpoint): mount.fstype.removeprefix("fuse.") for mount in mounts}
-    found = next((types[folder] for folder in (place, *place.parents) if folder in types), None)
+    found = file_system_type(data_dir)
     return found if found in _NETWORK_FILE_SYSTEMS else None
 
 

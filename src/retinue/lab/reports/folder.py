@@ -11,7 +11,6 @@ import importlib.metadata
 import io
 import os
 import platform
-import re
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
@@ -24,6 +23,7 @@ from retinue import __version__
 from retinue.errors import SettingsError
 from retinue.lab.options import ExperimentSettings
 from retinue.lab.results import Attachment, Summary
+from retinue.platforms import cpu_model, usable_cores
 from retinue.redaction import redact, redact_command
 
 RECORDED_PACKAGES = ("httptools", "matplotlib", "msgspec", "numpy", "scipy", "uvloop")
@@ -199,10 +199,9 @@ def _field(value: Any) -> Any:
 
 def describe_host() -> dict[str, str | int]:
     """Describe the machine: usable cores, CPU model, memory and kernel."""
-    model = re.search(r"^model name\s*: (.+)$", Path("/proc/cpuinfo").read_text(encoding="utf-8"), re.MULTILINE)
     return {
-        "cores": len(os.sched_getaffinity(0)),
-        "cpu": model[1] if model else platform.machine(),
+        "cores": usable_cores(),
+        "cpu": cpu_model(),
         "memory_mib": psutil.virtual_memory().total >> 20,
         "kernel": f"{platform.system()} {platform.release()}",
     }

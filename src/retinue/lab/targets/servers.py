@@ -133,6 +133,7 @@ class Servers(ABC):
     def _spawn(self, name: str, command: Sequence[str | Path | int]) -> psutil.Process:
         argv = processes.as_user(self.user, [str(word) for word in command])
         environment = {variable: os.environ[variable] for variable in INHERITED if variable in os.environ}
+        environment["LC_ALL"] = "C"  # Without a locale, PostgreSQL refuses to start on macOS.
         process = processes.spawn(argv, environment, self.folder / f"{name}.log")
         self._keeper.keep(process)
         return process

@@ -1,0 +1,78 @@
+"""Alarms: wake the event loop at a deadline, as precisely as the system allows."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ctypes
+import math
+import os
+import struct
+import time
+from collections.abc import Callable
+from typing import Protocol
+
+_LIBRARY = ctypes.CDLL(None, use_errno=True)
+_TIMER_ABSOLUTE = 1  # TFD_TIMER_ABSTIME
+_TIMER_SPEC = struct.Struct("4l")  # struct itimerspec: interval and value, each in seconds and nanoseconds
+
+
+class Alarm(Protocol):
+    """Calls a function once for each deadline. The call may be early, so the function must check the time."""
+
+    def set(self, at_s: float) -> None:
+        """Replace the deadline, in seconds of `time.monotonic`."""
+
+    def close(self) -> None:
+        """Cancel the alarm and release its resources."""
+
+
+def new_alarm(loop: asyncio.AbstractEventLoop, wake: Callable[[], None]) -> Alarm:
+    """The most precise alarm that this system has."""
+    return _TimerfdAlarm(loop, wake) if hasattr(_LIBRARY, "timerfd_create") else _LoopAlarm(loop, wake)
+
+
+class _TimerfdAlarm:
+    """A Linux timerfd, which is about 0.1 ms late. Python exposes it only from 3.13 on, hence the C library."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, wake: Callable[[], None]) -> None:
+        self._loop = loop
+        self._wake = wake
+        self._fd: int = _LIBRARY.timerfd_create(time.CLOCK_MONOTONIC, os.O_NONBLOCK | os.O_CLOEXEC)
+        if self._fd < 0:
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+        loop.add_reader(self._fd, self._expired)
+
+    def set(self, at_s: float) -> None:
+        # Rounded up to a nanosecond, so that the float's rounding cannot make it early.
+        seconds, nanoseconds = divmod(int(at_s * 1e9) + 1, 10**9)
+        _LIBRARY.timerfd_settime(self._fd, _TIMER_ABSOLUTE, _TIMER_SPEC.pack(0, 0, seconds, nanoseconds), None)
+
+    def close(self) -> None:
+        self._loop.remove_reader(self._fd)
+        os.close(self._fd)
+
+    def _expired(self) -> None:
+        with contextlib.suppress(BlockingIOError):
+            os.read(self._fd, 8)
+        self._wake()
+
+
+class _LoopAlarm:
+    """The event loop's own timer. uvloop counts whole milliseconds, and can be more than one early or late."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, wake: Callable[[], None]) -> None:
+        self._loop = loop
+        self._wake = wake
+        self._handle: asyncio.TimerHandle | None = None
+
+    def set(self, at_s: float) -> None:
+        self.close()
+        # Rounded up: uvloop would round the last half millisecond down to nothing, and the loop would spin.
+        delay_ms = max(0, math.ceil((at_s - time.monotonic()) * 1000))
+        self._handle = self._loop.call_later(delay_ms / 1000, self._wake)
+
+    def close(self) -> None:
+        if self._handle is not None:
+            self._handle.cancel()
+            self._handle = None

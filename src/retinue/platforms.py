@@ -1,0 +1,75 @@
+"""What differs between operating systems. Nodes run on Linux and macOS; on Windows only the client does."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import platform
+import re
+from contextlib import suppress
+from pathlib import Path
+
+import psutil
+
+from retinue.errors import EXIT_USAGE, RetinueError
+
+IS_MACOS = platform.system() == "Darwin"
+IS_WINDOWS = platform.system() == "Windows"
+
+_SYSCTL_BYTES = 256
+
+
+class UnsupportedPlatform(RetinueError):
+    """A command that does not work on this operating system."""
+
+    title = "Not supported on this operating system"
+    exit_code = EXIT_USAGE
+
+
+def require_posix(command: str) -> None:
+    """Raise `UnsupportedPlatform` on Windows."""
+    if IS_WINDOWS:
+        raise UnsupportedPlatform(
+            f"`{command}` does not run on Windows: use WSL, or Docker (`docker compose up -d --build --wait` in the "
+            "checkout). The Python client and subcommands such as get, put, watch and status work here."
+        )
+
+
+def boot_id() -> str:
+    """The kernel's id of this boot; empty if it is unavailable."""
+    try:
+        return Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
+    except OSError:
+        return _sysctl("kern.bootsessionuuid")
+
+
+def cpu_model() -> str:
+    """The name of the processor, or else of its architecture."""
+    with suppress(OSError):
+        if model := re.search(r"^model name\s*: (.+)$", Path("/proc/cpuinfo").read_text("utf-8"), re.MULTILINE):
+            return model[1]
+    return _sysctl("machdep.cpu.brand_string") or platform.machine()
+
+
+def _sysctl(name: str) -> str:
+    """A text variable of the macOS kernel; empty if there is none."""
+    read = getattr(ctypes.CDLL(None), "sysctlbyname", None)
+    value, size = ctypes.create_string_buffer(_SYSCTL_BYTES), ctypes.c_size_t(_SYSCTL_BYTES)
+    if read is None or read(name.encode(), value, ctypes.byref(size), None, ctypes.c_size_t(0)):
+        return ""
+    return value.value.decode("utf-8", "replace")
+
+
+def usable_cores() -> int:
+    """How many cores this process may run on."""
+    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+
+
+def file_system_type(path: Path) -> str | None:
+    """The type of the file system under a path, such as "ext4"; `None` if it is unknown."""
+    try:
+        place, mounts = path.resolve(), psutil.disk_partitions(all=True)
+    except (OSError, psutil.Error):
+        return None
+    types = {Path(mount.mountpoint): mount.fstype.removeprefix("fuse.") for mount in mounts}
+    return next((types[folder] for folder in (place, *place.parents) if folder in types), None)
