@@ -1,8 +1,20 @@
 #!/usr/bin/env bash
 # Entry point for setup, the local cluster, tests and measurements: ./run.sh help
+# It keeps to bash 3.2 and to options that BSD's tools have too, for macOS.
 set -euo pipefail
 
-checkout=$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")
+# The absolute path of a file, without symbolic links; nothing if the file is missing.
+real_path() ( # FILE
+    unset CDPATH
+    file=$1
+    [[ -e $file ]] || return 0
+    while cd -P -- "$(dirname -- "$file")" && file=${file##*/} && [[ -L $file ]]; do
+        file=$(readlink -- "$file")
+    done
+    printf '%s\n' "${PWD%/}/$file"
+)
+
+checkout=$(dirname "$(real_path "${BASH_SOURCE[0]}")")
 # A .venv that another program created is left alone.
 venv=$checkout/.venv
 if [[ (-e $venv || -L $venv) && ! -f $venv/place ]]; then
@@ -10,7 +22,7 @@ if [[ (-e $venv || -L $venv) && ! -f $venv/place ]]; then
 fi
 
 # Ignore the caller's Python and pip settings, except those that configure access to the package index.
-for name in "${!PYTHON@}" "${!PIP_@}"; do
+for name in ${!PYTHON*} ${!PIP_*}; do
     case $name in
     PYTHON | PIP_INDEX_URL | PIP_EXTRA_INDEX_URL | PIP_FIND_LINKS | PIP_NO_INDEX | PIP_TRUSTED_HOST) ;;
     PIP_CERT | PIP_CLIENT_CERT | PIP_PROXY | PIP_TIMEOUT | PIP_DEFAULT_TIMEOUT | PIP_RETRIES | PIP_CACHE_DIR) ;;
@@ -69,7 +81,7 @@ find_python() {
 
 # The stamp of an installation: the requirements file, the checkout's path and the environment's Python.
 wanted_stamp() { # FILE
-    printf '%s %s %s' "$(cksum <"$1")" "$checkout" "$(readlink -f "$venv/bin/python")"
+    printf '%s %s %s' "$(cksum <"$1")" "$checkout" "$(real_path "$venv/bin/python")"
 }
 
 is_installed() { # REQUIREMENTS
@@ -78,6 +90,11 @@ is_installed() { # REQUIREMENTS
 
 ensure_installed() { # REQUIREMENTS
     local python
+    case $OSTYPE in
+    cygwin* | msys*)
+        fail 'Nodes do not run on Windows: use WSL or Docker. For the client alone, run: pip install .' 2
+        ;;
+    esac
     if is_installed "$1"; then
         return
     fi
