@@ -43,7 +43,8 @@ def test_an_application_uses_every_command_that_is_not_for_tools(start_leader: S
     served = start_leader()
     assert drive_redis_py(served.resp.port) == redis.__version__
     unused = {command.name for command in COMMANDS.values() if not served.resp.calls[command.name]}
-    assert unused == {"sentinel", "cluster", "readonly", "readwrite", "replconf", "psync", "sync"}
+    for_tools = {"sentinel", "cluster", "readonly", "readwrite", "replconf", "psync", "sync"}
+    assert unused == for_tools | {"flushall", "flushdb"}  # docs/outgrow.md runs the application on real data.
 
 
 def test_the_same_application_passes_on_valkey(tmp_path: Path) -> None:

@@ -1,7 +1,8 @@
 """An application with redis-py, in versions 5 to 8 of it, sync and asyncio: all that retinue shares with Valkey.
 
 It passes on a retinue leader and on Valkey 9 or newer alike. `cluster` after the port means that the server is a node
-of a sharded cluster. Hash tags keep the keys of one command or transaction in one slot.
+of a sharded cluster. Hash tags keep the keys of one command or transaction in one slot. It changes only keys of its
+own, and never flushes: docs/outgrow.md runs it on servers that hold real data.
 
 A standalone program, so that any interpreter with any redis-py can run it: it imports nothing but redis-py.
 
@@ -63,6 +64,7 @@ def strings(client: Any, key: str) -> None:
     equal(client.getset(key, "abc"), "10.5")
     equal(client.append(key, "def"), 6)
     equal(client.getrange(key, 1, 3), "bcd")
+    equal(client.setrange(key, 4, "EF"), 6)
     equal(client.strlen(key), 6)
     equal(client.setex(key, 50, "y"), True)
     equal(client.psetex(key, 50_000, "z"), True)
@@ -74,6 +76,7 @@ def strings(client: Any, key: str) -> None:
     equal(client.execute_command("DELIFEQ", key, "yours"), 0)
     equal(client.execute_command("DELIFEQ", key, "mine"), 1)
     equal(client.mset({f"{key}:a": "x", f"{key}:b": "y"}), True)
+    equal(client.msetnx({f"{key}:b": "z", f"{key}:c": "z"}), False)
     equal(client.mget(f"{key}:a", f"{key}:b", f"{key}:c"), ["x", "y", None])
 
 
@@ -94,8 +97,22 @@ def keys(client: Any, key: str) -> None:
     equal(client.pexpireat(f"{key}:a", until_s * 1000 + 1), True)
     equal(client.pexpiretime(f"{key}:a"), until_s * 1000 + 1)
     equal(client.persist(f"{key}:a"), True)
+    equal(client.copy(f"{key}:a", f"{key}:c"), True)
+    equal(client.renamenx(f"{key}:c", f"{key}:b"), False)
+    equal(client.rename(f"{key}:c", f"{key}:b"), True)
     equal(client.unlink(f"{key}:a"), 1)
     equal(client.delete(f"{key}:a", f"{key}:b", f"{key}:c"), 1)
+
+
+def scripts(client: Any, key: str) -> None:
+    """Lua scripts."""
+    add, read = "return redis.call('incrby', KEYS[1], ARGV[1])", "return redis.call('get', KEYS[1])"
+    equal(client.eval(add, 1, key, 40), 40)
+    equal(client.evalsha(client.script_load(add), 1, key, 2), 42)
+    equal(client.eval_ro(read, 1, key), "42")
+    equal(client.evalsha_ro(client.script_load(read), 1, key), "42")
+    fails(lambda: client.eval_ro(add, 1, key, 1), "not allowed from read-only scripts")
+    equal(client.delete(key), 1)
 
 
 def node(client: Any, key: str) -> None:
@@ -199,6 +216,7 @@ def drive(port: int, protocol: int, *, is_cluster: bool) -> None:
     with connect(host="127.0.0.1", port=port, decode_responses=True, **given) as client:
         strings(client, key)
         keys(client, key)
+        scripts(client, key)
         errors(client, key)
         transactions(client, key)
         if not is_cluster:
