@@ -21,7 +21,7 @@ BAD_JSON = [
     b'{"value":1,"value":2}',
     b'{"value":"\xff"}',
     b'{"Value":1}',
-    b'{"value":1,"ttl":5}',
+    b'{"value":1,"lifetime":5}',
     b"{}",
     b"[]",
     b"null",
@@ -128,8 +128,8 @@ def test_admin_bodies_must_be_json(alone: Served, body: bytes, content_type: str
 def test_unknown_paths_and_methods(alone: Served) -> None:
     for path in ("/nowhere", "/kvx", "/health/", "//kv", "/KV/a", "/%6bv/a", "/set/a"):
         assert alone("GET", path).status == 404, path
-    response = alone("PATCH", "/kv/a")
-    assert (response.status, response.headers["Allow"]) == (405, "DELETE, GET, HEAD, OPTIONS, PUT")
+    response = alone("POST", "/kv/a")
+    assert (response.status, response.headers["Allow"]) == (405, "DELETE, GET, HEAD, OPTIONS, PATCH, PUT")
     assert alone("TRACE", "/health").status == 405
     options = alone("OPTIONS", "/batch")
     assert (options.status, options.headers["Allow"], options.body) == (204, "OPTIONS, POST", b"")

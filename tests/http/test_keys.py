@@ -292,7 +292,7 @@ def test_the_last_write_of_a_key_in_a_batch_counts(alone: Served) -> None:
         {"writes": [{"key": "a", "delete": 1}]},
         {"writes": [{"key": "", "value": 1}]},
         {"writes": [{"key": 1, "value": 1}]},
-        {"writes": [{"key": "a", "value": 1, "ttl": 5}]},
+        {"writes": [{"key": "a", "value": 1, "lifetime": 5}]},
         {"writes": [{"key": "a", "value": 1}], "atomic": True},
         {"writes": [{"key": f"{number}", "value": 1} for number in range(1001)]},
         [],

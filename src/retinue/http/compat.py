@@ -10,12 +10,13 @@ import asyncio
 from collections.abc import AsyncGenerator, Iterator
 from typing import TYPE_CHECKING
 
-from msgspec import UNSET
+from msgspec import UNSET, Struct
 from starlette.responses import Response
 
 from retinue.core.entries import Change, Encoding, Kind
 from retinue.errors import BadRequest
-from retinue.http.keys import read_one, read_response, write_one
+from retinue.http.expiry import ttl_ms
+from retinue.http.keys import delete_one, read_one, read_response, write_one
 from retinue.http.responses import JsonResponse, encode_json, streamed
 from retinue.http.schemas import KeyAndValue, KeyQuery, ReadQuery, ReplicatedEntry, RowAnswer, validate
 from retinue.http.values import json_from_stored, without_fraction
@@ -31,12 +32,13 @@ ROWS_PER_CHUNK = 500
 async def write_from_body(request: NodeRequest) -> Response:
     """Store a value (compatibility route)."""
     body = validate(await request.read_object_with_value(), KeyAndValue, BadRequest)
-    return await write_one(request, Change(Kind.PUT, request.take_key(body.key), *request.stored(body)))
+    change = Change(Kind.PUT, request.take_key(body.key), *request.stored(body), ttl_ms(body.ttl))
+    return await write_one(request, change)
 
 
 async def delete_from_path(request: NodeRequest) -> Response:
     """Delete a key (compatibility route)."""
-    return await write_one(request, Change(Kind.DELETE, request.key_in_path()), "deleted")
+    return await delete_one(request, request.key_in_path(), "deleted")
 
 
 async def read_from_path(request: NodeRequest) -> Response:
@@ -83,11 +85,12 @@ async def _chunks(
 
 def _encode_row(row: Row) -> RowAnswer:
     value, encoding = json_from_stored(row.value, row.encoding)
-    return RowAnswer(value, row.version, encoding)
+    return RowAnswer(value, row.version, encoding, row.expires_ms or UNSET)
 
 
 async def replicate(request: NodeRequest) -> Response:
     """Accept one replicated entry (compatibility route). It is provisional until the leader sends its own."""
+    request.query(Struct)  # It has no parameters, and must refuse `ttl`.
     document = await request.read_object_with_value()
     without_fraction(document, "version")
     entry = validate(document, ReplicatedEntry, BadRequest)

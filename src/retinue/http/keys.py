@@ -1,6 +1,6 @@
-"""Key routes: put, get, delete, list, batch, and the state of a version.
+"""Key routes: put, get, delete, renew, list, batch, and the state of a version.
 
-The compatibility routes use `write_one` and `read_one` too.
+The compatibility routes use `write_one`, `delete_one` and `read_one` too.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from starlette.responses import Response
 from retinue.core.entries import Change, Encoding, Kind
 from retinue.core.events import Outcome
 from retinue.errors import BadRequest, ConditionFailed, InvalidValue, KeyNotFound
+from retinue.http import expiry
 from retinue.http.etags import entity_tag, matches, parse_tags, provisional_tag
 from retinue.http.requests import LARGE_BODY_BYTES, checked_key
 from retinue.http.responses import BYTES, LINES, JsonResponse, encode_json, streamed
@@ -28,8 +29,10 @@ from retinue.http.schemas import (
     ItemAnswer,
     ListQuery,
     PageAnswer,
+    PutQuery,
     ReadQuery,
     ReceiptAnswer,
+    RenewQuery,
     ValueBody,
     Version,
     WriteQuery,
@@ -39,13 +42,14 @@ from retinue.http.values import json_from_stored
 
 if TYPE_CHECKING:
     from retinue.core.entries import Row
+    from retinue.core.events import Condition
     from retinue.http.requests import NodeRequest
     from retinue.node.node import Page, ReadResponse, Receipt
 
 PAGE_DEFAULT = 100
 
 # Looking up an enum member on every request is slow.
-_PUT, _DELETE, _COMMITTED = Kind.PUT, Kind.DELETE, Outcome.COMMITTED
+_PUT, _COMMITTED = Kind.PUT, Outcome.COMMITTED
 
 # A receipt echoes the value up to this size.
 ECHO_LIMIT_BYTES = 4096
@@ -64,7 +68,30 @@ async def put_key(request: NodeRequest) -> Response:
 
 async def delete_key(request: NodeRequest) -> Response:
     """Delete an existing key."""
-    return await write_one(request, Change(Kind.DELETE, request.key_in_path()))
+    return await delete_one(request, request.key_in_path(), "success")
+
+
+async def renew_key(request: NodeRequest) -> Response:
+    """Restart or remove the TTL of an existing key. It keeps its value, and gets a new version."""
+    key, query = request.key_in_path(), request.query(RenewQuery)
+    if "ttl" not in query or await request.read_body(request.settings.value_limit_bytes):
+        raise BadRequest("A PATCH changes only the TTL: send ?ttl=SECONDS or ?ttl=none, and no body.")
+    # This change is never stored. Its kind keeps its fingerprint apart from that of a put.
+    renewal = (Change(Kind.NOOP, key, expires_ms=0 if query["ttl"] == "none" else expiry.ttl_ms(query["ttl"])),)
+    (stamped,) = expiry.stamped(renewal)
+    receipt = await request.node.renew(
+        key,
+        stamped.expires_ms,
+        condition=_condition_on_existing(request, "renewal"),
+        request_id=request.request_id(),
+        fingerprint=expiry.fingerprint(renewal),
+        acks=_acks(request, query),
+        timeout_ms=query.get("timeout_ms"),
+        traced=query.get("trace") == 1,
+    )
+    body = _receipt_body(receipt, "Renewal")
+    body.key, body.expires_ms = key, expiry.first_expiry(request.node, receipt, (stamped,))
+    return _receipt_response(body)
 
 
 async def get_key(request: NodeRequest) -> Response:
@@ -104,46 +131,76 @@ def _condition_failed(found: ReadResponse) -> ConditionFailed:
     )
 
 
-async def write_one(
-    request: NodeRequest, change: Change, deleted_status: Literal["success", "deleted"] = "success"
-) -> Response:
-    """Write one change and return its receipt. `deleted_status` is the `status` field for a delete."""
-    condition = request.condition()
-    deletes = change.kind == _DELETE
-    if condition is not None and condition.absent and deletes:
-        raise BadRequest("A delete cannot require that the key is absent: omit If-None-Match.")
+async def write_one(request: NodeRequest, change: Change) -> Response:
+    """Store one value and return its receipt. `change.expires_ms` is the TTL that the body gave, if any."""
+    condition, query = request.condition(), request.query(PutQuery)
+    if "ttl" in query and not change.expires_ms:
+        change = msgspec.structs.replace(change, expires_ms=expiry.ttl_ms(query["ttl"]))
     try:
-        receipt = await _write(request, (change,), condition=condition)
+        if change.expires_ms:
+            body = await _write_with_ttl(request, query, (change,), "Write", condition=condition)
+        else:
+            body = _receipt_body(await _write(request, query, (change,), condition=condition), "Write")
     except KeyNotFound as error:
-        if deletes:
-            raise
         # For a PUT with `If-Match: *` an absent key is a failed condition (412), not a missing resource (404).
         raise ConditionFailed("If-Match: * failed: the key does not exist.", current=0, **error.fields) from None
-    body = _receipt_body(receipt, "Delete" if deletes else "Write")
     body.key = change.key
-    if deletes:
-        body.status = deleted_status
-    elif len(change.value) <= ECHO_LIMIT_BYTES:
+    if len(change.value) <= ECHO_LIMIT_BYTES:
         body.value, body.encoding = json_from_stored(change.value, change.encoding)
     return _receipt_response(body)
 
 
-def _write(request: NodeRequest, changes: tuple[Change, ...], **options: Any) -> Awaitable[Receipt]:
+async def delete_one(request: NodeRequest, key: str, status: Literal["success", "deleted"]) -> Response:
+    """Delete one key and return its receipt, with this `status` field."""
+    condition = _condition_on_existing(request, "delete")
+    receipt = await _write(request, request.query(WriteQuery), (Change(Kind.DELETE, key),), condition=condition)
+    body = _receipt_body(receipt, "Delete")
+    body.key, body.status = key, status
+    return _receipt_response(body)
+
+
+def _condition_on_existing(request: NodeRequest, operation: str) -> Condition | None:
+    condition = request.condition()
+    if condition is not None and condition.absent:
+        raise BadRequest(f"A {operation} cannot require that the key is absent: omit If-None-Match.")
+    return condition
+
+
+def _write(
+    request: NodeRequest, query: dict[str, Any], changes: tuple[Change, ...], **options: Any
+) -> Awaitable[Receipt]:
     """Submit a write with the options from the query and the headers."""
-    query, node, acks = request.query(WriteQuery), request.node, None
-    if "w" in query:
-        followers = len(node.members) - 1
-        acks = acknowledgements(query["w"], followers)
-        if acks > followers and node.role == "leader":
-            raise BadRequest(f"w must be a number from 0 to {followers} (the followers), majority or all.")
-    return node.write(
+    return request.node.write(
         changes,
         request_id=request.request_id(),
-        acks=acks,
+        acks=_acks(request, query) if query else None,
         timeout_ms=query.get("timeout_ms"),
         traced=query.get("trace") == 1,
         **options,
     )
+
+
+async def _write_with_ttl(
+    request: NodeRequest, query: dict[str, Any], changes: tuple[Change, ...], operation: str, **options: Any
+) -> ReceiptAnswer:
+    """Write changes whose `expires_ms` is still a TTL."""
+    stamped = expiry.stamped(changes)
+    fingerprint = expiry.fingerprint(changes) if b"idempotency-key" in request.headers else None
+    receipt = await _write(request, query, stamped, fingerprint=fingerprint, **options)
+    body = _receipt_body(receipt, operation)
+    body.expires_ms = expiry.first_expiry(request.node, receipt, stamped)
+    return body
+
+
+def _acks(request: NodeRequest, query: dict[str, Any]) -> int | None:
+    """The acknowledgements that the parameter `w` requests."""
+    if "w" not in query:
+        return None
+    followers = len(request.node.members) - 1
+    acks = acknowledgements(query["w"], followers)
+    if acks > followers and request.node.role == "leader":
+        raise BadRequest(f"w must be a number from 0 to {followers} (the followers), majority or all.")
+    return acks
 
 
 def acknowledgements(w: int | str, followers: int) -> int:
@@ -213,14 +270,21 @@ def read_response(found: ReadResponse, status: Literal["success"] | msgspec.Unse
     body = FoundAnswer(
         found.key, value, found.row.version, found.node, found.role, bool(found.session), encoding, status
     )
+    if found.row.expires_ms:
+        body.expires_ms = found.row.expires_ms
     return JsonResponse(body, headers=_read_headers(found))
 
 
 def _read_headers(found: ReadResponse) -> dict[str, str]:
-    """The `ETag` of a value that was read and, if it is committed, the session token."""
+    """The `ETag` of a value that was read, its expiry and, if it is committed, the session token."""
+    row = found.row
     if found.session:
-        return {"etag": entity_tag(found.row.version), "retinue-session": found.session}
-    return {"etag": provisional_tag(found.row.version, found.row.epoch)}
+        headers = {"etag": entity_tag(row.version), "retinue-session": found.session}
+    else:
+        headers = {"etag": provisional_tag(row.version, row.epoch)}
+    if row.expires_ms:
+        headers[expiry.EXPIRES_HEADER] = str(row.expires_ms)
+    return headers
 
 
 async def list_keys(request: NodeRequest) -> Response:
@@ -244,7 +308,7 @@ async def list_keys(request: NodeRequest) -> Response:
 
 def _item(key: str, row: Row) -> ItemAnswer:
     value, encoding = json_from_stored(row.value, row.encoding)
-    return ItemAnswer(key, value, row.version, encoding)
+    return ItemAnswer(key, value, row.version, encoding, row.expires_ms or UNSET)
 
 
 async def _lines(
@@ -269,29 +333,33 @@ async def batch(request: NodeRequest) -> Response:
         raise BadRequest(
             "A batch cannot be conditional: omit If-Match and If-None-Match, or write the keys one by one."
         )
-    settings = request.settings
+    settings, query = request.settings, request.query(PutQuery)
     writes = validate(await request.read_object(settings.batch_limit_bytes), BatchBody).writes
     if not 1 <= len(writes) <= settings.batch_limit:
         raise InvalidValue(f"A batch must have 1 to {settings.batch_limit} writes: split it.")
     # Only the last write of each key is applied.
     changes: dict[str, Change] = {}
     for item in writes:
-        change = changes[item.key] = _change(request, item)
+        change = changes[item.key] = _change(request, item, query.get("ttl"))
         if change.encoding and len(change.value) > LARGE_BODY_BYTES:
             await asyncio.sleep(0)  # Encoding it took a while.
-    receipt = await _write(request, tuple(changes.values()), batch=True)
-    body = _receipt_body(receipt, "Batch")
+    if any(change.expires_ms for change in changes.values()):
+        body = await _write_with_ttl(request, query, tuple(changes.values()), "Batch", batch=True)
+    else:
+        body = _receipt_body(await _write(request, query, tuple(changes.values()), batch=True), "Batch")
     body.first_version, body.writes = body.version, len(changes)
     return _receipt_response(body)
 
 
-def _change(request: NodeRequest, item: BatchItem) -> Change:
+def _change(request: NodeRequest, item: BatchItem, default_ttl_s: float | None) -> Change:
     key = checked_key(item.key)
     if item.delete == (item.value is not UNSET):
         raise InvalidValue('Each write of a batch must have either a value or "delete": true.')
     if item.delete:
+        if item.ttl is not None:
+            raise InvalidValue(f"The delete of key {key!r} cannot have a ttl: omit it.")
         return Change(Kind.DELETE, key)
-    return Change(Kind.PUT, key, *request.stored(item))
+    return Change(Kind.PUT, key, *request.stored(item), expiry.ttl_ms(item.ttl or default_ttl_s))
 
 
 async def write_state(request: NodeRequest) -> Response:
@@ -303,11 +371,13 @@ async def write_state(request: NodeRequest) -> Response:
     return JsonResponse(request.node.write_state(version))
 
 
-async def _value_of_put(request: NodeRequest) -> tuple[bytes, Encoding]:
-    """The value of a `PUT`: the field `value` of a JSON body, or the raw bytes of a body of any other type."""
+async def _value_of_put(request: NodeRequest) -> tuple[bytes, Encoding, int]:
+    """Value, encoding and TTL of a `PUT`: the fields of a JSON body, or the raw bytes of a body of any other type."""
     if request.is_json():
-        return request.stored(validate(await request.read_object_with_value(), ValueBody))
+        body = validate(await request.read_object_with_value(), ValueBody)
+        value, encoding = request.stored(body)
+        return value, encoding, 0 if body.ttl is None else expiry.ttl_ms(body.ttl)
     raw = await request.read_body(request.settings.value_limit_bytes)
     if not raw and b"content-type" not in request.headers:
         raise BadRequest("The request has no body: send the value. An empty value needs a Content-Type.")
-    return raw, Encoding.RAW
+    return raw, Encoding.RAW, 0

@@ -33,6 +33,8 @@ This document has the cluster members and limits of the node that serves it, as 
 Every write accepts `If-Match: "<version>"`, `If-None-Match: *` (412 with the current version if the condition fails)
 and `Idempotency-Key` (a retry returns the first result; a different request with the same key is 422).
 The `ETag` of a value that is not known to be committed is `"<version>-<epoch>"`: use that tag, not the version alone.
+A write with `ttl` stores a value that expires. Responses give the time as `expires_ms`, and reads also in the header
+`Retinue-Expires-Ms`. A write without `ttl` removes an earlier TTL.
 Operations that may need a token return the cluster's id in the header `Retinue-Cluster`. A request with that header is
 refused with 409 by a node of another cluster.
 """
@@ -126,9 +128,10 @@ def _add_limits(components: Document, peers: tuple[str, ...] | None, batch_limit
     links |= {"properties": dict.fromkeys(peers, links["additionalProperties"]), "additionalProperties": False}
     # Some tools reject an empty enum, so a node without links allows only an empty list.
     patch["cut"] |= {"items": {"type": "string", "enum": list(peers)}} if peers else {"maxItems": 0}
-    for choice in components["WriteQuery"]["properties"]["w"]["anyOf"]:
-        if choice.get("type") == "integer":
-            choice["maximum"] = len(peers)
+    for query in ("WriteQuery", "PutQuery", "RenewQuery"):
+        for choice in components[query]["properties"]["w"]["anyOf"]:
+            if choice.get("type") == "integer":
+                choice["maximum"] = len(peers)
 
 
 def _operation(route: HttpRoute, schemas: dict[object, Document], components: Document) -> Document:

@@ -36,6 +36,8 @@ ENVELOPE_BYTES = 8192
 
 LARGE_BODY_BYTES = 128 << 10
 
+_TTL_HINT = "give ttl in seconds, from 0.001 to 100 years, as in ?ttl=60. Only PATCH takes ttl=none, to remove a TTL"
+
 _BAD_PERCENT = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 _JSON = re.compile(rb"application/(.+\+)?json")
 _REQUEST_ID = re.compile(rb"[\x21-\x7e]{1,255}")
@@ -89,7 +91,7 @@ class NodeRequest:
         return self.key
 
     def query(self, schema: type[msgspec.Struct]) -> dict[str, Any]:
-        """Parse the query parameters that `schema` declares; others are ignored."""
+        """Parse the query parameters that `schema` declares; others are ignored, except `ttl`."""
         raw: bytes = self.scope["query_string"]
         if not raw:
             return {}
@@ -100,10 +102,13 @@ class NodeRequest:
                 if name in found:
                     raise BadRequest(f"Duplicate parameter {name}: send it once.")
                 found[name] = value
+            elif name == "ttl":
+                raise BadRequest("The parameter ttl has no meaning here: omit it, or use PUT or PATCH /kv/{key}.")
         try:
             parameters: dict[str, Any] = msgspec.to_builtins(msgspec.convert(found, schema, strict=False))
         except msgspec.ValidationError as error:
-            raise BadRequest(f"Invalid query ({error}): see /openapi.json.") from None
+            hint = _TTL_HINT if "ttl`" in str(error) else "see /openapi.json"
+            raise BadRequest(f"Invalid query ({error}): {hint}.") from None
         return parameters
 
     async def read_body(self, limit_bytes: int) -> bytes:
@@ -154,8 +159,9 @@ class NodeRequest:
         """Read the body as a JSON object that contains a value of up to `value_limit_bytes`."""
         limit_bytes = self.settings.value_limit_bytes
         body = await self.read_body(limit_bytes * ESCAPE_FACTOR + ENVELOPE_BYTES)
-        # Too long even if each backslash begins an escape of six characters: do not parse it.
-        if len(body) - (ESCAPE_FACTOR - 1) * body.count(b"\\") > limit_bytes + ENVELOPE_BYTES:
+        # Too long even if each backslash begins an escape of six characters, or the value is base64: do not parse it.
+        least_bytes = len(body) - (ESCAPE_FACTOR - 1) * body.count(b"\\") - ENVELOPE_BYTES
+        if least_bytes > limit_bytes and (least_bytes * 3 // 4 > limit_bytes or b'"base64"' not in body):
             raise _value_too_large(limit_bytes)
         document = await _parse(body)
         if not isinstance(document, dict):

@@ -26,8 +26,10 @@ from retinue.http.schemas import (
     PageAnswer,
     PromoteQuery,
     Promotion,
+    PutQuery,
     ReadQuery,
     ReceiptAnswer,
+    RenewQuery,
     ReplicaQuery,
     ReplicatedEntry,
     RoleAndData,
@@ -81,8 +83,8 @@ _READ_ERRORS = (404, 409)
 
 
 def _write(method: str, path: str, handler: Handler, body: Any = None) -> HttpRoute:
-    errors = (*_WRITE_ERRORS, 507) if body is not None else (404, *_WRITE_ERRORS)
-    return HttpRoute(method, path, Role.WRITE, handler, ReceiptAnswer, WriteQuery, body, errors)
+    query, errors = (WriteQuery, (404, *_WRITE_ERRORS)) if body is None else (PutQuery, (*_WRITE_ERRORS, 507))
+    return HttpRoute(method, path, Role.WRITE, handler, ReceiptAnswer, query, body, errors)
 
 
 def _read(path: str, handler: Handler, response: Any = dict[str, Any], **more: Any) -> HttpRoute:
@@ -100,6 +102,9 @@ ROUTES: tuple[HttpRoute, ...] = (
     _write("PUT", "/kv/{key}", keys.put_key, Annotated[ValueBody, IS_VALUE]),
     _read("/kv/{key}", keys.get_key, FoundAnswer, query=ReadQuery, errors=(*_READ_ERRORS, 412)),
     _write("DELETE", "/kv/{key}", keys.delete_key),
+    HttpRoute(
+        "PATCH", "/kv/{key}", Role.WRITE, keys.renew_key, ReceiptAnswer, RenewQuery, errors=(404, *_WRITE_ERRORS, 507)
+    ),
     _read("/kv", keys.list_keys, PageAnswer, query=ListQuery),
     _write("POST", "/batch", keys.batch, BatchBody),
     _read("/watch", watch.watch, ChangeAnswer, query=WatchQuery, errors=(409, 410)),

@@ -17,12 +17,16 @@ from retinue.settings import TIMEOUT_LIMIT_MS, TIMEOUT_MIN_MS
 T = TypeVar("T")
 
 PAGE_LIMIT = 1000
+TTL_MIN_S, TTL_LIMIT_S = 0.001, 100 * 365 * 86_400
 
 _BASE64 = {"type": "string", "pattern": "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?$"}
 _JSON_VALUE = {"required": ["value"], "properties": {"encoding": {"type": "null"}}}
 _BYTES_VALUE = {"required": ["value", "encoding"], "properties": {"value": _BASE64, "encoding": {"const": "base64"}}}
 _PUT = {"anyOf": [_JSON_VALUE, _BYTES_VALUE], "properties": {"delete": {"const": False}}}
-_DELETE = {"required": ["delete"], "properties": {"delete": {"const": True}, "value": False, "encoding": False}}
+_DELETE = {
+    "required": ["delete"],
+    "properties": {"delete": {"const": True}, "value": False, "encoding": False, "ttl": {"type": "null"}},
+}
 
 IS_VALUE = Meta(extra_json_schema={"anyOf": [_JSON_VALUE, _BYTES_VALUE]})
 IS_PUT_OR_DELETE = Meta(extra_json_schema={"anyOf": [_PUT, _DELETE]})
@@ -38,6 +42,8 @@ Since = Annotated[
 ]
 Duration = Annotated[float, Meta(ge=0)]
 Encoding = Literal["base64"] | None
+Ttl = Annotated[float, Meta(ge=TTL_MIN_S, le=TTL_LIMIT_S, description="The value expires after this many seconds.")]
+Expiry = Annotated[int, Meta(ge=1, description="When the value expires, as a Unix timestamp in milliseconds.")]
 
 # --- queries ---
 
@@ -74,6 +80,18 @@ class WriteQuery(msgspec.Struct):
     w: Maybe[Acknowledgements] = UNSET
     timeout_ms: Maybe[Timeout] = UNSET
     trace: Maybe[Annotated[Literal[0, 1], Meta(description="1: trace this write on the live page.")]] = UNSET
+
+
+class PutQuery(WriteQuery):
+    """Options of a write that stores values. A field `ttl` in the body overrides the parameter."""
+
+    ttl: Maybe[Ttl] = UNSET
+
+
+class RenewQuery(WriteQuery, kw_only=True):
+    """Options of a renewal."""
+
+    ttl: Annotated[Ttl | Literal["none"], Meta(description="The new TTL in seconds; `none` removes the TTL.")]
 
 
 class ReadQuery(msgspec.Struct):
@@ -128,6 +146,7 @@ class ValueBody(msgspec.Struct, forbid_unknown_fields=True):
 
     value: Any
     encoding: Encoding = None
+    ttl: Ttl | None = None
 
 
 class KeyAndValue(msgspec.Struct):
@@ -136,6 +155,7 @@ class KeyAndValue(msgspec.Struct):
     key: Key
     value: Any
     encoding: Encoding = None
+    ttl: Ttl | None = None
 
 
 class BatchItem(msgspec.Struct, forbid_unknown_fields=True):
@@ -145,6 +165,7 @@ class BatchItem(msgspec.Struct, forbid_unknown_fields=True):
     value: Any = UNSET
     encoding: Encoding = None
     delete: bool = False
+    ttl: Ttl | None = None
 
 
 class BatchBody(msgspec.Struct, forbid_unknown_fields=True):
@@ -162,6 +183,7 @@ class ReplicatedEntry(msgspec.Struct):
     encoding: Encoding = None
     delete: bool = False
     epoch: Annotated[Any, Meta(description="Ignored.", extra_json_schema={"deprecated": True})] = None
+    ttl: Annotated[None, Meta(description="Not supported: write to the leader.")] = None
 
 
 class ConfigPatch(NetworkPatch):
@@ -187,7 +209,10 @@ class AckedBy(msgspec.Struct):
 
 
 class ReceiptAnswer(msgspec.Struct):
-    """The receipt of a write. A batch has `first_version` and `writes` instead of `key` and `value`."""
+    """The receipt of a write. A batch has `first_version` and `writes` instead of `key` and `value`.
+
+    Its `expires_ms` is the earliest one. A `replayed` receipt has none if that value was replaced or deleted since.
+    """
 
     status: Literal["success", "deleted"]
     message: str
@@ -209,6 +234,7 @@ class ReceiptAnswer(msgspec.Struct):
     writes: Maybe[Count] = UNSET
     delays_ms: Maybe[dict[str, Duration]] = UNSET
     replayed: Maybe[bool] = UNSET
+    expires_ms: Maybe[Expiry] = UNSET
 
 
 class RowAnswer(msgspec.Struct):
@@ -217,6 +243,7 @@ class RowAnswer(msgspec.Struct):
     value: Any
     version: Count
     encoding: Maybe[Literal["base64"]] = UNSET
+    expires_ms: Maybe[Expiry] = UNSET
 
 
 class ItemAnswer(msgspec.Struct):
@@ -226,6 +253,7 @@ class ItemAnswer(msgspec.Struct):
     value: Any
     version: Count
     encoding: Maybe[Literal["base64"]] = UNSET
+    expires_ms: Maybe[Expiry] = UNSET
 
 
 class FoundAnswer(msgspec.Struct):
@@ -239,6 +267,7 @@ class FoundAnswer(msgspec.Struct):
     committed: bool
     encoding: Maybe[Literal["base64"]] = UNSET
     status: Maybe[Literal["success"]] = UNSET
+    expires_ms: Maybe[Expiry] = UNSET
 
 
 class PageAnswer(msgspec.Struct):
@@ -257,6 +286,7 @@ class ChangeAnswer(msgspec.Struct):
     epoch: Count
     value: Any = UNSET
     encoding: Maybe[Literal["base64"]] = UNSET
+    expires_ms: Maybe[Expiry] = UNSET
 
 
 class RoleAndData(msgspec.Struct):

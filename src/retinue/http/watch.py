@@ -86,4 +86,4 @@ def _change(key: str, row: Row) -> ChangeAnswer:
     if row.deleted:
         return ChangeAnswer(key, row.version, row.epoch)
     value, encoding = json_from_stored(row.value, row.encoding)
-    return ChangeAnswer(key, row.version, row.epoch, value, encoding)
+    return ChangeAnswer(key, row.version, row.epoch, value, encoding, row.expires_ms or msgspec.UNSET)
