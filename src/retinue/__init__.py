@@ -14,18 +14,31 @@ from retinue._moved import OldPathFinder
 if TYPE_CHECKING:
     from retinue.client.asynchronous import AsyncClient
     from retinue.client.blocking import Client
+    from retinue.client.locks import AsyncLock, Lock
     from retinue.client.results import KeyValue, Listing, WriteReceipt
     from retinue.client.watching import KeyChange
 
-__all__ = ["AsyncClient", "Client", "KeyChange", "KeyValue", "Listing", "WriteReceipt", "__version__"]
+__all__ = [
+    "AsyncClient",
+    "AsyncLock",
+    "Client",
+    "KeyChange",
+    "KeyValue",
+    "Listing",
+    "Lock",
+    "WriteReceipt",
+    "__version__",
+]
 __version__ = "0.1.0"
 
 _CLIENT_MODULES = {
     "AsyncClient": "asynchronous",
+    "AsyncLock": "locks",
     "Client": "blocking",
     "KeyChange": "watching",
     "KeyValue": "results",
     "Listing": "results",
+    "Lock": "locks",
     "WriteReceipt": "results",
 }
 

@@ -311,6 +311,28 @@ class QuorumTimeout(RetinueError):
     outcome = UNKNOWN
 
 
+# --- locks of the Python client ---
+
+
+class LockError(RetinueError):
+    """A lock cannot be used as requested: it is not held, its client is closed, or its TTL is too short."""
+
+    status = 409
+    title = "Lock not usable"
+
+
+class LockTimeout(LockError):
+    """Another holder had the lock until the timeout."""
+
+    title = "Lock not acquired"
+
+
+class LockLost(LockError):
+    """The lock expired or was taken away before its release, so another holder may have had it."""
+
+    title = "Lock lost"
+
+
 # --- local failures ---
 
 

@@ -105,7 +105,7 @@ async def test_gathered_writes_share_a_bounded_number_of_connections(start_leade
     leader = start_leader(max_connections=150)
     async with AsyncClient(leader.http.url, retry=False) as client:
         receipts = await asyncio.gather(*(client.put(f"gathered/{number}", number) for number in range(600)))
-    assert len({receipt.version for receipt in receipts}) == 600
+    assert len({receipt.answer["key"] for receipt in receipts}) == 600
 
 
 @in_loop

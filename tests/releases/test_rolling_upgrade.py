@@ -8,8 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from retinue import Client
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
+from retinue.errors import RetinueError
 from tests.cluster.verification import follower, put, status, wait_for_agreement
 from tests.releases.recorded import HERE
 from tests.releases.workload import batch, connect, observe
@@ -73,3 +75,22 @@ def test_a_cluster_is_upgraded_node_by_node_and_a_node_can_go_back(
         write_through(cluster, "leader", "back")
     finally:
         cluster.stop()
+
+
+def test_a_node_of_the_old_release_stores_nothing_that_should_expire(
+    old_source: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PYTHONPATH", str(old_source))
+    with (
+        Cluster(tmp_path / "cluster", free_ports(1), {"write_quorum": "0"}) as cluster,
+        Client(cluster.url("leader")) as client,
+    ):
+        for call in (
+            lambda: client.put("a", b"\xff", ttl=60),
+            lambda: client.batch({"a": 1}, ttl=60),
+            lambda: client.renew("a", 60),
+            client.lock("a").acquire,
+        ):
+            with pytest.raises(RetinueError, match="upgrade all nodes"):
+                call()
+        assert client.get("a") is None

@@ -7,6 +7,8 @@ import json
 import os
 import sys
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +20,7 @@ from retinue.client.router import KeyValue, WriteReceipt
 from retinue.client.watching import KeyChange
 from retinue.cluster.local import addresses
 from retinue.errors import EXIT_DONE, BadRequest, KeyNotFound
+from retinue.parsing import SECONDS, quantity
 from retinue.settings import MIB, named
 
 PROMOTE_TIMEOUT_S = 30.0
@@ -65,6 +68,7 @@ def _register_writes(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     put.add_argument("--file", metavar="PATH", help="read the value from this file; - is standard input")
     put.add_argument("--json-value", action="store_true", help="the value is JSON, such as 42 or [1, 2]")
     put.add_argument("--if-absent", action="store_true", help="only if the key does not exist")
+    put.add_argument("--ttl", metavar="SECONDS", help="the value expires after this time, such as 60, 0.5 or 1h30m")
     delete = add_subcommand(subcommands, "delete", _delete, "remove a key")
     delete.add_argument("key", metavar="KEY")
     for parser in (put, delete):
@@ -91,12 +95,20 @@ def _put(parsed: argparse.Namespace) -> int:
             parsed.key,
             value,
             if_absent=parsed.if_absent,
+            ttl=None if parsed.ttl is None else _ttl_seconds(parsed.ttl),
             if_version=parsed.if_version,
             w=parsed.w,
             timeout_ms=parsed.timeout_ms,
             request_id=parsed.id,
         )
     return _show_receipt(parsed, receipt)
+
+
+def _ttl_seconds(text: str) -> float:
+    with suppress(ValueError):
+        if (ttl_s := quantity(text, SECONDS)) is not None and ttl_s > 0:
+            return float(ttl_s)
+    raise BadRequest(f"--ttl must be a positive number of seconds or a duration such as 1h30m, not {text!r}.")
 
 
 def _delete(parsed: argparse.Namespace) -> int:
@@ -112,7 +124,13 @@ def _get(parsed: argparse.Namespace) -> int:
         found = client.get(parsed.key, read=parsed.read, min_version=parsed.min_version)
     if found is None:
         raise KeyNotFound(f"Key {parsed.key!r} has no value.", key=parsed.key)
-    return output.result(parsed, found.answer, lambda: output.show_value(_content(found)))
+
+    def show() -> None:
+        output.show_value(_content(found))
+        if found.expires_ms:
+            output.note(_format_expiry(found.expires_ms))
+
+    return output.result(parsed, found.answer, show)
 
 
 def _scan(parsed: argparse.Namespace) -> int:
@@ -121,7 +139,7 @@ def _scan(parsed: argparse.Namespace) -> int:
 
     def show() -> None:
         for item in found:
-            output.print_line(f"{output.safe(item.key)}\t{_format_value(item)}")
+            output.print_line(_format_item(item))
 
     items = [item.answer for item in found]
     return output.result(parsed, {"items": items, "next": found.next, "version": found.version}, show)
@@ -137,9 +155,7 @@ def _watch(parsed: argparse.Namespace) -> int:
             if parsed.json:
                 print(output.safe_json({"event": event, **change.answer}, indent=None), flush=True)
             else:
-                output.print_line(
-                    "\t".join([str(change.version), event, output.safe(change.key), _format_value(change)])
-                )
+                output.print_line(f"{change.version}\t{event}\t{_format_item(change)}")
                 sys.stdout.flush()
     return EXIT_DONE
 
@@ -277,6 +293,20 @@ def _content(item: KeyValue) -> bytes:
     return json.dumps(item.value, ensure_ascii=False).encode()
 
 
+def _format_item(item: KeyValue) -> str:
+    """The columns key and value, and a third one for a value with a TTL."""
+    expiry = f"\t{_format_expiry(item.expires_ms)}" if item.expires_ms else ""
+    return f"{output.safe(item.key)}\t{_format_value(item)}{expiry}"
+
+
+def _format_expiry(expires_ms: int) -> str:
+    try:
+        at = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(milliseconds=expires_ms)
+    except OverflowError:
+        return "expires after the year 9999"
+    return f"expires {at.isoformat(timespec='milliseconds').replace('+00:00', 'Z')}"
+
+
 def _format_value(item: KeyValue) -> str:
     """Format a value for one line of output; empty for a deleted key."""
     if isinstance(item, KeyChange) and item.deleted:
@@ -290,4 +320,6 @@ def _show_receipt(parsed: argparse.Namespace, receipt: WriteReceipt) -> int:
         f"{receipt.answer.get('outcome')} as version {receipt.version}: {receipt.acks} {noun}, "
         f"{receipt.required_quorum} required ({receipt.answer.get('total_time_ms')} ms, session {receipt.session})"
     )
+    if receipt.expires_ms:
+        message += f"; {_format_expiry(receipt.expires_ms)}"
     return output.result(parsed, receipt.answer, lambda: output.print_line(message))

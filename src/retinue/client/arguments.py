@@ -10,7 +10,7 @@ import re
 import uuid
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from datetime import date
+from datetime import date, timedelta
 from pathlib import PurePath
 from typing import Any
 
@@ -21,6 +21,9 @@ from retinue.parsing import switch
 BYTES_TYPES = (bytes, bytearray, memoryview)
 MAX_TIMEOUT_S = 1e7
 """Stands in for an infinite timeout, which sockets do not accept."""
+
+Duration = float | timedelta
+"""A number of seconds, or a `timedelta`."""
 
 _SESSION_TOKEN = re.compile(r"([0-9]+\.)?[0-9]+")
 _ENTITY_TAG = re.compile(r'(?:W/)?("?)([0-9]+(?:-[0-9]+)?)\1')
@@ -54,6 +57,32 @@ def seconds(argument: Any) -> float:
         if float(argument) >= 0:
             return min(float(argument), MAX_TIMEOUT_S)
     raise SettingsError(f"timeout_s must be a non-negative number of seconds, not {argument!r}.")
+
+
+def _duration_s(argument: Any) -> float:
+    """A `Duration` in seconds; NaN for anything else."""
+    if isinstance(argument, timedelta):
+        return argument.total_seconds()
+    with suppress(TypeError, ValueError, OverflowError):
+        if not isinstance(argument, bool):
+            return float(argument)
+    return math.nan
+
+
+def ttl_seconds(argument: object) -> float:
+    """Validate a `ttl`. The node checks its range."""
+    if not 0 < (ttl_s := _duration_s(argument)) < math.inf:
+        raise BadRequest(f"ttl must be a positive number of seconds or a timedelta, not {argument!r}.")
+    return ttl_s
+
+
+def timeout_seconds(argument: object) -> float | None:
+    """Validate the `timeout` of a lock or watch. `None` means no timeout."""
+    if argument is None:
+        return None
+    if not (timeout_s := _duration_s(argument)) >= 0:
+        raise BadRequest(f"timeout must be a non-negative number of seconds, a timedelta or None, not {argument!r}.")
+    return timeout_s
 
 
 def milliseconds(argument: Any) -> float | None:

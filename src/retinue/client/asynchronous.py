@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterable, Mapping
+from contextlib import closing
 from functools import partial
 from types import TracebackType
 from typing import Any, Self, TypeVar, Unpack
 
 from retinue.client.admission import Admission
-from retinue.client.arguments import access_token, whole_number
+from retinue.client.arguments import Duration, access_token, whole_number
+from retinue.client.deadlines import DeadlinePassed
 from retinue.client.exchange import (
     NotSent,
     Request,
     Response,
     ResponseLost,
 )
+from retinue.client.lease import LockStep, LockSteps, Pause, Read
+from retinue.client.locks import DEFAULT_TTL_S, AsyncLock
 from retinue.client.loops import PerLoop
 from retinue.client.pool import AsyncEventStream, Pools
 from retinue.client.router import KeyValue, Listing, Router, Steps, WriteOptions, WriteReceipt
@@ -57,10 +61,13 @@ class AsyncClient:
         *,
         if_version: int | str | None = None,
         if_absent: bool = False,
+        ttl: Duration | None = None,
         **options: Unpack[WriteOptions],
     ) -> WriteReceipt:
         """Store a value. See `Client.put` for the conditions and options."""
-        return await self._write(self._router.put(key, value, if_version=if_version, if_absent=if_absent, **options))
+        return await self._write(
+            self._router.put(key, value, if_version=if_version, if_absent=if_absent, ttl=ttl, **options)
+        )
 
     async def get(self, key: str, *, read: str = "", min_version: str | int = "") -> KeyValue | None:
         """Return the value and version of a key, or `None` if it does not exist. See `Client.get`."""
@@ -72,20 +79,37 @@ class AsyncClient:
         """Delete a key. Raises `KeyNotFound` if it does not exist. See `Client.delete`."""
         return await self._write(self._router.delete(key, if_version=if_version, **options))
 
+    async def renew(
+        self, key: str, ttl: Duration | None, *, if_version: int | str | None = None, **options: Unpack[WriteOptions]
+    ) -> WriteReceipt:
+        """Let a key expire `ttl` from now, or never if that is `None`. See `Client.renew`."""
+        return await self._write(self._router.renew(key, ttl, if_version=if_version, **options))
+
     async def scan(self, prefix: str = "", *, after: str = "", limit: int | None = None) -> Listing:
         """List the keys that start with `prefix`, in order. See `Client.scan`."""
         return await self._read(self._router.scan(prefix, after=after, limit=limit))
 
     async def batch(
-        self, puts: Mapping[str, object], deletes: Iterable[str] = (), **options: Unpack[WriteOptions]
+        self,
+        puts: Mapping[str, object],
+        deletes: Iterable[str] = (),
+        *,
+        ttl: Duration | None = None,
+        **options: Unpack[WriteOptions],
     ) -> WriteReceipt:
         """Store `puts` and delete `deletes` atomically, under one version. See `Client.batch`."""
-        return await self._write(self._router.batch(puts, deletes, **options))
+        return await self._write(self._router.batch(puts, deletes, ttl=ttl, **options))
 
-    async def watch(self, prefix: str = "", *, since: int | None = None) -> AsyncGenerator[KeyChange, None]:
+    async def watch(
+        self,
+        prefix: str = "",
+        *,
+        since: int | None = None,
+        timeout: Duration | None = None,  # noqa: ASYNC109 - it ends the iteration, and does not cancel the loop's body
+    ) -> AsyncGenerator[KeyChange, None]:
         """Yield the current keys that start with `prefix`, then each change. See `Client.watch`."""
         pools = (await self._loops.get()).pools
-        watching, stream = Watching(self._router, prefix, since), AsyncEventStream(pools)
+        watching, stream = Watching(self._router, prefix, since, timeout), AsyncEventStream(pools)
 
         async def send(request: Request) -> Response:
             if pools.closed:
@@ -93,16 +117,30 @@ class AsyncClient:
             return await stream.send(request)
 
         try:
-            while not pools.closed:
+            while not (pools.closed or watching.is_over):
                 for change in await _run(watching.connect(), send):
                     yield change
-                while chunk := await stream.read():
+                while chunk := await stream.read(watching.deadline_s):
                     for change in watching.feed(chunk):
                         yield change
-        except ClientClosed:
+        except (ClientClosed, DeadlinePassed):
             return
         finally:
             stream.close()
+
+    def lock(
+        self,
+        name: str,
+        ttl: Duration = DEFAULT_TTL_S,
+        *,
+        timeout: Duration | None = None,
+        on_lost: Callable[[AsyncLock], object] | None = None,
+    ) -> AsyncLock:
+        """Return a lock for `async with`. See `Client.lock`. A task renews it, and `on_lost` may be `async`."""
+        loops = self._loops
+        return AsyncLock(
+            self._router, self._run_lock, lambda: loops.closed, name, ttl=ttl, timeout=timeout, on_lost=on_lost
+        )
 
     async def status(self) -> dict[str, Any]:
         """Return `GET /status` of the first node that responds."""
@@ -137,6 +175,23 @@ class AsyncClient:
         async with state.writes:
             return await _run(steps, state.pools.send)
 
+    async def _run_lock(self, steps: LockSteps[T]) -> T:
+        """Run the steps of a lock. They bypass `max_in_flight`: a renewal must not wait behind other writes."""
+        pools = (await self._loops.get()).pools
+        stream = AsyncEventStream(pools)
+
+        async def perform(step: LockStep) -> object:
+            if isinstance(step, Read):
+                return await stream.read(step.deadline_s)
+            stream.close()
+            if isinstance(step, Pause):
+                await asyncio.sleep(step.duration_s)
+                return None
+            return await stream.send(step)
+
+        with closing(stream):
+            return await _run(steps, perform)
+
 
 class _LoopState:
     """The client's state in one event loop. Reads have their own limit, so they run while writes wait for a leader."""
@@ -149,12 +204,12 @@ class _LoopState:
         self.pools.close()
 
 
-async def _run(steps: Steps[T], send: Callable[[Request], Awaitable[Response]]) -> T:
+async def _run(steps: Generator[Any, Any, T], send: Callable[[Any], Awaitable[object]]) -> T:
     """Run an operation of the router: send each request that it yields, and pass the outcome back."""
     try:
         request = next(steps)
         while True:
-            await asyncio.sleep(request.pause_s)
+            await asyncio.sleep(request.pause_s if isinstance(request, Request) else 0)
             try:
                 response = await send(request)
             except (NotSent, ResponseLost) as failure:

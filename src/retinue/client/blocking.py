@@ -7,18 +7,19 @@ import math
 import os
 import select
 import socket
+import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+from contextlib import closing, contextmanager, suppress
 from types import TracebackType
 from typing import Any, Self, TypeVar, Unpack
 
 from msgspec import structs
 
-from retinue.client.arguments import access_token
+from retinue.client.arguments import Duration, access_token
+from retinue.client.deadlines import DeadlinePassed, now_s
 from retinue.client.exchange import (
-    EVENTS,
     IDLE_LIMIT_S,
     Address,
     NotSent,
@@ -31,7 +32,9 @@ from retinue.client.exchange import (
     reason_of,
     tls_context,
 )
-from retinue.client.router import KeyValue, Listing, Router, Steps, WriteOptions, WriteReceipt
+from retinue.client.lease import LockStep, LockSteps, Pause, Read
+from retinue.client.locks import DEFAULT_TTL_S, Lock
+from retinue.client.router import KeyValue, Listing, Router, WriteOptions, WriteReceipt
 from retinue.client.watching import SILENCE_S, ClientClosed, KeyChange, Watching
 from retinue.tokens import checked
 
@@ -42,7 +45,7 @@ T = TypeVar("T")
 
 
 class Client:
-    """A blocking client of a retinue cluster. It is thread-safe, and still works after a fork.
+    """A blocking client of a retinue cluster. It is thread-safe, still works after a fork, and can be pickled.
 
     `nodes`: the node addresses, as a list or a comma-separated string. List all of them: the client finds the leader
     among them, also after a failover. Reads go to the first node that responds, and are never older than what this
@@ -73,17 +76,19 @@ class Client:
         *,
         if_version: int | str | None = None,
         if_absent: bool = False,
+        ttl: Duration | None = None,
         **options: Unpack[WriteOptions],
     ) -> WriteReceipt:
         """Store a value: anything that JSON can encode, or bytes. Bytes that are valid UTF-8 are read back as text.
 
         `if_version`: write only if the key has this version (compare-and-set), else raise `ConditionFailed`.
         `if_absent`: write only if the key does not exist, else raise `ConditionFailed`.
+        `ttl`: the value expires after this time, in seconds or as a `timedelta`. Without it, an earlier TTL is removed.
         `w`: followers that must acknowledge, instead of the write quorum: a number, "majority" or "all".
         `timeout_ms`: how long the node waits for these acknowledgements.
         `request_id`: an idempotency key. Writes with the same id are applied once, even from different programs.
         """
-        return self._run(self._router.put(key, value, if_version=if_version, if_absent=if_absent, **options))
+        return self._run(self._router.put(key, value, if_version=if_version, if_absent=if_absent, ttl=ttl, **options))
 
     def get(self, key: str, *, read: str = "", min_version: str | int = "") -> KeyValue | None:
         """Return the value and version of a key, or `None` if it does not exist.
@@ -94,23 +99,39 @@ class Client:
         return self._run(self._router.get(key, read=read, min_version=min_version))
 
     def delete(self, key: str, *, if_version: int | str | None = None, **options: Unpack[WriteOptions]) -> WriteReceipt:
-        """Delete a key. Raises `KeyNotFound` if it does not exist. Takes the options of `put`."""
+        """Delete a key. Raises `KeyNotFound` if it does not exist. Takes the options of `put`, except `ttl`."""
         return self._run(self._router.delete(key, if_version=if_version, **options))
+
+    def renew(
+        self, key: str, ttl: Duration | None, *, if_version: int | str | None = None, **options: Unpack[WriteOptions]
+    ) -> WriteReceipt:
+        """Let a key expire `ttl` from now, or never if that is `None`. It keeps its value, and gets a new version.
+
+        Raises `KeyNotFound` if it does not exist, or with `if_version` `ConditionFailed`. Takes the options of `put`.
+        """
+        return self._run(self._router.renew(key, ttl, if_version=if_version, **options))
 
     def scan(self, prefix: str = "", *, after: str = "", limit: int | None = None) -> Listing:
         """List the keys that start with `prefix` and sort after `after`, in order: all, or the first `limit`."""
         return self._run(self._router.scan(prefix, after=after, limit=limit))
 
     def batch(
-        self, puts: Mapping[str, object], deletes: Iterable[str] = (), **options: Unpack[WriteOptions]
+        self,
+        puts: Mapping[str, object],
+        deletes: Iterable[str] = (),
+        *,
+        ttl: Duration | None = None,
+        **options: Unpack[WriteOptions],
     ) -> WriteReceipt:
         """Store `puts` and delete `deletes` atomically, under one version.
 
-        Takes `w`, `timeout_ms` and `request_id`, as `put` does.
+        Takes `ttl` (for all `puts`), `w`, `timeout_ms` and `request_id`, as `put` does.
         """
-        return self._run(self._router.batch(puts, deletes, **options))
+        return self._run(self._router.batch(puts, deletes, ttl=ttl, **options))
 
-    def watch(self, prefix: str = "", *, since: int | None = None) -> Iterator[KeyChange]:
+    def watch(
+        self, prefix: str = "", *, since: int | None = None, timeout: Duration | None = None
+    ) -> Iterator[KeyChange]:
         """Yield the current keys that start with `prefix`, then each change, once and in order, until `close`.
 
         If the watched node fails, the watch resumes on another one. It raises an error if no node responds for
@@ -118,17 +139,39 @@ class Client:
 
         `since`: yield only the changes after this version. Raises `Compacted` if some of them are no longer in the log,
         and `Conflict` if the cluster was recreated.
+
+        `timeout`: the iteration ends this long after it began, in seconds or as a `timedelta`. The current keys are
+        yielded even if that takes longer.
         """
-        watching, stream = Watching(self._router, prefix, since), EventStream(self._connections)
+        watching, stream = Watching(self._router, prefix, since, timeout), EventStream(self._connections)
         try:
-            while not self._connections.closed:
+            while not (self._connections.closed or watching.is_over):
                 yield from self._run(watching.connect(), stream.send)
-                while chunk := stream.read():
+                while chunk := stream.read(watching.deadline_s):
                     yield from watching.feed(chunk)
-        except ClientClosed:
+        except (ClientClosed, DeadlinePassed):
             return
         finally:
             stream.close()
+
+    def lock(
+        self,
+        name: str,
+        ttl: Duration = DEFAULT_TTL_S,
+        *,
+        timeout: Duration | None = None,
+        on_lost: Callable[[Lock], object] | None = None,
+    ) -> Lock:
+        """Return a lock on the key `name`, for a `with` statement or for `acquire` and `release`.
+
+        `ttl`: how long the lock outlives a holder that has died. A thread renews it after each third of that time.
+        `timeout`: how long to wait for other holders; by default for ever. `with` then raises `LockTimeout`.
+        `on_lost`: called with the lock, in that thread, if the lock is lost before its release.
+        """
+        connections = self._connections
+        return Lock(
+            self._router, self._run_lock, lambda: connections.closed, name, ttl=ttl, timeout=timeout, on_lost=on_lost
+        )
 
     def status(self) -> dict[str, Any]:
         """Return `GET /status` of the first node that responds. docs/http.md describes the fields."""
@@ -154,13 +197,31 @@ class Client:
     ) -> None:
         self.close()
 
-    def _run(self, steps: Steps[T], send: Callable[[Request], Response] | None = None) -> T:
+    def _run_lock(self, steps: LockSteps[T], released: threading.Event | None = None) -> T:
+        """Run the steps of a lock. `released` ends its pauses."""
+        stream = EventStream(self._connections)
+
+        def perform(step: LockStep) -> object:
+            if isinstance(step, Read):
+                return stream.read(step.deadline_s)
+            stream.close()
+            if isinstance(step, Pause):
+                return (released or threading.Event()).wait(step.duration_s)
+            try:
+                return stream.send(step) if step.is_stream else self._connections.send(step)
+            except ClientClosed:
+                raise NotSent("the client is closed") from None
+
+        with closing(stream):
+            return self._run(steps, perform)
+
+    def _run(self, steps: Generator[Any, Any, T], send: Callable[[Any], object] | None = None) -> T:
         """Run an operation of the router: send each request that it yields, and pass the outcome back."""
         send = send or self._connections.send
         try:
             request = next(steps)
             while True:
-                if request.pause_s:
+                if isinstance(request, Request) and request.pause_s:
                     time.sleep(request.pause_s)
                 try:
                     response = send(request)
@@ -215,9 +276,14 @@ class Connections:
 
     def __init__(self, token: str = "") -> None:
         self.closed = False
+        self._token = token
         self._headers = {"Authorization": f"Bearer {checked(token)}"} if token else {}
         self._idle: dict[tuple[int, Address], deque[tuple[float, http.client.HTTPConnection]]] = {}
         self.streams: set[EventStream] = set()
+
+    def __reduce__(self) -> tuple[object, ...]:
+        """A pickled copy is open, and has no connections yet."""
+        return Connections, (self._token,)
 
     def send(self, request: Request) -> Response:
         """Send one request and read the whole response. Raises `NotSent` or `ResponseLost`."""
@@ -280,27 +346,28 @@ class EventStream:
         """Like `Connections.send`; if the response is a stream, continue with `read`. Raises `ClientClosed`."""
         if self._connections.closed:
             raise ClientClosed
-        if request.headers.get("Accept") != EVENTS:
+        if not request.is_stream:
             return self._connections.send(request)
         self.close()
         connection = self._connection = _connect(request.address, request.timeout_s)
         with _close_on_error(connection):
-            sock = self._socket = connection.sock  # The connection drops it on `Connection: close`.
+            self._socket = connection.sock  # The connection drops it on `Connection: close`.
             self._pid = os.getpid()
             self._connections.streams.add(self)
             response = self._response = self._connections.begin(connection, request)
             head = Response(response.status, _header_dict(response), b"", time.perf_counter())
             if head.is_stream:
-                sock.settimeout(SILENCE_S)
                 return head
             return structs.replace(head, body=response.read())
 
-    def read(self) -> bytes:
-        """Return the next chunk; empty once the stream ends or times out, after `close`, and after a fork."""
+    def read(self, deadline_s: float = math.inf) -> bytes:
+        """Return the next chunk; empty once the stream ends or times out, at the deadline, after `close` or a fork."""
         assert self._response is not None, "a stream has begun"
-        if self._is_over():
+        assert self._socket is not None
+        if self._is_over() or (left_s := deadline_s - now_s()) <= 0:
             return b""
         try:
+            self._socket.settimeout(min(left_s, SILENCE_S))
             chunk = self._response.read1(CHUNK_BYTES)
         except (OSError, http.client.HTTPException):
             return b""

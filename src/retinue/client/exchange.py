@@ -91,6 +91,11 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     pause_s: float = 0.0
     """How long to wait before sending (backoff)."""
 
+    @property
+    def is_stream(self) -> bool:
+        """Whether this requests an event stream."""
+        return self.headers.get("Accept") == EVENTS
+
 
 class Response(msgspec.Struct, frozen=True):
     """An HTTP response."""

@@ -25,8 +25,12 @@ class PerLoop(Generic[Resource]):
 
     def __init__(self, create: Callable[[], Resource]) -> None:
         self._create = create
-        self._closed = False
+        self.closed = False
         self._entries: dict[tuple[int, asyncio.AbstractEventLoop], tuple[Resource, AsyncGenerator[None, None]]] = {}
+
+    def __reduce__(self) -> tuple[object, ...]:
+        """A pickled copy is open, and has no resources yet."""
+        return PerLoop, (self._create,)
 
     async def get(self) -> Resource:
         """The resource of the running loop."""
@@ -39,14 +43,14 @@ class PerLoop(Generic[Resource]):
         resource = self._create()
         finalizer = _close_at_shutdown(resource)
         self._entries[key] = resource, finalizer
-        if self._closed:
+        if self.closed:
             resource.close()
         await anext(finalizer)
         return resource
 
     def close(self) -> None:
         """Close all resources, each in its own loop. Those created later are closed immediately."""
-        self._closed = True
+        self.closed = True
         running = asyncio.get_running_loop()
         for (pid, loop), (resource, _) in self._entries.copy().items():
             if pid != os.getpid():

@@ -12,6 +12,7 @@ needed. `Pools` has a pool for each address.
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections import deque
 from collections.abc import Mapping, Sequence
@@ -21,6 +22,7 @@ from weakref import WeakSet
 
 import httptools
 
+from retinue.client.deadlines import now_s
 from retinue.client.exchange import (
     EVENTS,
     IDLE_LIMIT_S,
@@ -204,12 +206,12 @@ class _EventConnection(ServerConnection):
         self._unread = bytearray()
         self._readable = asyncio.Event()
 
-    async def read(self) -> bytes:
+    async def read(self, timeout_s: float) -> bytes:
         """Return the bytes received since the last call; empty once the stream ends or times out."""
         if not self._unread and self.connected:
             self._readable.clear()
             with suppress(TimeoutError):
-                async with asyncio.timeout(SILENCE_S):
+                async with asyncio.timeout(timeout_s):
                     await self._readable.wait()
         chunk = bytes(self._unread)
         self._unread.clear()
@@ -267,7 +269,7 @@ class AsyncEventStream:
 
     async def send(self, request: Request) -> Response:
         """Like `Pools.send`; if the response is a stream, continue with `read`."""
-        if request.headers.get("Accept") != EVENTS:
+        if not request.is_stream:
             return await self._pools.send(request)
         self.close()
         connection = self._connection = self._pools.at(request.address).stream()
@@ -276,10 +278,12 @@ class AsyncEventStream:
             connection.close()
         return response
 
-    async def read(self) -> bytes:
-        """Return the next chunk; empty once the stream ends or times out, or the client is closed."""
+    async def read(self, deadline_s: float = math.inf) -> bytes:
+        """Return the next chunk; empty once the stream ends or times out, at the deadline, and after `close`."""
         assert self._connection is not None, "a stream has begun"
-        chunk = await self._connection.read()
+        if (left_s := deadline_s - now_s()) <= 0:
+            return b""
+        chunk = await self._connection.read(min(left_s, SILENCE_S))
         return b"" if self._pools.closed else chunk
 
     def close(self) -> None:

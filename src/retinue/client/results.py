@@ -23,6 +23,8 @@ class KeyValue:
     """All fields of the node's response, as in docs/http.md."""
     etag: str = field(default="", repr=False, compare=False)
     """Set by `get` only. As `if_version` it identifies exactly this value, even if it is not committed."""
+    expires_ms: int | None = None
+    """When the value expires, as a Unix timestamp in milliseconds; `None` without a TTL."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -59,6 +61,8 @@ class WriteReceipt:
     """All fields of the node's response, as in docs/http.md."""
     etag: str = field(default="", repr=False, compare=False)
     """As `if_version` it identifies exactly this write, even if it is not committed."""
+    expires_ms: int | None = None
+    """As in `KeyValue`. Also `None` if a retry was answered after the value had been replaced or deleted."""
 
 
 class ProvisionalTags:
@@ -73,6 +77,10 @@ class ProvisionalTags:
     def __init__(self) -> None:
         # The tags of each version, oldest first, each with whether it was rejected. "" is a committed value.
         self._tags: OrderedDict[tuple[str, int], dict[str, bool]] = OrderedDict()
+
+    def __getstate__(self) -> dict[str, object]:
+        """Pickle a copy, because other threads may record tags meanwhile."""
+        return {"_tags": self._tags.copy()}
 
     def record(self, key: str, fields: Mapping[str, Any], etag: str = "") -> None:
         """Record the version and `ETag` that a response returned for `key`."""
@@ -106,4 +114,19 @@ def key_value(fields: Mapping[str, Any], etag: str = "") -> KeyValue:
     value = fields.get("value")
     if fields.get("encoding") == "base64" and isinstance(value, str):
         value = base64.b64decode(value)
-    return KeyValue(key=fields.get("key", ""), value=value, version=fields.get("version", 0), answer=fields, etag=etag)
+    key, version, expires_ms = fields.get("key", ""), fields.get("version", 0), fields.get("expires_ms")
+    return KeyValue(key=key, value=value, version=version, answer=fields, etag=etag, expires_ms=expires_ms)
+
+
+def write_receipt(fields: Mapping[str, Any], etag: str) -> WriteReceipt:
+    """Build a `WriteReceipt` from the fields of a response."""
+    return WriteReceipt(
+        version=fields.get("version", 0),
+        committed=fields.get("committed", True),
+        acks=fields.get("acks", 0),
+        required_quorum=fields.get("required_quorum", 0),
+        session=fields.get("session", ""),
+        answer=fields,
+        etag=etag,
+        expires_ms=fields.get("expires_ms"),
+    )

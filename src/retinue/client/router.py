@@ -11,6 +11,7 @@ into it), and returns the result. The two clients only transport requests.
 | has no quorum, a full disk, or no outcome      | the same, because another node may be the leader by now   |
 | is behind a proxy that returns 5xx             | the same, as for a lost response                          |
 | belongs to another cluster                     | try the others; if none serves, move the session there    |
+| runs a release without TTLs over HTTP          | try the others; if none serves, raise the error           |
 | is overloaded                                  | retry the same node after a backoff                       |
 | refuses for any other reason                   | raise the error                                           |
 
@@ -32,6 +33,7 @@ from functools import partial
 from typing import Any, TypedDict, TypeVar, Unpack
 
 from retinue.client import arguments
+from retinue.client.arguments import Duration
 from retinue.client.exchange import (
     JSON,
     Address,
@@ -46,7 +48,7 @@ from retinue.client.exchange import (
 )
 from retinue.client.results import KeyValue as KeyValue
 from retinue.client.results import Listing as Listing
-from retinue.client.results import ProvisionalTags
+from retinue.client.results import ProvisionalTags, write_receipt
 from retinue.client.results import WriteReceipt as WriteReceipt
 from retinue.client.results import key_value as key_value
 from retinue.client.session import CLUSTER_HEADER, Session, SessionState, cluster_header, newer, version_of
@@ -56,7 +58,9 @@ from retinue.errors import (
     ConditionFailed,
     Conflict,
     DiskLowError,
+    InvalidValue,
     KeyNotFound,
+    MethodNotAllowed,
     NoLeader,
     NoQuorum,
     NotLeader,
@@ -108,7 +112,7 @@ class _Round:
     unlisted_leader: RetinueError | None = None
     """Names a leader that the token must not be sent to."""
     foreign: RetinueError | None = None
-    """An error returned by a node of another cluster."""
+    """An error returned by a node of another cluster, or of a release that lacks the operation."""
 
 
 class Router:
@@ -127,6 +131,10 @@ class Router:
         self._leader = self._reader = self.named[0]
         self._avoided_until_s: dict[Address, float] = {}
 
+    def __getstate__(self) -> dict[str, object]:
+        """A pickled copy keeps the session, but no readings of this machine's clock."""
+        return vars(self) | {"_avoided_until_s": {}}
+
     @property
     def session(self) -> str:
         """The newest session token received. Reads send it."""
@@ -141,12 +149,15 @@ class Router:
         *,
         if_version: int | str | None = None,
         if_absent: bool = False,
+        ttl: Duration | None = None,
         **options: Unpack[WriteOptions],
     ) -> Steps[WriteReceipt]:
         """Store a value."""
         if arguments.flag(if_absent, "if_absent") and if_version is not None:
             raise BadRequest("A write takes one condition: a version, or that the key is absent.")
-        if isinstance(value, arguments.BYTES_TYPES):
+        if ttl is not None:
+            body, headers = _json(_value_fields(value) | _ttl_field(ttl)), {"Content-Type": JSON}
+        elif isinstance(value, arguments.BYTES_TYPES):
             body, headers = bytes(value), {"Content-Type": "application/octet-stream"}
         else:
             body, headers = _json({"value": value}), {"Content-Type": JSON}
@@ -166,6 +177,15 @@ class Router:
         sent = self.tags.resolve(key, if_version)
         return self._conditional(self._write("DELETE", key, None, _if_match(sent), **options), key, if_version, sent)
 
+    def renew(
+        self, key: str, ttl: Duration | None, *, if_version: int | str | None = None, **options: Unpack[WriteOptions]
+    ) -> Steps[WriteReceipt]:
+        """Restart or remove the TTL of a key. Raises `KeyNotFound` if it does not exist."""
+        key, query = arguments.key_text(key), {"ttl": "none" if ttl is None else arguments.ttl_seconds(ttl)}
+        sent = self.tags.resolve(key, if_version)
+        steps = self._write("PATCH", key, None, _if_match(sent), query, **options)
+        return self._conditional(steps, key, if_version, sent)
+
     def _conditional(self, steps: Steps[WriteReceipt], key: str, version: object, sent: object) -> Steps[WriteReceipt]:
         try:
             return (yield from steps)
@@ -174,11 +194,16 @@ class Router:
             raise
 
     def batch(
-        self, puts: Mapping[str, object], deletes: Iterable[str] = (), **options: Unpack[WriteOptions]
+        self,
+        puts: Mapping[str, object],
+        deletes: Iterable[str] = (),
+        *,
+        ttl: Duration | None = None,
+        **options: Unpack[WriteOptions],
     ) -> Steps[WriteReceipt]:
         """Write several keys atomically."""
-        pairs = arguments.key_value_pairs(puts)
-        writes = [{"key": key, **_value_fields(value)} for key, value in pairs]
+        pairs, ttl_field = arguments.key_value_pairs(puts), _ttl_field(ttl)
+        writes = [{"key": key, **_value_fields(value), **ttl_field} for key, value in pairs]
         writes += [{"key": key, "delete": True} for key in arguments.key_list(deletes)]
         steps = self._write("POST", None, _json({"writes": writes}), {"Content-Type": JSON}, **options)
         return self._recording_tags(steps, [key for key, _ in pairs])
@@ -195,6 +220,8 @@ class Router:
         key: str | None,
         body: bytes | None,
         headers: dict[str, str],
+        query: Mapping[str, object] | None = None,
+        /,
         *,
         w: int | str | None = None,
         timeout_ms: float | None = None,
@@ -203,7 +230,8 @@ class Router:
         """Write one key, or a batch if `key` is `None`."""
         timeout_ms = arguments.milliseconds(timeout_ms)
         headers["Idempotency-Key"] = arguments.idempotency_key(request_id) or secrets.token_urlsafe(16)
-        path = ("/batch" if key is None else f"/kv/{quoted(key)}") + query_of({"w": w, "timeout_ms": timeout_ms})
+        path = "/batch" if key is None else f"/kv/{quoted(key)}"
+        path += query_of({"w": w, "timeout_ms": timeout_ms, **(query or {})})
         send = partial(
             self.send_with_retries,
             method,
@@ -223,15 +251,7 @@ class Router:
         fields, etag = _fields(response, key, QuorumTimeout), response.headers.get("etag", "")
         if key is not None:
             self.tags.record(key, fields, etag)
-        receipt = WriteReceipt(
-            version=fields.get("version", 0),
-            committed=fields.get("committed", True),
-            acks=fields.get("acks", 0),
-            required_quorum=fields.get("required_quorum", 0),
-            session=fields.get("session", ""),
-            answer=fields,
-            etag=etag,
-        )
+        receipt = write_receipt(fields, etag)
         # An uncommitted version may be lost, and then no node could ever serve this session.
         self.seen.learn(sent, response.cluster, receipt.session if receipt.committed else "")
         return receipt
@@ -342,11 +362,13 @@ class Router:
         wait_s: float | None = None,
         pause_s: float = 0.0,
         check: Callable[[Response], None] | None = None,
+        one_round: bool = False,
     ) -> Steps[Response]:
         """Try one node after another, by the module's table, until one succeeds or `timeout_s` has passed.
 
         A round tries each node once. The first round starts after `pause_s`, each later one after a backoff. `wait_s`
-        is the longest timeout of one attempt. `check` may reject a response by raising an error.
+        is the longest timeout of one attempt. `check` may reject a response by raising an error. With
+        `one_round` there is no second round.
         """
         address, headers = self._first(at_leader=at_leader), headers or {}
         fail_fast = self._retry and len(self.named) > 1 and (at_leader or wait_s is None)
@@ -378,7 +400,7 @@ class Router:
                 if this_round.foreign and not this_round.leader_error:
                     raise _final(this_round.foreign, in_doubt)
                 pause_s = backoff_s * random.uniform(0.5, 1)  # noqa: S311 - jitter, no secret
-            if (following is None and not self._retry) or time.monotonic() + pause_s >= end_s:
+            if (following is None and (one_round or not self._retry)) or time.monotonic() + pause_s >= end_s:
                 # The leader's error is more informative than the followers' redirects.
                 raise _final(this_round.leader_error or this_round.unlisted_leader or _without_leader(error), in_doubt)
             if following is None:
@@ -392,6 +414,11 @@ class Router:
             return self._retry
         if _is_foreign(error, cluster):
             this_round.foreign = error
+            return True
+        if _lacks_ttl(error):
+            this_round.foreign = type(error)(
+                f"A node runs a release that has no TTLs over HTTP: upgrade all nodes. {error.detail}", **error.fields
+            )
             return True
         return isinstance(error, _TRY_ANOTHER_NODE)
 
@@ -480,6 +507,13 @@ def _is_foreign(error: RetinueError, cluster: str) -> bool:
     return bool(cluster) and isinstance(error, Conflict) and error.fields.get("cluster", cluster) != cluster
 
 
+def _lacks_ttl(error: RetinueError) -> bool:
+    """Whether a node of an earlier release has refused a renewal, or the field `ttl`."""
+    return isinstance(error, MethodNotAllowed) or (
+        isinstance(error, InvalidValue) and "unknown field `ttl`" in error.detail
+    )
+
+
 def _fields(response: Response, key: str | None = None, incomplete: type[RetinueError] = Unreachable) -> dict[str, Any]:
     """The fields of a successful read or write of `key`. Raises `incomplete` if the result is missing."""
     fields = response.json_object
@@ -515,12 +549,14 @@ def _without_leader(error: RetinueError) -> RetinueError:
 
 
 def _final(error: RetinueError, in_doubt: bool) -> RetinueError:
-    """The error to raise: `QuorumTimeout` if any attempt had an unknown outcome."""
+    """The error to raise: `QuorumTimeout` if any attempt had an unknown outcome, with `error` as its cause."""
     if not in_doubt or error.outcome == UNKNOWN:
         return error
-    return QuorumTimeout(
+    unknown = QuorumTimeout(
         f"An earlier attempt of this write may still take effect: read the key to see what happened. {error.detail}"
     )
+    unknown.__cause__ = error
+    return unknown
 
 
 def _if_match(version: object) -> dict[str, str]:
@@ -532,6 +568,11 @@ def _value_fields(value: object) -> dict[str, object]:
     if isinstance(value, arguments.BYTES_TYPES):
         return {"value": base64.b64encode(value).decode(), "encoding": "base64"}
     return {"value": value}
+
+
+def _ttl_field(ttl: Duration | None) -> dict[str, object]:
+    """A TTL goes into the body: nodes of earlier releases refuse an unknown field, but would ignore `?ttl=`."""
+    return {} if ttl is None else {"ttl": arguments.ttl_seconds(ttl)}
 
 
 def _json(value: object) -> bytes:

@@ -15,6 +15,8 @@ from dataclasses import dataclass
 import msgspec
 
 from retinue.client import arguments
+from retinue.client.arguments import Duration
+from retinue.client.deadlines import deadline_after, now_s, until
 from retinue.client.exchange import EVENTS
 from retinue.client.router import MIN_BACKOFF_S, PAGE_SIZE, KeyValue, Router, Steps, key_value, query_of
 from retinue.client.session import cluster_header, newer
@@ -40,7 +42,9 @@ class KeyChange(KeyValue):
 class Watching:
     """One watch. Call `connect`, then `feed` each chunk until the connection ends, and repeat."""
 
-    def __init__(self, router: Router, prefix: str, since: int | None) -> None:
+    def __init__(self, router: Router, prefix: str, since: int | None, timeout: Duration | None = None) -> None:
+        self.deadline_s = deadline_after(arguments.timeout_seconds(timeout))
+        self._has_begun = False
         self._router = router
         self._prefix = arguments.prefix_text(prefix)
         self._since = None if since is None else arguments.whole_number(since, "since")
@@ -59,11 +63,21 @@ class Watching:
         self._parser = EventParser()
         self._pause_s = 0.0
 
+    @property
+    def is_over(self) -> bool:
+        """Whether the timeout has passed. It does not end a watch before that has listed the keys."""
+        return self._has_begun and now_s() >= self.deadline_s
+
     def connect(self) -> Steps[list[KeyChange]]:
         """Open a stream, and return the changes to yield before its events.
 
-        A watch with `since` cannot work out what was deleted, so it raises `Compacted` and `Conflict`.
+        A watch with `since` cannot work out what was deleted, so it raises `Compacted` and `Conflict`. A reconnect
+        raises `DeadlinePassed` at the timeout.
         """
+        has_begun, self._has_begun = self._has_begun, True
+        return until(self.deadline_s, self._connect()) if has_begun else self._connect()
+
+    def _connect(self) -> Steps[list[KeyChange]]:
         self._pending, self._parser = [], EventParser()
         changes: list[KeyChange] = []
         while True:
@@ -154,7 +168,7 @@ class Watching:
 
 
 def _changed(item: KeyValue, *, deleted: bool) -> KeyChange:
-    return KeyChange(key=item.key, value=item.value, version=item.version, answer=item.answer, deleted=deleted)
+    return KeyChange(**vars(item), deleted=deleted)
 
 
 def _deleted(key: str, version: int) -> KeyChange:

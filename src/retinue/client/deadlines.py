@@ -1,0 +1,57 @@
+"""Deadlines of locks and watches: their clock, and cutting an operation of the router short."""
+
+from __future__ import annotations
+
+import math
+import time
+from contextlib import closing
+from typing import TypeVar
+
+from msgspec import structs
+
+from retinue.client.exchange import NotSent, ResponseLost
+from retinue.client.router import Steps
+
+MIN_REQUEST_S = 0.005
+"""No request is sent with less time left."""
+
+T = TypeVar("T")
+
+# `time.monotonic` stands still while Linux or macOS is suspended, but a TTL runs on.
+_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC) if hasattr(time, "clock_gettime") else None
+
+
+class DeadlinePassed(Exception):
+    """An operation was cut short. If it was a write, its outcome is unknown."""
+
+
+def now_s() -> float:
+    """A monotonic clock that includes the time for which the machine was suspended."""
+    return time.monotonic() if _CLOCK is None else time.clock_gettime(_CLOCK)
+
+
+def deadline_after(timeout_s: float | None) -> float:
+    """The deadline of a timeout that starts now; infinite without one."""
+    return math.inf if timeout_s is None else now_s() + timeout_s
+
+
+def until(deadline_s: float, steps: Steps[T]) -> Steps[T]:
+    """Run an operation with its backoffs and request timeouts shortened to the deadline. Raises `DeadlinePassed`."""
+    with closing(steps):
+        try:
+            request = next(steps)
+            while (left_s := deadline_s - now_s()) > MIN_REQUEST_S:
+                pause_s = min(request.pause_s, left_s / 2)
+                timeout_s = min(request.timeout_s, left_s - pause_s)
+                try:
+                    response = yield structs.replace(request, pause_s=pause_s, timeout_s=timeout_s)
+                except (NotSent, ResponseLost) as failure:
+                    if deadline_s - now_s() <= MIN_REQUEST_S:
+                        break  # The node was not given its full timeout, so the router must not avoid it.
+                    request = steps.throw(failure)
+                else:
+                    request = steps.send(response)
+        except StopIteration as end:
+            result: T = end.value
+            return result
+    raise DeadlinePassed

@@ -1,0 +1,297 @@
+"""The lock protocol of `Lock` and `AsyncLock`, without I/O.
+
+A lock is a key with a TTL, whose value names its holder.
+
+| step    | request                        | after an unknown outcome                                       |
+|---------|--------------------------------|----------------------------------------------------------------|
+| acquire | put, if the key is absent      | repeat it with the same request id, until it has succeeded     |
+| wait    | watch for the key's deletion   | poll with a backoff, as when a node accepts no more watchers   |
+| renew   | a new TTL, on the last version | repeat it with the same request id, until the lease ends       |
+| release | delete, on the last version    | leave the key to expire                                        |
+
+The fencing token is the version of the put. Committed versions only grow, whichever node leads.
+
+A node starts a TTL after the request was sent. So a lease that is counted from before the first attempt ends before
+the key expires, however long the response took.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import random
+import secrets
+import socket
+import threading
+from collections.abc import Callable, Generator
+from contextlib import suppress
+from typing import Any, NamedTuple, TypeVar
+
+import msgspec
+
+from retinue.client.deadlines import DeadlinePassed, now_s, until
+from retinue.client.exchange import EVENTS, Request
+from retinue.client.results import WriteReceipt
+from retinue.client.router import MAX_BACKOFF_S, MIN_BACKOFF_S, Router, Steps, query_of
+from retinue.client.sse import EventParser
+from retinue.errors import UNKNOWN, ConditionFailed, LockError, QuorumTimeout, RetinueError
+
+log = logging.getLogger("retinue.client")
+
+LEASE_SHARE = 0.99
+"""The part of the TTL that a holder counts on. The rest allows for clocks that run at different rates."""
+
+RENEW_SHARE = 1 / 3
+"""The part of the TTL after which it is renewed."""
+
+CHECK_S = 0.5
+"""How often a holder checks for a closed client or a suspended machine between renewals."""
+
+MIN_WATCH_S, MAX_WATCH_S = 1.0, 5.0
+"""A waiter tries again after one TTL, within these bounds, because the node that it watches may hang."""
+
+CLEANUP_S = 1.0
+"""The time for deleting the key after a lost lease or an interrupted acquisition."""
+
+MAX_LATE_GRANTS = 3
+"""An acquisition fails if this many leases have ended before their response arrived."""
+
+_TAKEN_AWAY = "its key has expired, or another client has deleted or overwritten it"
+
+T = TypeVar("T")
+
+
+class Pause(NamedTuple):
+    """A step: wait, but not beyond the release of the lock."""
+
+    duration_s: float
+
+
+class Read(NamedTuple):
+    """A step: return the next chunk of the stream that the last request opened. Any other step closes that stream."""
+
+    deadline_s: float
+
+
+LockStep = Request | Pause | Read
+LockSteps = Generator[LockStep, Any, T]
+
+
+class Lease:
+    """One acquisition of a lock. Run `acquire`; then `keep` until `try_end` and `release`, or else `abandon`.
+
+    `keep` may run in another thread than the rest. `is_closed` reports whether the client is closed.
+    """
+
+    def __init__(self, router: Router, name: str, ttl_s: float, is_closed: Callable[[], bool]) -> None:
+        self.fencing_token = 0
+        self._router = router
+        self._name = name
+        self._ttl_s = ttl_s
+        self._is_closed = is_closed
+        self._pid = os.getpid()
+        self._holder = f"{socket.gethostname()} {self._pid} {secrets.token_hex(8)}"
+        self._put_id = _request_id()
+        self._put_in_doubt = False
+        self._version = 0
+        """The last version that this lease is known to have written."""
+        self._start_s = 0.0
+        """A time before the TTL of that version started."""
+        self._loss = ""
+        self._ended = threading.Lock()
+        """A flag that can be tested and set atomically."""
+        self._backoff_s = MIN_BACKOFF_S
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether this is a copy in a forked process."""
+        return self._pid != os.getpid()
+
+    @property
+    def is_released(self) -> bool:
+        """Whether `try_end` was called."""
+        return self._ended.locked()
+
+    @property
+    def may_have_written(self) -> bool:
+        """Whether `abandon` has anything to undo."""
+        return self._put_in_doubt or self._version > 0
+
+    @property
+    def _end_s(self) -> float:
+        return self._start_s + self._ttl_s * LEASE_SHARE
+
+    @property
+    def _renew_s(self) -> float:
+        return self._start_s + self._ttl_s * RENEW_SHARE
+
+    def loss(self) -> str:
+        """Why the lock is lost; empty if it is not. A loss is final, even if a late renewal succeeds."""
+        if not self._loss and not self.is_released:
+            if self.is_inherited:
+                self._loss = "it belongs to the process that this one was forked from"
+            elif self._is_closed():
+                self._loss = "its client was closed"
+            elif now_s() >= self._end_s:
+                self._loss = f"it was not renewed within its ttl of {self._ttl_s:g} s"
+        return self._loss
+
+    # --- acquiring ---
+
+    def acquire(self, deadline_s: float) -> LockSteps[bool]:
+        """Take the lock. False if another holder still has it at the deadline."""
+        late_grants = 0
+        while late_grants < MAX_LATE_GRANTS:
+            if self._is_closed():
+                raise LockError(f"Lock {self._name!r} cannot be acquired, because its client is closed.")
+            try:
+                receipt = yield from self._put()
+            except ConditionFailed as taken:
+                if now_s() >= deadline_s:
+                    return False
+                yield from self._wait(taken.fields.get("current"), deadline_s)
+                continue
+            if (yield from self._confirm(receipt)):
+                self.fencing_token = receipt.version
+                return True
+            late_grants += 1
+            self._put_id = _request_id()
+        raise LockError(f"Lock {self._name!r} expires before a write completes: raise its ttl of {self._ttl_s:g} s.")
+
+    def _put(self) -> Steps[WriteReceipt]:
+        self._start_s, self._put_in_doubt = now_s(), True
+        put = self._router.put(self._name, self._holder, if_absent=True, ttl=self._ttl_s, request_id=self._put_id)
+        try:
+            receipt = yield from _conditional(put)
+        except RetinueError as error:
+            self._put_in_doubt = error.outcome == UNKNOWN
+            raise
+        self._version, self._put_in_doubt = receipt.version, False
+        return receipt
+
+    def _confirm(self, receipt: WriteReceipt) -> Steps[bool]:
+        """Whether a put has left enough of the lease, if need be after a renewal. A replayed one may be of any age."""
+        if receipt.answer.get("replayed") or now_s() >= self._renew_s:
+            try:
+                yield from self._renew(_request_id(), now_s())
+            except ConditionFailed:
+                return False
+        return now_s() < self._end_s
+
+    def _wait(self, version: object, deadline_s: float) -> LockSteps[None]:
+        """Wait until the key, which had this version, may be free."""
+        end_s = min(deadline_s, now_s() + min(max(self._ttl_s, MIN_WATCH_S), MAX_WATCH_S))
+        with suppress(RetinueError, DeadlinePassed):
+            if (yield from self._watch(version, end_s)) or now_s() >= end_s:
+                self._backoff_s = MIN_BACKOFF_S
+                return
+        if not self._is_closed():
+            yield self._backoff(end_s)
+
+    def _watch(self, version: object, end_s: float) -> LockSteps[bool]:
+        """Whether the key is deleted after this version, before the stream ends."""
+        path = "/watch" + query_of({"prefix": self._name, "since": version})
+        opening = self._router.send_with_retries("GET", path, headers={"Accept": EVENTS}, one_round=True)
+        response, parser = (yield from until(end_s, opening)), EventParser()
+        while response.is_stream and (chunk := (yield Read(end_s))):
+            for fields in parser.feed(chunk):
+                if fields.get(b"event") == b"error":
+                    self._router.read_elsewhere()
+                elif fields.get(b"event") == b"delete" and msgspec.json.decode(fields[b"data"])["key"] == self._name:
+                    return True
+        return False
+
+    def _backoff(self, deadline_s: float) -> Pause:
+        pause_s = self._backoff_s * random.uniform(0.5, 1)  # noqa: S311 - jitter, no secret
+        self._backoff_s = min(2 * self._backoff_s, MAX_BACKOFF_S)
+        return Pause(max(0.0, min(pause_s, deadline_s - now_s())))
+
+    # --- holding ---
+
+    def keep(self) -> LockSteps[bool]:
+        """Renew the lease until it is released or lost. True if it was lost first."""
+        while self._is_held():
+            if (left_s := self._renew_s - now_s()) > 0:
+                yield Pause(min(left_s, CHECK_S))
+            else:
+                yield from self._renew_in_time()
+        return not self.is_released
+
+    def _is_held(self) -> bool:
+        return not self.is_released and not self.loss()
+
+    def _renew_in_time(self) -> LockSteps[None]:
+        request_id, start_s, self._backoff_s = _request_id(), now_s(), MIN_BACKOFF_S
+        while self._is_held():
+            try:
+                return (yield from until(self._end_s, self._renew(request_id, start_s)))
+            except ConditionFailed:
+                if self._is_held():
+                    self._loss = _TAKEN_AWAY
+            except (RetinueError, DeadlinePassed) as error:
+                log.info("Lock %r was not renewed: %r", self._name, error)
+                yield self._backoff(self._end_s)
+
+    def _renew(self, request_id: str, start_s: float) -> Steps[None]:
+        renewal = self._router.renew(self._name, self._ttl_s, if_version=self._version, request_id=request_id)
+        self._version = (yield from _conditional(renewal)).version
+        self._start_s = start_s
+
+    # --- releasing ---
+
+    def try_end(self) -> bool:
+        """Stop renewing, and settle whether the lease has lasted. False if it has been ended before."""
+        self.loss()
+        return self._ended.acquire(blocking=False)
+
+    def release(self) -> Steps[None]:
+        """Delete the key, after `try_end`. This may still discover a loss."""
+        if self.is_inherited:
+            return
+        try:
+            was_held = yield from until(max(0.0 if self._loss else self._end_s, now_s() + CLEANUP_S), self._delete())
+        except (RetinueError, DeadlinePassed) as error:
+            log.warning("Lock %r may stay taken until its ttl of %g s ends: %r", self._name, self._ttl_s, error)
+        else:
+            if not was_held and not self._loss and now_s() < self._end_s:
+                self._loss = _TAKEN_AWAY
+
+    def _delete(self) -> Steps[bool]:
+        """Delete the key if it is this holder's. A renewal that is in flight or in doubt may change its version."""
+        version = self._version
+        while True:
+            with suppress(ConditionFailed):
+                yield from _conditional(self._router.delete(self._name, if_version=version))
+                return True
+            found = yield from self._router.get(self._name, read="strong")
+            if found is None or found.value != self._holder:
+                return False
+            version = found.version
+
+    def abandon(self) -> Steps[None]:
+        """Undo an acquisition that failed or was interrupted, so that others need not wait for the TTL."""
+        deadline_s = now_s() + CLEANUP_S
+        with suppress(RetinueError, DeadlinePassed):
+            if self._put_in_doubt:
+                # A read could overtake the put. Its retry cannot.
+                yield from until(deadline_s, self._put())
+            if self._version:
+                yield from until(deadline_s, self._delete())
+
+
+def _request_id() -> str:
+    return secrets.token_urlsafe(16)
+
+
+def _conditional(write: Steps[WriteReceipt]) -> Steps[WriteReceipt]:
+    """Raise `ConditionFailed` even after an attempt with an unknown outcome.
+
+    Had that attempt been applied, the retry would have got its receipt. If a put is applied later, the next one gets
+    its receipt, or the key expires.
+    """
+    try:
+        return (yield from write)
+    except QuorumTimeout as error:
+        if isinstance(error.__cause__, ConditionFailed):
+            raise error.__cause__ from None
+        raise
