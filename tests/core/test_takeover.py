@@ -561,6 +561,20 @@ def test_an_id_that_the_leader_had_forgotten_stands_for_another_request() -> Non
     assert [entry.version for entry in result if entry.request_id] == [4, 5, 8]
 
 
+def test_an_entry_of_several_requests_goes_whole_if_one_of_them_was_written_again() -> None:
+    rows = put(2, 1, request_id=" x 1 y 2"), put(3, 1, request_id=" u 3 z 4"), put(4, 3, request_id="y")
+    found = make_promise(*rows, put(5, 3, request_id=" v 5 w 6"), epochs={1: 1, 3: 4})
+    result = Merge(EPOCH, 1, [found], {"w": (1, 6)}, 100).entries()
+    assert [entry.request_ids() for entry in result] == [[], ["u", "z"], ["y"], []]
+
+
+@pytest.mark.parametrize(("retention", "kept"), [(3, ["x"]), (4, [])])
+def test_an_id_that_newer_ids_had_displaced_stands_for_another_request(retention: int, kept: list[str]) -> None:
+    found = make_promise(put(2, 1, request_id=" a 1 b 2"), put(3, 1, request_id="x"))
+    result = Merge(EPOCH, 1, [found], {"x": (1, 0), "y": (1, 0)}, retention).entries()
+    assert result[-1].request_ids() == kept
+
+
 puts = st.builds(put, st.integers(1, 6), st.integers(0, 4), request_id=st.sampled_from(["", "", "x", "y"]))
 promises = st.builds(
     lambda rows, epochs: make_promise(*{row.version: row for row in rows}.values(), epochs=epochs),

@@ -52,6 +52,7 @@ class Harness:
     """An executor on one node of a cluster, and its host."""
 
     separates_writes = commits_are_slow = False
+    speaks = True
 
     def __init__(self, cluster, name=L):
         self.cluster, self.name, self.timers = cluster, name, []
@@ -69,6 +70,9 @@ class Harness:
         timer = SimpleNamespace(delay_s=delay_s, fire=callback, cancel=lambda: self.timers.remove(timer))
         self.timers.append(timer)
         return timer
+
+    def members_speak(self, protocol):
+        return self.speaks
 
     def schedule(self):
         pass

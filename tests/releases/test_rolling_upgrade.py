@@ -1,4 +1,4 @@
-"""Real processes of today's code and of the oldest release with the same peer protocol, in one cluster."""
+"""Real processes of today's code and of the oldest release with a common peer protocol, in one cluster."""
 
 from __future__ import annotations
 
@@ -7,11 +7,12 @@ import subprocess
 from pathlib import Path
 
 import pytest
+import redis
 
 from retinue import Client
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
-from retinue.errors import RetinueError
+from retinue.errors import ClusterError, RetinueError
 from tests.cluster.verification import follower, put, status, wait_for_agreement
 from tests.releases.recorded import HERE
 from tests.releases.workload import batch, connect, observe
@@ -68,7 +69,9 @@ def test_a_cluster_is_upgraded_node_by_node_and_a_node_can_go_back(
         write_through(cluster, "follower1", "new-leader")
         cluster.restart("leader")
         write_through(cluster, "follower1", "mixed-followers")
-        assert [each["link"]["protocol"] for each in status(cluster, "follower1")["followers"]] == [6, 6]
+        assert [each["link"]["protocol"] for each in status(cluster, "follower1")["followers"]] == [7, 6]
+        with connect(cluster.ports[1]) as client, pytest.raises(redis.ResponseError, match="upgrade all members"):
+            client.flushall()
         cluster.stop(["leader"])
         start_old("leader")
         cluster.request("leader", "POST", "/promote", {}, timeout_s=30).checked()
@@ -94,3 +97,28 @@ def test_a_node_of_the_old_release_stores_nothing_that_should_expire(
             with pytest.raises(RetinueError, match="upgrade all nodes"):
                 call()
         assert client.get("a") is None
+
+
+def test_an_earlier_release_reads_shared_request_ids_and_refuses_a_store_with_a_flush(
+    old_source: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = Cluster(tmp_path / "cluster", free_ports(1), {"write_quorum": "0"})
+    try:
+        cluster.start()
+        with Client(f"127.0.0.1:{cluster.ports[0]}") as client:
+            client.put("k", "v")
+            cluster.stop()
+            with monkeypatch.context() as patched:
+                patched.setenv("PYTHONPATH", str(old_source))
+                cluster.start()
+            assert client.get("k").value == "v"
+        cluster.restart("leader")
+        wait_until(lambda: status(cluster, "leader")["serving"])
+        with connect(cluster.ports[0]) as client:
+            assert client.flushall()
+        cluster.stop()
+        monkeypatch.setenv("PYTHONPATH", str(old_source))
+        with pytest.raises(ClusterError, match="has format 5"):
+            cluster.start()
+    finally:
+        cluster.stop()

@@ -43,6 +43,7 @@ KILLED_BY = {
     "one-promise-too-few": 31,
     "only-last-write-logged": 0,
     "overtakes-batches": 4,
+    "overtakes-flushes": 13,
     "overtakes-readers": 4,
     "pipelines-overlap": 13,
     "promise-not-durable": 2,

@@ -187,8 +187,7 @@ class Peers:
         self.is_offered: Callable[[str], bool] = lambda name: True
         self.identity = identity
         self.network = network
-        self.secret = secret
-        self.protocols = protocols
+        self.secret, self.protocols = secret, protocols
         self.on_event, self.on_received, self.on_delays = on_event, on_received, on_delays
         self.queue_limit_bytes = queue_limit_bytes
         self.client_tls = client_tls
@@ -448,7 +447,9 @@ class Peers:
 
     def all_speak(self, protocol: int, peers: int) -> bool | None:
         """Whether the last links to all `peers` members had this version; `None` if it is true of fewer."""
-        return min(self._spoken.values(), default=self.protocols.newest) >= protocol and (len(self._spoken) >= peers or None)
+        if min(self._spoken.values(), default=self.protocols.newest) < protocol:
+            return False
+        return len(self._spoken) >= peers or None
 
     def hello(self, challenge: Challenge, your_name: str) -> Hello:
         """Build this node's hello for the member `your_name`."""

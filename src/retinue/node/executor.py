@@ -433,6 +433,9 @@ class Executor:
         if self.host.members_speak(FLUSH_PROTOCOL) is False:
             self._reply(lane, [lane.commands.popleft()], Result(Outcome.NOT_WRITTEN, Reason.OLD_MEMBER))
             return
+        if leadership.log.flushes:  # Else a stream of flushes would starve the commands that wait for them.
+            self.hold(lane)
+            return
         flush.list_keys(leadership.log.rows, leadership.log.versions_of, self._owners)
         self._step_keys = 0  # The next step finds the flush in the log.
         self._join(flush, State(self.replica, flush, now_ms), lane, [lane.commands.popleft()])

@@ -6,7 +6,7 @@ another node after the last version that it received.
 The stored log is the source, and nothing is queued per watcher. After steps of the core, one read of the log serves all
 watchers that are up to date: `_recent` caches its last few MiB. A watcher that is further behind reads the log itself,
 chunk by chunk, as fast as its client consumes them. If it falls below the floor of the log, the changes that it needs
-are gone, and it ends with `Compacted`.
+are gone, and it ends with `Compacted`. So it does at a flush that does not list its keys.
 """
 
 from __future__ import annotations
@@ -15,10 +15,9 @@ import asyncio
 import time
 from collections.abc import AsyncGenerator, Iterator
 from contextlib import contextmanager, suppress
-from itertools import takewhile
 from typing import NamedTuple
 
-from retinue.core.entries import ROW_BYTES, Entry, Kind, Row
+from retinue.core.entries import ROW_BYTES, Row
 from retinue.errors import Compacted, NotServing, StorageError
 from retinue.node.driver import Driver
 from retinue.node.turns import Turns
@@ -55,24 +54,8 @@ class _Written(NamedTuple):
     """One version: the rows that it wrote, and their size."""
 
     version: int
-    rows: list[tuple[str, Row]] | None
-    """`None` for a flush of too many keys to list."""
+    rows: list[tuple[str, Row]]
     size_bytes: int
-
-
-def _rows_of(entry: Entry) -> list[tuple[str, Row]] | None:
-    return None if entry.kind == Kind.FLUSH and not entry.value else entry.writes()
-
-
-def _up_to_flush(chunk: list[_Written]) -> list[_Written]:
-    """The versions before a flush whose keys are not listed. Raises `Compacted` if it is the first."""
-    if chunk and chunk[0].rows is None:
-        raise Compacted(
-            f"Version {chunk[0].version} deleted all keys, too many to report each: list the keys again, then watch "
-            "from the version of the list.",
-            floor=chunk[0].version,
-        )
-    return list(takewhile(lambda written: written.rows is not None, chunk))
 
 
 class Watches:
@@ -116,6 +99,7 @@ class Watches:
             self._durable = durable
         if since is not None:
             self._refuse_compacted(since)
+            self._refuse_flushed(since)
         return durable if since is None else since
 
     @contextmanager
@@ -144,10 +128,11 @@ class Watches:
             if self._stopped:
                 return
             self._refuse_if_ended()
-            chunk = _up_to_flush(self._next(reached))
+            self._refuse_flushed(reached)
+            chunk = self._next(reached)
             if chunk:
                 reached = chunk[-1].version
-            changes = [(key, row) for part in chunk for key, row in part.rows or () if key.startswith(prefix)]
+            changes = [(key, row) for part in chunk for key, row in part.rows if key.startswith(prefix)]
             if changes or time.monotonic() >= quiet_until_s:
                 yield WatchUpdate(reached, changes)
                 quiet_until_s = time.monotonic() + self._bookmark_s
@@ -212,7 +197,7 @@ class Watches:
         except StorageError as error:
             self._driver.fail(error)
             raise
-        return [_Written(entry.version, _rows_of(entry), ROW_BYTES + len(entry.value)) for entry in entries]
+        return [_Written(entry.version, entry.writes(), ROW_BYTES + len(entry.value)) for entry in entries]
 
     def _refuse_compacted(self, after: int) -> None:
         floor = self._driver.replica.log.floor
@@ -221,6 +206,15 @@ class Watches:
                 f"This node no longer has the changes after version {after}, only those after {floor}: list the keys "
                 "again, then watch from the version of the list.",
                 floor=floor,
+            )
+
+    def _refuse_flushed(self, after: int) -> None:
+        version = self._driver.replica.log.last_unlisted_flush
+        if after < version:
+            raise Compacted(
+                f"Version {version} deleted all keys, too many to report each: list the keys again, then watch from "
+                "the version of the list.",
+                floor=version,
             )
 
     def _refuse_if_ended(self) -> None:

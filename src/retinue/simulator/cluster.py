@@ -11,7 +11,7 @@ from typing import TypeVar
 
 import msgspec
 
-from retinue.core.entries import Change
+from retinue.core.entries import Change, Kind, content_of
 from retinue.core.events import Condition, Paced
 from retinue.core.quorum import replicas_needed
 from retinue.core.replica import Limits, Replica
@@ -99,10 +99,15 @@ class SimulatedCluster:
 
         def submit(call_id: int, replica: Replica) -> None:
             finish, now_ms = partial(self.calls.complete, call_id), self.time.now_ms
+            executor, first = self.nodes[node].executor, changes[0]
+            if len(changes) == 1 and first.kind == Kind.PUT and not conditions and acks is None:
+                put = first.key, content_of(first.value), len(first.value)
+                if executor.try_put_once(*put, finish, request_id, first.fingerprint()):
+                    return
             write = SoloWrite(
                 changes, finish, now_ms, deadline, conditions=conditions, request_id=request_id, acks=acks
             )
-            self.nodes[node].executor.submit(Lane(), write)
+            executor.submit(Lane(), write)
 
         return lambda call_id: partial(submit, call_id)
 

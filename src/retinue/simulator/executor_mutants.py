@@ -12,7 +12,7 @@ from retinue.node.batch import Batch, State
 from retinue.node.commands import Command, Lane, SoloWrite
 from retinue.node.executor import Executor
 from retinue.node.watched_keys import WatchedKeys
-from retinue.simulator.faults import draw_pipelined, draw_transferring
+from retinue.simulator.faults import draw_flushing, draw_pipelined, draw_transferring
 from retinue.simulator.mutant_registry import mutant
 from retinue.simulator.pipelines import PipelineClient
 
@@ -111,4 +111,10 @@ class _OvertakesBatches(CommitOrder):
 @mutant("no version commits before an earlier entry that has read one of its keys", draw_pipelined)
 class _OvertakesReaders(CommitOrder):
     def follows_reader(self, version: int, keys: Collection[str]) -> bool:
+        return False
+
+
+@mutant("a flush neither overtakes a version nor is overtaken", draw_flushing)
+class _OvertakesFlushes(CommitOrder):
+    def follows_flush(self, version: int) -> bool:
         return False

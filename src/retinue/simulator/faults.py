@@ -61,6 +61,8 @@ class SeedPlan(msgspec.Struct, frozen=True, kw_only=True):
     """First, so many disks are lost that one replica of each write is left; an operator must accept the loss."""
     pipelines: int = 0
     """The number of `PipelineClient`s, in addition to `clients`."""
+    flushes: bool = False
+    """Those clients also flush, so the others must not write."""
 
     @property
     def elects(self) -> bool:
@@ -618,6 +620,13 @@ def draw_pipelined(rng: random.Random) -> SeedPlan:
     )
 
 
+def draw_flushing(rng: random.Random) -> SeedPlan:
+    """Pipelines with flushes among their commands."""
+    plan = draw_pipelined(rng)
+    reading = msgspec.structs.replace(plan.workload, mix=(1, 0, 0, 0, 0, 0, 0, 0))
+    return msgspec.structs.replace(plan, clients=1, workload=reading, flushes=True)
+
+
 def draw_transferring(rng: random.Random) -> SeedPlan:
     """Pipelines, while nodes request leadership transfers and many of them crash before completing one."""
     return _changed(draw_pipelined(rng), {"promote": 0, "wipe": 0, "abort_transfer": 12}, fixed_leader=False)
@@ -632,7 +641,8 @@ _PROFILES = (
     (0.52, draw_damaged),
     (0.65, draw_elected),
     (0.78, draw_mixed),
-    (0.88, draw_pipelined),
+    (0.86, draw_pipelined),
+    (0.88, draw_flushing),
     (0.90, draw_transferring),
     (0.95, draw_injected),
     (1.00, draw_rebootstrapped),

@@ -3,7 +3,7 @@
 * A node never retracts a promise or its trusted prefix, as long as it keeps its disk.
 * Whatever is trusted, acknowledged or read as committed has been durable on `W` nodes in one epoch.
 * No version has two different committed entries.
-* A version is acknowledged for one request only, and a request for one version only.
+* A version is acknowledged only for the requests of its entry, and a request for one version only.
 * Every conditional write that was committed met its condition.
 
 Violations are collected, not raised, so that the run continues and the history is checked too. Only a failed assertion
@@ -156,12 +156,12 @@ class Oracle:
         if result.outcome is not Outcome.COMMITTED:
             return
         version = result.version
-        decided = self._decide(version, f"{name} acknowledges", lambda entry: entry.request_id == request_id)
+        decided = self._decide(version, f"{name} acknowledges", lambda entry: request_id in entry.request_ids())
         if decided is None:
             return
-        if decided.request_id != request_id:
+        if request_id not in decided.request_ids():
             self.report("acknowledged what is decided", f"{name}: {request_id} at {version}, which is {decided}")
-        if self.acknowledged.setdefault(version, request_id) != request_id:
+        if self.acknowledged.setdefault(version, request_id) not in {request_id, *decided.request_ids()}:
             self.report("one request per version", f"{version}: {self.acknowledged[version]} and {request_id}")
         if self.version_of.setdefault(request_id, version) != version:
             self.report("one version per request", f"{request_id}: {self.version_of[request_id]} and {version}")

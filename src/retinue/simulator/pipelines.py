@@ -6,7 +6,7 @@ leader may return stale state, as the guarantees allow; what it reads without wr
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 
 from retinue.checking.checks import CheckResult
@@ -15,7 +15,7 @@ from retinue.core.entries import Change, Entry, Kind, Row, content_of
 from retinue.core.events import Condition, Outcome, ReadResult, Reason, Result, StrongRead
 from retinue.core.replica import Replica
 from retinue.node.batch import State
-from retinue.node.commands import Lane, SoloWrite, Writes
+from retinue.node.commands import Flush, Lane, SoloWrite, Writes
 from retinue.node.executor import Executor
 from retinue.node.ttl import alive, read_time
 from retinue.node.watched_keys import WatchedKeys
@@ -93,6 +93,17 @@ class _ConditionalPut(SoloWrite):
         return super().failure(state)
 
 
+class _Flush(Flush):
+    """A flush that lists all keys, so that the log shows it as the delete of each."""
+
+    __slots__ = ("operation",)
+    operation: _Operation
+
+    def list_keys(self, *sources: Collection[str]) -> None:
+        self.operation.has_run, self.operation.written = True, self.operation.wanted
+        super().list_keys(KEYS)
+
+
 class Ledger:
     """The operations of all pipeline clients of a run, and the checks of the executor's rules."""
 
@@ -158,7 +169,8 @@ class PipelineClient:
     checks_ttl_on_arrival = True
     """A rule that a mutant breaks: see `ttl.read_time`."""
 
-    def __init__(self, name: str, cluster: SimulatedCluster, ledger: Ledger, think_ms: float) -> None:
+    def __init__(self, name: str, cluster: SimulatedCluster, ledger: Ledger, think_ms: float, flushes: bool) -> None:
+        self.flushes = flushes
         self.name, self.cluster, self.ledger, self.think_ms = name, cluster, ledger, think_ms
         self.time, self.random = cluster.time, cluster.time.random
         self.stopped = self.busy = False
@@ -179,6 +191,8 @@ class PipelineClient:
         node = self.random.choice(self.cluster.serving() or list(self.cluster.nodes.values()))
         kinds = (self._pipeline, self._puts, self._update, self._read, self._read_strongly, self._watch)
         kind = self.random.choices(kinds, (5, 3, 2, 6, 2, 1))[0]
+        if self.flushes and self.time.chance(0.04):
+            kind = self._flush
         if node.up:
             node.deliver(partial(self._arrive, self._round, kind, node.executor))
         else:
@@ -268,6 +282,12 @@ class PipelineClient:
         (operation,) = self._arrived(executor, [_Operation(self, (key,), {key: self._new_value()}, lambda _: True)])
         if not executor.try_update(operation):
             executor.submit(Lane(), operation)
+
+    def _flush(self, executor: Executor) -> None:
+        (operation,) = self._arrived(executor, [_Operation(self, (), dict.fromkeys(KEYS), lambda _: True)])
+        flush = _Flush(operation.finish, self.time.now_ms, self.time.now_ms + executor.timeout_ms)
+        flush.operation = operation
+        executor.submit(Lane(), flush)
 
     def _watch(self, executor: Executor) -> None:
         """`WATCH` a key now, and `EXEC` a little later."""

@@ -25,7 +25,6 @@ from retinue.checking.checks import (
     check_sums,
 )
 from retinue.checking.history import Level, Operation
-from retinue.core.entries import Kind
 from retinue.core.replica import Replica
 from retinue.simulator.clients import LIST_KEY, SUM_PREFIX, SUM_TOTAL, SimulatedClient
 from retinue.simulator.cluster import Setup, SimulatedCluster
@@ -92,7 +91,7 @@ class Simulation:
         self.ledger = Ledger(self.cluster)
         pipeline = self.cluster.part(PipelineClient)
         self.pipelines = [
-            pipeline(f"p{number}", self.cluster, self.ledger, plan.workload.think_ms)
+            pipeline(f"p{number}", self.cluster, self.ledger, plan.workload.think_ms, plan.flushes)
             for number in range(plan.pipelines)
         ]
         self._all_clients: list[SimulatedClient | PipelineClient] = [*self.clients, *self.pipelines]
@@ -254,8 +253,8 @@ def _final_node(node: SimulatedNode) -> FinalNode:
     assert replica is not None
     requests: dict[str, list[int]] = defaultdict(list)
     for version, entry in sorted(node.disk.log.items()):
-        if entry.request_id and entry.kind != Kind.NOOP:
-            requests[entry.request_id].append(version)
+        for request_id in entry.request_ids():
+            requests[request_id].append(version)
     state = "\n".join(f"{key} {row.version} {row.value!r}" for key, row in replica.scan())
     digest = f"{crc32(state.encode()):08x} chain {replica.log.chain:08x}"
     return FinalNode(node.name, replica.log.trusted, _undecided(replica), digest, replica.log.floor, requests)

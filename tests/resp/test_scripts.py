@@ -1,0 +1,111 @@
+"""Scripts as commands of a node: replication, atomicity, roles, limits and the cache."""
+
+import hashlib
+import subprocess
+import sys
+
+import pytest
+
+from retinue import tokens
+from retinue.resp.scripts import CACHE_BYTES, MAX_KEYS
+from tests.resp.serving import encoded, in_threads
+from tests.resp.test_flush import fill
+
+SET = "return redis.call('set', KEYS[1], 'v')"
+GET = "return redis.call('get', KEYS[1])"
+
+HOSTILE = [
+    "while true do end",
+    "local t = {} for i = 1, 1e12 do t[i] = {i} end",
+    "local s = 'x' while true do s = s .. s end",
+    "while true do pcall(function() while true do end end) end",
+    "local function f() while true do pcall(f) end end f()",
+    "while true do redis.pcall('incr', 'n') end",
+    "for i = 1, 1e9 do redis.pcall('setrange', 'k' .. i, 1000000, 'x') end",
+    "for i = 1, 1001 do redis.call('set', 'k' .. i, '') end",
+]
+
+
+def test_the_writes_of_a_script_are_one_version_on_every_node(new_cluster, connect):
+    conn, before = connect(new_cluster.leader), new_cluster.leader.last_version
+    script = "redis.call('set', 'a', 1); redis.call('incr', 'a'); return redis.call('set', 'b', redis.call('time')[2])"
+    assert (conn("EVAL", script, 0), conn("WAIT", 2, 0)) == (b"+OK", b":2")
+    assert new_cluster.leader.last_version == before + 1
+    assert {connect(each)("MGET", "a", "b") for each in new_cluster.followers} == {conn("MGET", "a", "b")}
+
+
+@pytest.mark.parametrize("declared", [0, 1])
+def test_concurrent_scripts_lose_no_update(new_cluster, connect, declared):
+    conns = [connect(new_cluster.leader) for _ in range(4)]
+    script = "return redis.call('set', 'n', (redis.call('get', 'n') or 0) + 1)"
+    commands = [("EVAL", script, declared, "n"), ("INCR", "n")]
+    in_threads(lambda number: [conns[number](*commands[number == 0]) for _ in range(25)], 4)
+    assert conns[0]("GET", "n") == b"$3\r\n100"
+
+
+def test_a_script_past_a_limit_writes_nothing_and_the_leader_stays(new_cluster, connect):
+    conn, epoch = connect(new_cluster.leader), new_cluster.leader.node.replica.epoch
+    conn.send(b"".join(encoded("EVAL", f"redis.call('set', 'first', 1) {script}", 0) for script in HOSTILE * 3))
+    assert [conn.line()[:4] for _ in HOSTILE * 3] == [b"-ERR"] * len(HOSTILE) * 3
+    assert conn("DBSIZE") == b":0"
+    assert conn("EVAL", SET, 1, "k") == b"+OK"
+    assert new_cluster.leader.node.replica.epoch == epoch
+
+
+@pytest.mark.parametrize("scripts", [[HOSTILE[0]], ["for i = 1, 1e5 do end"] * 5000], ids=["one", "many"])
+def test_a_transaction_with_scripts_past_a_limit_writes_nothing(conn, scripts):
+    conn.send(b"MULTI\r\nSET s:tx 1\r\n" + b"".join(encoded("EVAL", script, 0) for script in scripts))
+    assert {conn.line() for _ in range(len(scripts) + 2)} == {b"+OK", b"+QUEUED"}
+    assert b"othing was written" in conn("EXEC")
+    assert conn("EXISTS", "s:tx") == b":0"
+
+
+def test_a_follower_runs_a_script_until_it_writes(new_cluster, connect):
+    leader, follower = connect(new_cluster.leader), connect(new_cluster.followers[0])
+    leader("SET", "k", "v"), leader("WAIT", 2, 0)
+    assert follower("EVAL", GET, 1, "k") == follower("EVAL_RO", GET, 1, "k") == b"$1\r\nv"
+    assert follower("EVAL", SET, 1, "k").startswith(b"-READONLY")
+    assert b"not allowed from read-only scripts" in leader("EVAL_RO", SET, 1, "k")
+    assert b"not allowed from read-only scripts" in leader("EVAL", f"#!lua flags=no-writes\n{SET}", 1, "k")
+
+
+def test_roles_apply_inside_scripts(start_leader, connect, tmp_path):
+    known = {role: tokens.create(tmp_path / "tokens", role) for role in tokens.ROLES}
+    conn = connect(start_leader(token_file=tmp_path / "tokens"))
+    assert conn("EVAL", "return 1", 0).startswith(b"-NOAUTH")
+    conn("AUTH", known["read"])
+    assert conn("EVAL", GET, 1, "s:role") == b"$-1"
+    assert conn("EVAL", SET, 1, "s:role").startswith(b"-NOPERM")
+    assert conn("SCRIPT", "FLUSH").startswith(b"-NOPERM")
+    assert b"not allowed from script" in conn("EVAL", "return redis.call('auth', ARGV[1])", 0, known["write"])
+    conn("AUTH", known["write"])
+    assert conn("EVAL", SET, 1, "s:role") == b"+OK"
+
+
+def test_a_pipeline_can_use_the_script_that_it_has_just_sent(conn):
+    script = "return redis.call('incr', 's:piped')"
+    conn.send(encoded("EVAL", script, 0) + encoded("EVALSHA", hashlib.sha1(script.encode()).hexdigest().upper(), 0))
+    assert (conn.line(), conn.line()) == (b":1", b":2")
+
+
+def test_the_cache_drops_the_least_recently_used_script(start_leader, connect):
+    conn, shas = connect(start_leader()), []
+    for number in range(CACHE_BYTES // 120_000 + 1):
+        shas.append(conn("SCRIPT", "LOAD", f"return {number} --{'x' * 120_000}")[-40:])
+        assert conn("EVALSHA", shas[0], 0) == b":0"
+    assert conn("SCRIPT", "EXISTS", *shas[:3]) == b"*3\r\n:1\r\n:0\r\n:1"
+    assert conn("EVALSHA", shas[1], 0).startswith(b"-NOSCRIPT")
+
+
+def test_keys_in_a_script_sees_its_own_writes_and_is_bounded(start_leader, connect):
+    conn = connect(start_leader())
+    fill(conn, 2)
+    script = "redis.call('rename', 'k0', 'k2'); return redis.call('keys', 'k*')"
+    assert conn("EVAL", script, 0) == b"*2\r\n$2\r\nk1\r\n$2\r\nk2"
+    fill(conn, MAX_KEYS + 1)
+    assert b"use SCAN" in conn("EVAL", "return redis.call('keys', 'none')", 0)
+
+
+def test_a_node_does_not_import_lua_before_the_first_script():
+    code = "import sys, retinue.server; sys.exit('lupa' in sys.modules)"
+    assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0
