@@ -178,6 +178,8 @@ def explained(failure: NotSent | ResponseLost, url: str, method: str) -> Retinue
 
 def reason_of(error: BaseException | None) -> str:
     """Describe why a connection failed, with the operating system's message if there is one."""
+    if isinstance(error, OSError) and getattr(error, "winerror", None) and error.strerror:
+        return error.strerror.rstrip(".")  # `os.strerror` does not know the socket errors of Windows
     if isinstance(error, OSError) and not isinstance(error, ssl.SSLError) and error.errno and error.errno > 0:
         return os.strerror(error.errno)
     return str(error) or type(error).__name__

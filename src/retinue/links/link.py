@@ -12,6 +12,7 @@ written, so that other frames interleave with them.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import socket
 import time
@@ -288,7 +289,8 @@ class Link(asyncio.Protocol):
         self._transport.set_write_buffer_limits(high=TRANSPORT_BUFFER_BYTES)
         raw_socket = transport.get_extra_info("socket")
         if raw_socket is not None:
-            raw_socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            with contextlib.suppress(OSError):  # macOS refuses options on a connection that was already reset
+                raw_socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._peers.connected(self)
 
     def data_received(self, data: bytes) -> None:
