@@ -11,7 +11,9 @@ from retinue.core.replica import Limits
 from retinue.core.table import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
 from retinue.http import admin, connection, schemas, values
 from retinue.live import feed
-from retinue.resp import commands, keys, parser, psync, replies, sentinel, server
+from retinue.node.commands import LISTED_KEYS
+from retinue.resp import commands, keys, parser, psync, replies, scripts, sentinel, server
+from retinue.resp.lua import sandbox
 from retinue.settings import DEFINITIONS, KEY_LIMIT_BYTES, MIB, TIMEOUT_LIMIT_MS, Settings
 from tests.resp.serving import Raw, encoded
 
@@ -52,6 +54,9 @@ def test_the_other_values_are_those_of_the_source():
         "page": schemas.PAGE_LIMIT,
         "`COUNT`": commands.SCAN_COUNT_MAX,
         "pattern": keys.PATTERN_LIMIT_BYTES,
+        "script": sandbox.TIME_LIMIT_SECONDS * 1000,
+        "cached scripts": scripts.CACHE_BYTES,
+        "keys of a `FLUSHALL`": LISTED_KEYS,
         "reply": replies.REPLY_LIMIT_BYTES,
         "unread replies": server.BUFFER_LIMIT_BYTES,
         "watchers": DEFAULTS.max_connections // 2,

@@ -52,7 +52,7 @@ def test_a_built_generator_is_built_once(generator: Path) -> None:
     assert generator.stat().st_mtime_ns == written_ns
 
 
-@pytest.mark.parametrize("mode", ["http-put", "http-put-bytes"])
+@pytest.mark.parametrize("mode", ["http-put", "http-put-once", "http-put-bytes"])
 def test_it_writes_values_of_the_configured_size_over_http(generator: Path, cluster: Cluster, mode: str) -> None:
     result = run(generator, load(mode, cluster.ports[0]))
     assert result.count > 0

@@ -21,7 +21,7 @@ from hypothesis import strategies as st
 
 from retinue.http import server
 from retinue.http.connection import HttpConnection
-from retinue.http.fast_path import parse_headers
+from retinue.http.fast_path import parse_cached
 from tests.serving import Cluster, Host, Served, StartLeader, lone_leader, read_all, wait_until
 
 HEAD = b"PUT /kv/limits HTTP/1.1\r\nHost: localhost\r\n"
@@ -556,10 +556,10 @@ def test_a_request_without_a_body_does_not_inherit_the_length_of_the_last_one(st
 
 
 def test_long_heads_are_not_cached(alone: Served) -> None:
-    before = parse_headers.cache_info()
+    before = parse_cached.cache_info()
     head = HEAD + b"a:\r\n" * 4000 + b"Content-Type: a/b\r\nConnection: close\r\n\r\n"
     assert status_of(alone.client.send_raw(head)) == 200
-    assert parse_headers.cache_info() == before
+    assert parse_cached.cache_info() == before
 
 
 def test_other_transfer_codings_are_refused(alone: Served) -> None:

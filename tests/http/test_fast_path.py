@@ -10,7 +10,7 @@ from starlette.responses import Response
 
 from retinue.http import HttpServer
 from retinue.http.app import HttpApp
-from retinue.http.fast_path import FIRST_LINE, HEAD_BYTES, FastPathError, parse_headers
+from retinue.http.fast_path import FIRST_LINE, HEAD_BYTES, FastPathError, parse_cached, parse_headers
 from retinue.http.routes import HttpRoute
 from retinue.settings import Settings
 from retinue.tokens import Role
@@ -35,6 +35,13 @@ from tests.serving import Client
 def test_unusual_headers_are_left_to_uvicorn(lines: bytes, kind: tuple[int, bool] | None) -> None:
     found = parse_headers(lines + b"\r\n")
     assert (None if found is None else (found.content_length, found.keep_alive)) == kind
+
+
+@pytest.mark.parametrize("text", [b"a", b"a b", b"a\r\n b", b"a\r\nidempotency-key: b", b"", b"a\x7f", b"a\r\nB: c"])
+def test_an_idempotency_key_is_parsed_like_any_header(text: bytes) -> None:
+    lines = b"Host: a\r\nIdempotency-Key: %b\r\n\r\n" % text
+    found, expected = parse_headers(lines), parse_cached(lines)
+    assert (found and sorted(found.pairs)) == (expected and sorted(expected.pairs))
 
 
 @pytest.mark.parametrize(

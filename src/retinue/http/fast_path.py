@@ -30,6 +30,8 @@ HEAD_BYTES = 2048
 
 FIRST_LINE = re.compile(rb"(GET|PUT) (/kv/[!$->@-~]+)(?:\?([!$-~]*))? HTTP/1\.1\r\n")
 
+_IDEMPOTENCY_KEY = re.compile(rb"\r\n[Ii]dempotency-[Kk]ey: ([!-~]+)(?=\r\n[^ \t])")
+
 
 class FastPathHeaders(NamedTuple):
     """The parsed headers of a request on the fast path."""
@@ -39,9 +41,21 @@ class FastPathHeaders(NamedTuple):
     keep_alive: bool
 
 
-@lru_cache(256)
 def parse_headers(lines: bytes) -> FastPathHeaders | None:
-    """Parse header lines; `None` if the request must go through uvicorn. Cached: clients repeat their headers."""
+    """Parse header lines; `None` if the request must go through uvicorn.
+
+    Clients repeat their headers, so all but the `Idempotency-Key` come from a cache.
+    """
+    found = _IDEMPOTENCY_KEY.search(lines) if b"dempotency-" in lines else None
+    if found is None:
+        return parse_cached(lines)
+    others = parse_cached(lines[: found.start()] + lines[found.end() :])
+    return others and FastPathHeaders([*others.pairs, (b"idempotency-key", found[1])], *others[1:])
+
+
+@lru_cache(256)
+def parse_cached(lines: bytes) -> FastPathHeaders | None:
+    """Like `parse_headers`, with all lines in the cache's key."""
     collector = _HeaderCollector()
     try:
         HttpRequestParser(collector).feed_data(b"PUT / HTTP/1.1\r\n" + lines)

@@ -1,0 +1,114 @@
+"""Client benchmark: what an `Idempotency-Key` costs, and the rate of puts that one Python process reaches.
+
+    python bench/clients.py                      # six synced nodes, write quorum 3
+
+Every round measures all loads in turn, and each rate is compared with that of plain PUTs in its round.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import random
+import statistics
+import sys
+import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+
+if __name__ == "__main__":
+    sys.path[:0] = [str(Path(__file__).resolve().parents[1] / "src"), str(Path(__file__).resolve().parents[1])]
+
+from bench.generator import Load
+from bench.generator import run as run_load
+from bench.harness import at_least, console, new_table, run_command
+from bench.systems.contract import HOST, Tools
+from bench.systems.retinue import Retinue
+from retinue import AsyncClient, Client
+from retinue.errors import EXIT_DONE, ClusterError
+
+CONNECTIONS, THREADS, KEYS = 64, 16, 10_000
+VALUE = "v" * 100
+PLAIN = f"plain PUT, {CONNECTIONS} connections"
+
+
+def _generator_rate(tools: Tools, mode: str, port: int, seconds: float) -> float:
+    result = run_load(tools.generator, Load(mode=mode, port=port, connections=CONNECTIONS, seconds=seconds, keys=KEYS))
+    if result.errors or not result.count:
+        raise ClusterError(f"Writes failed: {result.errors or 'no response'}.")
+    return result.per_second
+
+
+def _key() -> str:
+    return f"key:{random.randrange(KEYS):012}"
+
+
+def _client_rate(threads: int, port: int, seconds: float) -> float:
+    def put_until(ends_s: float) -> int:
+        count = 0
+        while time.monotonic() < ends_s:
+            client.put(_key(), VALUE)
+            count += 1
+        return count
+
+    with Client(f"{HOST}:{port}") as client, ThreadPoolExecutor(threads) as pool:
+        begun_s = time.monotonic()
+        return sum(pool.map(put_until, [begun_s + seconds] * threads)) / (time.monotonic() - begun_s)
+
+
+async def _async_client_rate(port: int, seconds: float) -> float:
+    async def put_until(ends_s: float) -> int:
+        count = 0
+        while time.monotonic() < ends_s:
+            await client.put(_key(), VALUE)
+            count += 1
+        return count
+
+    async with AsyncClient(f"{HOST}:{port}", max_in_flight=CONNECTIONS) as client:
+        begun_s = time.monotonic()
+        counts = await asyncio.gather(*[put_until(begun_s + seconds) for _ in range(CONNECTIONS)])
+        return sum(counts) / (time.monotonic() - begun_s)
+
+
+def measure(tools: Tools, seconds: float, rounds: int) -> dict[str, list[float]]:
+    """The puts per second of each load, by round. Raises `ClusterError`."""
+    loads: dict[str, Callable[[int, float], float]] = {
+        PLAIN: partial(_generator_rate, tools, "http-put"),
+        f"PUT with an Idempotency-Key, {CONNECTIONS} connections": partial(_generator_rate, tools, "http-put-once"),
+        f"AsyncClient.put, {CONNECTIONS} tasks": lambda port, seconds: asyncio.run(_async_client_rate(port, seconds)),
+        f"Client.put, {THREADS} threads": partial(_client_rate, THREADS),
+        "Client.put, 1 thread": partial(_client_rate, 1),
+    }
+    rates: dict[str, list[float]] = {name: [] for name in loads}
+    system = Retinue(tools, synced=True, protocol="http")
+    with system:
+        for number in range(rounds):
+            for name in reversed(loads) if number % 2 else loads:
+                rates[name].append(loads[name](system.port, seconds))
+    return rates
+
+
+def main(argv: Sequence[str]) -> int:
+    """Measure and print."""
+    parser = argparse.ArgumentParser(prog="bench/clients.py", description="measure the puts of the Python clients")
+    parser.add_argument("--seconds", type=at_least(0.2), default=1.0, help="seconds of each measurement (1)")
+    parser.add_argument("--rounds", type=at_least(1), default=9, help="measurements of each load (9)")
+    arguments = parser.parse_args(argv)
+
+    def body(tools: Tools) -> int:
+        rates = measure(tools, arguments.seconds, arguments.rounds)
+        table = new_table("load", "puts/s", "ratio (min-max)", right=())
+        for name, own in rates.items():
+            ratios = [rate / plain for rate, plain in zip(own, rates[PLAIN], strict=True)]
+            spread = f"{statistics.median(ratios):.2f} ({min(ratios):.2f}-{max(ratios):.2f})"
+            table.add_row(name, f"{statistics.median(own):,.0f}", spread)
+        console().print(table)
+        return EXIT_DONE
+
+    return run_command(body)
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))
