@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -156,7 +156,7 @@ def find_for_script(arguments: list[bytes]) -> Command:
     """Look up a command that a script calls. Raises `CommandError`."""
     found = COMMANDS.get(arguments[0].lower())
     if found is None or (found := _subcommand(found, arguments)) is None:
-        raise CommandError("ERR Unknown Redis command called from script")
+        raise CommandError(f"ERR Unknown Redis command called from script ('{_printable(arguments[0])}')")
     if not found.takes(arguments):
         raise CommandError("ERR Wrong number of args calling Redis command from script")
     if found.name == "watch" or (found.keys == NO_KEY and found.name not in _IN_SCRIPTS_WITHOUT_KEYS):
@@ -217,15 +217,18 @@ def options_of(arguments: list[bytes], flags: tuple[str, ...], valued: tuple[str
 
     An option may be repeated, as in Redis; its last value counts.
     """
-    given = []
+    return list(each_option(arguments, flags, valued))
+
+
+def each_option(arguments: list[bytes], flags: tuple[str, ...], valued: tuple[str, ...]) -> Iterator[tuple[str, bytes]]:
+    """Like `options_of`, for a command that reports a bad value before a later syntax error."""
     words = iter(arguments)
     for raw in words:
         word = word_of(raw)
         value = next(words, None) if word in valued else b""
         if value is None or word not in flags + valued:
             raise CommandError(SYNTAX_ERROR)
-        given.append((word, value))
-    return given
+        yield word, value
 
 
 def limited(client: RespConnection, value: bytes) -> bytes:
@@ -337,7 +340,7 @@ ROW_OVERHEAD_BYTES = 250
 def memory(client: RespConnection, arguments: list[bytes]) -> bytes:
     """MEMORY USAGE key [SAMPLES n]: how much memory a key takes."""
     # Only the elements of a collection are sampled, so any valid number gives the same reply.
-    if any(integer_of(raw) < 0 for _, raw in options_of(arguments[3:], (), ("SAMPLES",))):
+    if any(integer_of(raw) < 0 for _, raw in each_option(arguments[3:], (), ("SAMPLES",))):
         raise CommandError(SYNTAX_ERROR)
     row = client.view.row(arguments[2])
     if row is None:
@@ -363,9 +366,9 @@ def scan(client: RespConnection, arguments: list[bytes]) -> bytes | None:
     # A cursor is a number of 64 bits, as in Redis.
     if not arguments[1].isdigit() or len(arguments[1]) > 20 or (cursor := int(arguments[1])) >= 1 << 64:
         raise CommandError("ERR invalid cursor")
-    options = options_of(arguments[2:], (), ("MATCH", "COUNT", "TYPE"))
-    count, given = SCAN_COUNT, dict(options)
-    for word, raw in options:
+    count, given = SCAN_COUNT, {}
+    for word, raw in each_option(arguments[2:], (), ("MATCH", "COUNT", "TYPE")):
+        given[word] = raw
         if word == "COUNT" and (count := integer_of(raw)) < 1:
             raise CommandError(SYNTAX_ERROR)
     pattern = Pattern(given.get("MATCH", b"*"))
@@ -577,17 +580,19 @@ def rename(client: RespConnection, arguments: list[bytes]) -> Atomic:
 @command("copy", -3, WRITE, TWO_KEYS)
 def copy(client: RespConnection, arguments: list[bytes]) -> Atomic:
     """COPY source destination [DB 0] [REPLACE]: copies a value with its TTL."""
-    options = options_of(arguments[3:], ("REPLACE",), ("DB",))
-    for word, raw in options:
+    replaces = False
+    for word, raw in each_option(arguments[3:], ("REPLACE",), ("DB",)):
         if word == "DB":
             _check_database(raw)
+        else:
+            replaces = True
     if arguments[1] == arguments[2]:
         raise CommandError("ERR source and destination objects are the same")
     source, target = key_to_find(arguments[1]), key_of(arguments[2])
 
     def work(draft: Draft) -> bytes:
         stored = draft.get(source)
-        if stored is None or ("REPLACE" not in dict(options) and draft.find(target) is not None):
+        if stored is None or (not replaces and draft.find(target) is not None):
             return ZERO
         draft.put(target, stored)
         return ONE

@@ -1,0 +1,50 @@
+"""Libraries that run Lua scripts follow the leader through Sentinel, and load their scripts on the new one."""
+
+from __future__ import annotations
+
+import limits
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+from redis.sentinel import Sentinel
+
+from retinue.settings import RESP_PORT_OFFSET
+from tests.cluster.conftest import StartCluster
+from tests.cluster.verification import led
+from tests.waiting import wait_until
+
+BRIEF = {"retry": Retry(NoBackoff(), 0), "socket_timeout": 5}
+
+
+def responds(client: redis.Redis) -> bool:
+    try:
+        return client.set("probe", 1)
+    except redis.RedisError:
+        return False
+
+
+def test_a_lock_and_a_rate_limit_survive_a_failover(start_cluster: StartCluster) -> None:
+    cluster = start_cluster(followers=2, write_quorum=1, leader_returns=False)
+    nodes = [("127.0.0.1", port - RESP_PORT_OFFSET) for port in cluster.ports]
+    sentinel = Sentinel(nodes, sentinel_kwargs=BRIEF, **BRIEF)
+    url = f"redis+sentinel://{','.join([f'{host}:{port}' for host, port in nodes])}/mymaster"
+    storage = limits.storage.storage_from_string(url, sentinel_kwargs=BRIEF, **BRIEF)
+    limiter, limit = limits.strategies.FixedWindowRateLimiter(storage), limits.parse("3/day")
+    with sentinel.master_for("mymaster") as leader:
+        wait_until(lambda: responds(leader), "a leader")
+        lock = leader.lock("lock", timeout=100)
+        assert lock.acquire()
+        assert lock.extend(100)
+        assert limiter.hit(limit, "ada")
+        shas = lock.lua_extend.sha, storage.lua_incr_expire.sha
+        assert leader.script_exists(*shas) == [True, True]
+
+        cluster.kill(led(cluster))
+        wait_until(lambda: responds(leader) and responds(storage.get_connection()), "a new leader")
+        assert leader.script_exists(*shas) == [False, False]
+
+        assert not leader.lock("lock").acquire(blocking=False)
+        assert lock.extend(100)
+        lock.release()
+        assert [limiter.hit(limit, "ada") for _ in range(3)] == [True, True, False]
+        assert leader.script_exists(*shas) == [True, True]

@@ -1,0 +1,333 @@
+"""Seeded random sequences of Redis commands and Lua scripts, valid and invalid, for `test_differential.py`.
+
+No reply may depend on timing, except that of a command in `CLOCK_READS`: TTLs are long, and far from one another.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import random
+from collections.abc import Iterator
+from typing import NamedTuple
+
+Request = list[bytes]
+
+CONNECTIONS = 3
+"""Only the last one is never left inside MULTI."""
+
+FAR_S = 4_000_000_000
+"""Absolute expiry times are later than this, relative ones end earlier."""
+
+CLOCK_READS = {b"ttl", b"pttl", b"expiretime", b"pexpiretime"}
+
+
+class Round(NamedTuple):
+    """A pipeline on one connection."""
+
+    connection: int
+    requests: list[Request]
+    pause_ms: int = 0
+    """The time that must pass after its replies."""
+
+
+EXPIRY = "EX <s>|PX <ms>|EXAT <at_s>|PXAT <at_ms>"
+CONDITIONS = "[NX|XX|GT|LT] [NX|XX|GT|LT]"
+
+# The arguments of each command. <name> calls that method of `Commands`; [a|b] is one of them, or nothing.
+SYNTAX = {
+    **dict.fromkeys(["get", "strlen", "type", "ttl", "pttl", "expiretime", "pexpiretime"], "<any_key>"),
+    **dict.fromkeys(["getdel", "persist"], "<any_key>"),
+    **dict.fromkeys(["mget", "exists", "del", "unlink"], "<any_key> [<any_key>] [<any_key>]"),
+    **dict.fromkeys(["setnx", "getset", "append"], "<key> <value>"),
+    **dict.fromkeys(["mset", "msetnx"], "<key> <value> [<key> <value>] [<key> <value>]"),
+    **dict.fromkeys(["incr", "decr"], "<key>"),
+    **dict.fromkeys(["incrby", "decrby"], "<key> <integer>"),
+    **dict.fromkeys(["rename", "renamenx"], "<any_key> <key>"),
+    **dict.fromkeys(["flushall", "flushdb"], "[SYNC|ASYNC]"),
+    **dict.fromkeys(["dbsize", "randomkey"], ""),
+    **dict.fromkeys(["object|encoding", "object|refcount", "object|idletime", "object|freq"], "<any_key>"),
+    "memory|usage": "<any_key> [SAMPLES <offset>]",
+    "set": f"<key> <value> [NX|XX|IFEQ <value>] [GET] [{EXPIRY}|KEEPTTL]",
+    "setex": "<key> <s> <value>",
+    "psetex": "<key> <ms> <value>",
+    "getex": f"<any_key> [{EXPIRY}|PERSIST]",
+    "getrange": "<any_key> <offset> <offset>",
+    "setrange": "<key> <offset> <value>",
+    "incrbyfloat": "<float_key> <fraction>",
+    "delifeq": "<any_key> <value>",
+    "copy": "<any_key> <key> [DB <database>] [REPLACE]",
+    "expire": f"<any_key> <s> {CONDITIONS}",
+    "pexpire": f"<any_key> <ms> {CONDITIONS}",
+    "expireat": f"<any_key> <at_s> {CONDITIONS}",
+    "pexpireat": f"<any_key> <at_ms> {CONDITIONS}",
+    "keys": "<pattern>",
+    "scan": "<cursor> COUNT 1000 [MATCH <pattern>] [TYPE string|TYPE hash|COUNT 0|COUNT x]",
+}
+WEIGHTS = {"set": 12, "mset": 3, "get": 2, "flushall": 0.2, "flushdb": 0.2}
+
+WHOLE_KEYSPACE = {"keys", "scan", "flushall", "flushdb"}
+"""retinue refuses these inside MULTI."""
+
+NOT_COMPARABLE_IN_SCRIPTS = {"randomkey", "object", "memory", *WHOLE_KEYSPACE, *[name.decode() for name in CLOCK_READS]}
+
+KEYS = [b"a", b"b", b"c", b"a:1", "k\u00e9y \U0001f511".encode(), b"[*]\0\r\n"]
+UNSTORABLE_KEYS = [b"", b"\xff", b"k" * 1025]
+INTEGERS = b"0 1 -1 7 41 -300 9223372036854775807 9223372036854775806 -9223372036854775808".split()
+NO_INTEGERS = [b"", b"x", b"1.5", b"01", b"+1", b"-0", b" 1", b"1 ", b"1e3", b"9223372036854775808", b"1\0"]
+TEXTS = [b"", b"v", b"hello", b"\0", b"\xff\xfe\r\n", "gr\u00fc\u00df".encode(), b'"quoted"', b'{"a":[1]}', b"null"]
+PATTERNS = rb"* a* ? ?:? [ab] [^a] [a-c]* [c-a] *1 \[* *\** k??y* *[ [] [^] a\ **a** b".split()
+
+
+class Commands:
+    """Random data commands."""
+
+    def __init__(self, rng: random.Random) -> None:
+        self.rng = rng
+        self.has_expired_keys = False
+        """Until a server gets round to deleting such keys, DBSIZE counts them, and Valkey's MEMORY USAGE sees them."""
+        self.has_past_times = False
+        """Whether EXAT and the like may be in the past. On a watched key that is absent, the servers differ."""
+        self._lifetimes_s = iter(rng.sample(range(1000, 10**8, 1000), 2000))
+
+    def chance(self, probability: float) -> bool:
+        return self.rng.random() < probability
+
+    def request(self, without: set[str]) -> Request:
+        """A command that is not one of these."""
+        without = without | {"dbsize", "memory"} if self.has_expired_keys else without
+        names = [name for name in SYNTAX if name.partition("|")[0] not in without]
+        [name] = self.rng.choices(names, [WEIGHTS.get(name, 1) for name in names])
+        words = [self._spelled(word) for word in name.split("|")]
+        return words + self._damaged(name, self._arguments(SYNTAX[name]))
+
+    def _arguments(self, syntax: str) -> Request:
+        required, *optional = syntax.split("[")
+        chosen = [self.rng.choice(options.strip("] ").split("|")) for options in optional if self.chance(0.4)]
+        if optional and self.chance(0.1):  # a repeated or conflicting option
+            chosen.append(self.rng.choice(self.rng.choice(optional).strip("] ").split("|")))
+        self.rng.shuffle(chosen)
+        words = " ".join([required, *chosen]).split()
+        return [getattr(self, word[1:-1])() if word[0] == "<" else self._spelled(word) for word in words]
+
+    def _spelled(self, word: str) -> bytes:
+        return self.rng.choice([word.upper(), word.lower(), word.title()]).encode()
+
+    def _damaged(self, name: str, arguments: Request) -> Request:
+        if self.chance(0.03) and name != "scan":  # without its COUNT, a scan has pages
+            return arguments[:-1]
+        return [*arguments, b"extra"] if self.chance(0.03) else arguments
+
+    def key(self) -> bytes:
+        return self.rng.choice(KEYS)
+
+    def any_key(self) -> bytes:
+        """A key that gets no value, so it may be one that retinue cannot store."""
+        return self.rng.choice([*UNSTORABLE_KEYS, b"float"]) if self.chance(0.08) else self.key()
+
+    def float_key(self) -> bytes:
+        """Its values stay small, where decimal and binary sums are equal."""
+        return b"float"
+
+    def fraction(self) -> bytes:
+        if self.chance(0.2):
+            return self.rng.choice(
+                [b"", b"x", b"nan", b"inf", b"-Infinity", b" 1", b"1 ", b"1e", b".", b"1_0", b"1e9999"]
+            )
+        return self.rng.choice(b"0 -0 1 -1 0.5 -.25 +2. 1.5e3 125E-3 007 3.000".split())
+
+    def value(self) -> bytes:
+        if self.chance(0.02):
+            return self.rng.randbytes(self.rng.choice([100, 20_000]))
+        return self.rng.choice(self.rng.choice([INTEGERS, INTEGERS[:3], NO_INTEGERS, TEXTS]))
+
+    def integer(self) -> bytes:
+        return self.rng.choice(NO_INTEGERS if self.chance(0.15) else INTEGERS)
+
+    def offset(self) -> bytes:
+        return self.integer() if self.chance(0.15) else b"%d" % self.rng.randrange(-7, 9)
+
+    def database(self) -> bytes:
+        return self.rng.choice([b"0", b"0", b"0", b"-1", b"99", b"x", b"4294967296"])
+
+    def pattern(self) -> bytes:
+        return self.rng.choice(PATTERNS)
+
+    def cursor(self) -> bytes:
+        return self.rng.choice([b"x", b"1.5", b"18446744073709551616"]) if self.chance(0.1) else b"0"
+
+    def _time(self, valid: int) -> bytes:
+        if self.chance(0.85):
+            return b"%d" % valid
+        return self.rng.choice([b"0", b"-1", b"-9223372036854775808", *NO_INTEGERS[:4]])
+
+    def s(self) -> bytes:
+        return b"9223372036854775807" if self.chance(0.03) else self._time(next(self._lifetimes_s))
+
+    def ms(self) -> bytes:
+        return b"9223372036854775807" if self.chance(0.03) else self._time(next(self._lifetimes_s) * 1000)
+
+    def at_s(self) -> bytes:
+        if self.has_past_times and self.chance(0.2):
+            return b"1000"
+        return self._time(self.rng.choice([FAR_S + 1, FAR_S + 2, FAR_S + 3, 2**63 // 1000, 2**63 // 1000 + 1]))
+
+    def at_ms(self) -> bytes:
+        if self.has_past_times and self.chance(0.2):
+            return b"1000"
+        return self._time(FAR_S * 1000 + self.rng.choice([1000, 1499, 1500, 2000, 2**62]))
+
+
+LUA_SCALARS = [
+    *("nil", "true", "false", "0", "1", "-1", "3.99", "-3.99", "0.1", "1e15", "2^53", "1/3", "1e100"),
+    *("KEYS[1]", "KEYS[9]", "ARGV[1]", "ARGV[2]", "#KEYS", "#ARGV"),
+    *("''", "'text'", "'12'", "' 0x10 '", r"'a\0b\r\n'", r"'\255/\"'"),
+]
+# Each @ is another expression.
+LUA_FORMS = [
+    *("{}", "{@}", "{@,@}", "{@,@,@}", "{name=@}", "{ok=@}", "{err=@}"),
+    *("redis.status_reply(@)", "redis.error_reply(@)"),
+    *("{double=@}", "{map={k=@}}", "{set={k=@}}", "{big_number='123'}", "redis.sha1hex(ARGV[1])"),
+    *("type(@)", "tonumber(@)", "select('#',@)", "@==@", "@and@or@", "@..'!'", "@+1"),
+    *("{pcall(error,'x')}", "{pcall(error,{err='x'})}"),
+]
+LUA_ENCODINGS = ["cjson.encode(@)", "cjson.encode({@,@})", "cjson.decode(cjson.encode(@))"]
+LUA_VERBATIM = "{verbatim_string={format='txt',string=@}}"
+LUA_FAILURES = ["error('stop')", "error({err='MINE stop'})", "error()", "assert(false,'no')", "x=1", "local y=z", "if"]
+RELAY = b"return redis.pcall(unpack(ARGV))"
+
+
+def sha_of(source: bytes) -> bytes:
+    return hashlib.sha1(source).hexdigest().encode()
+
+
+def command_of(request: Request) -> bytes:
+    """The name of the command whose reply a request gets: its own, or the one that `RELAY` calls."""
+    if len(request) > 2 and (request[1] == RELAY or request[1].lower() == sha_of(RELAY)) and request[2].isdigit():
+        request = request[3 + int(request[2]) :] or request
+    return request[0].lower()
+
+
+def lua_string(raw: bytes) -> str:
+    return "'" + "".join([chr(byte) if bytes([byte]).isalnum() else f"\\{byte:03}" for byte in raw]) + "'"
+
+
+class Scripts:
+    """Random scripts, and the commands that run them."""
+
+    def __init__(self, commands: Commands) -> None:
+        self._commands = commands
+        self._rng, self._chance = commands.rng, commands.chance
+        self._shas = [b"0" * 40]
+
+    def requests(self) -> list[Request]:
+        """A run of a script, or a SCRIPT command."""
+        rng, commands = self._rng, self._commands
+        if self._chance(0.1):
+            sha = rng.choice(self._shas)
+            words = [[b"EXISTS", sha, sha.upper(), b"x"], [b"FLUSH"], [b"FLUSH", b"async"], [b"FLUSH", b"x"], [b"KILL"]]
+            return [[b"SCRIPT", *rng.choice(words)]]
+        if self._chance(0.3):
+            source, arguments = RELAY, commands.request(without=WHOLE_KEYSPACE - {"keys"})
+        else:
+            source, arguments = self._source(), [commands.value() for _ in range(rng.randrange(1, 3))]
+        keys = [commands.key() for _ in range(rng.randrange(3))]
+        count = rng.choice([b"-1", b"99", b"x"]) if self._chance(0.03) else b"%d" % len(keys)
+        suffix, sha = b"_RO" if self._chance(0.2) else b"", sha_of(source)
+        self._shas.append(sha)
+        if self._chance(0.6):
+            return [[b"EVAL" + suffix, source, count, *keys, *arguments]]
+        run = [b"EVALSHA" + suffix, sha.upper() if self._chance(0.1) else sha, count, *keys, *arguments]
+        return [[b"SCRIPT", b"LOAD", source], run] if self._chance(0.8) else [run]
+
+    def _source(self) -> bytes:
+        lines = ["redis.setresp(3)"] if self._chance(0.2) else []
+        lines += [f"local _ = {self._call()}" for _ in range(self._rng.randrange(3))]
+        if self._chance(0.1):
+            lines.append(self._rng.choice(LUA_FAILURES))
+        return "\n".join([*lines, f"return {self._expression(3)}"]).encode()
+
+    def _expression(self, depth: int, *, is_encoded: bool = False) -> str:
+        """In JSON, a table has at most one named field, because the order of fields is undefined."""
+        if self._chance(0.25):
+            return self._call(is_encoded=is_encoded)
+        if self._chance(0.1):
+            text = json.dumps(self._json(2), ensure_ascii=self._chance(0.5)).encode()
+            return f"cjson.decode({lua_string(text[:-1] if self._chance(0.1) else text)})"
+        if depth == 0 or self._chance(0.3):
+            return self._rng.choice(LUA_SCALARS)
+        form = self._rng.choice([*LUA_FORMS, *LUA_ENCODINGS, *([] if is_encoded else [LUA_VERBATIM])])
+        first, *rest = form.split("@")
+        is_encoded |= form in LUA_ENCODINGS
+        return first + "".join([f"({self._expression(depth - 1, is_encoded=is_encoded)}){part}" for part in rest])
+
+    def _call(self, *, is_encoded: bool = False) -> str:
+        request = self._commands.request(without=NOT_COMPARABLE_IN_SCRIPTS)
+        arguments = [lua_string(word[:1100]) for word in request]
+        if self._chance(0.1):
+            key = lua_string(self._commands.key())
+            number = self._rng.choice(["7", "-2.5", "0.1", "2^53", "1e100", "true", "{}", "nil"])
+            arguments = self._rng.choice([[], ["'nope'"], ["'multi'"], ["'set'", key, number], ["'echo'", number]])
+        form = self._rng.choice(["redis.call({})", "{{pcall(redis.call,{})}}", *["redis.pcall({})"] * (not is_encoded)])
+        return form.format(",".join(arguments)).replace(",)", ")")
+
+    def _json(self, depth: int) -> object:
+        if depth and self._chance(0.6):
+            items = [self._json(depth - 1) for _ in range(self._rng.randrange(3))]
+            return {"k": items} if self._chance(0.3) else items
+        return self._rng.choice([None, True, False, 0, -12, 2.5, 1e20, 2**53, "", "a/b\n", "\u00e9\U0001f511"])
+
+
+class Sequence:
+    """The rounds of one seed."""
+
+    def __init__(self, seed: int) -> None:
+        self._rng = random.Random(seed)
+        self._commands = Commands(self._rng)
+        self._scripts, self._chance = Scripts(self._commands), self._commands.chance
+
+    def rounds(self, steps: int) -> list[Round]:
+        """After each step, no connection is inside MULTI or watches a key."""
+        return [turn for _ in range(steps) for turn in self._step(self._rng.randrange(CONNECTIONS - 1))]
+
+    def _step(self, connection: int) -> Iterator[Round]:
+        # WATCH fails if the deletion of an expired key is pending, so it is used until the first key expires.
+        self._commands.has_past_times = self._commands.has_expired_keys
+        if self._chance(0.65):
+            yield Round(connection, self._some(self._rng.choice([1, 1, 12]), set()))
+        elif self._chance(0.1):
+            yield Round(connection, [[self._rng.choice([b"EXEC", b"DISCARD", b"UNWATCH", b"WATCH"])]])
+        elif self._chance(0.1):
+            yield self._meanwhile()
+        else:
+            if not self._commands.has_expired_keys and self._chance(0.8):
+                yield from self._watch(connection)
+            yield from self._transaction(connection)
+
+    def _some(self, most: int, without: set[str]) -> list[Request]:
+        requests: list[Request] = []
+        for _ in range(self._rng.randint(1, most)):
+            requests += self._scripts.requests() if self._chance(0.2) else [self._commands.request(without)]
+        return requests
+
+    def _meanwhile(self) -> Round:
+        if self._chance(0.1):
+            self._commands.has_expired_keys = True
+            return Round(CONNECTIONS - 1, [[b"PEXPIRE", self._commands.key(), b"1"]], pause_ms=3)
+        return Round(CONNECTIONS - 1, self._some(3, set()))
+
+    def _watch(self, connection: int) -> Iterator[Round]:
+        yield Round(connection, [[b"WATCH", *[self._commands.any_key() for _ in range(self._rng.randint(1, 3))]]])
+        yield self._meanwhile() if self._chance(0.8) else Round(connection, self._some(3, set()))
+        if self._chance(0.1):
+            yield Round(connection, [[b"UNWATCH"]])
+
+    def _transaction(self, connection: int) -> Iterator[Round]:
+        queued = [[b"MULTI"], *(self._some(5, WHOLE_KEYSPACE) if self._chance(0.95) else [])]
+        if self._chance(0.1):
+            queued.append(self._rng.choice([[b"UNWATCH"], [b"NOPE", b"x"]]))
+        end = [b"EXEC" if self._chance(0.9) else b"DISCARD"]
+        if self._chance(0.7):
+            yield Round(connection, [*queued, end])
+        else:
+            yield from (Round(connection, queued), self._meanwhile(), Round(connection, [end]))

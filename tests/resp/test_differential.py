@@ -1,0 +1,209 @@
+"""Random sequences of commands and scripts get the same replies from a real Valkey, and leave the same data.
+
+`sequences.py` generates them. A failure names its seed; `Sequence(seed).rounds(STEPS)` has the requests.
+"""
+
+from __future__ import annotations
+
+import io
+import re
+import shlex
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import pytest
+
+from retinue.resp.commands import COMMANDS, SUBCOMMANDS
+from tests.resp.psync import VALKEY, external_server, port_of
+from tests.resp.sequences import CLOCK_READS, CONNECTIONS, FAR_S, Request, Round, Sequence, command_of
+from tests.resp.serving import Raw, encoded
+from tests.serving import Cluster, Host
+
+STEPS = 30
+DEFAULT_SEEDS = range(40)
+LONG_SEEDS = [range(first, first + 500) for first in range(1000, 5000, 500)]
+CLOCK_TOLERANCE_S = 100
+
+NOT_DATA_COMMANDS = {
+    *("auth", "client", "command", "config", "echo", "hello", "info", "ping", "quit", "reset", "select", "time"),
+    *("cluster", "psync", "readonly", "readwrite", "replconf", "role", "sentinel", "sync", "wait", "waitaof"),
+    *("psubscribe", "punsubscribe", "subscribe", "unsubscribe"),
+}
+
+# The rows of the table in docs/redis.md, each with examples whose last reply shows the difference.
+# The sequences avoid them, or `agree` allows for them.
+DIFFERENCES = {
+    "data": ["SELECT 1", "LPUSH list a", "SET '' v", "SETRANGE k 20000000 v"],
+    "where Redis 7 and Valkey 9 disagree": [
+        "MULTI; MULTI",
+        "MULTI; WATCH k",
+        "SCAN 0 TYPE nope",
+        "EVALSHA 0123456789012345678901234567890123456789 0",
+    ],
+    "`MULTI`": ["MULTI; KEYS *", "MULTI; FLUSHALL"],
+    "scripts": ["EVAL 'return redis.call([[scan]], 0)' 0", "EVAL 'return cmsgpack.pack(1)' 0"],
+    "subscriptions": ["SUBSCRIBE news; GET k"],
+    "`INCRBYFLOAT`": ["INCRBYFLOAT k 1e-20", "INCRBYFLOAT k 0x10"],
+    "`OBJECT`, `MEMORY USAGE`": ["SET k 1; OBJECT ENCODING k", "SET k 1; MEMORY USAGE k"],
+    "`SCAN`, `KEYS`": ["SCAN +0"],
+    "`INFO`": ["INFO commandstats"],
+    "`CONFIG GET`": ["CONFIG GET hz"],
+    "`COMMAND`": ["COMMAND LIST FILTERBY ACLCAT string"],
+    "`CLIENT`": ["CLIENT LIST USER default"],
+    "`REPLCONF`": ["REPLCONF rdb-filter-only functions"],
+}
+
+# retinue words its errors as Redis 7 does, and names an unknown command.
+REWORDED = {
+    rb"script: \w{40}, on": b"script: on",
+    rb"No matching script\. Please use EVAL\.": b"No matching script.",
+    rb"This Redis command": b"This Valkey command",
+    rb"calling Redis command": b"calling command",
+    rb"Unknown Redis command called from script \('\w+'\)": b"Unknown command called from script",
+    rb"Lua redis lib command arguments": b"Command arguments",
+    rb"for this redis lib call": b"for this call",
+    rb"(frequency not tracked\.).*": rb"\1",
+}
+
+Reply = tuple[bytes, "bytes | list[Reply]"]
+
+
+def parsed(stream: io.BytesIO) -> Reply:
+    """The type byte of a reply, and its content."""
+    line = stream.readline()
+    kind, rest = line[:1], line[1:-2]
+    if kind in b"$=" and rest != b"-1":
+        return kind, b"=" + stream.read(int(rest) + 2)[:-2]
+    if kind in b"*~%" and rest != b"-1":
+        return kind, [parsed(stream) for _ in range(int(rest) * (2 if kind == b"%" else 1))]
+    return kind, rest
+
+
+def in_valkeys_words(reply: Reply) -> Reply:
+    kind, content = reply
+    if isinstance(content, list):
+        return kind, list(map(in_valkeys_words, content))
+    for redis_words, valkey_words in REWORDED.items():
+        content = re.sub(redis_words, valkey_words, content)
+    return kind, content
+
+
+def agree(request: Request, ours: Reply, theirs: Reply) -> bool:
+    """Whether two replies are equal, but for what Redis leaves undefined and for `DIFFERENCES`."""
+    name = command_of(request)
+    if ours == theirs or ours[0] != theirs[0]:
+        return ours == theirs
+    if name in CLOCK_READS and ours[0] == b":":
+        unit, our_time, their_time = 1000 if name.startswith(b"p") else 1, int(ours[1]), int(theirs[1])
+        is_exact = min(our_time, their_time) < 0 or (name.endswith(b"time") and their_time > FAR_S * unit)
+        return not is_exact and abs(our_time - their_time) < CLOCK_TOLERANCE_S * unit
+    if name in (b"keys", b"scan") and ours[0] == b"*":
+        if name == b"scan":
+            return ours[1][0] == theirs[1][0] and agree([b"keys"], ours[1][1], theirs[1][1])
+        return sorted(ours[1]) == sorted(theirs[1])
+    if name in (b"randomkey", b"object", b"memory") and ours[0] != b"-":
+        return b"-1" not in (ours[1], theirs[1])
+    return in_valkeys_words(ours) == in_valkeys_words(theirs)
+
+
+class Server:
+    """The connections of one sequence to one server, which starts without keys and scripts."""
+
+    def __init__(self, stack: ExitStack, port: int, protocols: list[int]) -> None:
+        self._connections = [stack.enter_context(closing(Raw(port))) for _ in protocols]
+        for conn, protocol in zip(self._connections, protocols, strict=True):
+            conn("HELLO", protocol)
+
+    def send(self, turn: Round) -> list[Reply]:
+        conn = self._connections[turn.connection]
+        conn.send(b"".join([encoded(*request) for request in turn.requests]))
+        return [parsed(io.BytesIO(conn.reply())) for _ in turn.requests]
+
+
+CLEAR = Round(0, [[b"FLUSHALL"], [b"SCRIPT", b"FLUSH"]])
+
+
+def disagreements(turn: Round, ours: list[Reply], theirs: list[Reply], queued: list[Request]) -> Iterator[str]:
+    """Compare the replies of a round. `queued` is the transaction of its connection so far."""
+    for request, our, their in zip(turn.requests, ours, theirs, strict=True):
+        compared = [(request, our, their)]
+        if request == [b"MULTI"]:
+            queued.clear()
+        elif their == (b"+", b"QUEUED"):
+            queued.append(request)
+        elif request == [b"EXEC"] and isinstance(our[1], list) and isinstance(their[1], list):
+            compared = list(zip(queued, our[1], their[1], strict=True))
+        for each in compared:
+            if not agree(*each):
+                yield "{!r:.1500}\n  retinue: {!r:.500}\n  Valkey:  {!r:.500}".format(*each)
+
+
+def compare(cluster: Cluster, valkey_port: int, rounds: list[Round], protocols: list[int]) -> list[str]:
+    """The disagreements of the first round that has any; without one, those in the data of any node."""
+    with ExitStack() as stack:
+        ours, theirs = Server(stack, cluster.leader.resp.port, protocols), Server(stack, valkey_port, protocols)
+        queued: list[list[Request]] = [[] for _ in protocols]
+        for turn in [CLEAR, *rounds]:
+            if found := list(disagreements(turn, ours.send(turn), theirs.send(turn), queued[turn.connection])):
+                return found
+            time.sleep(turn.pause_ms / 1000)
+        [(_, keys)] = theirs.send(Round(0, [[b"KEYS", b"*"]]))
+        reads = [[name, key[1:]] for _, key in keys for name in (b"GET", b"PEXPIRETIME")]
+        dump = Round(0, [[b"KEYS", b"*"], *reads])
+        nodes = [ours, *[Server(stack, follower.resp.port, protocols[:1]) for follower in cluster.followers]]
+        expected = theirs.send(dump)
+        return [found for node in nodes for found in disagreements(dump, node.send(dump), expected, [])]
+
+
+@pytest.fixture(scope="module")
+def valkey_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
+    with external_server(VALKEY, tmp_path_factory.mktemp("valkey"), appendonly="no") as server:
+        yield port_of(server)
+
+
+@pytest.fixture(scope="module")
+def cluster(host: Host) -> Iterator[Cluster]:
+    """Three nodes that these tests may flush. Both followers have a write before its reply."""
+    running = Cluster(host)
+    yield running
+    running.stop()
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize(
+    "seeds", [DEFAULT_SEEDS, *[pytest.param(seeds, marks=pytest.mark.long) for seeds in LONG_SEEDS]], ids=str
+)
+def test_valkey_gives_the_same_replies_and_keeps_the_same_data(
+    cluster: Cluster, valkey_port: int, seeds: range
+) -> None:
+    failures = []
+    for seed in seeds:
+        protocols = [2 + (seed >> connection & 1) for connection in range(CONNECTIONS)]
+        found = compare(cluster, valkey_port, Sequence(seed).rounds(STEPS), protocols)
+        failures += [f"seed {seed}: {text}" for text in found[:1]]
+    assert not failures, "\n".join(failures)
+
+
+def test_every_data_command_is_generated() -> None:
+    requests = [request for seed in DEFAULT_SEEDS for turn in Sequence(seed).rounds(STEPS) for request in turn.requests]
+    generated = {b"|".join(request[:count]).lower() for request in requests for count in (1, 2)}
+    known = [command for table in (COMMANDS, *SUBCOMMANDS.values()) for command in table.values()]
+    missing = {command.full_name for command in known if command.full_name.encode() not in generated}
+    assert {name.partition("|")[0] for name in missing if not name.endswith("|help")} == NOT_DATA_COMMANDS
+
+
+@pytest.mark.parametrize("example", [example for examples in DIFFERENCES.values() for example in examples])
+def test_each_listed_difference_exists(cluster: Cluster, valkey_port: int, example: str) -> None:
+    turn = Round(0, [*CLEAR.requests, *[[word.encode() for word in shlex.split(line)] for line in example.split(";")]])
+    with ExitStack() as stack:
+        ours, theirs = [Server(stack, port, [2]).send(turn) for port in (cluster.leader.resp.port, valkey_port)]
+    assert ours[:-1] == theirs[:-1]
+    assert ours[-1] != theirs[-1]
+
+
+def test_the_page_lists_the_same_differences() -> None:
+    page = (Path(__file__).parents[2] / "docs" / "redis.md").read_text(encoding="utf-8")
+    section = page.partition("## Differences from Redis\n")[2].partition("\n## ")[0]
+    assert re.findall(r"^\| (.+?) \|", section, re.MULTILINE) == ["area", *DIFFERENCES]
