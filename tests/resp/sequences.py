@@ -220,14 +220,14 @@ class Scripts:
         self._rng, self._chance = commands.rng, commands.chance
         self._shas = [b"0" * 40]
 
-    def requests(self) -> list[Request]:
+    def requests(self, *, has_one_call: bool) -> list[Request]:
         """A run of a script, or a SCRIPT command."""
         rng, commands = self._rng, self._commands
         if self._chance(0.1):
             sha = rng.choice(self._shas)
             words = [[b"EXISTS", sha, sha.upper(), b"x"], [b"FLUSH"], [b"FLUSH", b"async"], [b"FLUSH", b"x"], [b"KILL"]]
             return [[b"SCRIPT", *rng.choice(words)]]
-        if self._chance(0.3):
+        if has_one_call or self._chance(0.3):
             source, arguments = RELAY, commands.request(without=WHOLE_KEYSPACE - {"keys"})
         else:
             source, arguments = self._source(), [commands.value() for _ in range(rng.randrange(1, 3))]
@@ -304,21 +304,25 @@ class Sequence:
                 yield from self._watch(connection)
             yield from self._transaction(connection)
 
-    def _some(self, most: int, without: set[str]) -> list[Request]:
+    def _some(self, most: int, without: set[str], *, is_watched: bool = False) -> list[Request]:
+        """Commands and scripts. While keys are watched, no script may create a key and delete it again."""
         requests: list[Request] = []
         for _ in range(self._rng.randint(1, most)):
-            requests += self._scripts.requests() if self._chance(0.2) else [self._commands.request(without)]
+            if self._chance(0.2):
+                requests += self._scripts.requests(has_one_call=is_watched)
+            else:
+                requests.append(self._commands.request(without))
         return requests
 
-    def _meanwhile(self) -> Round:
-        if self._chance(0.1):
+    def _meanwhile(self, *, may_expire: bool = True) -> Round:
+        if may_expire and self._chance(0.1):
             self._commands.has_expired_keys = True
             return Round(CONNECTIONS - 1, [[b"PEXPIRE", self._commands.key(), b"1"]], pause_ms=3)
-        return Round(CONNECTIONS - 1, self._some(3, set()))
+        return Round(CONNECTIONS - 1, self._some(3, set(), is_watched=True))
 
     def _watch(self, connection: int) -> Iterator[Round]:
         yield Round(connection, [[b"WATCH", *[self._commands.any_key() for _ in range(self._rng.randint(1, 3))]]])
-        yield self._meanwhile() if self._chance(0.8) else Round(connection, self._some(3, set()))
+        yield self._meanwhile() if self._chance(0.8) else Round(connection, self._some(3, set(), is_watched=True))
         if self._chance(0.1):
             yield Round(connection, [[b"UNWATCH"]])
 
@@ -330,4 +334,6 @@ class Sequence:
         if self._chance(0.7):
             yield Round(connection, [*queued, end])
         else:
-            yield from (Round(connection, queued), self._meanwhile(), Round(connection, [end]))
+            # The queued commands were chosen for a keyspace with expired keys, or for one without.
+            meanwhile = self._meanwhile(may_expire=self._commands.has_expired_keys)
+            yield from (Round(connection, queued), meanwhile, Round(connection, [end]))

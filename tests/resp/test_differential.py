@@ -43,6 +43,7 @@ DIFFERENCES = {
         "EVALSHA 0123456789012345678901234567890123456789 0",
     ],
     "`MULTI`": ["MULTI; KEYS *", "MULTI; FLUSHALL"],
+    "`WATCH`": ["WATCH k; EVAL 'redis.call([[incr]], KEYS[1]) redis.call([[del]], KEYS[1])' 1 k; MULTI; EXEC"],
     "scripts": ["EVAL 'return redis.call([[scan]], 0)' 0", "EVAL 'return cmsgpack.pack(1)' 0"],
     "subscriptions": ["SUBSCRIBE news; GET k"],
     "`INCRBYFLOAT`": ["INCRBYFLOAT k 1e-20", "INCRBYFLOAT k 0x10"],
