@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import pickle
 import subprocess
 import sys
 import threading
@@ -238,3 +239,21 @@ async def test_a_cancellation_at_any_point_leaves_the_lock_free(leader):
                 await holder
             await until(lambda: leader("GET", "/kv/job").status == 404)
         await hold()
+
+
+def test_a_with_block_keeps_its_own_lease_when_the_lock_is_taken_again(client):
+    lock = client.lock("job", LONG_S)
+    with ThreadPoolExecutor(1) as other, ExitStack() as stack:
+        token = stack.enter_context(lock).fencing_token
+        other.submit(lambda: (lock.release(), lock.acquire())).result()
+        assert lock.fencing_token == token
+        for call in (lock.check, stack.close):
+            with pytest.raises(LockError, match="not held"):
+                call()
+        assert client.get("job").version == lock.fencing_token > token
+        other.submit(lock.release).result()
+
+
+def test_a_lock_cannot_be_pickled(client):
+    with pytest.raises(TypeError, match="pass the client and the name"):
+        pickle.dumps(client.lock("job"))

@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 
 from retinue import Client
-from retinue.errors import ConditionFailed, Conflict
+from retinue.errors import ConditionFailed, Conflict, LockLost
 from tests.serving import Host, StartLeader, lone_leader
 
 
@@ -87,3 +87,14 @@ def test_a_leftover_node_of_the_old_cluster_is_skipped(node: Recreatable, start_
         client._router._leader = client._router.named[1]
         client.put("k", "new")
         assert client.get("k").value == "new"
+
+
+def test_a_lock_of_the_old_cluster_is_lost_and_leaves_the_new_holder_alone(node: Recreatable) -> None:
+    with Client(node.url) as client:
+        lock = client.lock("job", 600)
+        lock.acquire()
+        node.recreate(("job", "another holder"))
+        assert client.get("job").version == lock.fencing_token
+        with pytest.raises(LockLost, match="recreated"):
+            lock.release()
+        assert client.get("job").value == "another holder"

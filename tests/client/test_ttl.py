@@ -80,7 +80,12 @@ def test_a_bad_ttl_is_refused(client, ttl):
 def test_nodes_of_an_earlier_release_are_passed_over():
     old = InvalidValue("Invalid body (Object contains unknown field `ttl`): see /openapi.json.")
     assert play(put(new_router(), ttl=60), [old, RECEIPT])[0].version == 7
-    assert play(new_router().renew("color", 60), [MethodNotAllowed("No."), RECEIPT])[0].version == 7
+    assert (
+        play(new_router().renew("color", 60), [MethodNotAllowed("PATCH is not possible here: use GET."), RECEIPT])[
+            0
+        ].version
+        == 7
+    )
     assert "upgrade all nodes" in play(put(new_router(), ttl=60), [old] * 3)[0].detail
 
 
@@ -140,3 +145,8 @@ def test_the_command_line_sets_and_shows_a_ttl(alone, client, capsys):
     for ttl in ("0", "soon", ""):
         code, _, error = run("put", "cli-ttl", "x", "--ttl", ttl)
         assert (code, "--ttl must be" in error) == (2, True)
+
+
+def test_a_wrong_method_is_not_blamed_on_the_release(alone):
+    with Client(alone.http.url) as client, pytest.raises(MethodNotAllowed, match=r"^GET is not"):
+        client.request("GET", "/batch")

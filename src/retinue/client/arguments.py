@@ -17,6 +17,7 @@ from typing import Any
 from retinue.client.exchange import Address, is_visible, parse_address
 from retinue.errors import BadRequest, SettingsError
 from retinue.parsing import switch
+from retinue.settings import TTL_LIMIT_S, TTL_MIN_S
 
 BYTES_TYPES = (bytes, bytearray, memoryview)
 MAX_TIMEOUT_S = 1e7
@@ -70,9 +71,9 @@ def _duration_s(argument: Any) -> float:
 
 
 def ttl_seconds(argument: object) -> float:
-    """Validate a `ttl`. The node checks its range."""
-    if not 0 < (ttl_s := _duration_s(argument)) < math.inf:
-        raise BadRequest(f"ttl must be a positive number of seconds or a timedelta, not {argument!r}.")
+    """Validate a `ttl`."""
+    if not TTL_MIN_S <= (ttl_s := _duration_s(argument)) <= TTL_LIMIT_S:
+        raise BadRequest(f"ttl must be from 1 ms to 100 years, in seconds or as a timedelta, not {argument!r}.")
     return ttl_s
 
 

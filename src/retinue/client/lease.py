@@ -95,6 +95,8 @@ class Lease:
         self._put_in_doubt = False
         self._version = 0
         """The last version that this lease is known to have written."""
+        self._generation = 0
+        """The client's session at that time. In another one, the same version may be another holder's."""
         self._start_s = 0.0
         """A time before the TTL of that version started."""
         self._loss = ""
@@ -125,6 +127,10 @@ class Lease:
     def _renew_s(self) -> float:
         return self._start_s + self._ttl_s * RENEW_SHARE
 
+    @property
+    def _is_of_old_cluster(self) -> bool:
+        return self._generation != self._router.seen.state.generation
+
     def loss(self) -> str:
         """Why the lock is lost; empty if it is not. A loss is final, even if a late renewal succeeds."""
         if not self._loss and not self.is_released:
@@ -132,6 +138,8 @@ class Lease:
                 self._loss = "it belongs to the process that this one was forked from"
             elif self._is_closed():
                 self._loss = "its client was closed"
+            elif self._is_of_old_cluster:
+                self._loss = "the cluster was recreated or has lost writes"
             elif now_s() >= self._end_s:
                 self._loss = f"it was not renewed within its ttl of {self._ttl_s:g} s"
         return self._loss
@@ -167,6 +175,7 @@ class Lease:
             self._put_in_doubt = error.outcome == UNKNOWN
             raise
         self._version, self._put_in_doubt = receipt.version, False
+        self._generation = self._router.seen.state.generation
         return receipt
 
     def _confirm(self, receipt: WriteReceipt) -> Steps[bool]:
@@ -258,7 +267,7 @@ class Lease:
 
     def _delete(self) -> Steps[bool]:
         """Delete the key if it is this holder's. A renewal that is in flight or in doubt may change its version."""
-        version = self._version
+        version = 0 if self._is_of_old_cluster else self._version  # No key has version 0.
         while True:
             with suppress(ConditionFailed):
                 yield from _conditional(self._router.delete(self._name, if_version=version))

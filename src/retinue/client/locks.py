@@ -11,10 +11,11 @@ import inspect
 import math
 import os
 import threading
-from collections.abc import Awaitable, Callable
-from contextlib import AbstractContextManager, nullcontext, suppress
-from types import TracebackType
-from typing import Any, Generic, Protocol, Self, TypeVar
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from types import MappingProxyType, TracebackType
+from typing import Any, Generic, NoReturn, Protocol, Self, TypeVar
 from weakref import WeakValueDictionary
 
 from retinue.client import arguments
@@ -44,6 +45,9 @@ _queues: WeakValueDictionary[tuple[object, ...], Any] = WeakValueDictionary()
 _tasks: set[asyncio.Task[None]] = set()
 """The background tasks of all locks: an event loop references its tasks only weakly."""
 
+_entered: ContextVar[Mapping[object, Lease]] = ContextVar("entered locks", default=MappingProxyType({}))
+"""The lease of each lock whose `with` block the caller is in."""
+
 
 class _LockState(Generic[Mutex]):
     """What `Lock` and `AsyncLock` have in common."""
@@ -70,8 +74,35 @@ class _LockState(Generic[Mutex]):
         self._new_mutex: Callable[[], Mutex] = new_mutex
         self._mutexes: dict[int, Mutex] = {}
         """By process: a forked one must not wait for a mutex that was held during the fork."""
-        self._lease: Lease | None = None
+        self._last_lease: Lease | None = None
         self._acquired_by: object = None
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(f"Lock {self.name!r} cannot be pickled: pass the client and the name, or the fencing token.")
+
+    @property
+    def _lease(self) -> Lease | None:
+        """The caller's lease. A `with` block keeps its own, even if the lock is released and taken again meanwhile."""
+        return _entered.get().get(self, self._last_lease)
+
+    def _hold(self, lease: Lease, caller: object) -> None:
+        self._last_lease, self._acquired_by = lease, (os.getpid(), caller)
+        if self in _entered.get():
+            self._enter()
+
+    def _enter(self) -> Self:
+        assert self._last_lease is not None
+        _entered.set({**_entered.get(), self: self._last_lease})
+        return self
+
+    @contextmanager
+    def _leaving(self, error: BaseException | None) -> Iterator[None]:
+        """End a `with` block. An error of the release does not replace the block's own, such as a cancellation."""
+        try:
+            with suppress(*() if error is None else (LockError,)):
+                yield
+        finally:
+            _entered.set({lock: lease for lock, lease in _entered.get().items() if lock is not self})
 
     @property
     def fencing_token(self) -> int:
@@ -91,6 +122,8 @@ class _LockState(Generic[Mutex]):
 
     def _acquired_lease(self) -> Lease:
         if self._lease is None or self._lease.is_released:
+            if self in _entered.get():
+                self._raise_if_lost(_entered.get()[self])
             raise LockError(f"Lock {self.name!r} is not held: acquire it first.")
         return self._lease
 
@@ -172,8 +205,8 @@ class Lock(_LockState[threading.Lock]):
         lease, is_held = self._new_lease(), False
         try:
             if self._compete(lease, deadline_s):
-                self._lease, self._released = lease, threading.Event()
-                self._acquired_by = os.getpid(), threading.current_thread()
+                self._released = threading.Event()
+                self._hold(lease, threading.current_thread())
                 name = f"retinue lock {self.name}"
                 threading.Thread(target=self._keep, args=(lease, self._released), name=name, daemon=True).start()
                 is_held = True
@@ -214,12 +247,12 @@ class Lock(_LockState[threading.Lock]):
     def __enter__(self) -> Self:
         if not self.acquire():
             raise self._timed_out()
-        return self
+        return self._enter()
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        with _unless_failing(error):
+        with self._leaving(error):
             self.release()
 
 
@@ -241,7 +274,7 @@ class AsyncLock(_LockState[asyncio.Lock]):
         lease, is_held = self._new_lease(), False
         try:
             if await self._compete(lease, deadline_s):
-                self._lease, self._acquired_by = lease, (os.getpid(), asyncio.current_task())
+                self._hold(lease, asyncio.current_task())
                 self._renewing = _in_background(self._keep(lease))
                 is_held = True
         finally:
@@ -287,18 +320,13 @@ class AsyncLock(_LockState[asyncio.Lock]):
     async def __aenter__(self) -> Self:
         if not await self.acquire():
             raise self._timed_out()
-        return self
+        return self._enter()
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        with _unless_failing(error):
+        with self._leaving(error):
             await self.release()
-
-
-def _unless_failing(error: BaseException | None) -> AbstractContextManager[None]:
-    """Keep an error of the release from replacing the one that ends a `with` block, such as a cancellation."""
-    return nullcontext() if error is None else suppress(LockError)
 
 
 def _take(mutex: threading.Lock, deadline_s: float) -> bool:

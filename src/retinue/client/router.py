@@ -509,9 +509,9 @@ def _is_foreign(error: RetinueError, cluster: str) -> bool:
 
 def _lacks_ttl(error: RetinueError) -> bool:
     """Whether a node of an earlier release has refused a renewal, or the field `ttl`."""
-    return isinstance(error, MethodNotAllowed) or (
-        isinstance(error, InvalidValue) and "unknown field `ttl`" in error.detail
-    )
+    if isinstance(error, MethodNotAllowed):
+        return error.detail.startswith("PATCH ")
+    return isinstance(error, InvalidValue) and "unknown field `ttl`" in error.detail
 
 
 def _fields(response: Response, key: str | None = None, incomplete: type[RetinueError] = Unreachable) -> dict[str, Any]:

@@ -12,12 +12,11 @@ from msgspec import UNSET, Meta, UnsetType
 
 from retinue.errors import BadRequest, InvalidValue
 from retinue.links.network import NetworkPatch
-from retinue.settings import TIMEOUT_LIMIT_MS, TIMEOUT_MIN_MS
+from retinue.settings import TIMEOUT_LIMIT_MS, TIMEOUT_MIN_MS, TTL_LIMIT_S, TTL_MIN_S
 
 T = TypeVar("T")
 
 PAGE_LIMIT = 1000
-TTL_MIN_S, TTL_LIMIT_S = 0.001, 100 * 365 * 86_400
 
 _BASE64 = {"type": "string", "pattern": "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?$"}
 _JSON_VALUE = {"required": ["value"], "properties": {"encoding": {"type": "null"}}}
