@@ -10,7 +10,7 @@ from retinue.core.events import Condition, DiskLow, Outcome, Proposed, Reason, R
 from retinue.core.messages import Rejected, TransferRequest
 from retinue.core.replica import Limits
 from retinue.node.batch import FULL_BYTES, PIPELINE_BYTES
-from retinue.node.commands import Lane, SoloWrite
+from retinue.node.commands import Flush, Lane, SoloWrite
 from retinue.node.executor import STEP_KEYS, Executor
 from retinue.node.linger import REFILL_MAX_S
 from retinue.node.requests import Requests
@@ -451,3 +451,11 @@ def test_writes_wait_until_all_but_one_client_of_the_entry_before_have_written_a
     assert timer.delay_s <= REFILL_MAX_S, "the wait ends also if the clients do not write again"
     assert [may_leave(key) for key in "abcdefg"] == [False] * 6 + [True]
     assert not harness.timers
+
+
+def test_a_flush_lists_the_keys_that_its_step_writes_and_not_those_that_it_reads():
+    harness = Harness(Cluster())
+    harness.submit(Command(["", "read"], ["shared"]))
+    harness.solo("solo")
+    harness.submit(Flush(lambda result: None, 0, harness.now_ms + TIMEOUT_MS))
+    assert harness.step()[-1] == [("shared", None), ("solo", None)]

@@ -65,13 +65,14 @@ def test_no_entry_is_shared_while_a_member_may_run_an_earlier_release(speaks):
     assert ids == ["x", "y", "z" if speaks is False else " z 7"]
 
 
-def test_the_number_of_retained_ids_is_bounded():
+def test_the_number_of_retained_ids_is_bounded_by_forgetting_whole_versions():
     harness = Harness(Cluster(limits=Limits(retention=3)))
-    for key in "abcde":
-        once(harness, key, key)
-    harness.step()
+    for keys in "ab", "cd":
+        for key in keys:
+            once(harness, key, key)
+        harness.step()
     harness.cluster[L].compact(None, disk_low=False)
-    assert list(harness.cluster[L].log.requests) == ["c", "d", "e"]
+    assert list(harness.cluster[L].log.requests) == ["c", "d"]
 
 
 def test_a_renewal_keeps_the_value_and_its_retry_keeps_the_first_expiry():

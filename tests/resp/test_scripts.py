@@ -10,6 +10,7 @@ from retinue import tokens
 from retinue.resp.scripts import CACHE_BYTES, MAX_KEYS
 from tests.resp.serving import encoded, in_threads
 from tests.resp.test_flush import fill
+from tests.waiting import wait_until
 
 SET = "return redis.call('set', KEYS[1], 'v')"
 GET = "return redis.call('get', KEYS[1])"
@@ -22,6 +23,7 @@ HOSTILE = [
     "local function f() while true do pcall(f) end end f()",
     "while true do redis.pcall('incr', 'n') end",
     "for i = 1, 1e9 do redis.pcall('setrange', 'k' .. i, 1000000, 'x') end",
+    "redis.call('setrange', 'k', 1e6, 'x') redis.pcall('mget', 'k', 'k', 'k', 'k', 'k', 'k', 'k', 'k', 'k')",
     "for i = 1, 1001 do redis.call('set', 'k' .. i, '') end",
 ]
 
@@ -58,6 +60,23 @@ def test_a_transaction_with_scripts_past_a_limit_writes_nothing(conn, scripts):
     assert {conn.line() for _ in range(len(scripts) + 2)} == {b"+OK", b"+QUEUED"}
     assert b"othing was written" in conn("EXEC")
     assert conn("EXISTS", "s:tx") == b":0"
+
+
+@pytest.mark.parametrize(("keys", "limit"), [(range(10_000), b"batch_limit_bytes"), (["s:same"] * 10_000, b"256 MiB")])
+def test_a_transaction_stops_as_soon_as_its_values_are_too_large(conn, keys, limit):
+    conn.send(b"MULTI\r\n" + b"".join(encoded("SETRANGE", key, 1_000_000, "x") for key in keys))
+    assert {conn.line() for _ in range(len(keys) + 1)} == {b"+OK", b"+QUEUED"}
+    assert limit in conn("EXEC")
+
+
+def test_other_requests_pass_waiting_scripts(start_leader, connect):
+    served = start_leader()
+    other, *conns = [connect(served) for _ in range(21)]
+    for conn in conns:
+        conn.send(encoded("EVAL_RO", HOSTILE[0], 0))
+    wait_until(lambda: served.resp.calls["eval_ro"])
+    assert other("PING") == b"+PONG"
+    assert served.resp.calls["eval_ro"] < len(conns)
 
 
 def test_a_follower_runs_a_script_until_it_writes(new_cluster, connect):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING
 
 from retinue.core.entries import (
@@ -78,6 +78,10 @@ class Batch:
             self._part = {}
         self._part[key] = self.contents[key] = content
         self.free_bytes -= size_bytes
+
+    def written_keys(self) -> Collection[str]:
+        """The keys that it puts or deletes."""
+        return self.contents
 
     def try_update(self, command: Update, rows: Table) -> bool:
         """Append an update of the value in this batch, or else in `rows`.

@@ -120,13 +120,17 @@ class SoloWrite(Batch):
                 return Result(Outcome.NOT_WRITTEN, reason, current=current)
         return None
 
+    def written_keys(self) -> Collection[str]:
+        """The keys that it puts or deletes."""
+        return {change.key for change in self.changes}
+
     def puts(self) -> list[Change]:
         """The changes that store a value."""
         return [change for change in self.changes if change.kind == Kind.PUT]
 
     def to_write(self, call_id: int) -> Write:
         """Build the `Write` that is proposed to the core."""
-        written = {change.key for change in self.changes} if self.reads else ()
+        written = self.written_keys() if self.reads else ()
         reads = {key: version for key, version in self.reads.items() if version or key not in written}
         return Write(call_id, self._change, self.deadline, self.request_id, self.acks, reads, self.fingerprints or None)
 

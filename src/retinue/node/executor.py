@@ -436,7 +436,8 @@ class Executor:
         if leadership.log.flushes:  # Else a stream of flushes would starve the commands that wait for them.
             self.hold(lane)
             return
-        flush.list_keys(leadership.log.rows, leadership.log.versions_of, self._owners)
+        unproposed = [batch.written_keys() for batch in (*self._closed, self._open) if batch is not None]
+        flush.list_keys(leadership.log.rows, leadership.log.versions_of, *unproposed)
         self._step_keys = 0  # The next step finds the flush in the log.
         self._join(flush, State(self.replica, flush, now_ms), lane, [lane.commands.popleft()])
         self._close()

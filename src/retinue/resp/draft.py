@@ -26,6 +26,9 @@ if TYPE_CHECKING:
     from retinue.resp.commands import Command
     from retinue.resp.connection import RespConnection
 
+COMPUTED_BYTES = 256 << 20
+"""The limit on all values that the work writes, also those that it overwrites: each may have to be copied."""
+
 KEY_S = 2.5e-6
 """The time of a script counts towards a step of the executor like one key for each such span."""
 
@@ -55,7 +58,7 @@ class Draft(View):
         self._state = state
         self._now_ms = now_ms() if state is None else state.now_ms
         self._changed: dict[str, StoredValue | None] = {}
-        self._changed_bytes = 0
+        self._changed_bytes = self._computed_bytes = 0
 
     def run(self, work: Callable[[Draft], bytes]) -> tuple[bytes, Writes]:
         """The reply of `work`, and the last write of each key."""
@@ -71,7 +74,12 @@ class Draft(View):
         return reply, [(key, content_for(stored)) for key, stored in self._changed.items()]
 
     def check_size(self) -> None:
-        """Raise `CommandError` if one batch cannot hold the changes."""
+        """Raise `CommandError` if one batch cannot hold the changes, or they were too much work."""
+        if self._computed_bytes > COMPUTED_BYTES:
+            raise CommandError(
+                f"ERR a transaction or script wrote values of more than {COMPUTED_BYTES >> 20} MiB in all. Nothing was "
+                "written: rewrite large values less often."
+            )
         if len(self._changed) > 1:
             check_batch(self.client, len(self._changed), self._changed_bytes)
 
@@ -112,6 +120,7 @@ class Draft(View):
             self._changed_bytes -= len(before.value)
         if stored is not None:
             self._changed_bytes += len(stored.value)
+            self._computed_bytes += len(stored.value)
         self._changed[key] = stored
         self.used[key] = None
 

@@ -13,6 +13,7 @@ A lone small request takes no turn and no part of the window: there is at most o
 from __future__ import annotations
 
 import logging
+import re
 import time
 from collections import deque
 from typing import TYPE_CHECKING
@@ -35,6 +36,8 @@ WEIGHT_BYTES = 8192
 SHORT_BYTES = 1024
 SHORT_TURNS = 16
 """Connections with at most `SHORT_BYTES` of input get this many turns for each turn of the others."""
+
+_SCRIPT = re.compile(rb"(?i)eval")
 
 
 class _Queue:
@@ -191,4 +194,7 @@ class Scheduler:
 
 
 def _is_short(connection: RespConnection) -> bool:
-    return connection.input_bytes + len(connection.unparsed) <= SHORT_BYTES
+    """Whether a turn is likely to be short. A script is little input, but may be much work."""
+    if connection.input_bytes + len(connection.unparsed) > SHORT_BYTES:
+        return False
+    return not _SCRIPT.search(connection.backlog[0][0] if connection.backlog else connection.unparsed[:16])

@@ -30,6 +30,8 @@ TRANSACTION_S = 0.05
 MAX_KEYS, KEYS_S = 10_000, 0.025
 """`KEYS` in a script works on so many keys, if it matches them in this CPU time."""
 
+MGET_BYTES = 8 << 20
+
 NO_SCRIPT = "NOSCRIPT No matching script. Please use EVAL."
 
 _Arguments = TypeVarTuple("_Arguments")
@@ -107,6 +109,8 @@ class Scripts:
                 return _keys(draft, Pattern(arguments[1]))
         except CommandError as refused:
             return error(str(refused))
+        if command.name == "mget":
+            _check_mget(draft, arguments[1:])
         reply = draft.reply(command, arguments)
         draft.check_size()
         return reply
@@ -124,6 +128,12 @@ def _timed(draft: Draft, work: Callable[[*_Arguments], bytes], *arguments: *_Arg
         return work(*arguments)
     finally:
         draft.script_s += time.thread_time() - begun_s
+
+
+def _check_mget(draft: Draft, keys: list[bytes]) -> None:
+    """End the script before a reply is built that it has no memory for."""
+    if sum([len(row.value) for row in map(draft.row, keys) if row is not None]) > MGET_BYTES:
+        raise CommandError(f"ERR MGET in a script gets at most {MGET_BYTES >> 20} MiB. Nothing was written: read less.")
 
 
 def _keys(draft: Draft, pattern: Pattern) -> bytes:

@@ -80,6 +80,7 @@ class Transaction:
         replies, size_bytes = [], 0
         for command, arguments in self._commands:
             replies.append(draft.reply(command, arguments))
+            draft.check_size()
             size_bytes += len(replies[-1])
             if size_bytes > REPLY_LIMIT_BYTES:
                 raise CommandError(f"ERR the replies have more than {REPLY_LIMIT_BYTES} bytes: nothing was written")
