@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import gc
 import logging
 import random
+import time
 
 import pytest
 from lupa import lua51
@@ -243,3 +245,19 @@ def test_the_log_is_bounded(sandbox: Sandbox, caplog: pytest.LogCaptureFixture) 
     with caplog.at_level(logging.WARNING):
         evaluate(sandbox, "for i = 1, 150 do redis.log(redis.LOG_WARNING, 'a\\nb', i) end")
     assert (len(caplog.messages), caplog.messages[0]) == (100, r"script: 'a\nb 1'")
+
+
+def test_collections_of_the_node_are_not_the_time_of_a_script() -> None:
+    def slow_collection(phase: str, _info: dict[str, int]) -> None:
+        ends_s = time.thread_time() + 0.06
+        while phase == "start" and time.thread_time() < ends_s:
+            pass
+
+    sandbox, thresholds, source = Sandbox(), gc.get_threshold(), b"local a = 1\n" * 100 + b"return 1"
+    gc.callbacks.append(slow_collection)
+    gc.set_threshold(1)
+    try:
+        sandbox.check(source)
+    finally:
+        gc.set_threshold(*thresholds)
+        gc.callbacks.remove(slow_collection)

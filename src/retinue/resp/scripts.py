@@ -10,6 +10,7 @@ import time
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, TypeVarTuple
 
+from retinue.resp.collector import without_collections
 from retinue.resp.draft import Aborted, Draft
 from retinue.resp.keys import Pattern
 from retinue.resp.replies import CommandError, error, read_only, strings
@@ -116,6 +117,7 @@ class Scripts:
         return reply
 
 
+@without_collections()
 def _timed(draft: Draft, work: Callable[[*_Arguments], bytes], *arguments: *_Arguments) -> bytes:
     """Do work that the sandbox bounds, and bound its sum in one transaction."""
     if draft.script_s > TRANSACTION_S:

@@ -4,7 +4,7 @@ local type, rawget, next, tonumber = type, rawget, next, tonumber
 local find, format, gsub, match, rep, sub =
   string.find, string.format, string.gsub, string.match, string.rep, string.sub
 local abort, afford, look, REPLY_LIMIT, NESTING_LIMIT = S.abort, S.afford, S.look, S.REPLY_LIMIT, S.NESTING_LIMIT
-local LONG, HUGE = 4096, math.huge
+local LONG, HUGE, reverse = 4096, math.huge, string.reverse
 
 -- The shortest text that reads back as the same number, laid out as Valkey does.
 local function number_text(number)
@@ -68,7 +68,9 @@ local function one_line(text)
 end
 
 local function error_reply(text)
-  return "-" .. one_line(text) .. "\r\n"
+  local line = one_line(text)
+  local from_end = find(reverse(sub(text, 1, #line)), "[^\r\n]") -- line ends at the end are dropped
+  return "-" .. sub(line, 1, from_end and -from_end or 0) .. "\r\n"
 end
 
 local parts, count, size, resp3, booleans -- the reply being built; whether the client and the script speak RESP3

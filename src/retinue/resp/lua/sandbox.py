@@ -8,7 +8,6 @@ its own choosing.
 
 from __future__ import annotations
 
-import gc
 import hashlib
 import logging
 import secrets
@@ -20,6 +19,7 @@ from typing import NoReturn
 
 from lupa import lua51
 
+from retinue.resp.collector import without_collections
 from retinue.resp.info import REDIS_VERSION
 from retinue.resp.lua.bytecode import without_tail_calls
 from retinue.resp.lua.shebang import body_of
@@ -119,6 +119,7 @@ class Sandbox:
         self._dump, self._store, self._add_inputs = shared[b"dump"], shared[b"store"], shared[b"add_inputs"]
         self._run, self._tidy = shared[b"run"], shared[b"tidy"]
 
+    @without_collections()
     def check(self, source: bytes) -> None:
         """Raises `CommandError` unless the script compiles."""
         self._deadline = time.thread_time() + TIME_LIMIT_SECONDS
@@ -127,6 +128,7 @@ class Sandbox:
         finally:
             self._tidy()
 
+    @without_collections()
     def run(
         self, sha: str, source: bytes, keys: Sequence[bytes], args: Sequence[bytes], call: Call, protocol: int
     ) -> bytes:
@@ -137,8 +139,6 @@ class Sandbox:
         """
         assert self._call is None, "a script cannot run a script"
         self._deadline = time.thread_time() + TIME_LIMIT_SECONDS
-        collecting = gc.isenabled()
-        gc.disable()  # a full collection of the node's heap is not the script's time
         try:
             self._compile(sha, source)
             self._call, self._log_lines_left = call, _LOG_LINES_PER_RUN
@@ -151,8 +151,6 @@ class Sandbox:
         finally:
             self._lua.set_max_memory(0)
             failure, self._failure, self._call = self._failure, None, None
-            if collecting:
-                gc.enable()
             self._tidy()
         if failure is not None:
             raise failure
