@@ -69,8 +69,8 @@ def versions_held(cluster: Cluster, name: str) -> tuple[int, dict[str, list[int]
         store.close()
     requests: dict[str, list[int]] = {}
     for entry in image.entries:
-        if entry.request_id:
-            requests.setdefault(entry.request_id, []).append(entry.version)
+        for request_id in entry.request_ids():
+            requests.setdefault(request_id, []).append(entry.version)
     return image.hard.floor, requests
 
 
@@ -87,7 +87,7 @@ def verify(cluster: Cluster, history: Sequence[Operation]) -> None:
     """Check all invariants once all nodes are running again, and stop the cluster.
 
     All nodes are equal with nothing pending. Every log has each acknowledged write exactly once and no refused one, and
-    the logs agree on the unknown ones. No version is used twice, and the history is linearizable.
+    the logs agree on the unknown ones. No key gets a version twice, and the history is linearizable.
     """
     wait_for_agreement(cluster, 60)
     for name in cluster.names:
@@ -101,7 +101,7 @@ def verify(cluster: Cluster, history: Sequence[Operation]) -> None:
     verdict = check_history(history, STRONG_ONLY)
     assert [str(violation) for violation in (*check_final(nodes, history), *verdict.violations)][:5] == []
     assert verdict.undecided == 0
-    given = Counter(op.version for op in history if op.is_write and op.ok)
+    given = Counter((op.key, op.version) for op in history if op.is_write and op.ok)
     assert [version for version, times in given.items() if times > 1] == []
 
 

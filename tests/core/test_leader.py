@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 
 from retinue.core.entries import Change, Configuration, Kind, merge_changes
@@ -611,3 +612,16 @@ def test_a_key_is_undecided_while_a_write_to_it_is_pending() -> None:
     assert (cluster.leading().undecided("a"), cluster.leading().undecided("b")) == (True, False)
     cluster.release()
     assert not cluster.leading().undecided("a")
+
+
+def test_an_entry_lists_its_requests_and_a_batch_with_a_known_one_is_refused() -> None:
+    cluster = Cluster()
+
+    def listing(call_id: int, request_id: str = "", **fingerprints: int):
+        return msgspec.structs.replace(write(call_id, request_id=request_id), fingerprints=fingerprints)
+
+    cluster.propose(listing(1, x=7, y=8), listing(2, z=9, y=8))
+    cluster.propose(listing(3, "y", y=8), write(4, request_id="x"))
+    assert (cluster.result(1).version, cluster.result(3).version, cluster.result(3).replayed) == (1, 1, True)
+    cluster.assert_refused(2, Reason.RECOVERING)
+    assert cluster.result(4).reason is Reason.REQUEST_ID_REUSED
