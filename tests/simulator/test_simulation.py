@@ -5,11 +5,13 @@ from __future__ import annotations
 import argparse
 import json
 import os
+import random
 
 import msgspec
 import pytest
 
 from retinue.simulator import command as simulate_command
+from retinue.simulator.member_faults import draw_members
 from retinue.simulator.mutants import MUTANTS
 from retinue.simulator.simulation import Simulation
 
@@ -87,6 +89,9 @@ ONLY_SCENARIOS = frozenset(
 )
 """Mutants that seeds expose too rarely to require it; `tests/scenarios` has a script for each."""
 
+OF_MEMBERS = {name for name, mutant in MUTANTS.items() if mutant.draw is draw_members}
+"""tests/core/test_members.py has a schedule for each."""
+
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
@@ -100,13 +105,21 @@ def test_no_seed_violates_an_invariant(first: int) -> None:
     assert undecided <= CHUNK // 20
 
 
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
+def test_no_seed_with_member_changes_violates_an_invariant(first: int) -> None:
+    for seed in range(first, first + CHUNK):
+        report = Simulation(seed, plan=draw_members(random.Random(f"plan {seed}"))).run()
+        assert not report.violations, f"./run.sh retinue simulate --members --seed {seed} --trace: {report.violations}"
+
+
 @pytest.mark.parametrize("seed", [6618, 9998, 12781])
 def test_a_take_over_of_a_long_log_converges(seed: int) -> None:
     assert not Simulation(seed).run().violations
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("mutant", sorted(MUTANTS.keys() - ONLY_SCENARIOS))
+@pytest.mark.parametrize("mutant", sorted(MUTANTS.keys() - ONLY_SCENARIOS - OF_MEMBERS))
 def test_seeds_catch_the_mutant(mutant: str) -> None:
     seeds = [KILLED_BY[mutant], *range(MUTANT_SEEDS)]
     simulations = (MUTANTS[mutant].simulation(seed) for seed in seeds)

@@ -25,11 +25,10 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from retinue.core.entries import Kind
+from retinue.core.entries import Configuration
 from retinue.core.events import CloseLinks, LinkUp, OpenLinks, Reason, Send
-from retinue.core.log import decode_configuration
 from retinue.core.messages import PreVote, PreVoteResponse
-from retinue.core.quorum import owner_of, replicas_needed
+from retinue.core.quorum import number_of, owner_of, replicas_needed
 from retinue.core.takeover import Mode, Stage, Takeover
 
 if TYPE_CHECKING:
@@ -78,6 +77,8 @@ class Election:
         """This node led last, so it need not wait."""
         self.failed = False
         """Its last attempt failed, so the others go first."""
+        self.stands_back = False
+        """A take-over has found its removal, so it does not campaign until it follows a leader."""
         self.returns = False
         """This node is the configured leader and has not led since it started."""
         self._return_ms = self._return_pause_ms = RETURN_MS
@@ -127,7 +128,7 @@ class Election:
     def is_last_leader(self, name: str) -> bool:
         """Whether the epoch that this node has promised belongs to this member."""
         replica = self.replica
-        return replica.promised > 0 and replica.members[owner_of(replica.promised, replica.nodes)] == name
+        return replica.promised > 0 and owner_of(replica.promised, replica.nodes) == number_of(name)
 
     @property
     def silence_ms(self) -> float:
@@ -200,7 +201,9 @@ class Election:
     @property
     def may_lead(self) -> bool:
         """Whether this node is eligible to lead."""
-        return self.replica.may_vote and self.replica.cluster_id != "" and not self.replica.disk_low
+        replica = self.replica
+        is_member = replica.cluster_id != "" and replica.membership.is_member and not self.stands_back
+        return is_member and replica.may_vote and not replica.disk_low
 
     @property
     def is_due(self) -> bool:
@@ -216,8 +219,10 @@ class Election:
     def _turn(self) -> int:
         """How many members go first: those between the last leader and this node; a full round more if it is behind."""
         replica = self.replica
-        turn = (replica.index - owner_of(replica.promised, replica.nodes) - 1) % replica.nodes
-        return turn + replica.nodes if self.failed or self._is_behind else turn
+        last = owner_of(replica.promised, replica.nodes)
+        order = sorted(map(number_of, replica.membership.names), key=lambda number: (number <= last, number))
+        turn = order.index(replica.index)
+        return turn + len(order) if self.failed or self._is_behind else turn
 
     @property
     def _is_behind(self) -> bool:
@@ -261,7 +266,7 @@ class Election:
     @property
     def absent(self) -> list[str]:
         """Members that this node has no link to."""
-        return [name for name in self.replica.members if name != self.replica.name and name not in self.links]
+        return [name for name in self.replica.membership.peers() if name not in self.links]
 
     def link_down(self, peer: str) -> None:
         """Forget the link to a member. Its response stays valid."""
@@ -319,20 +324,23 @@ class Election:
             self._take_over_if_enough()
 
     def _is_admitted(self, name: str, response: PreVoteResponse) -> bool:
-        """Whether this node trusts a configuration that admits a learner which does not know of it yet."""
-        log = self.replica.log
+        """Whether this node knows a configuration that admits a learner which does not know of it yet."""
+        log, membership = self.replica.log, self.replica.membership
         known = {} if log.configuration is None else log.configuration.members
-        return log.configuration_version > response.configured and known.get(name) == response.node_id
+        if log.configuration_version > response.configured and known.get(name) == response.node_id:
+            return True
+        return membership.is_added(membership.known_configurations(), name, response.node_id)
 
     def _take_over_if_enough(self) -> None:
-        if len(self.supporters) + 1 >= self.needed:
-            self.replica.take_over(Mode.ELECTION).tick()
+        replica, membership = self.replica, self.replica.membership
+        agreed, known = {replica.name, *self.supporters}, membership.known_configurations()
+        if all(len(agreed.intersection(membership.names_in(each))) >= self._needed_in(each) for each in known):
+            replica.take_over(Mode.ELECTION).tick()
 
     @property
     def needed(self) -> int:
         """Voters that must miss a leader, this node included, whichever of the known configurations is in force."""
-        replica, log = self.replica, self.replica.log
-        configurations = [replica.trusted_configuration]
-        configurations += [decode_configuration(entry) for entry in log.above.values() if entry.kind == Kind.CONFIG]
-        quorums = {configuration.write_quorum for configuration in configurations}
-        return max(max(replica.promises_needed(k), replicas_needed(k)) for k in quorums)
+        return max(map(self._needed_in, self.replica.membership.known_configurations()))
+
+    def _needed_in(self, configuration: Configuration) -> int:
+        return max(self.replica.promises_needed(configuration), replicas_needed(configuration.write_quorum))

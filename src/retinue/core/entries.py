@@ -296,8 +296,17 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return crc32(value, crc32(head + key + raw_id, before))
 
 
-class Configuration(msgspec.Struct, frozen=True):
-    """The cluster configuration, stored in the log: the write quorum, and which disk votes for each member."""
+class Location(msgspec.Struct, frozen=True):
+    """Where a member runs. The core only stores it."""
+
+    peer_address: str
+    url: str
+    label: str = ""
+    """The operator's name for the member, such as its host name."""
+
+
+class Configuration(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The cluster configuration, stored in the log: the write quorum, the members, and which disk votes for each."""
 
     write_quorum: Number
     members: dict[str, str] = {}
@@ -308,6 +317,21 @@ class Configuration(msgspec.Struct, frozen=True):
     That is needed when too few voters are left to admit the new disks. Once all surviving voters hold everything up to
     this configuration, its node ids count, regardless of earlier configurations.
     """
+    roster: dict[str, Location] = {}
+    """The members; empty as long as they are the founders."""
+    next_number: Number = 0
+    """The lowest number that no member has had; 0 without a roster."""
+    metadata: dict[str, str] = {}
+    """What the nodes share beside the data, such as the hashes of tokens. The core only stores it."""
+
+    @property
+    def is_extended(self) -> bool:
+        """Whether it has fields that releases with peer protocol 6 would silently drop."""
+        return bool(self.roster or self.metadata)
+
+    def changed(self, **fields: object) -> Configuration:
+        """The next configuration, which differs in these fields. Surviving voters concern only their own entry."""
+        return msgspec.structs.replace(self, **{"surviving_voters": (), **fields})
 
 
 class HardState(msgspec.Struct, frozen=True):
@@ -317,7 +341,7 @@ class HardState(msgspec.Struct, frozen=True):
     """Random, and created with the data directory, so it identifies the disk: a wiped node gets a new one."""
     name: str = ""
     nodes: int = 0
-    """The fixed size of the cluster."""
+    """The number of founders: the size of the cluster at its bootstrap."""
     cluster_id: str = ""
     """Empty on a blank node."""
     promised: int = 0

@@ -15,6 +15,7 @@ from retinue.core.entries import (
     Change,
     Entry,
     HardState,
+    Location,
     Row,
     Slice,
 )
@@ -82,6 +83,8 @@ class Reason(enum.Enum):
     NOT_VOTER = "not_voter"
     NOT_FOLLOWER = "not_follower"
     BEYOND_WINDOW = "beyond_window"
+    STILL_ANSWERS = "still_answers"
+    NO_NUMBER_LEFT = "no_number_left"
     OLD_MEMBER = "old_member"
     INTERNAL_ERROR = "internal_error"
 
@@ -152,7 +155,7 @@ class Started(msgspec.Struct, frozen=True):
 
 
 class Joined(msgspec.Struct, frozen=True):
-    """This node learned its name and the names of all members. Their order decides which epochs each one owns."""
+    """This node learned its name and the names of the founders."""
 
     name: str
     members: tuple[str, ...]
@@ -264,6 +267,29 @@ class ConfigureRequested(msgspec.Struct, frozen=True):
     deadline: float
 
 
+class MembersRequested(msgspec.Struct, frozen=True):
+    """Add a member (a `location` alone), remove one (a `name` alone), or move one to a new machine (both)."""
+
+    call_id: int
+    name: str
+    location: Location | None
+    write_quorum: int
+    """The write quorum from the same entry on. A replacement ignores it."""
+    founders: Mapping[str, Location]
+    """Where the founders run, for the first roster."""
+    timeout_ms: float
+    """How long a new node may be unreachable, and then how long the entry may take."""
+
+
+class MetadataRequested(msgspec.Struct, frozen=True):
+    """Replace the metadata of the configuration, if it is still `before`."""
+
+    call_id: int
+    before: dict[str, str]
+    after: dict[str, str]
+    deadline: float
+
+
 class Injected(msgspec.Struct, frozen=True):
     """An entry that a client has sent to a follower. It is provisional, because it came from no leader.
 
@@ -310,6 +336,8 @@ Event = (
     | SessionRead
     | PromoteRequested
     | ConfigureRequested
+    | MembersRequested
+    | MetadataRequested
     | Injected
     | DiskLow
     | ForeignMembers
@@ -426,7 +454,7 @@ class Reply(msgspec.Struct, frozen=True):
 
 
 class OpenLinks(msgspec.Struct, frozen=True):
-    """Open (and keep open) a link to every other member."""
+    """Open (and keep open) a link to each of `Membership.peers`."""
 
 
 class CloseLinks(msgspec.Struct, frozen=True):

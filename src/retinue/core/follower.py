@@ -38,7 +38,7 @@ from retinue.core.messages import (
     Seal,
     Snapshot,
 )
-from retinue.core.quorum import owner_of
+from retinue.core.quorum import founder_names, number_of, owner_of
 
 if TYPE_CHECKING:
     from retinue.core.replica import Replica
@@ -76,7 +76,7 @@ class Follower:
                 replica.out.append(Send(sender, Rejected(message.epoch, replica.promised, foreign=True)))
                 return
             self._join_cluster(message)
-        if not replica.cluster_id or owner_of(message.epoch, replica.nodes) != replica.members.index(sender):
+        if not replica.cluster_id or owner_of(message.epoch, replica.nodes) != number_of(sender):
             return
         if self.is_stale(message.epoch):
             replica.out.append(Send(sender, Rejected(message.epoch, replica.promised)))
@@ -99,7 +99,8 @@ class Follower:
             replica.step_down(Reason.NOT_LEADER)
             replica.cluster_id = seal.cluster_id
             replica.voter = seal.first_node_id == replica.node_id
-            replica.log.configuration = Configuration(seal.write_quorum)
+            replica.members = founder_names(seal.founders or replica.nodes)
+            replica.log.configuration = seal.roster or Configuration(seal.write_quorum)
             replica.save_state()
 
     def _dispatch(self, sender: str, message: Request) -> None:
@@ -134,6 +135,7 @@ class Follower:
         """
         replica, log = self.replica, self.replica.log
         self.start, replica.leader = start, sender
+        replica.election.stands_back = False
         if log.trusted >= start and replica.promised not in replica.epochs:
             self._quarantine()
             return

@@ -40,6 +40,8 @@ def _is_idle(leadership: Leadership) -> bool:
         return False
     if leadership.call_id is not None or leadership.reconfiguration.change is not None:
         return False
+    if leadership.reconfiguration.members.is_busy:
+        return False
     for progress in leadership.progress.values():
         if progress.linked and not (progress.promised and progress.contiguous == progress.commit_sent == last):
             return False

@@ -8,6 +8,8 @@ follower to a bounded window, and leaves the other followers unaffected.
 
 from __future__ import annotations
 
+from retinue.core.entries import Location
+
 
 class Progress:
     """What one follower has acknowledged in the leader's epoch, and what it has been sent."""
@@ -17,6 +19,10 @@ class Progress:
     """The member's name."""
     node_id: str
     """The id of its disk, from the last handshake; empty before the first link."""
+    is_member: bool
+    """It is in a roster that may be in force. If not, it is about to be added, or has yet to learn of its removal."""
+    new_location: Location | None
+    """Where to dial it while it is added or replaced."""
     linked: bool
     """The leader's link to it is up."""
     promised: bool
@@ -65,6 +71,8 @@ class Progress:
     def __init__(self, name: str) -> None:
         self.name = name
         self.node_id = ""
+        self.is_member = False
+        self.new_location = None
         self.linked = False
         self.promised = False
         self.voter = False
@@ -103,6 +111,11 @@ class Progress:
     def is_learner(self) -> bool:
         """Whether the follower replicates but has no vote yet."""
         return self.is_active and not self.voter
+
+    @property
+    def has_caught_up(self) -> bool:
+        """Whether it is a reachable learner that holds everything that was in the log when it promised."""
+        return self.is_active and self.admit_at is not None and self.contiguous >= self.admit_at
 
     def holds(self, version: int) -> bool:
         """Whether the follower has acknowledged `version`."""

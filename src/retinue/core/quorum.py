@@ -1,4 +1,4 @@
-"""Quorum sizes: replicas for a write, promises for a new leader. `Leadership._count` counts the replicas.
+"""Quorum sizes: replicas for a write, promises for a new leader. Also the owners of epochs.
 
 A write needs `W = k + 1` durable replicas, including the leader's. A take-over needs `P` promises, including the
 candidate's, so that every promise quorum intersects every write quorum: `P + W > N` (flexible quorums, Howard, Malkhi,
@@ -6,6 +6,17 @@ Spiegelman 2016).
 """
 
 from __future__ import annotations
+
+import re
+
+MAX_MEMBERS = 1000
+WIDE_EPOCHS = 1_000_000_000
+"""Below this epoch a round has an epoch for each founder, from it on for each of `MAX_MEMBERS` numbers.
+
+Only an added member crosses the line. So all nodes agree on the owner of an epoch, whichever roster they know.
+"""
+
+_NAME = re.compile(r"leader|follower[1-9][0-9]{0,3}")
 
 
 def replicas_needed(write_quorum: int) -> int:
@@ -18,15 +29,33 @@ def promises_needed(nodes: int, write_quorum: int) -> int:
     return nodes - replicas_needed(write_quorum) + 1
 
 
-def owner_of(epoch: int, nodes: int) -> int:
-    """Index of the only node that may lead in `epoch` (1, 2, ...); distinct owners make epochs unique."""
-    return (epoch - 1) % nodes
+def is_member_name(name: str) -> bool:
+    """Whether a member can have this name."""
+    return _NAME.fullmatch(name) is not None
 
 
-def next_epoch(seen: int, index: int, nodes: int) -> int:
-    """The lowest epoch of node `index` in the first round of epochs after the one that `seen` belongs to.
+def number_of(name: str) -> int:
+    """The number of a member, which no other member of its cluster ever has."""
+    return 0 if name == "leader" else int(name.removeprefix("follower"))
+
+
+def founder_names(founders: int) -> tuple[str, ...]:
+    """The names of the first members of a cluster."""
+    return ("leader", *(f"follower{number}" for number in range(1, founders)))
+
+
+def owner_of(epoch: int, founders: int) -> int:
+    """Number of the only member that may lead in `epoch` (1, 2, ...); distinct owners make epochs unique."""
+    return (epoch - 1) % founders if epoch < WIDE_EPOCHS else epoch % MAX_MEMBERS
+
+
+def next_epoch(seen: int, number: int, founders: int) -> int:
+    """The lowest epoch of member `number` in the first round of epochs after the one that `seen` belongs to.
 
     A round has one epoch for each node. The first member usually leads. If it misses the promotion of another node, it
     requests the first epoch of the same round when it restarts. That is lower than the promoted node's, and rejected.
     """
-    return 1 + index if seen == 0 else ((seen - 1) // nodes + 1) * nodes + index + 1
+    epoch = 1 + number if seen == 0 else ((seen - 1) // founders + 1) * founders + number + 1
+    if number < founders and epoch < WIDE_EPOCHS:
+        return epoch
+    return max(WIDE_EPOCHS, (seen // MAX_MEMBERS + 1) * MAX_MEMBERS) + number

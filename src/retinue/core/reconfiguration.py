@@ -1,4 +1,4 @@
-"""Reconfiguration: changing the write quorum, and which disk votes for a member (membership change).
+"""Reconfiguration: changing the write quorum, the roster (`member_changes.py`), and which disk votes for a member.
 
 A configuration is a log entry. So a take-over recovers a pending one like any write, and requires the largest `P` that
 may be in force. The leader enforces the largest `W` until the entry is trusted:
@@ -34,8 +34,9 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from retinue.core.entries import Configuration, Entry, Kind
-from retinue.core.events import ConfigureRequested, Outcome, Reason, Result
+from retinue.core.events import ConfigureRequested, MetadataRequested, Outcome, Reason, Result
 from retinue.core.log import decode_configuration
+from retinue.core.member_changes import MemberChanges
 from retinue.core.progress import Progress
 
 if TYPE_CHECKING:
@@ -63,6 +64,8 @@ class Transition(msgspec.Struct):
 class Reconfiguration:
     """The configuration changes of one leadership."""
 
+    member_changes_class = MemberChanges
+
     def __init__(self, leadership: Leadership, merged: list[Entry]) -> None:
         self.leadership = leadership
         self.change: Transition | None = None
@@ -71,6 +74,13 @@ class Reconfiguration:
         """The configurations above the trusted prefix, by version."""
         self.quorum = 0
         """The write quorum that the leader currently enforces."""
+        self.quorums: dict[frozenset[str], int] = {}
+        """The write quorum among the followers of each roster that may be in force; `quorum` is the largest."""
+        self.is_joint = False
+        """There are several such rosters."""
+        self.followers: list[Progress] = []
+        """The followers in any of them."""
+        self.members = self.member_changes_class(self)
         self._reconsider()
 
     @property
@@ -83,7 +93,24 @@ class Reconfiguration:
     def _reconsider(self) -> None:
         """Enforce the largest write quorum of the trusted configuration, the pending ones, and the one in flight."""
         in_flight = [] if self.change is None else [self.change.configuration]
-        self.quorum = max(each.write_quorum for each in (self.trusted, *self.pending.values(), *in_flight))
+        configurations, progress = [self.trusted, *self.pending.values(), *in_flight], self.leadership.progress
+        self.quorums = {}
+        for each in self.enforced(configurations):
+            followers = self.followers_in(each)
+            self.quorums[followers] = max(self.quorums.get(followers, 0), each.write_quorum)
+        self.quorum, self.is_joint = max(self.quorums.values()), len(self.quorums) > 1
+        names = self.leadership.replica.membership.others_in(configurations)
+        self.followers = [progress.get(name) or progress.setdefault(name, Progress(name)) for name in names]
+        for name, follower in progress.items():
+            follower.is_member = name in names
+
+    def enforced(self, configurations: list[Configuration]) -> list[Configuration]:
+        """Those of the configurations that may be in force whose write quorum a commit needs: all."""
+        return configurations
+
+    def followers_in(self, configuration: Configuration) -> frozenset[str]:
+        """The other members of a configuration."""
+        return frozenset(self.leadership.replica.membership.others_in([configuration]))
 
     # --- the write quorum ---
 
@@ -98,19 +125,19 @@ class Reconfiguration:
         if request.write_quorum != trusted.write_quorum and self._able() < required:
             # The entry could not commit, and would block all later changes.
             leadership.reply(request.call_id, leadership.refusal(Reason.NO_QUORUM, required))
-        elif not leadership.recovered or self.change is not None:
+        elif not leadership.recovered or self.change is not None or self.members.joining is not None:
             reason = Reason.BUSY if leadership.recovered else Reason.RECOVERING
             leadership.reply(request.call_id, leadership.refusal(reason, self.quorum))
         elif request.write_quorum == trusted.write_quorum:
             leadership.replica.wanted_quorum = None
-            self._done(request.call_id, leadership.log.configuration_version)
+            self.report(request.call_id, leadership.log.configuration_version)
         else:
             leadership.replica.wanted_quorum = None
             self._begin(self._transition_to(request.write_quorum, request.call_id, request.deadline))
 
     def _transition_to(self, write_quorum: int, call_id: int | None, deadline: float) -> Transition:
         cover = self.leadership.log.last if write_quorum > self.trusted.write_quorum else 0
-        return Transition(Configuration(write_quorum, self.trusted.members), call_id, deadline, cover)
+        return Transition(self.trusted.changed(write_quorum=write_quorum), call_id, deadline, cover)
 
     def apply_setting(self) -> None:
         """Begin the change to a new write quorum of the settings, if there is one and it can commit.
@@ -119,15 +146,30 @@ class Reconfiguration:
         """
         leadership, replica = self.leadership, self.leadership.replica
         wanted = replica.wanted_quorum
-        if wanted is None or not leadership.recovered or self.change is not None:
+        if wanted is None or not leadership.recovered or self.change is not None or self.members.joining is not None:
             return
-        voters = sum(progress.reachable and progress.promised for progress in leadership.progress.values())
-        if wanted == self.quorum or wanted >= replica.nodes:  # A follower's settings do not know the number of nodes.
+        voters = sum(progress.reachable and progress.promised for progress in self.followers)
+        # A follower's settings do not know the number of nodes, and no node's settings know a roster.
+        if wanted == self.quorum or wanted >= replica.nodes or self.trusted.roster:
             replica.wanted_quorum = None
         elif voters >= max(self.quorum, wanted):
             change = self._transition_to(wanted, None, float("inf"))
             change.from_settings = True
             self._begin(change)
+
+    def set_metadata(self, request: MetadataRequested) -> None:
+        """Replace the metadata, unless it has changed since the request read it."""
+        leadership = self.leadership
+        if not leadership.recovered:
+            reason = Reason.RECOVERING
+        elif self._able() < self.quorum:
+            reason = Reason.NO_QUORUM
+        elif self.change is not None or request.before != self.trusted.metadata:
+            reason = Reason.BUSY
+        else:
+            self.propose(self.trusted.changed(metadata=request.after), request.call_id, request.deadline)
+            return
+        leadership.reply(request.call_id, leadership.refusal(reason, self.quorum))
 
     def _able(self) -> int:
         """How many followers could acknowledge a configuration now."""
@@ -135,13 +177,18 @@ class Reconfiguration:
         learners = len(leadership.reach.learners) if leadership.needs_every_follower else 0
         return leadership.reachable + learners
 
-    def _done(self, call_id: int, version: int) -> None:
+    def report(self, call_id: int, version: int) -> None:
+        """Reply that a change is in force."""
         leadership = self.leadership
         acks = len(leadership.holders(version)) if version else 0
         done = Result(Outcome.COMMITTED, Reason.OK, version, leadership.epoch, acks, self.quorum)
         leadership.reply(call_id, done)
 
     # --- one change at a time ---
+
+    def propose(self, configuration: Configuration, call_id: int | None, deadline: float, cover: int = 0) -> None:
+        """Begin a change. No other may be in flight."""
+        self._begin(Transition(configuration, call_id, deadline, cover))
 
     def _begin(self, change: Transition) -> None:
         self.change = change
@@ -157,6 +204,8 @@ class Reconfiguration:
         change = self.change
         if change is None:
             self._admit_first()
+            if self.change is None and self.members.is_busy:
+                self.members.advance()
         elif not change.version and self._covered(change):
             value = msgspec.json.encode(change.configuration)
             change.version = leadership.log.last + 1
@@ -166,7 +215,7 @@ class Reconfiguration:
     def _covered(self, change: Transition) -> bool:
         holders = sum(
             progress.voter and not progress.diverged and progress.contiguous >= change.cover
-            for progress in self.leadership.progress.values()
+            for progress in map(self.leadership.progress.__getitem__, self.followers_in(change.configuration))
         )
         return change.cover == 0 or holders >= change.configuration.write_quorum
 
@@ -176,9 +225,13 @@ class Reconfiguration:
         done = None
         if self.change is not None and self.change.version == entry.version:
             done, self.change = self.change, None
+        was_joint = self.is_joint
         self._reconsider()
         if done is not None and done.call_id is not None:
-            self._done(done.call_id, entry.version)
+            if was_joint and not self.members.is_settled():
+                self.members.settling = done.call_id, done.deadline
+            else:
+                self.report(done.call_id, entry.version)
 
     def give_up(self) -> bool:
         """Time out a change at its deadline. Return whether it is abandoned, which it is if it has no version yet."""
@@ -201,6 +254,7 @@ class Reconfiguration:
 
     def end(self, reason: Reason) -> None:
         """End of the leadership: the next leader may or may not recover the change."""
+        self.members.end(reason)
         if self.change is not None and self.change.call_id is not None:
             leadership = self.leadership
             leadership.reply(self.change.call_id, Result(Outcome.UNKNOWN, reason, epoch=leadership.epoch))
@@ -229,7 +283,7 @@ class Reconfiguration:
         """Whether all surviving voters hold the log up to this configuration, so that none helps an old disk lead."""
         leadership = self.leadership
         followers = [
-            leadership.progress[name] for name in configuration.surviving_voters if name != leadership.replica.name
+            leadership.progress[name] for name in configuration.surviving_voters if name in leadership.progress
         ]
         return all(
             follower.node_id == configuration.members[follower.name]
@@ -239,35 +293,32 @@ class Reconfiguration:
         )
 
     def admitted(self) -> list[Progress]:
-        """Learners that have caught up and that the configuration in force names."""
-        members = self._configurations()[0].members
+        """Learners that have caught up, and that the configuration in force or their first roster names."""
+        found = [*self._configurations(), *([] if self.change is None else [self.change.configuration])]
+        is_added = self.leadership.replica.membership.is_added
         return [
-            progress
-            for progress in self._caught_up()
-            if members.get(progress.name) == progress.node_id and self.known_as(progress.name, progress.node_id)
+            each
+            for each in self._caught_up()
+            if found[0].members.get(each.name) == each.node_id or is_added(found, each.name, each.node_id)
+            if self.known_as(each.name, each.node_id)
         ]
 
     def _caught_up(self) -> list[Progress]:
-        """Learners that can be reached, and hold everything that was in the log when they promised."""
-        return [
-            progress
-            for progress in self.leadership.progress.values()
-            if progress.is_active and progress.admit_at is not None and progress.contiguous >= progress.admit_at
-        ]
+        return [progress for progress in self.followers if progress.has_caught_up]
 
     def _admit_first(self) -> None:
         """Admit a learner by an entry that names its node id, if that entry can commit."""
         learners = self._caught_up()
         if learners and self.leadership.recovered and self._able() >= self.quorum:
-            members = self.trusted.members | {learners[0].name: learners[0].node_id}
-            self._begin(Transition(Configuration(self.trusted.write_quorum, members), None, float("inf")))
+            admitting = self.trusted.changed(members=self.trusted.members | {learners[0].name: learners[0].node_id})
+            self.propose(self.members.with_locations(admitting), None, float("inf"))
 
     def force_admit(self, call_id: int) -> None:
         """Let the connected disks vote, after an operator has declared the others lost.
 
         This replaces any other change in flight, which may be waiting for the vote of a lost disk.
         """
-        replica, followers = self.leadership.replica, self.leadership.progress.values()
+        replica, followers = self.leadership.replica, self.followers
         if self.change is not None:
             self._release_waiter(self.change, Reason.BUSY)
         latest = [self.trusted, *self.pending.values()][-1]
@@ -278,4 +329,5 @@ class Reconfiguration:
         )
         members = latest.members | connected | {replica.name: replica.node_id}
         deadline = replica.now + FORCE_ADMIT_ROUNDS * replica.retransmit_ms
-        self._begin(Transition(Configuration(latest.write_quorum, members, surviving_voters), call_id, deadline))
+        admitting = latest.changed(members=members, surviving_voters=surviving_voters)
+        self.propose(self.members.with_locations(admitting), call_id, deadline)

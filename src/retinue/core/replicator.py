@@ -10,7 +10,7 @@ from retinue.core.events import (
     SendRange,
     SnapshotLeft,
 )
-from retinue.core.messages import Heartbeat, Seal
+from retinue.core.messages import Heartbeat
 from retinue.core.progress import Progress
 
 if TYPE_CHECKING:
@@ -47,13 +47,10 @@ class Replicator:
 
     def seal(self, progress: Progress) -> None:
         """Request the follower's promise, which must precede everything else."""
-        replica, configuration = self.replica, self.log.configuration
-        assert configuration is not None
+        replica = self.replica
         progress.since_ms = replica.now
-        first_node_id = replica.first_node_id_of(progress.name, progress.node_id)
-        message = Seal(
-            self.epoch, replica.cluster_id, first_node_id, False, configuration.write_quorum, mode=replica.led_by
-        )
+        first_node_id = "" if progress.new_location else replica.first_node_id_of(progress.name, progress.node_id)
+        message = replica.make_seal(self.epoch, first_node_id, replica.led_by)
         replica.out.append(Send(progress.name, message))
 
     # --- catch-up ---

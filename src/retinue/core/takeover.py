@@ -32,8 +32,8 @@ import msgspec
 from retinue.core.entries import Configuration, Entry, Kind
 from retinue.core.events import LinkUp, OpenLinks, Outcome, PromoteRequested, Reason, Reply, Result, Send
 from retinue.core.log import decode_configuration
-from retinue.core.messages import Fetch, Fetched, Promise, Seal, Snapshot, TransferRequest
-from retinue.core.quorum import next_epoch, owner_of, replicas_needed
+from retinue.core.messages import Fetch, Fetched, Promise, Snapshot, TransferRequest
+from retinue.core.quorum import MAX_MEMBERS, WIDE_EPOCHS, next_epoch, owner_of, replicas_needed
 
 if TYPE_CHECKING:
     from retinue.core.replica import Replica
@@ -204,7 +204,7 @@ class Takeover:
         """Nodes that must take part, as far as this node knows yet."""
         if self.mode is Mode.RETURN:
             return self.replica.election.needed  # with fewer it could not write, but would replace a leader that can
-        promises = self.replica.promises_needed(self.replica.trusted_configuration.write_quorum)
+        promises = self.replica.promises_needed(self.replica.trusted_configuration)
         return max(promises, self.blank_needed) if self.is_bootstrapping else promises
 
     @property
@@ -220,7 +220,7 @@ class Takeover:
     @property
     def absent(self) -> list[str]:
         """Members that this node has no link to."""
-        return [name for name in self.replica.members if name != self.replica.name and name not in self.links]
+        return [name for name in self.replica.membership.peers() if name not in self.links]
 
     def link_up(self, link: LinkUp) -> None:
         """Handle a new link to a member."""
@@ -301,14 +301,20 @@ class Takeover:
             return
         seen = max([replica.promised, replica.rejected_for, *(link.promised for link in self.links.values())])
         if not replica.may_vote:
-            seen += FORGOTTEN_ROUNDS * replica.nodes
-        self.epoch = next_epoch(seen, replica.index, replica.nodes)
+            is_wide = seen >= WIDE_EPOCHS or replica.trusted_configuration.roster
+            seen = max(seen, WIDE_EPOCHS) if is_wide else seen
+            seen += FORGOTTEN_ROUNDS * (MAX_MEMBERS if is_wide else replica.nodes)
+        self.epoch = self.next_epoch(seen)
         self.stage = Stage.SEALING
         replica.promise(self.epoch)
         self.promises[replica.name] = replica.make_promise(self.epoch, tail=True)
         for peer in sorted(self.links):
             self._seal(peer)
         self._fetch_if_enough()
+
+    def next_epoch(self, seen: int) -> int:
+        """The epoch to lead in, if `seen` is the highest that is known."""
+        return next_epoch(seen, self.replica.index, self.replica.nodes)
 
     def _seal(self, peer: str) -> None:
         replica = self.replica
@@ -317,16 +323,8 @@ class Takeover:
         first_node_id = replica.first_node_id_of(peer, node_id)
         if peer in self.parts and self.parts[peer].node_id != node_id:
             del self.parts[peer]
-        after, mode = self._received_upto(peer), self.mode.value
-        message = Seal(
-            self.epoch,
-            replica.cluster_id,
-            first_node_id,
-            True,
-            self.replica.trusted_configuration.write_quorum,
-            after,
-            mode,
-        )
+        seal = replica.make_seal(self.epoch, first_node_id, self.mode.value)
+        message = msgspec.structs.replace(seal, tail=True, after=self._received_upto(peer))
         replica.out.append(Send(peer, message))
 
     def _resend_seals(self) -> None:
@@ -365,7 +363,7 @@ class Takeover:
 
         If an operator has accepted a loss, learners count too: they may hold the last replica of an entry.
         """
-        voters, configurations = self._voters(), self._configurations()
+        voters, configurations = self._voters(), self.configurations()
         return [
             promise
             for name, promise in sorted(self.promises.items())
@@ -377,23 +375,36 @@ class Takeover:
         """The promises of voters, and of learners that were admitted and do not know it yet."""
         voters = [promise for promise in self.promises.values() if promise.voter]
         best = max(voters, key=lambda promise: promise.trusted, default=None)
-        return {
+        counted = {
             name: promise
             for name, promise in self.promises.items()
             if promise.voter or (best is not None and self.is_admitted(name, promise, best))
         }
+        # An added member may hold the entry that adds the next one.
+        while counted and (added := self._added(counted)):
+            counted |= added
+        return counted
+
+    def _added(self, voters: Mapping[str, Promise]) -> dict[str, Promise]:
+        """The promises of learners that a roster of these voters makes members."""
+        learners = [(name, each) for name, each in self.promises.items() if name not in voters and each.is_learner]
+        configurations = self._configurations_of(voters) if learners else []
+        is_added = self.replica.membership.is_added
+        return {name: promise for name, promise in learners if is_added(configurations, name, promise.node_id)}
 
     def is_admitted(self, name: str, promise: Promise, voter: Promise) -> bool:
         """Whether a voter trusts a configuration that names this learner's disk, and the learner knows no later one."""
         members = {} if voter.configuration is None else voter.configuration.members
         return promise.is_learner and promise.trusted < voter.trusted and members.get(name) == promise.node_id
 
-    def _configurations(self) -> list[Configuration]:
+    def configurations(self) -> list[Configuration]:
         """The configuration in force at the highest trusted prefix, and all that may have followed it.
 
         Only voters are considered: a quarantined node may have a different history.
         """
-        voters = self._voters() or self.promises
+        return self._configurations_of(self._voters() or self.promises)
+
+    def _configurations_of(self, voters: Mapping[str, Promise]) -> list[Configuration]:
         best = max(voters.values(), key=lambda promise: promise.trusted)
         later = [
             decode_configuration(entry)
@@ -420,14 +431,27 @@ class Takeover:
             for promise in consulted
         )
 
-    def _promises_needed(self) -> int:
-        """The largest `P` that may still be in force."""
-        return max(self.replica.promises_needed(c.write_quorum) for c in self._configurations())
+    def _voter_names(self) -> set[str]:
+        counted = {id(vote) for vote in self.votes()}
+        return {name for name, promise in self.promises.items() if id(promise) in counted}
+
+    def has_promises(self, names: set[str], configurations: list[Configuration]) -> bool:
+        """Whether these are `P` members of each configuration that may be in force."""
+        needed, names_in = self.replica.promises_needed, self.replica.membership.names_in
+        return all(len(names.intersection(names_in(each))) >= needed(each) for each in configurations)
+
+    def is_member(self, configurations: list[Configuration]) -> bool:
+        """Whether this node is in each roster that may be in force: a leader counts its own replica."""
+        return all(self.replica.name in self.replica.membership.names_in(each) for each in configurations)
 
     def _fetch_if_enough(self) -> None:
         """Start fetching once `P` votes have arrived."""
-        votes = self.votes()
-        if not self.forced and len(votes) < self._promises_needed():
+        votes, configurations = self.votes(), self.configurations()
+        if not self.forced and not self.has_promises(self._voter_names(), configurations):
+            return
+        if not self.is_member(configurations):
+            self.replica.election.stands_back = True
+            self.replica.step_down(Reason.NOT_VOTER)
             return
         own = self.promises[self.replica.name]
         if own not in votes or (not own.voter and any(vote.voter for vote in votes)):
@@ -437,28 +461,28 @@ class Takeover:
         self.stage = Stage.FETCHING
         self._fetch_or_lead()
 
-    def _bypass_lowered_quorum(self) -> None:
-        """Proceed without the members that hold an undecided, lower write quorum, if the other promises suffice.
+    def _bypass_undecided(self) -> None:
+        """Proceed without the members that hold an undecided configuration, if the other promises suffice.
 
-        Such an entry requires a larger `P`, which may be more nodes than are left. Any `P` promises will do, so this is
+        A lower write quorum or another roster may need more nodes than are left. Any `P` promises will do, so this is
         as safe as if those members had been slow. If the entry was committed, too few nodes lack it.
         """
         replica, promises = self.replica, self.promises
-        available, base = len(self.votes()), max(promise.trusted for promise in promises.values())
+        available, base = self._voter_names(), max(promise.trusted for promise in promises.values())
         self.promises = {
             name: promise
             for name, promise in promises.items()
             if name == replica.name or not self._demands_more(promise, base, available)
         }
-        if len(self.votes()) >= self._promises_needed():
+        if self.has_promises(self._voter_names(), self.configurations()):
             self._fetch_if_enough()
         else:
             self.promises = promises
 
-    def _demands_more(self, promise: Promise, base: int, available: int) -> bool:
-        """Whether a member holds a configuration above `base` whose `P` is larger than `available`."""
+    def _demands_more(self, promise: Promise, base: int, available: set[str]) -> bool:
+        """Whether a member holds a configuration above `base` for which these promises are too few."""
         undecided = [entry for entry in promise.entries if entry.kind == Kind.CONFIG and entry.version > base]
-        return any(self.replica.promises_needed(decode_configuration(e).write_quorum) > available for e in undecided)
+        return not self.has_promises(available, list(map(decode_configuration, undecided)))
 
     # --- fetching, merging ---
 
@@ -571,7 +595,7 @@ class Takeover:
                 self._fetch_or_lead()
         elif overdue:
             self._resend_seals()
-            self._bypass_lowered_quorum()
+            self._bypass_undecided()
 
     def _donor_timed_out(self) -> bool:
         """Whether the donor is unreachable or has timed out. A snapshot gets longer: a new fetch would restart it."""

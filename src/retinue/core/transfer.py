@@ -35,7 +35,8 @@ class LeadershipTransfer:
         A repeated request gets the response again, which may have been lost. It does not extend the time limit.
         """
         leadership, progress = self.leadership, self.leadership.progress[transferee]
-        if leadership.recovered and not self.transferee and progress.live and progress.voter:
+        stays = all(transferee in followers for followers in leadership.reconfiguration.quorums)
+        if stays and leadership.recovered and not self.transferee and progress.live and progress.voter:
             self.transferee = transferee
             self.until_ms = leadership.replica.now + 2 * leadership.replica.retransmit_ms
         if transferee == self.transferee:

@@ -202,7 +202,10 @@ class StrongReads:
             self._finish_if_confirmed()
 
     def _finish_if_confirmed(self) -> None:
-        if self.confirming and len(self.confirmed_by) >= self.leadership.acks_needed:
+        leadership, reconfiguration = self.leadership, self.leadership.reconfiguration
+        members = [each.name for each in reconfiguration.followers if each.name in self.confirmed_by]
+        has_quorum = len(members) >= leadership.acks_needed
+        if self.confirming and has_quorum and (not reconfiguration.is_joint or leadership.is_quorum(members)):
             for read, result in self.confirming:
                 self.leadership.reply(read.call_id, result)
             self.confirming = []

@@ -46,6 +46,8 @@ class Setup(msgspec.Struct, frozen=True, kw_only=True):
     write_timeout_ms: float = Settings.write_timeout_ms
     has_ttls: bool = False
     """Clients write values that the leader must delete when they expire."""
+    spares: tuple[str, ...] = ()
+    """Nodes that run beside the `members`, and may be added."""
 
 
 class SimulatedCluster:
@@ -55,7 +57,7 @@ class SimulatedCluster:
         self, setup: Setup, seed: int, network_faults: NetworkFaults, *, mutant: type = object, tracing: bool = False
     ) -> None:
         self.setup = setup
-        self.names = setup.members
+        self.names = setup.members + setup.spares
         self.time = VirtualTime(seed, tracing)
         self.oracle = Oracle(self.names, setup.write_quorum)
         self.nodes: dict[str, SimulatedNode] = {}
@@ -151,8 +153,8 @@ class SimulatedCluster:
     # --- faults, under the same names as for a cluster of real processes ---
 
     def start(self, name: str) -> None:
-        """Start a node on its existing data. Does nothing if it is running."""
-        if not self.nodes[name].up:
+        """Start a node on its existing data. Does nothing if it is running or retired."""
+        if not self.nodes[name].up and not self.nodes[name].is_retired:
             self.nodes[name].start()
 
     def kill(self, name: str) -> None:

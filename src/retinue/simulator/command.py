@@ -19,10 +19,12 @@ from rich.progress import track
 from retinue.checking.diagnosis import counted
 from retinue.errors import EXIT_USAGE, EXIT_VIOLATION
 from retinue.simulator.faults import draw_elected
+from retinue.simulator.member_faults import draw_members
 from retinue.simulator.mutants import MUTANTS
 from retinue.simulator.simulation import SeedReport, Simulation
 
 SEEDS = 100
+_PROFILES = {"elected": draw_elected, "members": draw_members}
 _SHOWN_SEEDS = 5
 _SHOWN_VIOLATIONS = 4
 
@@ -34,6 +36,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--seed", type=int, default=None, metavar="S", help="the first seed")
     parser.add_argument("--trace", action="store_true", help="print every event and effect of one seed, in order")
     parser.add_argument("--elected", action="store_true", help="only runs in which no operator promotes a node")
+    parser.add_argument("--members", action="store_true", help="runs in which members are added, removed and replaced")
     parser.add_argument("--mutant", metavar="NAME", help="remove one safety rule: the run must fail")
     parser.add_argument("--list-mutants", action="store_true", help="list the mutants and the rules they break")
     parser.add_argument("--jobs", type=int, default=None, metavar="J", help="processes (default: one per core)")
@@ -50,9 +53,10 @@ def run(arguments: argparse.Namespace) -> int:
     if mutant is not None and mutant not in MUTANTS:
         console.print(f"Unknown mutant {mutant!r}. `retinue simulate --list-mutants` lists them.")
         return EXIT_USAGE
+    profile = "members" if arguments.members else "elected" if arguments.elected else ""
     first = arguments.seed or 0
     count = 1 if arguments.trace else arguments.seeds or (SEEDS if arguments.seed is None else 1)
-    tasks = [_Task(seed, mutant, arguments.elected, arguments.trace) for seed in range(first, first + count)]
+    tasks = [_Task(seed, mutant, profile, arguments.trace) for seed in range(first, first + count)]
     reports = _reports(tasks, arguments.jobs)
     done = list(track(reports, "seeds", count, console=console, disable=arguments.json or count == 1))
     for line in done[0].trace:
@@ -72,7 +76,7 @@ def run(arguments: argparse.Namespace) -> int:
             f"{counted(totals['take_overs'], 'take-over')}; {counted(totals['undecided'], 'key')} undecided; "
             f"{counted(len(failing), 'seed')} with violations"
         )
-        options = (" --elected" if arguments.elected else "") + (f" --mutant {mutant}" if mutant else "")
+        options = (f" --{profile}" if profile else "") + (f" --mutant {mutant}" if mutant else "")
         _show_failing(console, failing, options)
     return EXIT_VIOLATION if failing else 0
 
@@ -80,14 +84,14 @@ def run(arguments: argparse.Namespace) -> int:
 class _Task(NamedTuple):
     seed: int
     mutant: str | None
-    elected: bool
+    profile: str
     tracing: bool
 
 
 def _run_seed(task: _Task) -> SeedReport:
     if task.mutant is not None:
         return MUTANTS[task.mutant].simulation(task.seed, task.tracing).run()
-    plan = draw_elected(random.Random(f"plan {task.seed}")) if task.elected else None
+    plan = _PROFILES[task.profile](random.Random(f"plan {task.seed}")) if task.profile else None
     return Simulation(task.seed, tracing=task.tracing, plan=plan).run()
 
 

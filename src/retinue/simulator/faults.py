@@ -63,6 +63,9 @@ class SeedPlan(msgspec.Struct, frozen=True, kw_only=True):
     """The number of `PipelineClient`s, in addition to `clients`."""
     flushes: bool = False
     """Those clients also flush, so the others must not write."""
+    founders: int = 6
+    spares: int = 0
+    """Further nodes, which `member_faults.py` adds to the cluster."""
 
     @property
     def elects(self) -> bool:
@@ -356,7 +359,7 @@ class Faults:
                     node.resume()
                 node.deliver(DiskLow(False))
             else:
-                node.start()
+                self.cluster.start(node.name)
             if node.replica is not None:
                 node.replica.limits = msgspec.structs.replace(node.replica.limits, promise_bytes=HEALED_PROMISE_BYTES)
 

@@ -13,6 +13,8 @@ from retinue.core.commit_order import CommitOrder
 from retinue.core.election import Election
 from retinue.core.follower import Follower
 from retinue.core.leader import Leadership
+from retinue.core.member_changes import MemberChanges
+from retinue.core.membership import Membership
 from retinue.core.reconfiguration import Reconfiguration
 from retinue.core.replica import Replica
 from retinue.core.takeover import Merge, Takeover
@@ -43,6 +45,8 @@ MUTANTS: dict[str, Mutant] = {}
 _OWNERS: dict[type, tuple[type, str]] = {
     Merge: (Takeover, "merge_class"),
     Reconfiguration: (Leadership, "reconfiguration_class"),
+    MemberChanges: (Reconfiguration, "member_changes_class"),
+    Membership: (Replica, "membership_class"),
     Takeover: (Replica, "takeover_class"),
     Leadership: (Replica, "leadership_class"),
     Follower: (Replica, "follower_class"),

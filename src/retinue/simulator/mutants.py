@@ -30,7 +30,7 @@ from retinue.core.messages import PreVoteResponse, Promise, Request
 from retinue.core.reconfiguration import Reconfiguration
 from retinue.core.replica import Replica
 from retinue.core.takeover import Merge, Takeover
-from retinue.simulator import executor_mutants
+from retinue.simulator import executor_mutants, member_mutants
 from retinue.simulator.clients import SimulatedClient
 from retinue.simulator.disk import SimulatedDisk
 from retinue.simulator.faults import (
@@ -47,15 +47,15 @@ from retinue.simulator.faults import (
 from retinue.simulator.mutant_registry import MUTANTS, mutant
 from retinue.simulator.node import SimulatedNode
 
-__all__ = ["MUTANTS", "executor_mutants"]
+__all__ = ["MUTANTS", "executor_mutants", "member_mutants"]
 
 # --- counting ---
 
 
 @mutant("a take-over needs P promises")
 class _OnePromiseTooFew(Replica):
-    def promises_needed(self, write_quorum: int) -> int:
-        return max(1, super().promises_needed(write_quorum) - 1)
+    def promises_needed(self, configuration: Configuration) -> int:
+        return max(1, super().promises_needed(configuration) - 1)
 
 
 @mutant("a write is committed on W nodes")

@@ -80,6 +80,7 @@ class SimulatedNetwork:
         self.links: dict[tuple[str, str], _Link] = {}
         self.delays = Network(network_faults.delays, seed=seed)
         self._assigned: OrderedDict[tuple[int, int], _Assigned] = OrderedDict()
+        self._has_spares = bool(cluster.setup.spares)
         self._dialers: dict[str, int] = {}
         self.time.after(SWEEP_MS, self._sweep)
 
@@ -219,9 +220,13 @@ class SimulatedNetwork:
         if self._dialers.get(dialer) != node.incarnation:
             self.close_links(dialer)
         elif not node.paused:
+            wanted = self.nodes if node.replica is None or not self._has_spares else node.replica.membership.peers()
             for peer in self.nodes:
-                if peer != dialer:
+                if peer != dialer and peer in wanted:
                     self._check_link(dialer, peer)
+                elif (dialer, peer) in self.links:
+                    self._close(dialer, peer)
+                    node.deliver(LinkDown(peer))
 
     def _check_link(self, dialer: str, peer: str) -> None:
         """Bring a link up or down, or leave it as it is."""

@@ -75,6 +75,8 @@ class SimulatedNode:
         self.incarnation = 0
         """Incremented by every start and crash. Actions scheduled in an earlier incarnation are dropped."""
         self.paused = False
+        self.is_retired = False
+        """It was removed, and is never started again."""
         self.commit_ms = cluster.setup.commit_ms
         self.inbox: list[Event | Query] = []
         self._scheduled = False

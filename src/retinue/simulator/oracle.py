@@ -18,8 +18,9 @@ from functools import partial
 
 from retinue.checking.checks import Violation
 from retinue.checking.history import PRESENT
-from retinue.core.entries import Entry, HardState, Kind, Row
+from retinue.core.entries import Configuration, Entry, HardState, Kind, Row
 from retinue.core.events import Install, Outcome, Result, Save, SaveEntries
+from retinue.core.log import decode_configuration
 from retinue.core.quorum import replicas_needed
 from retinue.simulator.disk import SimulatedDisk
 
@@ -193,6 +194,18 @@ class Oracle:
                     self.report("conditions hold", detail)
             for key, row in entry.rows().items():
                 state[key] = 0 if row.deleted else version
+
+    def check_rosters(self, configuration: Configuration, founders: Sequence[str]) -> None:
+        """At the end, check that each version was on `W` members of the roster before it, in one epoch."""
+        for version in range(1, len(self.decided) + 1 if len(founders) < len(self.bits) else 0):
+            if (entry := self.decided.get(version)) is None:
+                return
+            members = sum(self.bits[name] for name in configuration.roster or founders)
+            counts = [(held & members).bit_count() for held, _ in self._accepts[version].values()]
+            if max(counts) < replicas_needed(configuration.write_quorum):
+                self.report("enough members", f"version {version} was on {max(counts)} members of {configuration}")
+            if entry.kind == Kind.CONFIG:
+                configuration = decode_configuration(entry)
 
 
 def _shows(entry: Entry, key: str, row: Row) -> bool:

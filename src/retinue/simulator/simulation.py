@@ -25,15 +25,17 @@ from retinue.checking.checks import (
     check_sums,
 )
 from retinue.checking.history import Level, Operation
+from retinue.core.entries import Configuration
+from retinue.core.quorum import founder_names
 from retinue.core.replica import Replica
 from retinue.simulator.clients import LIST_KEY, SUM_PREFIX, SUM_TOTAL, SimulatedClient
 from retinue.simulator.cluster import Setup, SimulatedCluster
 from retinue.simulator.faults import Faults, SeedPlan, draw_plan
+from retinue.simulator.member_faults import MemberFaults
 from retinue.simulator.node import SimulatedNode
 from retinue.simulator.oracle import BrokenPromise
 from retinue.simulator.pipelines import KEYS, Ledger, PipelineClient
 
-FOLLOWERS = 5
 TICK_MS = 20.0
 
 CONVERGENCE_MS = 6000.0
@@ -44,6 +46,7 @@ RANGE_BYTES = 2_000
 
 _POLL_MS = 50.0
 _READ_BACK_MS = 150.0
+_HELP_MS = 3000.0
 _PROMOTE_AGAIN_MS = 1500.0
 
 
@@ -69,7 +72,8 @@ class Simulation:
         self.seed = seed
         self.plan = plan = plan or draw_plan(random.Random(f"plan {seed}"))
         setup = Setup(
-            members=("leader", *(f"follower{number}" for number in range(1, FOLLOWERS + 1))),
+            members=founder_names(plan.founders),
+            spares=founder_names(plan.founders + plan.spares)[plan.founders :],
             write_quorum=plan.write_quorum,
             limits=plan.limits,
             tick_ms=TICK_MS,
@@ -81,8 +85,8 @@ class Simulation:
         network_faults = msgspec.structs.replace(plan.network_faults)
         self.cluster = SimulatedCluster(setup, seed, network_faults, mutant=mutant, tracing=tracing)
         self.time, self.oracle, self.nodes = self.cluster.time, self.cluster.oracle, self.cluster.nodes
-        self.oracle.ambiguous = plan.has("reconfigure", "wipe", "damage")
-        self.faults = Faults(plan, self.cluster)
+        self.oracle.ambiguous = plan.has("reconfigure", "wipe", "damage", "change_members")
+        self.faults = (MemberFaults if plan.spares else Faults)(plan, self.cluster)
         self.history: list[Operation] = []
         client = self.cluster.part(SimulatedClient)
         self.clients = [
@@ -159,7 +163,9 @@ class Simulation:
         read_back = False
         while self.time.now_ms < limit_ms:
             self.time.run_until(self.time.now_ms + _POLL_MS)
-            if self.time.now_ms >= promoted_ms and (self.plan.disaster or not self.plan.elects):
+            # With a write quorum of all followers, nobody is elected while a removed member is counted.
+            may_need_help = self.plan.spares and self.time.now_ms > healed_ms + _HELP_MS
+            if self.time.now_ms >= promoted_ms and (self.plan.disaster or may_need_help or not self.plan.elects):
                 self.faults.ensure_leader()
                 if self.plan.disaster and self.time.now_ms > healed_ms + _PROMOTE_AGAIN_MS:
                     self.faults.accept_loss()
@@ -176,7 +182,7 @@ class Simulation:
         """Whether one node leads and reaches all others, and all nodes trust all of its entries, durably."""
         serving = self.cluster.serving()
         leadership = serving[0].leadership if len(serving) == 1 else None
-        if leadership is None or leadership.reachable < FOLLOWERS:
+        if leadership is None or leadership.reachable < len(self._members()) - 1:
             return False
         last = leadership.log.last
         return all(
@@ -184,8 +190,14 @@ class Simulation:
             and node.replica is not None
             and node.replica.log.trusted == last
             and not _undecided(node.replica)
-            for node in self.nodes.values()
+            for node in self._members()
         )
+
+    def _members(self) -> list[SimulatedNode]:
+        """The members according to the only leader."""
+        leader = self.cluster.serving()[0].replica
+        assert leader is not None
+        return [self.nodes[name] for name in leader.membership.names]
 
     def _read_back(self) -> bool:
         """Read every written key strongly, so that the history has its final value. True if all reads succeeded."""
@@ -214,12 +226,13 @@ class Simulation:
         assert leader is not None
         rows = {key: row.value.decode() for key, row in leader.scan()}
         self.oracle.replay()
+        self.oracle.check_rosters(Configuration(self.plan.write_quorum), self.cluster.setup.members)
         verdict = check_history(history, FIXED_LEADER if self.plan.fixed_leader else STRONG_ONLY)
         pipelined = self.ledger.check(self.nodes[leader.name].disk.log) if self.pipelines else CheckResult()
         violations = [
             *verdict.violations,
             *pipelined.violations,
-            *check_final([_final_node(node) for node in self.nodes.values()], history),
+            *check_final([_final_node(node) for node in self._members()], history),
             *check_list(history, LIST_KEY, rows.get(LIST_KEY, "")),
             *check_sums(history, SUM_PREFIX, SUM_TOTAL),
             *(

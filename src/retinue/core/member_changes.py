@@ -1,0 +1,207 @@
+"""Adding, removing and replacing a member: the leader's part. docs/members.md has the rules and their reasons.
+
+One configuration entry adds or removes one member. `Reconfiguration` proposes it, and until it is trusted, a commit
+needs the write quorum of the old roster and of the new one. Around that entry:
+
+* *Copy first.* A new member is only in the leader's memory until it has caught up, so a wrong address changes nothing.
+* *Cover.* The entry gets its version when the write quorum of the new roster holds all that was assigned before.
+* *Settle.* The change is reported when that quorum trusts the entry. No take-over needs the old roster from then on.
+
+A replacement keeps the name. The leader dials the new location, and treats the node there like a new disk: the entry
+that admits it carries the location. Several may wait at once, so that an accepted loss can admit them together.
+
+The simulator's mutants override methods of `MemberChanges`, to show that the tests notice when a rule is missing.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from retinue.core.entries import Configuration, Location
+from retinue.core.events import MembersRequested, Outcome, Reason, Result
+from retinue.core.progress import Progress
+from retinue.core.quorum import MAX_MEMBERS
+
+if TYPE_CHECKING:
+    from retinue.core.reconfiguration import Reconfiguration
+
+
+class Newcomer(msgspec.Struct):
+    """A node that catches up, to be added or to replace a member."""
+
+    request: MembersRequested
+    progress: Progress
+    linked_ms: float
+    """When it was last reachable. The request's timeout counts from then, because copying may take any time."""
+
+
+class MemberChanges:
+    """The member changes of one leadership."""
+
+    def __init__(self, reconfiguration: Reconfiguration) -> None:
+        self.reconfiguration = reconfiguration
+        self.leadership = reconfiguration.leadership
+        self.joining: Newcomer | None = None
+        """The node to add, until its entry is proposed."""
+        self.replacing: dict[str, Newcomer] = {}
+        self.settling: tuple[int, float] | None = None
+        """The call id and deadline of a change that is trusted, but not settled."""
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a request waits here."""
+        return bool(self.joining or self.replacing or self.settling)
+
+    # --- requests ---
+
+    def request(self, request: MembersRequested) -> None:
+        """Begin a change, or refuse it."""
+        leadership = self.leadership
+        if (reason := self._reason_to_refuse(request)) is not None:
+            required = max(request.write_quorum, leadership.quorum)
+            leadership.reply(request.call_id, leadership.refusal(reason, required))
+        elif request.location is None:
+            roster = {name: each for name, each in self._roster(request).items() if name != request.name}
+            self._propose(request, roster, {})
+        else:
+            name = request.name or f"follower{self._next_number}"
+            progress = leadership.progress[name] = leadership.progress[name] if request.name else Progress(name)
+            progress.new_location = request.location
+            newcomer = Newcomer(request, progress, leadership.replica.now)
+            if request.name:
+                self.replacing[name] = newcomer
+            else:
+                self.joining = newcomer
+
+    def _reason_to_refuse(self, request: MembersRequested) -> Reason | None:
+        leadership, reconfiguration = self.leadership, self.reconfiguration
+        followers = reconfiguration.followers_in(reconfiguration.trusted)
+        if request.name and request.name not in followers:
+            return Reason.NOT_FOLLOWER
+        if request.name and request.location is not None:
+            if leadership.progress[request.name].reachable or leadership.progress[request.name].is_learner:
+                return Reason.STILL_ANSWERS
+            return Reason.BUSY if request.name in self.replacing or reconfiguration.is_joint else None
+        if not leadership.recovered:
+            return Reason.RECOVERING
+        if self.is_busy or reconfiguration.change or leadership.transfer.transferee or not self.is_settled():
+            return Reason.BUSY
+        if not request.name and self._next_number >= MAX_MEMBERS:
+            return Reason.NO_NUMBER_LEFT
+        able = sum(leadership.progress[name].reachable for name in followers - {request.name}) + (not request.name)
+        return Reason.NO_QUORUM if leadership.reachable < leadership.quorum or able < request.write_quorum else None
+
+    @property
+    def _next_number(self) -> int:
+        return self.reconfiguration.trusted.next_number or self.leadership.replica.nodes
+
+    def _roster(self, request: MembersRequested) -> dict[str, Location]:
+        return self.reconfiguration.trusted.roster or dict(request.founders)
+
+    def _propose(self, request: MembersRequested, roster: dict[str, Location], node_ids: dict[str, str]) -> None:
+        trusted = self.reconfiguration.trusted
+        wanted = trusted.changed(
+            write_quorum=request.write_quorum,
+            members=trusted.members | node_ids,
+            roster=roster,
+            next_number=self._next_number + len(node_ids),
+        )
+        deadline = self.leadership.replica.now + request.timeout_ms
+        self.reconfiguration.propose(wanted, request.call_id, deadline, self.cover())
+
+    def cover(self) -> int:
+        """The write quorum of the new roster must hold everything up to this version before the entry gets its own."""
+        return self.leadership.log.last
+
+    def with_locations(self, configuration: Configuration) -> Configuration:
+        """The configuration with the new location of each replacement that votes in it."""
+        for name, each in self.replacing.items():
+            progress = each.progress
+            if progress.is_active and (progress.voter or configuration.members.get(name) == progress.node_id):
+                assert progress.new_location is not None
+                roster = (configuration.roster or dict(each.request.founders)) | {name: progress.new_location}
+                number = configuration.next_number or self.leadership.replica.nodes
+                configuration = msgspec.structs.replace(configuration, roster=roster, next_number=number)
+        return configuration
+
+    # --- progress ---
+
+    def advance(self) -> None:
+        """Report the changes that have settled, and propose the next one. No other change may be in flight."""
+        reconfiguration, joining = self.reconfiguration, self.joining
+        if not self.leadership.recovered or not self.is_settled():
+            return
+        trusted = reconfiguration.trusted
+        if self.settling is not None:
+            (call_id, _), self.settling = self.settling, None
+            reconfiguration.report(call_id, self.leadership.log.configuration_version)
+        for name, each in list(self.replacing.items()):
+            if each.progress.voter and trusted.roster.get(name) == each.progress.new_location:
+                self._forget(each)
+                reconfiguration.report(each.request.call_id, self.leadership.log.configuration_version)
+        if (moved := self.with_locations(trusted)) != trusted:  # A disk has moved to another machine.
+            reconfiguration.propose(moved.changed(), None, float("inf"))
+        elif joining is not None and self.has_caught_up(joining):
+            self.joining, name, location = None, joining.progress.name, joining.request.location
+            assert location is not None
+            roster = self._roster(joining.request) | {name: location}
+            self._propose(joining.request, roster, {name: joining.progress.node_id})
+
+    def has_caught_up(self, newcomer: Newcomer) -> bool:
+        """Whether a node may be added now."""
+        return newcomer.progress.has_caught_up
+
+    def is_settled(self) -> bool:
+        """Whether the write quorum trusts the roster in force."""
+        trusted, version = self.reconfiguration.trusted, self.leadership.log.configuration_version
+        followers = [self.leadership.progress[name] for name in self.reconfiguration.followers_in(trusted)]
+        informed = sum(progress.voter and progress.trusted >= version for progress in followers)
+        return not trusted.roster or informed >= trusted.write_quorum
+
+    def tick(self) -> None:
+        """Enforce the timeouts, and stop replicating to nodes that are not needed and have nothing to learn."""
+        leadership, now = self.leadership, self.leadership.replica.now
+        for each in self._newcomers():
+            if each.progress.linked and not (each.progress.silent or each.progress.diverged):
+                each.linked_ms = now
+            elif now >= each.linked_ms + each.request.timeout_ms:
+                self._give_up(each, Reason.TIMEOUT)
+        if self.settling is not None and now >= self.settling[1]:
+            self._end_settling(Reason.TIMEOUT)
+        if self.is_busy:
+            self.reconfiguration.advance()
+        for name, progress in list(leadership.progress.items()):
+            if not progress.is_member and not (self.joining and self.joining.progress is progress):
+                is_informed = progress.trusted >= leadership.log.configuration_version
+                if is_informed or not progress.reachable or not leadership.replica.membership.is_removed(name):
+                    del leadership.progress[name]
+
+    def end(self, reason: Reason) -> None:
+        """End of the leadership: the operator asks the next leader again."""
+        for each in self._newcomers():
+            self._give_up(each, reason)
+        self._end_settling(reason)
+
+    def _newcomers(self) -> list[Newcomer]:
+        return [*self.replacing.values(), *filter(None, [self.joining])]
+
+    def _give_up(self, newcomer: Newcomer, reason: Reason) -> None:
+        """Stop waiting for a node. The outcome is unknown if an entry has its location already."""
+        name, known = newcomer.progress.name, self.leadership.replica.membership.known_configurations()
+        is_proposed = any(each.roster.get(name) == newcomer.request.location for each in known)
+        self._forget(newcomer)
+        self.leadership.reply(
+            newcomer.request.call_id, Result(Outcome.UNKNOWN if is_proposed else Outcome.NOT_WRITTEN, reason)
+        )
+
+    def _forget(self, newcomer: Newcomer) -> None:
+        newcomer.progress.new_location = None
+        if self.replacing.pop(newcomer.progress.name, None) is None:
+            self.joining = None
+
+    def _end_settling(self, reason: Reason) -> None:
+        if self.settling is not None:
+            (call_id, _), self.settling = self.settling, None
+            self.leadership.reply(call_id, Result(Outcome.UNKNOWN, reason, self.leadership.log.configuration_version))
