@@ -147,11 +147,11 @@ class AsyncClient:
         return await self.request("GET", "/status")
 
     async def request(
-        self, method: str, path: str, body: object = None, *, timeout_s: float | None = None
+        self, method: str, path: str, body: object = None, *, timeout_s: float | None = None, at_leader: bool = False
     ) -> dict[str, Any]:
         """Send any other request of the HTTP API, and return its JSON object. See `Client.request`."""
         run = self._read if method.upper() == "GET" else self._write
-        return await run(self._router.request(method, path, body, timeout_s))
+        return await run(self._router.request(method, path, body, timeout_s, at_leader))
 
     async def close(self) -> None:
         """Close the connections and end the watches."""

@@ -177,13 +177,15 @@ class Client:
         """Return `GET /status` of the first node that responds. docs/http.md describes the fields."""
         return self.request("GET", "/status")
 
-    def request(self, method: str, path: str, body: object = None, *, timeout_s: float | None = None) -> dict[str, Any]:
+    def request(
+        self, method: str, path: str, body: object = None, *, timeout_s: float | None = None, at_leader: bool = False
+    ) -> dict[str, Any]:
         """Send any other request of docs/http.md, and return the JSON object of the response.
 
         A GET goes to the first node that responds. Other methods concern one node, so they go only to the first of
-        `nodes`, without a retry.
+        `nodes`, without a retry. With `at_leader`, the request follows the leader and is retried like a write.
         """
-        return self._run(self._router.request(method, path, body, timeout_s))
+        return self._run(self._router.request(method, path, body, timeout_s, at_leader))
 
     def close(self) -> None:
         """Close the connections and end the watches."""

@@ -332,7 +332,7 @@ class Router:
         return True
 
     def request(
-        self, method: str, path: str, body: object = None, timeout_s: float | None = None
+        self, method: str, path: str, body: object = None, timeout_s: float | None = None, at_leader: bool = False
     ) -> Steps[dict[str, Any]]:
         """Send any other request: a GET to the first node that responds, other methods to the first node only."""
         if not path.startswith("/") or not is_visible(path):
@@ -342,8 +342,9 @@ class Router:
         method, timeout_s = method.upper(), arguments.seconds(timeout_s) if timeout_s else None
         content = None if body is None else _json(body)
         headers = {} if body is None else {"Content-Type": JSON}
-        if method == "GET":
-            return (yield from self.send_with_retries(method, path, content, headers, wait_s=timeout_s)).json_object
+        if method == "GET" or at_leader:
+            steps = self.send_with_retries(method, path, content, headers, wait_s=timeout_s, at_leader=at_leader)
+            return (yield from steps).json_object
         response = yield from self._send(
             self.named[0], method, path, content, headers, timeout_s=timeout_s or self.timeout_s
         )

@@ -106,7 +106,7 @@ async def config(request: NodeRequest) -> Response:
 
 async def change_config(request: NodeRequest) -> Response:
     """Change the write quorum or the simulated network."""
-    document = await _read_document(request)
+    document = await read_document(request)
     without_fraction(document, "write_quorum", "seed")
     patch = validate(document, ConfigPatch)
     if document.keys() - {"write_quorum"}:
@@ -117,11 +117,11 @@ async def change_config(request: NodeRequest) -> Response:
 async def promote(request: NodeRequest) -> Response:
     """Promote this node to leader."""
     query = request.query(PromoteQuery)
-    accept_loss = validate(await _read_document(request), Promotion).accept_loss
+    accept_loss = validate(await read_document(request), Promotion).accept_loss
     return JsonResponse(await request.node.promote(accept_loss, query.get("timeout_ms")))
 
 
-async def _read_document(request: NodeRequest) -> dict[str, object]:
+async def read_document(request: NodeRequest) -> dict[str, object]:
     """Read a small JSON object. A body without `Content-Type` counts as JSON, as does one from `curl -d`."""
     declared = request.headers.get(b"content-type")
     if declared is not None and not request.is_json() and b"x-www-form-urlencoded" not in declared.lower():
@@ -140,7 +140,7 @@ async def description(request: NodeRequest) -> Response:
     try:
         # The document is public, but member names need the read role.
         app.guard.check_role(Role.READ, request)
-        peers = tuple(name for name in app.node.replica.members if name != app.node.name)
+        peers = tuple(member.name for member in app.node.members if member.name != app.node.name)
     except (Unauthorized, Forbidden):
         pass
     return Response(describe(app.routes, peers, app.settings.batch_limit), media_type="application/json")

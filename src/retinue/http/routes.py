@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Any
 
-from retinue.http import admin, compat, keys, live, watch
+from retinue.http import admin, compat, keys, live, members, watch
 from retinue.http.schemas import (
     IS_PUT_OR_DELETE,
     IS_VALUE,
@@ -91,6 +91,10 @@ def _read(path: str, handler: Handler, response: Any = dict[str, Any], **more: A
     return HttpRoute("GET", path, Role.READ, handler, response, **more)
 
 
+def _member(method: str, path: str, handler: Handler, **schemas: Any) -> HttpRoute:
+    return HttpRoute(method, path, Role.ADMIN, handler, errors=(*_BODY_ERRORS, 404, 409, 504), **schemas)
+
+
 def _probe(path: str, handler: Handler, query: type[msgspec.Struct] | None = None) -> HttpRoute:
     return HttpRoute("GET", path, Role.PUBLIC, handler, query=query, probe=True)
 
@@ -131,6 +135,10 @@ ROUTES: tuple[HttpRoute, ...] = (
         body=Promotion,
         errors=(*_BODY_ERRORS, 409, 504),
     ),
+    _read("/members", members.list_members),
+    _member("POST", "/members", members.add_member, body=members.NewMember),
+    _member("PUT", "/members/{name}", members.replace_member, body=members.NewLocation),
+    _member("DELETE", "/members/{name}", members.remove_member, query=members.RemovalQuery),
     _write("POST", "/set", compat.write_from_body, Annotated[KeyAndValue, IS_VALUE]),
     _read("/get/{key}", compat.read_from_path, FoundAnswer, query=ReadQuery, errors=_READ_ERRORS),
     _write("DELETE", "/delete/{key}", compat.delete_from_path),

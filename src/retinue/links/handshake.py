@@ -45,8 +45,8 @@ PROTOCOLS = Protocols(6, 7)
 link of that version, and an entry only when the links to all members have it. Raising `oldest` ends rolling upgrades
 from the releases below it."""
 
-FLUSH_PROTOCOL = SHARED_IDS_PROTOCOL = 7
-"""The versions from which a node understands a flush, and an entry that lists request ids."""
+FLUSH_PROTOCOL = SHARED_IDS_PROTOCOL = ROSTER_PROTOCOL = 7
+"""The versions from which a node understands a flush, an entry that lists request ids, and a roster or metadata."""
 
 NONCE_BYTES = 32
 
@@ -121,6 +121,10 @@ class Offer(Hello, frozen=True, array_like=True, tag="offer"):
     acceptor: Protocols = PROTOCOLS
 
 
+class RosterOffer(Offer, frozen=True, array_like=True, tag="roster_offer"):
+    """An `Offer` of a dialer whose members have changed, or are about to. They may lack `your_name`."""
+
+
 class Welcome(msgspec.Struct, frozen=True, array_like=True, tag="welcome"):
     """The acceptor's last frame if it accepts the link."""
 
@@ -138,7 +142,7 @@ class Refusal(msgspec.Struct, frozen=True, array_like=True, tag="refusal"):
     reason: str
 
 
-HandshakeFrame = Challenge | Hello | Offer | Welcome | Refusal
+HandshakeFrame = Challenge | Hello | Offer | RosterOffer | Welcome | Refusal
 
 _decoder: msgspec.msgpack.Decoder[HandshakeFrame] = msgspec.msgpack.Decoder(HandshakeFrame)
 _encoder = msgspec.msgpack.Encoder()
@@ -169,13 +173,14 @@ def make_hello(
     members: tuple[Member, ...],
     secret: bytes,
     protocols: Protocols = PROTOCOLS,
+    offer: type[Offer] = Offer,
 ) -> Hello:
     """Build the dialer's response to `challenge`. It expects the acceptor to be named `your_name`."""
     nonce = secrets.token_bytes(NONCE_BYTES)
     version = protocols.negotiate(challenge.protocols)
     assert version is not None, "the challenge was not refused"
     fields = (version, identity.cluster_id, identity.node_id, identity.name, your_name, members, nonce)
-    hello = Offer(*fields, dialer=protocols, acceptor=challenge.protocols) if challenge.newest else Hello(*fields)
+    hello = offer(*fields, dialer=protocols, acceptor=challenge.protocols) if challenge.newest else Hello(*fields)
     return msgspec.structs.replace(hello, proof=_proof(secret, b"dialer", challenge.nonce, nonce, hello))
 
 

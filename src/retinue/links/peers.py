@@ -18,6 +18,7 @@ import ssl
 import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
+from types import MappingProxyType
 
 import msgspec
 
@@ -46,8 +47,10 @@ from retinue.links.handshake import (
     Hello,
     Identity,
     Member,
+    Offer,
     Protocols,
     Refusal,
+    RosterOffer,
     Welcome,
     make_hello,
     make_welcome,
@@ -156,7 +159,14 @@ class Peers:
     * `on_members(caller, your_name, members)` is called before a dialer is accepted, so that the node can adopt the
       name and the member list. It returns a reason to refuse the dialer, or "".
     * `on_delays(caller, delays)` gets the delays that a dialer simulates, with each ping.
+    * `on_roster` replaces `on_members` for a dialer whose members have changed.
+    * `is_leader(name)` tells whether that member leads now. Another disk of its name must not displace its link.
     """
+
+    on_roster: Callable[[str, str, tuple[Member, ...]], str] | None = None
+    is_leader: Callable[[str], bool] | None = None
+    _addresses: Mapping[str, str] = MappingProxyType({})  # of the nodes to dial
+    _has_roster = False
 
     def __init__(
         self,
@@ -245,26 +255,43 @@ class Peers:
         await server.wait_closed()
         self._delayed.close()
 
-    def set_members(self, members: tuple[Member, ...]) -> None:
-        """Set the members, this node included, and close the links to removed ones. Raises `ValueError`."""
-        for member in members:
-            split_address(member.peer_address)
-        before, self._members = self._members, {member.name: member for member in members}
-        for name, old in before.items():
-            new = self._members.get(name)
-            if new is None or new.peer_address != old.peer_address:
-                self._stop_dialing(self._peer(name))
+    def set_members(
+        self, members: tuple[Member, ...], dialed: Mapping[str, str] | None = None, *, has_roster: bool = False
+    ) -> None:
+        """Set the members, this node included, and the addresses to dial if those differ. Raises `ValueError`.
+
+        A link to any other address is closed.
+        """
+        addresses = {member.name: member.peer_address for member in members} if dialed is None else dialed
+        for address in addresses.values():
+            split_address(address)
+        self._members, self._has_roster = {member.name: member for member in members}, has_roster
+        before, self._addresses = self._addresses, addresses
+        for name, address in before.items():
+            if addresses.get(name) != address:
+                peer = self._peer(name)
+                self._stop_dialing(peer)
+                if peer.dialed is not None:
+                    peer.dialed.abort()
         if self._dialing:
             self.open_links()
+
+    def require_protocol(self, oldest: int) -> None:
+        """From now on speak no version below this one, and close the links that do."""
+        if self.protocols.oldest < oldest:
+            self.protocols = Protocols(oldest, self.protocols.newest)
+            for link in list(self._links):
+                if not link.is_open or (link.protocol or 0) < oldest:
+                    link.abort("the cluster uses features of a newer release")
 
     def open_links(self) -> None:
         """Keep a link to every other member until `close_links`. Idempotent."""
         self._dialing = True
         own_name = self.identity().name
-        for name, member in self._members.items():
+        for name, address in self._addresses.items():
             peer = self._peer(name)
             if name != own_name and peer.dialer is None:
-                peer.dialer = Dialer(self, name, member.peer_address)
+                peer.dialer = Dialer(self, name, address)
                 self._tasks.add(peer.dialer.task)
                 peer.dialer.task.add_done_callback(self._tasks.discard)
 
@@ -447,6 +474,8 @@ class Peers:
 
     def all_speak(self, protocol: int, peers: int) -> bool | None:
         """Whether the last links to all `peers` members had this version; `None` if it is true of fewer."""
+        if self.protocols.oldest >= protocol:
+            return True
         if min(self._spoken.values(), default=self.protocols.newest) < protocol:
             return False
         return len(self._spoken) >= peers or None
@@ -454,7 +483,8 @@ class Peers:
     def hello(self, challenge: Challenge, your_name: str) -> Hello:
         """Build this node's hello for the member `your_name`."""
         members = tuple(self._members.values())
-        return make_hello(challenge, self.identity(), your_name, members, self.secret, self.protocols)
+        offer = RosterOffer if self._has_roster or your_name not in self._members else Offer
+        return make_hello(challenge, self.identity(), your_name, members, self.secret, self.protocols, offer)
 
     # --- inbound connections ---
 
@@ -467,9 +497,11 @@ class Peers:
         if self.network.cut(frame.name):
             link.abort()
             return
+        on_members = (self.on_roster if isinstance(frame, RosterOffer) else None) or self._on_members
         reason = (
             refuse_hello(frame, link.challenge, self.identity(), self.secret)
-            or self._on_members(frame.name, frame.your_name, frame.members)
+            or self._refuse_second_disk(frame)
+            or on_members(frame.name, frame.your_name, frame.members)
             or refuse_name(frame, self.identity())
         )
         if reason:
@@ -485,6 +517,15 @@ class Peers:
         peer.refused = ""
         if older is not None:
             older.abort()
+
+    def _refuse_second_disk(self, hello: Hello) -> str:
+        """Refuse a machine that was replaced and runs again, while the one that has its name leads."""
+        link = self._peers[hello.name].accepted if hello.name in self._peers else None
+        if link is None or link.hello is None or link.hello.node_id == hello.node_id:
+            return ""
+        if self.is_leader is None or not self.is_leader(hello.name):
+            return ""
+        return f"Another machine is {printable(hello.name)} now, and leads: stop the one that was replaced."
 
     def _refuse_inbound(self, link: Link, caller: str, reason: str) -> None:
         # Keep only the last refusal: unauthenticated peers could otherwise fill the memory with names.

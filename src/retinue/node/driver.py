@@ -34,7 +34,6 @@ from retinue.core.events import (
     DiskLow,
     Effect,
     Event,
-    Joined,
     LoadSnapshot,
     OpenLinks,
     Paced,
@@ -56,17 +55,17 @@ from retinue.core.messages import Ack, Append, Fetched, Heartbeat
 from retinue.core.replica import Limits, Replica
 from retinue.errors import DiskFull, RetinueError, SettingsError, StorageError
 from retinue.links.delays import DrawnDelays
-from retinue.links.handshake import Member
 from retinue.links.network import LinkConditions, Network, NetworkPatch, fixed_delays
 from retinue.links.peers import Peers
 from retinue.node.commits import GroupCommit
 from retinue.node.conflicts import ClusterConflicts
+from retinue.node.directory import Directory
 from retinue.node.executor import Executor
 from retinue.node.expiry import Expiry
 from retinue.node.jobs import Jobs
 from retinue.node.leaders import Leaders
 from retinue.node.loading import load_snapshot
-from retinue.node.members import identity_of, known_members, refuse_members, with_own_url
+from retinue.node.members import identity_of, members_at_start
 from retinue.node.observer import WriteObserver
 from retinue.node.requests import Requests
 from retinue.node.ticker import Ticker
@@ -97,10 +96,8 @@ class Driver:
         self.settings = settings
         self.store = store
         image = store.stream()
-        self.members = known_members(settings, store.get_meta("members"), image.hard.nodes)
-        name = settings.name if settings.role == "leader" else (image.hard.name or settings.name)
-        self.name = name
-        names = tuple(member.name for member in self.members)
+        self.members, names = members_at_start(settings, store.get_meta("members"), image.hard)
+        name = self.name = settings.name if settings.role == "leader" else (image.hard.name or settings.name)
         self.replica = Replica(name, names, image, write_quorum=settings.write_quorum, limits=_limits(settings))
         self.network = _network(settings)
         self.leaders = Leaders(self.replica)
@@ -115,11 +112,12 @@ class Driver:
             identity=lambda: identity_of(settings, self.name, self.replica),
             on_event=self.post,
             on_received=self._receive,
-            on_members=self._on_members,
+            on_members=lambda *hello: self.directory.on_members(*hello),
             on_delays=self._on_delays,
             spool_dir=None if settings.memory else settings.data_dir,
         )
         self.peers.is_offered = self.is_offered
+        self.directory: Directory = Directory(self, self.members)
         self.conflicts = ClusterConflicts(self)
         self.waiting = Requests()
         self.executor = Executor(self, self.replica, self.waiting, settings.write_timeout_ms)
@@ -293,6 +291,12 @@ class Driver:
             log.exception("an invariant of the replication protocol is broken")
             self.fail(RetinueError(f"The node stops, an invariant is broken: {error!r}. Keep its data and report it."))
             return
+        self._finish_step(saves, others)
+
+    def _finish_step(self, saves: list[Save], others: list[Effect]) -> None:
+        stepped, directory = self.replica.log, self.directory
+        if stepped.configuration is not directory.configuration or stepped.configurations_above or directory.requests:
+            directory.sync()
         if saves:
             self.ticker.quiet_ticks = 0
             if self.ticker.is_idle:
@@ -397,6 +401,7 @@ class Driver:
         elif isinstance(effect, SendSnapshot):
             self.peers.send_snapshot(effect.to, effect.head, effect.state)
         elif isinstance(effect, OpenLinks):
+            self.directory.sync()
             self.peers.open_links()
         elif isinstance(effect, CloseLinks):
             self.peers.close_links()
@@ -441,6 +446,7 @@ class Driver:
         return bool(self.executor.pending or self._commits.busy or self.is_loading or self.drawn)
 
     def _on_tick(self) -> None:
+        self.directory.sync()
         self.leaders.poll()
         self.conflicts.poll()
         now_s = time.monotonic()
@@ -544,24 +550,6 @@ class Driver:
                 self.fail(error)
 
     # --- members ---
-
-    def _on_members(self, caller: str, name: str, members: tuple[Member, ...]) -> str:
-        """Accept this node's name and the member list from a leader or candidate. Returns a refusal, or "" if OK."""
-        refusal = refuse_members(self.settings, self.replica.hard_state(), caller, name, members)
-        if refusal:
-            return refusal
-        members = with_own_url(self.settings, name, members)
-        if (name, members) != (self.name, self.members):
-            try:
-                self.store.set_meta("members", msgspec.json.encode(members).decode())
-            except StorageError as error:
-                if not isinstance(error, DiskFull):
-                    self.fail(error)
-                return error.detail
-            self.name, self.members = name, members
-            self.peers.set_members(members)
-            self.post(Joined(name, tuple(member.name for member in members)))
-        return ""
 
     def is_offered(self, name: str) -> bool:
         """Whether clients may be sent to a member for reads, as far as this node knows."""

@@ -68,11 +68,11 @@ class Leaders:
         replica, election = self._replica, self._replica.election
         if election.pre_vote_ms is None or time.monotonic() < self.since_s + NO_LEADER_GRACE_S:
             return None
-        needed, present = election.needed, len(election.links) + 1
+        needed, present, nodes = election.needed, len(election.links) + 1, len(replica.membership.names)
         if present >= needed:
             return "This node gets no heartbeat from the leader, but others do, so no election starts: check the links."
         return (
-            f"Nobody leads: {needed} of the {replica.nodes} nodes must take part in an election, and {present} are "
+            f"Nobody leads: {needed} of the {nodes} nodes must take part in an election, and {present} are "
             f"here. Start {' or '.join(election.absent)}. If they are gone for good, promote a node by hand; "
             "with --accept-loss only if that is refused."
         )

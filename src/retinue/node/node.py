@@ -48,6 +48,7 @@ from retinue.node.batch import Finish
 from retinue.node.commands import LARGE_BYTES, Flush, Lane, Renewal, SoloWrite
 from retinue.node.driver import Driver
 from retinue.node.loading import LoadingTable
+from retinue.node.member_requests import MemberRequests
 from retinue.node.memory import MemoryMonitor
 from retinue.node.refusals import (
     lack_of_followers,
@@ -132,6 +133,8 @@ class Node:
         self.expiry = self.driver.expiry
         self.memory = MemoryMonitor(self.driver)
         self.watches = Watches(self.driver)
+        self.member_requests = MemberRequests(self)
+        self.label_of = self.driver.directory.label_of
         self.leaders = self.driver.leaders
         self.jobs = self.driver.jobs
         self.started_s = time.monotonic()
@@ -539,7 +542,7 @@ class Node:
         anything changes. Raises `InvalidValue`, `SettingsConflict`, `NotLeader`, and the errors of a write.
         """
         self.driver.adopt_delays()  # Adopted later, they would undo this change.
-        peers = tuple(name for name in self.replica.members if name != self.name)
+        peers = tuple(member.name for member in self.members if member.name != self.name)
         copy(self.driver.network).configure(network, peers)
         if write_quorum is not UNSET:
             await self._set_quorum(write_quorum, len(peers))

@@ -22,6 +22,8 @@ def health(node: Node) -> dict[str, object]:
             f"Node {node.name} is in quarantine: its history differs from the leader's. Stop it, wipe its data "
             "directory and start it again; it will resync from the leader."
         )
+    if replica.membership.is_removed(node.name):
+        raise NotServing(f"Node {node.name} was removed from its cluster: stop it.")
     conflict = node.driver.conflicts.message
     if conflict and (replica.disputed or replica.heard_leader is None):
         raise NotServing(conflict)
@@ -29,7 +31,7 @@ def health(node: Node) -> dict[str, object]:
         raise NotServing(why)
     if node.driver.settings.role == "leader" and replica.lost_commits and replica.leader is None:
         remedy = "promote a follower, and this node will fetch what it lacks"
-        if len(replica.members) == 1:
+        if len(node.members) == 1:
             remedy = "no follower has them, so to continue with what is left, promote it with --accept-loss"
         raise NotServing(
             f"Node {node.name} does not lead, because its disk has lost some of the newest writes: {remedy}."
@@ -171,7 +173,7 @@ def cluster_status(node: Node) -> dict[str, object]:
         "pending_writes": 0 if leadership is None else leadership.pending.undecided,
         "watchers": node.watches.count,
         "write_quorum": node.write_quorum,
-        "takeover_quorum": promises_needed(max(replica.nodes, 1), node.write_quorum),
+        "takeover_quorum": promises_needed(max(len(node.members), 1), node.write_quorum),
         "disk_low": replica.disk_low or node.disk_full,
         "lag": lag(node),
         "members": [{"name": member.name, "url": member.http_url} for member in node.driver.members],
@@ -189,8 +191,8 @@ def _followers(node: Node) -> list[dict[str, object]]:
     links = node.driver.peers.status()
     now_ms, last = node.driver.now_ms, node.replica.log.last
     followers: list[dict[str, object]] = []
-    for name, progress in leadership.progress.items():
-        link = links.get(name)
+    for progress in leadership.reconfiguration.followers:
+        name, link = progress.name, links.get(progress.name)
         if not progress.linked or (progress.silent and not progress.diverged):
             state = "unreachable"
         elif progress.diverged:

@@ -50,5 +50,5 @@ class FollowerWait:
         leadership = self._slot.connection.node.replica.leadership
         if leadership is None:
             return None
-        followers = leadership.progress.values()
+        followers = leadership.reconfiguration.followers
         return sum([each.voter and not each.diverged and each.contiguous >= self._version for each in followers])

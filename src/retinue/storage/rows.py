@@ -21,8 +21,8 @@ from retinue.core.entries import Entry, Number, RichValue, Slice, content_of, ma
 FORMAT = 4
 """Version of the layout; `migration` converts the files of earlier releases."""
 
-FLUSH_FORMAT = 5
-"""The same layout, from the first flush on: a release that knows only `FORMAT` would bring the deleted keys back."""
+EXTENDED_FORMAT = 5
+"""The same layout, from the first flush, roster or metadata on: earlier releases would ignore them."""
 
 APPLICATION_ID = 0x52544E55
 """`PRAGMA application_id` of our files, "RTNU" in ASCII; SQLite keeps it in the file's header."""

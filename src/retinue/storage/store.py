@@ -30,6 +30,7 @@ import msgspec
 
 from retinue.core.entries import Entry, HardState, Image, Kind, Slice
 from retinue.core.events import DropLog, Install, Save, SaveEntries, SaveEpoch, SaveSlice, SaveState
+from retinue.core.log import decode_configuration
 from retinue.errors import DataDirError, DiskFull, StorageError, SyncFailed
 from retinue.storage import format3
 from retinue.storage.directory import (
@@ -52,7 +53,7 @@ from retinue.storage.migration import migrate_format3, update_views
 from retinue.storage.reading import StoredRows, check_structure, clean_marker, read_epochs
 from retinue.storage.rows import (
     APPLICATION_ID,
-    FLUSH_FORMAT,
+    EXTENDED_FORMAT,
     FORMAT,
     INSERT_ENTRY,
     INSERT_SLICE,
@@ -80,7 +81,7 @@ _COMMIT_BYTES = 3 * 4096  # The pages that every commit rewrites: the tail of th
 _ROW_BYTES = 64  # A row without key and value, roughly.
 
 _PUT_META = "INSERT OR REPLACE INTO meta VALUES (?, ?, ?)"
-_FLUSH = int(Kind.FLUSH)
+_CONFIG = int(Kind.CONFIG)
 _RESERVED = ("clean", "format", "state")
 
 _state_encoder = msgspec.json.Encoder()
@@ -338,7 +339,7 @@ class Store:
         save = saves[0]
         if len(saves) > 1 or type(save) is not SaveEntries or len(save.entries) != 1 or save.removed:
             return False
-        if save.entries[0].kind == _FLUSH:
+        if save.entries[0].kind >= _CONFIG:
             return False
         self._raise_if_broken()
         try:
@@ -356,11 +357,13 @@ class Store:
                     if removed:
                         self._db.executemany("DELETE FROM entries WHERE version = ?", [(each,) for each in removed])
                     self._db.executemany(INSERT_ENTRY, map(row_of, entries))
-                    if _FLUSH in [entry.kind for entry in entries]:
-                        self._put("format", str(FLUSH_FORMAT))
+                    if any(_is_extended(entry) for entry in entries if entry.kind >= _CONFIG):
+                        self._put("format", str(EXTENDED_FORMAT))
                     self._log_bytes += sum([_ROW_BYTES + len(entry.value) for entry in entries])
                 case SaveState(hard=hard):
                     self._put_state(hard)
+                    if hard.configuration is not None and hard.configuration.is_extended:
+                        self._put("format", str(EXTENDED_FORMAT))
                 case SaveEpoch(epoch=epoch, start=start):
                     row = (epoch, start, text_checksum(epoch, start))
                     self._execute("INSERT OR IGNORE INTO epochs VALUES (?, ?, ?)", row)
@@ -528,3 +531,8 @@ class Store:
             ctypes.pythonapi.Py_IncRef(ctypes.py_object(self._db))
         else:
             self._db.close()
+
+
+def _is_extended(entry: Entry) -> bool:
+    """Whether an entry needs `EXTENDED_FORMAT`."""
+    return entry.kind == Kind.FLUSH or (entry.kind == Kind.CONFIG and decode_configuration(entry).is_extended)

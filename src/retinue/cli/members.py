@@ -1,0 +1,127 @@
+"""`retinue member list | add | remove | replace`."""
+
+from __future__ import annotations
+
+import argparse
+import os
+from collections.abc import Mapping
+from typing import Any
+
+from retinue import tokens
+from retinue.cli import output
+from retinue.cli.options import Subparsers, add_subcommand, add_url_option
+from retinue.client.blocking import Client
+from retinue.client.exchange import quoted
+from retinue.client.router import query_of
+from retinue.cluster.local import addresses
+from retinue.errors import Conflict, NotFound, RetinueError
+
+REQUEST_TIMEOUT_S = 30.0
+
+
+def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
+    """Add the subcommand `member`."""
+    parser = subcommands.add_parser("member", help="list, add, remove or replace the nodes of a cluster")
+    actions = parser.add_subparsers(metavar="ACTION", required=True)
+    listing = add_subcommand(actions, "list", _list, "show the members")
+    add = add_subcommand(actions, "add", _add, "add a running follower that has no data")
+    remove = add_subcommand(actions, "remove", _remove, "remove a member; a leader first hands its role to another")
+    replace = add_subcommand(actions, "replace", _replace, "move a dead member to a running follower that has no data")
+    for each in remove, replace:
+        each.add_argument("member", metavar="NAME")
+    for each in add, replace:
+        each.add_argument("address", metavar="URL", help="the HTTP address of the new node")
+    add.add_argument("--name", default="", help="your name for the new member, such as its host name")
+    for each in add, remove:
+        each.add_argument("--write-quorum", metavar="K", help="from then on: a number, majority or all")
+    for each in listing, add, remove, replace:
+        add_url_option(each)
+
+
+def _client(parsed: argparse.Namespace, urls: str = "") -> Client:
+    return Client(urls or ",".join(addresses(parsed.url, os.environ)), token=tokens.from_environment())
+
+
+def _list(parsed: argparse.Namespace) -> int:
+    with _client(parsed) as client:
+        listed = client.request("GET", "/members")
+
+    def show() -> None:
+        rows = [
+            [each["name"], each["label"], each["url"], "leader" if each["leads"] else "follower"]
+            for each in listed["members"]
+        ]
+        output.show_table(["member", "name", "url", "role"], rows)
+        output.print_line(f"write quorum: {listed['write_quorum']}")
+
+    return output.result(parsed, listed, show)
+
+
+def _add(parsed: argparse.Namespace) -> int:
+    quorum = parsed.write_quorum
+    body = {"url": parsed.address, "label": parsed.name, "write_quorum": int(quorum) if _is_number(quorum) else quorum}
+    with _client(parsed) as client:
+        return _report(parsed, await_change(client, "POST", "/members", body))
+
+
+def _is_number(text: str | None) -> bool:
+    return text is not None and text.isascii() and text.isdecimal()
+
+
+def _replace(parsed: argparse.Namespace) -> int:
+    with _client(parsed) as client:
+        return _report(parsed, await_change(client, "PUT", _path(parsed), {"url": parsed.address}))
+
+
+def _remove(parsed: argparse.Namespace) -> int:
+    path = _path(parsed) + query_of({"write_quorum": parsed.write_quorum})
+    with _client(parsed) as client:
+        try:
+            return _report(parsed, _send(client, "DELETE", path))
+        except Conflict as refused:
+            if not refused.fields.get("leads"):
+                raise
+            leader = refused.fields["leads"]
+    with _client(parsed, str(leader)) as client:
+        successor = _promote_another(parsed, client.request("GET", "/status"))
+    with _client(parsed, successor) as client:
+        return _report(parsed, _send(client, "DELETE", path))
+
+
+def _promote_another(parsed: argparse.Namespace, status: Mapping[str, Any]) -> str:
+    """Transfer the leadership to the follower that lacks least, and return its URL."""
+    able = [each for each in status["followers"] if each["state"] == "live" and each["voter"]]
+    if not able:
+        raise Conflict(f"{status['node']} leads, and no follower can take over: start or add one first.")
+    chosen = min(able, key=lambda each: each["lag_versions"])
+    output.note(f"{status['node']} leads: promoting {chosen['name']} first.")
+    with _client(parsed, chosen["url"]) as client:
+        client.request("POST", "/promote", {}, timeout_s=REQUEST_TIMEOUT_S)
+    return str(chosen["url"])
+
+
+def await_change(client: Client, method: str, path: str, body: object) -> dict[str, Any]:
+    """Repeat an addition or replacement until the new node has caught up, and show its progress."""
+    shown = ""
+    while (response := _send(client, method, path, body)).get("status") == "catching_up":
+        if response["message"] != shown:
+            output.note(shown := response["message"])
+    return response
+
+
+def _send(client: Client, method: str, path: str, body: object = None) -> dict[str, Any]:
+    try:
+        return client.request(method, path, body, timeout_s=REQUEST_TIMEOUT_S, at_leader=True)
+    except RetinueError as error:
+        cause = error.__cause__
+        if method == "DELETE" and isinstance(cause, NotFound):  # An attempt with an unknown outcome has removed it.
+            return {"status": "success", "message": "The member was removed."}
+        raise
+
+
+def _path(parsed: argparse.Namespace) -> str:
+    return f"/members/{quoted(parsed.member)}"
+
+
+def _report(parsed: argparse.Namespace, response: Mapping[str, Any]) -> int:
+    return output.result(parsed, response, lambda: output.print_line(str(response["message"])))

@@ -1,0 +1,118 @@
+"""Member routes: list, add, remove and replace."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated, Literal
+
+import msgspec
+from msgspec import Meta
+from starlette.responses import Response
+
+from retinue.core.quorum import is_member_name, promises_needed, replicas_needed
+from retinue.errors import NOT_WRITTEN, InvalidValue
+from retinue.http.admin import read_document
+from retinue.http.responses import JsonResponse
+from retinue.http.schemas import validate
+from retinue.parsing import node_url
+from retinue.settings import HTTP_PORT_MAX, PEER_PORT_OFFSET, PORT_MAX, peer_address
+
+if TYPE_CHECKING:
+    from retinue.http.requests import NodeRequest
+    from retinue.node.node import Node
+
+WriteQuorum = Annotated[int, Meta(ge=0, le=1000)] | Literal["majority", "all"]
+Label = Annotated[str, Meta(pattern=r"^([A-Za-z0-9][A-Za-z0-9._-]{0,62})?$(?!\n)")]
+
+
+class NewLocation(msgspec.Struct, forbid_unknown_fields=True):
+    """The address of a follower with an empty data directory."""
+
+    url: str
+
+
+class NewMember(NewLocation, forbid_unknown_fields=True):
+    """A follower to add, your name for it, and the write quorum from then on."""
+
+    label: Label = ""
+    write_quorum: WriteQuorum | None = None
+
+
+class RemovalQuery(msgspec.Struct):
+    """The write quorum after a removal."""
+
+    write_quorum: WriteQuorum | msgspec.UnsetType = msgspec.UNSET
+
+
+async def list_members(request: NodeRequest) -> Response:
+    """List the members, as this node knows them."""
+    return JsonResponse(describe_members(request.node))
+
+
+async def add_member(request: NodeRequest) -> Response:
+    """Add a member. 202 while it catches up: repeat the request."""
+    body = validate(await read_document(request), NewMember)
+    return await add_response(request.node, body)
+
+
+async def add_response(node: Node, body: NewMember) -> Response:
+    """Add a member, and build the response."""
+    if is_member_name(body.label):
+        raise InvalidValue(f"The cluster assigns names like {body.label}: choose another label.", outcome=NOT_WRITTEN)
+    url = _checked(body.url)
+    return _change_response(node, await node.member_requests.add(url, body.label, body.write_quorum), url, "was added")
+
+
+async def replace_member(request: NodeRequest) -> Response:
+    """Move a member to a new machine. 202 while that catches up: repeat the request."""
+    node, url = request.node, _checked(validate(await read_document(request), NewLocation).url)
+    return _change_response(node, await node.member_requests.replace(request.tail, url), url, f"runs at {url}")
+
+
+async def remove_member(request: NodeRequest) -> Response:
+    """Remove a member. After a 200 its machine may be switched off."""
+    name = await request.node.member_requests.remove(request.tail, request.query(RemovalQuery).get("write_quorum"))
+    return _change_response(request.node, name, "", "was removed, and may be switched off")
+
+
+def _checked(text: str) -> str:
+    try:
+        url: str = node_url(text)
+    except ValueError as error:
+        raise InvalidValue(f"The url is not allowed: {error}.", outcome=NOT_WRITTEN) from None
+    if not PEER_PORT_OFFSET < peer_address(url)[1] <= PORT_MAX:
+        raise InvalidValue(f"The url needs a port from 1 to {HTTP_PORT_MAX}.", outcome=NOT_WRITTEN)
+    return url
+
+
+def _change_response(node: Node, name: str | None, url: str, done: str) -> Response:
+    if name is None:
+        message = node.member_requests.progress_at(url)
+        return JsonResponse({"status": "catching_up", "message": message, **describe_members(node)}, 202)
+    return JsonResponse(
+        {"status": "success", "name": name, "message": f"{name} {done}. {_advice(node)}", **describe_members(node)}
+    )
+
+
+def describe_members(node: Node) -> dict[str, object]:
+    """The members and the write quorum."""
+    leader, label_of = node.replica.heard_leader, node.label_of
+    members = [
+        {"name": each.name, "label": label_of(each.name), "url": each.http_url, "leads": each.name == leader}
+        for each in node.members
+    ]
+    return {"members": members, "write_quorum": node.write_quorum}
+
+
+def _advice(node: Node) -> str:
+    """How many failures the cluster survives, and what to do about its settings."""
+    nodes, quorum = len(node.members), node.write_quorum
+    for_writes = nodes - replicas_needed(quorum)
+    for_elections = min(for_writes, nodes - promises_needed(nodes, quorum))
+    advice = (
+        f"Nodes: {nodes}. Write quorum: {quorum}. Writes go on with {for_writes} down, elections with {for_elections}."
+    )
+    if for_elections < (nodes - 1) // 2:
+        advice += f" With `retinue config write_quorum={nodes // 2}`, any {(nodes - 1) // 2} may be down."
+    if node.settings.followers:
+        advice += " Update the setting followers of the first leader, or start it with role=follower."
+    return advice

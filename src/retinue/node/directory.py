@@ -1,0 +1,117 @@
+"""The members and their addresses on one node, kept in step with the core: whom it lists, dials and accepts.
+
+Until the first member change the addresses come from the leader's settings (`members.py`). From then on the log is the
+truth: the roster of the trusted configuration.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from retinue.core.entries import Configuration, Location
+from retinue.core.events import Joined
+from retinue.errors import DiskFull, StorageError
+from retinue.links.handshake import ROSTER_PROTOCOL, Member
+from retinue.node.members import members_of, refuse_members, refuse_roster, with_own_url
+
+if TYPE_CHECKING:
+    from retinue.node.driver import Driver
+
+log = logging.getLogger("retinue.node.members")
+
+
+class Directory:
+    """Updates `Driver.members` and the links. `given` are the members from the settings or from a handshake."""
+
+    def __init__(self, driver: Driver, given: tuple[Member, ...]) -> None:
+        self.given = given
+        self.configuration: Configuration | None = None
+        """The trusted configuration at the last `sync`."""
+        self.requests = 0
+        """The member changes in flight. They change whom to dial in any step."""
+        self._driver = driver
+        self._synced: object = None
+        driver.peers.on_roster = self.on_roster
+        driver.peers.is_leader = lambda name: driver.replica.heard_leader == name
+        self.sync()
+        self._warn_of_settings()
+
+    @property
+    def founders(self) -> dict[str, Location]:
+        """The locations from which the first roster is made."""
+        return {member.name: Location(member.peer_address, member.http_url) for member in self.given}
+
+    def label_of(self, name: str) -> str:
+        """The operator's name for a member; empty if it has none."""
+        location = self._driver.replica.trusted_configuration.roster.get(name)
+        return "" if location is None else location.label
+
+    def sync(self) -> None:
+        """Follow the core. Called at each tick, and after each step that may have changed a roster."""
+        driver, replica = self._driver, self._driver.replica
+        self.configuration = replica.log.configuration
+        roster, peers = replica.trusted_configuration.roster, replica.membership.peers()
+        if any(each.is_extended for each in replica.membership.known_configurations()):
+            driver.peers.require_protocol(ROSTER_PROTOCOL)
+        if self._synced == (roster, peers, self.given):
+            return
+        self._synced = roster, peers, self.given
+        members = tuple(Member(name, each.peer_address, each.url) for name, each in roster.items()) or self.given
+        names = [member.name for member in members]
+        if roster and driver.members and names != [member.name for member in driver.members]:
+            log.info("the members are now %s", ", ".join(names))
+        driver.members = with_own_url(driver.settings, driver.name, members) if roster else members
+        founders = self.founders
+        locations = {name: location or founders.get(name) for name, location in peers.items()}
+        dialed = {name: location.peer_address for name, location in locations.items() if location is not None}
+        driver.peers.set_members(members, dialed, has_roster=bool(roster))
+
+    def _warn_of_settings(self) -> None:
+        settings, roster = self._driver.settings, self._driver.replica.trusted_configuration.roster
+        others = {each.url for name, each in roster.items() if name != self._driver.name}
+        if roster and settings.followers and {member.http_url for member in members_of(settings)[1:]} != others:
+            log.warning(
+                "The setting followers is ignored, because the members have changed. Correct it, or start this node "
+                "with role=follower: with an empty data directory it could bootstrap a second cluster."
+            )
+
+    # --- handshakes; each returns a refusal, or "" ---
+
+    def on_members(self, caller: str, name: str, members: tuple[Member, ...]) -> str:
+        """Accept this node's name and the founders from a leader or candidate that knows no roster."""
+        driver = self._driver
+        refusal = self._refuse_removed(caller) or refuse_members(
+            driver.settings, driver.replica.hard_state(), caller, name, members
+        )
+        return refusal or self._adopt(name, members)
+
+    def on_roster(self, caller: str, name: str, members: tuple[Member, ...]) -> str:
+        """Accept a caller whose members have changed. Only a blank node needs its list; others have the log."""
+        driver = self._driver
+        refusal = self._refuse_removed(caller) or refuse_roster(
+            driver.settings, driver.replica.hard_state(), caller, name, members
+        )
+        return refusal or ("" if driver.replica.cluster_id else self._adopt(name, members))
+
+    def _refuse_removed(self, caller: str) -> str:
+        if self._driver.replica.membership.is_removed(caller):
+            return f"{caller} was removed from this cluster: stop it. To add its machine again, empty its data."
+        return ""
+
+    def _adopt(self, name: str, members: tuple[Member, ...]) -> str:
+        driver = self._driver
+        members = with_own_url(driver.settings, name, members)
+        if (name, members) != (driver.name, self.given):
+            try:
+                driver.store.set_meta("members", msgspec.json.encode(members).decode())
+            except StorageError as error:
+                if not isinstance(error, DiskFull):
+                    driver.fail(error)
+                return error.detail
+            driver.name, self.given = name, members
+            self.sync()
+            driver.post(Joined(name, tuple(member.name for member in members)))
+        return ""
