@@ -42,6 +42,8 @@ usage() {
   status [--json]           show the processes and the dashboard's address; for replication lag:
                             ./run.sh retinue status
   logs [NODE] [--follow]    print the nodes' logs
+  backup FILE               save all keys to a file, and verify it; a name that ends in .gz is compressed
+  restore FILE              start a new local cluster from such a file
   test [--long] [--containers]
                             linters, type check and tests; --long adds the slow tests, --containers the Compose tests
   test PATH...              only the tests in these files; options of pytest work too: test tests/core -k quorum
@@ -51,9 +53,9 @@ usage() {
                             more experiments: ./run.sh retinue lab --help, ./run.sh retinue lab throughput --quick
   help                      this text
 
-start and restart read WRITE_QUORUM, MIN_DELAY, MAX_DELAY (milliseconds), DISTANCES (such as 1,2,20,40,90: near and far
-followers), FOLLOWER_COUNT, PORT (the leader's, followers count up) and DATA_DIR from the environment, and every other
-setting of docs/settings.md.
+start, restart and restore read WRITE_QUORUM, MIN_DELAY, MAX_DELAY (milliseconds), DISTANCES (such as 1,2,20,40,90: near
+and far followers), FOLLOWER_COUNT, PORT (the leader's, followers count up) and DATA_DIR from the environment, and every
+other setting of docs/settings.md.
 TEXT
 }
 
@@ -181,7 +183,7 @@ run_tests() {
 subcommand=${1:-help}
 shift || true
 case $subcommand in
-start | stop | restart | logs) run_for_cluster "$subcommand" "$@" ;;
+start | stop | restart | logs | backup | restore) run_for_cluster "$subcommand" "$@" ;;
 status) run_for_cluster nodes "$@" ;;
 perf | analyze) run_retinue lab quorum --preset classic "$@" ;;
 retinue) run_retinue "$@" ;;

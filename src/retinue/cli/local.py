@@ -7,8 +7,8 @@ import os
 import shlex
 import sys
 import time
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -21,6 +21,7 @@ from retinue.cli.options import (
     given_settings,
     warn_of_unknown_variables,
 )
+from retinue.cli.progress import spinner
 from retinue.client.blocking import Client
 from retinue.cluster.local import (
     DEFAULT_DATA_DIR,
@@ -179,9 +180,9 @@ def _start(parsed: argparse.Namespace) -> int:
         cluster = before
     else:
         cluster = new_cluster(options, before)
-    with _spinner(f"starting {parsed.node or f'{len(cluster.names)} nodes'}"):
+    with spinner(f"starting {parsed.node or f'{len(cluster.names)} nodes'}"):
         started = _start_nodes(parsed, cluster, options)
-    return _show_started(parsed, cluster, started)
+    return show_started(parsed, cluster, started)
 
 
 def _start_nodes(parsed: argparse.Namespace, cluster: Cluster, options: ClusterOptions) -> list[str]:
@@ -229,17 +230,17 @@ def _restart(parsed: argparse.Namespace) -> int:
     _check_size(before, cluster)
     if parsed.node and before is not None and options.difference(before):
         raise SettingsError("The nodes of a cluster share their settings: restart all of them to change one.")
-    with _spinner("restarting"):
+    with spinner("restarting"):
         if parsed.node is None:
             dashboard.stop(options.data_dir)
         (before or cluster).stop(_chosen(parsed))
         started = _start_nodes(parsed, cluster, options)
-    return _show_started(parsed, cluster, started)
+    return show_started(parsed, cluster, started)
 
 
 def _stop(parsed: argparse.Namespace) -> int:
     cluster = _existing(parsed)
-    with _spinner("stopping"):
+    with spinner("stopping"):
         page = cluster is not None and parsed.node is None and dashboard.stop(cluster.data_dir)
         stopped = cluster.stop(_chosen(parsed)) if cluster else []
     ended = [*stopped, *(["the dashboard"] if page else [])]
@@ -327,7 +328,10 @@ def _start_dashboard(cluster: Cluster) -> dashboard.Record | None:
         return None
 
 
-def _show_started(parsed: argparse.Namespace, cluster: Cluster, started: list[str]) -> int:
+def show_started(
+    parsed: argparse.Namespace, cluster: Cluster, started: list[str], fields: Mapping[str, object] | None = None
+) -> int:
+    """Start the dashboard, print the nodes, and return the exit code. `fields` are added to JSON output."""
     page = _start_dashboard(cluster) if parsed.node is None else None
     nodes = cluster.status()
     healthy = all(node.healthy for node in nodes if node.pid)
@@ -344,6 +348,7 @@ def _show_started(parsed: argparse.Namespace, cluster: Cluster, started: list[st
             _show_examples(cluster, nodes)
 
     document = {
+        **(fields or {}),
         "started": started,
         "nodes": [_node_fields(node) for node in nodes],
         "dashboard": _dashboard_fields(page),
@@ -367,15 +372,3 @@ def _show_examples(cluster: Cluster, nodes: list[NodeStatus]) -> None:
         resp_port = client.request("GET", "/config").get("resp_port")
         if resp_port:
             output.print_line(f"  redis-cli -p {resp_port} get color")
-
-
-@contextmanager
-def _spinner(label: str) -> Iterator[None]:
-    """Show a spinner on a terminal during a slow operation."""
-    if not sys.stderr.isatty():
-        yield
-        return
-    from rich.console import Console
-
-    with Console(stderr=True).status(label):
-        yield

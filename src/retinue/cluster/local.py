@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Self
 
 import msgspec
 import psutil
@@ -30,6 +30,10 @@ from retinue.errors import ClusterError, RetinueError, SettingsError
 from retinue.parsing import cleaned, path, unquoted
 from retinue.platforms import IS_WINDOWS
 from retinue.settings import DEFINITIONS, PEER_PORT_OFFSET, PREFIX, Settings, join_address, names_of
+
+if TYPE_CHECKING:
+    from retinue.backup.reading import OnProgress
+    from retinue.backup.restoring import Restored
 
 START_TIMEOUT_S = 30.0
 STOP_TIMEOUT_S = 10.0
@@ -93,6 +97,7 @@ class Cluster:
         followers = tuple(f"http://127.0.0.1:{port}" for port in ports[1:])
         checked = Settings(**shared, role="leader", port=ports[0], followers=followers, sources=sources or {})
         self._host = checked.host
+        self._leader_settings = checked
 
     @classmethod
     def load(cls, data_dir: Path) -> Cluster | None:
@@ -161,6 +166,37 @@ class Cluster:
                 self._terminate(started)
                 raise
         return list(started)
+
+    def restore(self, file: Path, progress: OnProgress | None = None) -> Restored:
+        """Give this cluster, which must have no data, that of a backup. `start` then starts it.
+
+        Raises `SettingsError`, and the errors of `restore_into`.
+        """
+        from retinue.backup.restoring import has_data, restore_into  # not at the top: Windows has no store
+
+        settings = self._leader_settings
+        if settings.memory:
+            raise SettingsError("A restore needs a data directory: leave out the setting memory.")
+        with cluster_state.locked(self.data_dir):
+            before = Cluster.load(self.data_dir) or self
+            if any(before.running(name) for name in before.names) or any(
+                has_data(known.node_dir(name)) for known in (before, self) for name in known.names
+            ):
+                raise SettingsError(
+                    f"{self.data_dir} has a cluster, which a restore never overwrites: stop it and move that directory "
+                    "away, or choose another DATA_DIR."
+                )
+            for name in self.names:
+                self._check_ports_free(name)
+            restored = restore_into(
+                self.node_dir("leader"),
+                file,
+                nodes=len(self.names),
+                write_quorum=settings.write_quorum,
+                progress=progress,
+            )
+            self._write_state(dict.fromkeys(self.names), stopped=True)
+        return restored
 
     def launch(self, names: Sequence[str] | None = None) -> list[str]:
         """Like `start`, without waiting until the nodes are healthy."""
@@ -256,6 +292,10 @@ class Cluster:
     def wait_healthy(self, names: Sequence[str] | None = None, timeout_s: float = START_TIMEOUT_S) -> None:
         """Wait until these nodes (default: all) pass the health check. Raises `ClusterError`."""
         self._wait_until(self._why_not_healthy, self._chosen(names), timeout_s)
+
+    def wait_replicated(self, version: int, timeout_s: float = START_TIMEOUT_S) -> None:
+        """Wait until a leader takes writes, and each follower has `version` on its disk. Raises `ClusterError`."""
+        self._wait_until(lambda name: self._why_not_replicated(name, version), self.names, timeout_s)
 
     def __enter__(self) -> Self:
         self.start()
@@ -398,6 +438,17 @@ class Cluster:
         except RetinueError as error:
             return error.detail
         return "" if health.get("leader") else "it knows no leader."
+
+    def _why_not_replicated(self, name: str, version: int) -> str:
+        """Asks the leader, because a follower shows a snapshot before it has saved it."""
+        if (leader := self.leader()) is None:
+            return "there is no leader."
+        try:
+            followers = self.request(leader, "GET", "/status").checked().json_object["followers"]
+        except RetinueError as error:
+            return error.detail
+        holders = [each["name"] for each in followers if (each.get("contiguous") or 0) >= version]
+        return self._why_no_leader(leader, None) if name in (leader, *holders) else "it has not received the data yet."
 
     def _node_status(self, name: str) -> NodeStatus:
         process, role = self._process(name), "leader" if name == "leader" else "follower"

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 
 from retinue.core.events import ReadResult, Reason, StrongRead
+from retinue.core.origin import base_version
 from retinue.core.replica import Replica
 from retinue.errors import Conflict, NotServing
 from retinue.node.driver import Driver
@@ -22,6 +24,29 @@ def check_cluster(replica: Replica, expected: str) -> None:
             "the cluster was recreated, discard its versions and session tokens, and read or list the keys again.",
             cluster=replica.cluster_id,
         )
+
+
+def check_not_before_restore(replica: Replica, version: int) -> None:
+    """Raise `Conflict` for a version of the cluster that this one was restored from. Later writes there are lost."""
+    if 0 < version < (base := base_version(replica.cluster_id)):
+        raise Conflict(
+            f"Version {version} is of an earlier cluster: this one was restored from a backup, at version {base}. "
+            "Discard it, and read or list the keys again.",
+            cluster=replica.cluster_id,
+            last_version=replica.log.last,
+            session=f"{replica.epoch}.{replica.log.trusted}",
+        )
+
+
+async def check_session(driver: Driver, epoch: int, version: int, deadline_ms: float) -> None:
+    """Refuse a session token that this cluster cannot have issued. Raises as `check_assigned`."""
+    check_not_before_restore(driver.replica, version)
+    if epoch <= driver.replica.epoch:
+        await check_assigned(driver, version, deadline_ms)
+        return
+    # Unless this node is confirmed as the leader, the token may be of a newer leader, which will contact it.
+    with suppress(NotServing):
+        await check_assigned(driver, version, deadline_ms)
 
 
 def names_same_write(replica: Replica, key: str, version: int, epoch: int) -> bool:

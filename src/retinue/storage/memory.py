@@ -63,7 +63,8 @@ class MemoryStore:
         self._drop(save.trusted)
 
     def _drop(self, floor: int) -> None:
-        for version in range(self._floor + 1, floor + 1):
+        dropped = range(self._floor + 1, floor + 1)  # A snapshot may be ahead by far more than the log holds.
+        for version in dropped if len(dropped) <= len(self.log) else [each for each in self.log if each in dropped]:
             self.log.pop(version, None)
         self._floor = max(self._floor, floor)
 

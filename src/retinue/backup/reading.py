@@ -1,0 +1,180 @@
+"""Reading and verifying a backup in one pass, so that it may come from a pipe.
+
+Compression and text encoding are detected by content. A shell or an editor may have changed the line endings, added
+blank lines, or saved it as UTF-16: the checksum is of the lines, and so proves that nothing else changed.
+"""
+
+from __future__ import annotations
+
+import codecs
+import gzip
+import hashlib
+import io
+import os
+import sys
+import zlib
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import TextIO
+
+import msgspec
+
+from retinue.backup.format import FORMAT, FORMAT_VERSION, BackupError, Header, Record, Trailer
+from retinue.core.entries import Row
+
+STDIN = Path("-")
+
+OnProgress = Callable[[int, float | None], None]
+"""Called now and then with the number of keys so far, and the fraction that is done if that is known."""
+
+_PROGRESS_KEYS = 4096
+_HEADER_CHARACTERS = 1 << 16
+_GZIP = b"\x1f\x8b"
+_OTHER_FORMATS = {
+    b"REDIS": "an RDB file: docs/redis.md says how to load one",
+    b"SQLite format": "an SQLite database: give a file that `retinue backup` wrote",
+    b"PK\x03\x04": "a zip archive: unpack it first",
+    b"\x28\xb5\x2f\xfd": "compressed with zstd: decompress it first",
+    b"\xfd7zXZ": "compressed with xz: decompress it first",
+    b"BZh": "compressed with bzip2: decompress it first",
+}
+
+_decode_record = msgspec.json.Decoder(Record).decode
+
+
+class Summary(msgspec.Struct, frozen=True):
+    """What a verified backup holds."""
+
+    header: Header
+    keys: int
+
+
+class Reader:
+    """An open backup. What `rows` yields counts only once it has ended without an error."""
+
+    def __init__(self, name: str, text: TextIO, fraction: Callable[[], float | None]) -> None:
+        self._name, self._text, self._fraction = name, text, fraction
+        self._digest = hashlib.sha256()
+        self._line = 0
+        self.keys = 0
+        with self._explaining():
+            self.header = self._read_header()
+
+    def rows(self, version: int = 0, progress: OnProgress | None = None) -> Iterator[tuple[str, Row]]:
+        """Each key with its row, which gets this `version`. Raises `BackupError`."""
+        with self._explaining():
+            for text in self._text:
+                self._line += 1
+                if not (line := text.strip().encode()):
+                    continue
+                try:
+                    record = _decode_record(line)
+                except msgspec.MsgspecError:
+                    if self._is_trailer(line):
+                        return
+                    if not text.endswith("\n"):
+                        break
+                    raise
+                self._digest.update(line + b"\n")
+                self.keys += 1
+                if progress is not None and self.keys % _PROGRESS_KEYS == 0:
+                    progress(self.keys, self._fraction())
+                yield record.key, Row(version, 0, *record.stored(), record.expires_ms)
+            raise EOFError
+
+    def _read_header(self) -> Header:
+        line = b""
+        while not line:
+            if not (text := self._text.readline(_HEADER_CHARACTERS)):
+                raise BackupError(f"{self._name} is empty: use another backup.")
+            self._line += 1
+            line = text.strip().encode()
+        fields = None
+        with suppress(msgspec.MsgspecError):
+            fields = msgspec.json.decode(line)
+        if not isinstance(fields, dict) or fields.get("format") != FORMAT:
+            raise BackupError(
+                f"{self._name} does not begin with the header of a backup: give a file that `retinue backup` wrote."
+            )
+        if (found := fields.get("format_version")) != FORMAT_VERSION:
+            raise BackupError(
+                f"{self._name} has backup format {found!r}, and this release reads format {FORMAT_VERSION}: use the "
+                "release that wrote it, or a later one."
+            )
+        self._digest.update(line + b"\n")
+        return msgspec.convert(fields, Header)
+
+    def _is_trailer(self, line: bytes) -> bool:
+        """Whether this line is a trailer. Raises `BackupError` unless it matches, and ends the file."""
+        try:
+            trailer = msgspec.json.decode(line, type=Trailer)
+        except msgspec.MsgspecError:
+            return False
+        if trailer.keys != self.keys:
+            raise self._damaged(f"it has {self.keys} keys, and its last line says {trailer.keys}")
+        if trailer.sha256 != self._digest.hexdigest():
+            raise self._damaged("its SHA-256 checksum is wrong")
+        if any(text.strip() for text in self._text):
+            raise self._damaged(f"there is more text after its end in line {self._line}")
+        return True
+
+    def _damaged(self, what: str) -> BackupError:
+        return BackupError(f"{self._name} is damaged ({what}): use another copy, or another backup.")
+
+    @contextmanager
+    def _explaining(self) -> Iterator[None]:
+        try:
+            yield
+        except EOFError:
+            raise BackupError(
+                f"{self._name} is truncated after {self.keys} keys: use a complete copy, or another backup."
+            ) from None
+        except (gzip.BadGzipFile, zlib.error) as error:
+            raise self._damaged(f"gzip: {error}") from None
+        except OSError as error:
+            raise _unreadable(self._name, error) from None
+        except UnicodeError:
+            raise self._damaged(f"it is not {self._text.encoding.removesuffix('-sig').upper()} text") from None
+        except (ValueError, RecursionError, msgspec.MsgspecError) as error:
+            raise self._damaged(f"line {self._line}: {error}") from None
+
+
+@contextmanager
+def open_backup(file: Path, name: str = "") -> Iterator[Reader]:
+    """Open a backup, or standard input for `STDIN`. Errors call it `name`, if given. Raises `BackupError`."""
+    name = name or ("Standard input" if file == STDIN else str(file))
+    with ExitStack() as stack:
+        try:
+            is_file = file != STDIN
+            raw = stack.enter_context(open(file if is_file else sys.stdin.fileno(), "rb", closefd=is_file))
+            size = os.fstat(raw.fileno()).st_size if raw.seekable() else 0
+            text = _as_text(raw, name)
+        except OSError as error:
+            raise _unreadable(name, error) from None
+        yield Reader(name, text, lambda: raw.tell() / size if size else None)
+
+
+def _as_text(raw: io.BufferedReader, name: str) -> TextIO:
+    content = gzip.GzipFile(fileobj=raw) if raw.peek(len(_GZIP)).startswith(_GZIP) else raw
+    try:
+        start = content.peek(_HEADER_CHARACTERS)
+    except (EOFError, gzip.BadGzipFile, zlib.error) as error:
+        raise BackupError(f"{name} is damaged (gzip: {error}): use another copy, or another backup.") from None
+    for magic, what in _OTHER_FORMATS.items():
+        if start.startswith(magic):
+            raise BackupError(f"{name} is {what}.")
+    is_utf16 = start.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    return io.TextIOWrapper(content, encoding="utf-16" if is_utf16 else "utf-8-sig")
+
+
+def _unreadable(name: str, error: OSError) -> BackupError:
+    return BackupError(f"{name} cannot be read ({error.strerror}): check its path and permissions.")
+
+
+def check(file: Path, progress: OnProgress | None = None, name: str = "") -> Summary:
+    """Read a whole backup and verify it. Raises `BackupError`."""
+    with open_backup(file, name) as reader:
+        for _ in reader.rows(progress=progress):
+            pass
+        return Summary(reader.header, reader.keys)

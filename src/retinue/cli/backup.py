@@ -1,0 +1,110 @@
+"""Subcommands `backup` and `restore`."""
+
+from __future__ import annotations
+
+import argparse
+import os
+from datetime import UTC, datetime
+from pathlib import Path
+
+from retinue import tokens
+from retinue.backup import reading, saving
+from retinue.backup.format import Header
+from retinue.cli import local, output
+from retinue.cli.options import Subparsers, add_subcommand, add_url_option
+from retinue.cli.progress import key_progress, spinner
+from retinue.client.blocking import Client
+from retinue.cluster.local import START_TIMEOUT_S, Cluster, addresses
+from retinue.errors import BadRequest, ClusterError, NoLeader, NoQuorum, NotLeader, NotServing, Unreachable
+
+START_KEYS_PER_S = 5000
+"""A restored cluster gets another second to start for each so many keys."""
+
+
+def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
+    """Add these subcommands."""
+    backup = add_subcommand(subcommands, "backup", _backup, "save all keys to a file, and verify it")
+    backup.add_argument("file", metavar="FILE", help="JSON lines; compressed if the name ends in .gz")
+    mode = backup.add_mutually_exclusive_group()
+    mode.add_argument("--check", action="store_true", help="only verify an existing backup; - is standard input")
+    mode.add_argument(
+        "--stale", action="store_true", help="take what the first node that responds has; needs no leader or quorum"
+    )
+    add_url_option(backup)
+    restore = add_subcommand(subcommands, "restore", _restore, "start a new local cluster from a backup")
+    restore.add_argument("file", metavar="FILE", help="a backup; - is standard input")
+    restore.set_defaults(needs_posix=True, node=None)
+    local.add_cluster_options(restore)
+
+
+def _file(parsed: argparse.Namespace) -> Path:
+    if not parsed.file:
+        raise BadRequest("FILE is empty: give a name such as data.jsonl.gz.")
+    return Path(parsed.file)
+
+
+def _backup(parsed: argparse.Namespace) -> int:
+    file = _file(parsed)
+    summary = _check(file) if parsed.check else _save(parsed, file)
+    header = summary.header
+    document = {"file": str(file), "keys": summary.keys, **_header_fields(header)}
+    verdict = "The file is intact." if parsed.check else "Read back and verified."
+    message = (
+        f"{_keys(summary.keys)} at version {header.version}, from {header.node}, as of {_taken(header)}. {verdict}"
+    )
+    return output.result(parsed, document, lambda: output.print_line(message))
+
+
+def _check(file: Path) -> reading.Summary:
+    with key_progress() as stage:
+        return reading.check(file, stage("verifying"))
+
+
+def _save(parsed: argparse.Namespace, file: Path) -> reading.Summary:
+    nodes = addresses(parsed.url, os.environ)
+    with Client(nodes, token=tokens.from_environment()) as client, key_progress() as stage:
+        try:
+            return saving.save(
+                client, file, stale=parsed.stale, on_received=stage("receiving"), on_verified=stage("verifying")
+            )
+        except (NoLeader, NoQuorum, NotLeader, NotServing, Unreachable) as error:
+            if parsed.stale:
+                raise
+            hint = "A backup needs a leader with a quorum. With --stale any node will do, but writes may be missing."
+            raise type(error)(f"{error.detail} {hint}", **error.fields) from None
+
+
+def _restore(parsed: argparse.Namespace) -> int:
+    options = local.read_options(parsed, os.environ)
+    cluster = options.cluster()
+    with key_progress() as stage:
+        restored = cluster.restore(_file(parsed), stage("restoring"))
+    if not parsed.json:
+        expired = f" Left out {_keys(restored.expired)} whose TTL has passed." if restored.expired else ""
+        output.print_line(f"A new cluster with {_keys(restored.keys)}, as of {_taken(restored.header)}.{expired}")
+    with spinner(f"starting {len(cluster.names)} nodes"):
+        started = _start(cluster, restored.version, START_TIMEOUT_S + restored.keys / START_KEYS_PER_S)
+    document = {name: getattr(restored, name) for name in ("keys", "expired", "cluster_id", "version")}
+    return local.show_started(parsed, cluster, started, document | {"backup": _header_fields(restored.header)})
+
+
+def _start(cluster: Cluster, version: int, timeout_s: float) -> list[str]:
+    """Start the restored cluster, and wait until every node has the data."""
+    try:
+        started = cluster.start(timeout_s=timeout_s)
+        cluster.wait_replicated(version, timeout_s)
+    except ClusterError as error:
+        raise ClusterError(f"{error.detail} The data is restored: continue with `start`.") from None
+    return started
+
+
+def _header_fields(header: Header) -> dict[str, object]:
+    return {name: getattr(header, name) for name in ("cluster_id", "version", "taken_ms", "node")}
+
+
+def _keys(count: int) -> str:
+    return f"{count} key{'' if count == 1 else 's'}"
+
+
+def _taken(header: Header) -> str:
+    return f"{datetime.fromtimestamp(header.taken_ms / 1000, UTC):%Y-%m-%d %H:%M:%S} UTC"

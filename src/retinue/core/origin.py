@@ -1,0 +1,29 @@
+"""The base version of a cluster that was restored from a backup: the version of all its initial keys.
+
+It is above every version of the old cluster, so no old version is assigned again. The cluster id contains it, and so
+every member knows it from its first seal on: the id is a UUID of version 8 that begins with the base version, in
+thousands. The id of a cluster that began empty is a random UUID, of version 4.
+"""
+
+from __future__ import annotations
+
+import re
+from functools import lru_cache
+
+BASE_STEP = 1000
+"""A base version is a multiple of this."""
+
+_RESTORED_ID = re.compile(r"([0-9a-f]{12})8[0-9a-f]{19}")
+
+
+def restored_cluster_id(base: int, random_id: str) -> str:
+    """The id of a cluster with this base version. `random_id` is a random UUID in hexadecimal."""
+    assert base % BASE_STEP == 0
+    return f"{base // BASE_STEP:012x}8{random_id[13:]}"
+
+
+@lru_cache(maxsize=8)
+def base_version(cluster_id: str) -> int:
+    """The base version of a cluster; 0 if it began empty."""
+    restored = _RESTORED_ID.fullmatch(cluster_id)
+    return int(restored[1], 16) * BASE_STEP if restored else 0

@@ -1,0 +1,64 @@
+"""Backup route: the whole state at one version, streamed in the format of `retinue.backup.format`."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncGenerator, Generator, Iterator
+from typing import TYPE_CHECKING
+
+from starlette.responses import Response, StreamingResponse
+
+from retinue.backup.format import Encoder
+from retinue.client.exchange import JSON_LINES
+from retinue.client.session import version_of
+from retinue.core.table import TableReplaced
+from retinue.http.responses import streamed
+from retinue.http.schemas import BackupQuery
+from retinue.node.node import next_page
+
+if TYPE_CHECKING:
+    from retinue.core.entries import Row
+    from retinue.http.requests import NodeRequest
+    from retinue.node.backups import BackupState
+
+log = logging.getLogger("retinue.http")
+
+STEP_ROWS = 256
+CHUNK_BYTES = 128 << 10
+
+
+async def backup(request: NodeRequest) -> Response:
+    """Get a backup: all keys at one version, as JSON lines with a checksum."""
+    query = request.query(BackupQuery)
+    is_strong, min_version = query.get("read") != "local", version_of(query.get("min_version", ""))
+    state = await request.node.backups.take(strong=is_strong, min_version=min_version)
+    if request.method == "HEAD":
+        return StreamingResponse(iter(()), media_type=JSON_LINES)
+    return await streamed(request, _chunks(request, state), JSON_LINES)
+
+
+async def _chunks(request: NodeRequest, state: BackupState) -> AsyncGenerator[bytes, None]:
+    node, connection, encoder, rows = request.node, request.connection, Encoder(), state.rows.drain()
+    yield encoder.header(state.cluster_id, state.version, state.taken_ms, node.name)
+    try:
+        while not connection.is_closing and (chunk := await node.jobs.run(_encode_chunk(encoder, state, rows))):
+            yield chunk
+    except TableReplaced:
+        log.warning("A backup was aborted, because a flush or a snapshot replaced all keys: take it again.")
+        connection.transport.close()  # The client must not see a complete response.
+        return
+    yield encoder.trailer()
+    if not connection.is_closing:
+        await node.backups.record(state)
+
+
+def _encode_chunk(
+    encoder: Encoder, state: BackupState, rows: Iterator[tuple[str, Row]]
+) -> Generator[None, None, bytes]:
+    """The job that encodes the next chunk; an empty one after the last row."""
+    parts, size_bytes = [], 0
+    while size_bytes < CHUNK_BYTES and (page := next_page(rows, STEP_ROWS)):
+        parts.append(encoder.records(item for item in page if state.is_alive(*item)))
+        size_bytes += len(parts[-1])
+        yield
+    return b"".join(parts)

@@ -1,0 +1,56 @@
+"""The core in a restored cluster: one node begins with the data, at a version of some 10^15."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from retinue.core.entries import Configuration, Row, Slice
+from retinue.core.events import Install, SaveState
+from retinue.core.messages import Snapshot
+from retinue.core.origin import restored_cluster_id
+from retinue.core.progress import Progress
+from retinue.core.replica import Limits
+from retinue.storage.memory import MemoryStore
+from tests.core.cluster import Cluster
+from tests.core.parts import F1, F2, L
+
+BASE = 1_800_000_000_000_000
+
+
+@pytest.mark.parametrize("failover_ms", [0, 1000])
+def test_blank_followers_do_not_lead_without_the_restored_state(failover_ms: int) -> None:
+    cluster = Cluster(followers=2, write_quorum=1, limits=Limits(failover_ms=failover_ms), bootstrapped=False)
+    hard = msgspec.structs.replace(
+        cluster.disks[L].load().hard,
+        name=L,
+        nodes=3,
+        cluster_id=restored_cluster_id(BASE, "0" * 32),
+        promised=1,
+        trusted=BASE,
+        floor=BASE,
+        configuration=Configuration(1),
+        voter=True,
+        bootstrapped=True,
+    )
+    cluster.disks[L].commit([Install(BASE, [Slice({"k": Row(BASE, 0, b"saved")})]), SaveState(hard)])
+    cluster.hold(lambda _sender, _to, message: isinstance(message, Snapshot))
+    cluster.start(F1, F2)
+    cluster.start(L, lead=True)
+    cluster.run()
+    assert [(cluster[name].voter, cluster[name].log.trusted) for name in (F1, F2)] == [(True, 0)] * 2
+    cluster.stop(L)
+    cluster.lose()
+    cluster.promote(F1)
+    cluster.advance(100, 50)
+    assert cluster[F1].leadership is cluster[F2].leadership is None
+    cluster.start(L, lead=True)
+    cluster.advance(100, 50)
+    assert any(cluster[name].serving for name in cluster.names)
+    assert [cluster.value(name) for name in cluster.names] == [b"saved"] * 3
+
+
+def test_the_step_to_the_base_version_does_not_visit_each_version() -> None:
+    progress = Progress(F1)
+    assert progress.acknowledge([BASE + 2], BASE, decided=BASE) == [BASE + 2]
+    MemoryStore().install(Install(BASE, []))
