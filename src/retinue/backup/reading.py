@@ -97,9 +97,9 @@ class Reader:
             raise BackupError(
                 f"{self._name} does not begin with the header of a backup: give a file that `retinue backup` wrote."
             )
-        if (found := fields.get("format_version")) != FORMAT_VERSION:
+        if isinstance(found := fields.get("format_version"), int) and found != FORMAT_VERSION:
             raise BackupError(
-                f"{self._name} has backup format {found!r}, and this release reads format {FORMAT_VERSION}: use the "
+                f"{self._name} has backup format {found}, and this release reads format {FORMAT_VERSION}: use the "
                 "release that wrote it, or a later one."
             )
         self._digest.update(line + b"\n")

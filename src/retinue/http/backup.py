@@ -44,7 +44,7 @@ async def _chunks(request: NodeRequest, state: BackupState) -> AsyncGenerator[by
         while not connection.is_closing and (chunk := await node.jobs.run(_encode_chunk(encoder, state, rows))):
             yield chunk
     except TableReplaced:
-        log.warning("A backup was aborted, because a flush or a snapshot replaced all keys: take it again.")
+        log.warning("A backup was aborted, because this node installed a snapshot: take it again.")
         connection.transport.close()  # The client must not see a complete response.
         return
     yield encoder.trailer()
