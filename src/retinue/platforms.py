@@ -35,6 +35,22 @@ def require_posix(command: str) -> None:
         )
 
 
+def sync_path(path: Path) -> None:
+    """Make a file's content, or a directory's entries, durable. Raises `OSError`."""
+    if IS_WINDOWS and path.is_dir():
+        return  # A directory cannot be opened there.
+    handle = os.open(path, os.O_RDWR if IS_WINDOWS else os.O_RDONLY)
+    try:
+        os.fsync(handle)
+        if IS_MACOS:
+            import fcntl
+
+            with suppress(OSError, AttributeError):  # Not every file system can flush the drive's cache.
+                fcntl.fcntl(handle, fcntl.F_FULLFSYNC)  # type: ignore[attr-defined]
+    finally:
+        os.close(handle)
+
+
 def boot_id() -> str:
     """The kernel's id of this boot; empty if it is unavailable."""
     try:

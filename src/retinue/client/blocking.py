@@ -21,6 +21,7 @@ from retinue.client.arguments import Duration, access_token
 from retinue.client.deadlines import DeadlinePassed, now_s
 from retinue.client.exchange import (
     IDLE_LIMIT_S,
+    JSON_LINES,
     Address,
     NotSent,
     Request,
@@ -267,6 +268,14 @@ def call(
         raise explained(failure, request.address.url, method) from None
     finally:
         connections.close()
+
+
+def download(client: Client, path: str, *, at_leader: bool) -> Generator[bytes, None, None]:
+    """Yield the chunks of a response in JSON lines. They just end if the connection breaks, so verify them."""
+    steps = client._router.send_with_retries("GET", path, headers={"Accept": JSON_LINES}, at_leader=at_leader)
+    with closing(EventStream(client._connections)) as stream:
+        client._run(steps, stream.send)
+        yield from iter(stream.read, b"")
 
 
 class Connections:

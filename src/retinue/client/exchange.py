@@ -22,6 +22,8 @@ Servers close theirs after two seconds or more, and a request that races with th
 
 JSON = "application/json"
 EVENTS = "text/event-stream"
+JSON_LINES = "application/jsonl"
+_STREAMS = (EVENTS, JSON_LINES)
 
 
 class NotSent(Exception):
@@ -93,8 +95,8 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_stream(self) -> bool:
-        """Whether this requests an event stream."""
-        return self.headers.get("Accept") == EVENTS
+        """Whether this requests a stream."""
+        return self.headers.get("Accept") in _STREAMS
 
 
 class Response(msgspec.Struct, frozen=True):
@@ -113,8 +115,8 @@ class Response(msgspec.Struct, frozen=True):
 
     @property
     def is_stream(self) -> bool:
-        """Whether this is an event stream. If so, `body` is empty."""
-        return self.headers.get("content-type", "").startswith(EVENTS)
+        """Whether this is a stream, of events or of a backup. If so, `body` is empty."""
+        return self.headers.get("content-type", "").startswith(_STREAMS)
 
     @property
     def cluster(self) -> str:

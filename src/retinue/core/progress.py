@@ -129,7 +129,9 @@ class Progress:
         if versions or acked:  # Some versions are acknowledged above a hole.
             beyond = sorted({version for version in versions if version > self.contiguous})
             newly_acked = [version for version in newly_acked + beyond if version > decided and version not in acked]
-            acked.difference_update(range(before + 1, contiguous + 1))
+            # After a restore the first step spans some 10^15 versions.
+            covered = range(before + 1, contiguous + 1)
+            acked.difference_update(covered if len(covered) <= len(acked) else [v for v in acked if v in covered])
             acked.update(beyond)
             while self.contiguous + 1 in acked:
                 self.contiguous += 1

@@ -33,6 +33,7 @@ from retinue.core.entries import Configuration, Entry, Kind
 from retinue.core.events import LinkUp, OpenLinks, Outcome, PromoteRequested, Reason, Reply, Result, Send
 from retinue.core.log import decode_configuration
 from retinue.core.messages import Fetch, Fetched, Promise, Snapshot, TransferRequest
+from retinue.core.origin import base_version
 from retinue.core.quorum import MAX_MEMBERS, WIDE_EPOCHS, next_epoch, owner_of, replicas_needed
 
 if TYPE_CHECKING:
@@ -457,9 +458,15 @@ class Takeover:
         if own not in votes or (not own.voter and any(vote.voter for vote in votes)):
             self.replica.step_down(Reason.NOT_VOTER)  # its replica would not count in a later take-over
             return
+        if not self.has_restored_state(votes):
+            return
         self.base = max(vote.trusted for vote in votes)
         self.stage = Stage.FETCHING
         self._fetch_or_lead()
+
+    def has_restored_state(self, votes: list[Promise]) -> bool:
+        """Whether a voter has the state of a restored backup. At first only one node has it, so `P` may miss it."""
+        return max(vote.trusted for vote in votes) >= base_version(self.replica.cluster_id)
 
     def _bypass_undecided(self) -> None:
         """Proceed without the members that hold an undecided configuration, if the other promises suffice.

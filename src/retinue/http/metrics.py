@@ -65,6 +65,11 @@ class NodeGauges(Collector):
             if isinstance(value, int | float):
                 yield GaugeMetricFamily(f"retinue_{name}", help_text, value)
         yield CounterMetricFamily("retinue_leader_changes_seen", _NODE["leader_changes"], self._node.leaders.changes)
+        yield GaugeMetricFamily(
+            "retinue_last_backup_timestamp_seconds",
+            "When the last complete backup that this node served was taken, in seconds since 1970; 0 for none",
+            self._node.backups.last_ms / 1000,
+        )
         behind = lag(self._node)
         for unit, amount in (behind | {"seconds": behind["ms"] / 1000}).items():
             yield GaugeMetricFamily(f"retinue_lag_{unit}", f"How far this node is behind the leader, in {unit}", amount)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from retinue import __version__
+from retinue.client.exchange import JSON_LINES
 from retinue.http.responses import BYTES, EVENTS, LINES, encode_json
 from retinue.http.schemas import ChangeAnswer, PageAnswer, ProblemBody, ReceiptAnswer, Version
 from retinue.http.values import DEPTH_LIMIT
@@ -170,6 +171,8 @@ def _parameters(route: HttpRoute, components: Document) -> list[Document]:
 def _responses(route: HttpRoute, schemas: dict[object, Document]) -> Document:
     media_type = {str: "text/plain", ChangeAnswer: EVENTS, LiveEvent: EVENTS}.get(route.response, "application/json")
     content = {media_type: {"schema": schemas[route.response]}}
+    if route.path == "/backup":
+        content = {JSON_LINES: {"schema": {"type": "string"}}}
     success: Document = {"description": "Done" if route.method != "GET" else "OK", "content": content}
     statuses = {*_ERRORS_ANYWHERE, *route.errors}
     if route.path == "/kv/{key}" and route.method == "GET":

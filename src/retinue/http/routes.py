@@ -12,10 +12,11 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Any
 
-from retinue.http import admin, compat, keys, live, members, watch
+from retinue.http import admin, backup, compat, keys, live, members, watch
 from retinue.http.schemas import (
     IS_PUT_OR_DELETE,
     IS_VALUE,
+    BackupQuery,
     BatchBody,
     ChangeAnswer,
     ConfigPatch,
@@ -112,6 +113,7 @@ ROUTES: tuple[HttpRoute, ...] = (
     _read("/kv", keys.list_keys, PageAnswer, query=ListQuery),
     _write("POST", "/batch", keys.batch, BatchBody),
     _read("/watch", watch.watch, ChangeAnswer, query=WatchQuery, errors=(409, 410)),
+    _read("/backup", backup.backup, bytes, query=BackupQuery),
     _read("/events", live.events, LiveEvent),
     _read("/writes/{version}", keys.write_state, VersionAnswer, errors=(404,)),
     _probe("/health", admin.health),

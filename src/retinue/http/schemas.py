@@ -117,6 +117,13 @@ class ListQuery(msgspec.Struct):
     min_version: Maybe[Session] = UNSET
 
 
+class BackupQuery(msgspec.Struct):
+    """Options of a backup. `strong`, the default, needs the leader; `local` is what any node has committed."""
+
+    read: Maybe[Literal["strong", "local"]] = UNSET
+    min_version: Maybe[Session] = UNSET
+
+
 class WatchQuery(msgspec.Struct):
     """Options of a watch."""
 

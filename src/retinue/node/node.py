@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from copy import copy
 from functools import partial
 from itertools import islice
@@ -44,6 +44,7 @@ from retinue.errors import (
 )
 from retinue.links.handshake import Member
 from retinue.links.network import NetworkPatch
+from retinue.node.backups import Backups
 from retinue.node.batch import Finish
 from retinue.node.commands import LARGE_BYTES, Flush, Lane, Renewal, SoloWrite
 from retinue.node.driver import Driver
@@ -60,7 +61,7 @@ from retinue.node.refusals import (
 )
 from retinue.node.requests import new_future, resolve
 from retinue.node.ttl import alive, alive_now, now_ms, read_time
-from retinue.node.versions import check_assigned, wait_until_trusted
+from retinue.node.versions import check_not_before_restore, check_session, wait_until_trusted
 from retinue.node.watched_keys import WatchedKeys
 from retinue.node.watches import Watches
 from retinue.settings import Settings
@@ -135,6 +136,7 @@ class Node:
         self.watches = Watches(self.driver)
         self.member_requests = MemberRequests(self)
         self.label_of = self.driver.directory.label_of
+        self.backups = Backups(self)
         self.leaders = self.driver.leaders
         self.jobs = self.driver.jobs
         self.started_s = time.monotonic()
@@ -296,6 +298,7 @@ class Node:
         version that this node has not seen.
         """
         replica = self.replica
+        check_not_before_restore(replica, version)
         if version > replica.log.last:
             raise NotFound(f"Version {version} is not known here; the last one is {replica.log.last}.")
         leadership = replica.leadership
@@ -365,9 +368,7 @@ class Node:
             return self._read_response(key, replica.read_now(key, local=level == "local"))
         deadline = self.driver.now_ms + (self.settings.write_timeout_ms if timeout_ms is None else timeout_ms)
         if session is not None:
-            # A token of a later epoch comes from a newer leader, which will contact this node.
-            if session[1] > replica.log.last and session[0] <= replica.epoch:
-                await check_assigned(self.driver, session[1], deadline)
+            await check_session(self.driver, *session, deadline)
             result = await self._submit_read(key, SessionRead(0, key, session[0], session[1], deadline))
             if level != "strong":
                 return self._read_response(key, result, session)
@@ -381,7 +382,12 @@ class Node:
 
     async def wait_until_trusted(self, version: int) -> None:
         """Wait until the trusted prefix includes `version`. Raises `NotServing` and `Conflict`."""
+        check_not_before_restore(self.replica, version)
         await wait_until_trusted(self.driver, version)
+
+    async def confirm_leadership(self) -> None:
+        """Wait until followers have confirmed that this node leads. Raises as a strong read does."""
+        await self._submit_read("", StrongRead(0, "", self.driver.now_ms + self.settings.write_timeout_ms))
 
     async def _submit_read(self, key: str, read: StrongRead | SessionRead) -> ReadResult:
         call_id, future = self.driver.waiting.enter_future(read.deadline, ReadResult(Reason.TIMEOUT))
@@ -450,16 +456,21 @@ class Node:
         `Overloaded` if `MAX_SNAPSHOTS` stay open.
         """
         await self._sort_keys()
+        await self.wait_for_snapshot(self._sort_keys)
+        if self.replica.leadership is not None:
+            self._refuse_unrecovered()
+        is_alive, pages = alive_now(self.replica), self.replica.all_rows().sorted_pages()
+        return ([item for item in page if is_alive(*item)] for page in pages)
+
+    async def wait_for_snapshot(self, after_pause: Callable[[], Awaitable[None]] | None = None) -> None:
+        """Wait until another snapshot of the table is allowed. Raises `Overloaded` if `MAX_SNAPSHOTS` stay open."""
         deadline_ms = self.driver.now_ms + self.settings.write_timeout_ms
         while len(self.replica.log.rows.live_snapshots()) >= MAX_SNAPSHOTS:
             if self.driver.now_ms >= deadline_ms:
                 raise Overloaded(f"{MAX_SNAPSHOTS} clients or replicas are reading all keys: retry, or list /kv.")
             await asyncio.sleep(POLL_S)
-            await self._sort_keys()
-        if self.replica.leadership is not None:
-            self._refuse_unrecovered()
-        is_alive, pages = alive_now(self.replica), self.replica.all_rows().sorted_pages()
-        return ([item for item in page if is_alive(*item)] for page in pages)
+            if after_pause is not None:
+                await after_pause()
 
     # --- role and addresses ---
 

@@ -23,7 +23,7 @@ export class Replication {
     this.epoch = 1;
     this.version = 0;
     this.writes = new Map();
-    this.saved = new Int32Array(CELLS); // the newest acknowledged version of each key: what must never be lost
+    this.saved = new Float64Array(CELLS); // the newest acknowledged version of each key: what must never be lost
     this.lost = new Set();
     this.tally = { acknowledged: 0, refused: 0, unknown: 0, unknown_saved: 0, lost: 0 };
   }
@@ -219,5 +219,5 @@ const isThere = (node) => node.state === "up" && !node.cut;
 /** `versions` has the newest version of each key, `firm` the newest committed one. */
 function emptyNode(name, pid) {
   return { name, pid, state: "down", cut: false, since: -Infinity, home: 0, backlog: [],
-    values: new Uint8Array(CELLS), versions: new Int32Array(CELLS), firm: new Int32Array(CELLS) };
+    values: new Uint8Array(CELLS), versions: new Float64Array(CELLS), firm: new Float64Array(CELLS) };
 }
