@@ -51,6 +51,8 @@ _TERM = re.compile(r"([+-]?[0-9.][0-9.,_' ]*(?:e[+-]?[0-9]{1,3})?) *([^0-9 .,+-]
 _GROUPED = re.compile(r"[+-]?[1-9][0-9]{0,2}([,' ])[0-9]{3}(?:\1[0-9]{3})*(\.[0-9]+)?")
 _AMBIGUOUS = re.compile(r"[+-]?[1-9][0-9]{0,2}[.,][0-9]{3}")
 
+QUORUM_RULES = ("majority", "all")
+
 _ON = ("1", "true", "t", "yes", "y", "on", "enable", "enabled")
 _OFF = ("0", "false", "f", "no", "n", "off", "disable", "disabled")
 _NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
@@ -183,6 +185,26 @@ def choice(*names: str, **synonyms: str) -> Parse:
         return meanings[word]
 
     return parse
+
+
+def quorum(raw: object) -> int | str:
+    """A number of followers, or one of `QUORUM_RULES`."""
+    if (word := cleaned(raw).lower()) in QUORUM_RULES:
+        return word
+    try:
+        return int(str(integer(0, 1000)(raw)))
+    except ValueError as error:
+        raise ValueError(f"{error}, or majority or all") from None
+
+
+def acknowledgements(w: int | str, followers: int) -> int:
+    """How many followers a number or one of `QUORUM_RULES` stands for.
+
+    `majority` is a majority of all nodes, of which the leader is one.
+    """
+    if isinstance(w, str):
+        return followers if w == "all" else (followers + 1) // 2
+    return w
 
 
 def switch(raw: object) -> bool:

@@ -27,6 +27,7 @@ from retinue.errors import SettingsError
 from retinue.parsing import (
     PERCENT,
     Parse,
+    acknowledgements,
     choice,
     cleaned,
     host_name,
@@ -40,6 +41,7 @@ from retinue.parsing import (
     numbers,
     optional,
     path,
+    quorum,
     seconds,
     size,
     switch,
@@ -197,13 +199,13 @@ class Settings:
     advertise_url: str = _setting(
         node_url,
         "address at which clients reach this node; followers refer writing clients to the leader's",
-        default_text="`http://<host>:<port>`",
+        default_text="`http://<host>:<port>`; on every address, a leader uses `peer_host`, or else the host name",
         derive=lambda s: f"http://{join_address(s.reachable_host, s.port)}",
     )
     peer_host: str = _setting(
         host_name,
         "host at which the other nodes reach this node's peer port",
-        default_text="`host`, or the host name when listening on every address",
+        default_text="`host`; on every address, the one from which the leader reaches its followers",
         derive=lambda s: s.reachable_host,
     )
     data_dir: Path = _setting(
@@ -220,8 +222,9 @@ class Settings:
         "FULL",
     )
     write_quorum: int = _setting(
-        integer(0, 1000),
-        "followers that must acknowledge a write before it is committed",
+        quorum,
+        "followers that must acknowledge a write before it is committed: a number, `all`, or `majority` (of all "
+        "nodes, the leader included), which survives the most failures",
         aliases=("WRITE_QUORUM", "QUORUM_SIZE"),
         default_text="3, or the number of followers if there are fewer",
         derive=lambda s: min(DEFAULT_WRITE_QUORUM, len(s.followers)) if s.role == "leader" else DEFAULT_WRITE_QUORUM,
@@ -343,6 +346,8 @@ class Settings:
 
     sources: Mapping[str, str] = field(default_factory=dict)
     """The flag or variable that each explicit setting came from."""
+    quorum_rule: str = ""
+    """`majority` or `all` if `write_quorum` was given so; it then determines that number. See `quorum_for`."""
     warnings: list[str] = field(default_factory=list, init=False, compare=False)
     """A message for each value that was lowered to its ceiling."""
 
@@ -358,7 +363,22 @@ class Settings:
                 self.warnings.append(warning)
                 value = definition.ceiling
             object.__setattr__(self, definition.name, value)
+        self._apply_quorum_rule()
         self._check()
+
+    def _apply_quorum_rule(self) -> None:
+        """Turn a rule into a number. A follower's settings lack the number of nodes, so it gets the default."""
+        given: int | str = self.write_quorum
+        if rule := given if isinstance(given, str) else self.quorum_rule:
+            count = acknowledgements(rule, len(self.followers)) if self.role == "leader" else DEFAULT_WRITE_QUORUM
+            object.__setattr__(self, "quorum_rule", rule)
+            object.__setattr__(self, "write_quorum", count)
+
+    def quorum_for(self, nodes: int) -> int | None:
+        """The write quorum for a cluster of `nodes`; `None` if it is a rule and `nodes` is 0, for unknown."""
+        if self.quorum_rule and not nodes:
+            return None
+        return acknowledgements(self.quorum_rule or self.write_quorum, nodes - 1)
 
     @property
     def explicit(self) -> frozenset[str]:
@@ -379,8 +399,13 @@ class Settings:
 
     @property
     def reachable_host(self) -> str:
-        """A host name at which other machines can reach this node."""
-        return socket.gethostname() if self.host in ("0.0.0.0", "::", "") else self.host  # noqa: S104 - compared, not bound
+        """`host`, or the host name in place of a wildcard. `node/advertising.py` looks for a better one at a start."""
+        return socket.gethostname() if self.listens_everywhere else self.host
+
+    @property
+    def listens_everywhere(self) -> bool:
+        """Whether `host` is a wildcard, which stands for every address of this machine."""
+        return is_ip_address(self.host) and ipaddress.ip_address(self.host).is_unspecified
 
     def to_json_object(self) -> dict[str, object]:
         """All settings as JSON values."""
