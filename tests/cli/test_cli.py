@@ -47,6 +47,8 @@ def make_node() -> Iterator[MakeNode]:
             node = Node("", list(responses))
 
             def respond(request: BaseHTTPRequestHandler, body: bytes) -> Reply | None:
+                if request.path == "/livez":
+                    return 200, {}, b"{}"
                 node.requests.append((request.command, request.path, body))
                 node.headers.append({name.lower(): value for name, value in request.headers.items()})
                 scripted = node.responses.pop(0)

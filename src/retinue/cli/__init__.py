@@ -15,10 +15,10 @@ from collections.abc import Collection, Sequence
 
 from retinue import __version__
 from retinue.cli import backup, dashboard, info, keys, local, members, output, up
+from retinue.cli.options import Parser
 from retinue.cluster.processes import restore_signals
 from retinue.errors import EXIT_DONE, EXIT_FAILED, RetinueError
 from retinue.platforms import IS_WINDOWS, require_posix
-from retinue.redaction import RedactingParser
 
 EXIT_INTERRUPTED = 130
 SHELLS = ("bash", "zsh", "fish")
@@ -37,7 +37,7 @@ LABORATORY = {
 
 def build_parser(laboratory: Collection[str] = ()) -> argparse.ArgumentParser:
     """Build the parser. Laboratory subcommands are slow to import, so only those in `laboratory` get their options."""
-    parser = RedactingParser(
+    parser = Parser(
         prog="retinue",
         description="A replicated key-value store with a write quorum you choose.",
         epilog="Exit codes: 0 done, 1 failed, 2 bad usage or settings, 3 not found, 4 no leader or no quorum (nothing "

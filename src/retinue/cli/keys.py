@@ -15,15 +15,16 @@ from typing import Any
 from retinue import tokens
 from retinue.cli import output
 from retinue.cli.options import Subparsers, add_subcommand, add_url_option
-from retinue.client.blocking import Client
+from retinue.client.blocking import Client, call
 from retinue.client.router import KeyValue, WriteReceipt
 from retinue.client.watching import KeyChange
 from retinue.cluster.local import addresses
-from retinue.errors import EXIT_DONE, BadRequest, KeyNotFound
+from retinue.errors import EXIT_DONE, BadRequest, KeyNotFound, Unreachable
 from retinue.parsing import SECONDS, quantity
 from retinue.settings import MIB, named
 
 PROMOTE_TIMEOUT_S = 30.0
+PROBE_TIMEOUT_S = 0.5
 _STATES = {"catching_up": "catching up", "snapshot": "receiving snapshot"}
 
 ACCEPT_LOSS = (
@@ -54,7 +55,9 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     begin.add_argument("--all", action="store_true", help="print the current keys first")
     status = add_subcommand(subcommands, "status", _status, "show the cluster as a node sees it")
     config = add_subcommand(subcommands, "config", _config, "show or change the runtime configuration of a node")
-    config.add_argument("changes", metavar="NAME=VALUE", nargs="*", help="such as write_quorum=2 or max_delay_ms=50")
+    config.add_argument(
+        "changes", metavar="NAME=VALUE", nargs="*", help="such as write_quorum=majority or max_delay_ms=50"
+    )
     promote = add_subcommand(subcommands, "promote", _promote, "make a node the leader")
     promote.add_argument("--accept-loss", action="store_true", help=ACCEPT_LOSS)
     for parser in (get, scan, watch, status, config, promote):
@@ -79,9 +82,22 @@ def _register_writes(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
         add_url_option(parser)
 
 
-def _client(parsed: argparse.Namespace, *, retry: bool = False) -> Client:
-    """Create a client, by default without retries, so that the operator sees an error immediately."""
-    return Client(",".join(addresses(parsed.url, os.environ)), token=tokens.from_environment(), retry=retry)
+def _client(parsed: argparse.Namespace, *, retry: bool = False, any_node: bool = True) -> Client:
+    """Create a client, by default without retries, so that the operator sees an error immediately.
+
+    Without `any_node` the request is meant for the first address, even if that is silent.
+    """
+    urls = addresses(parsed.url, os.environ)
+    return Client(",".join(_responsive_first(urls) if any_node else urls), token=tokens.from_environment(), retry=retry)
+
+
+def _responsive_first(urls: tuple[str, ...]) -> tuple[str, ...]:
+    """Move leading nodes that do not respond to the end: a write sent to one would time out with an unknown outcome."""
+    for index, url in enumerate(urls[:-1]):
+        with suppress(Unreachable):
+            call(url, "GET", "/livez", timeout_s=PROBE_TIMEOUT_S)
+            return urls[index:] + urls[:index]
+    return urls[-1:] + urls[:-1]
 
 
 def _put(parsed: argparse.Namespace) -> int:
@@ -174,6 +190,8 @@ def _show_status(status: Mapping[str, Any]) -> None:
     if followers:
         columns = ("follower", "state", "votes", "versions behind", "ms behind", "ack ms", "address")
         output.show_table(columns, [_follower_row(follower) for follower in followers])
+    for problem in status.get("link_problems") or ():
+        output.print_line(str(problem))
 
 
 def _status_lines(status: Mapping[str, Any]) -> Iterator[str]:
@@ -200,6 +218,8 @@ def _status_lines(status: Mapping[str, Any]) -> Iterator[str]:
         f"write quorum {text('write_quorum')} of {members - 1} followers; "
         f"a take-over needs {text('takeover_quorum')} of {members} nodes"
     )
+    if tolerance := status.get("failures_survivable"):
+        yield from _tolerance_lines(tolerance)
     lag = status.get("lag")
     if lag and status.get("role") != "leader":
         behind, silent_ms = output.format_value(lag.get("versions")), lag.get("ms") or 0.0
@@ -214,6 +234,16 @@ def _status_lines(status: Mapping[str, Any]) -> Iterator[str]:
         yield text("why_not_serving")
     if status.get("disk_low"):
         yield "low disk space: writes are refused"
+
+
+def _tolerance_lines(tolerance: Mapping[str, Any]) -> Iterator[str]:
+    def count(name: str) -> str:
+        configured, now = tolerance.get(name), tolerance.get(f"{name}_now")
+        return f"{configured} for {name}" + ("" if now in (None, configured) else f" (now {now})")
+
+    yield f"failures survivable: {count('writes')}, {count('elections')}"
+    if tolerance.get("warning"):
+        yield f"warning: {tolerance['warning']}"
 
 
 def _data_line(data_bytes: int, max_bytes: int) -> str:
@@ -248,14 +278,14 @@ def _config(parsed: argparse.Namespace) -> int:
             setting = named(name)
             value = text if setting is None else setting.read(name, text)
             changes[name] = value if isinstance(value, int | float | str) else text
-    with _client(parsed) as client:
+    with _client(parsed, any_node=not changes) as client:
         config = client.request("PATCH", "/config", changes) if changes else client.request("GET", "/config")
     return output.result(parsed, config, lambda: output.show_mapping(config))
 
 
 def _promote(parsed: argparse.Namespace) -> int:
     body = {"accept_loss": parsed.accept_loss}
-    with _client(parsed) as client:
+    with _client(parsed, any_node=False) as client:
         promoted = client.request("POST", "/promote", body, timeout_s=PROMOTE_TIMEOUT_S)
     return output.result(parsed, promoted, lambda: output.print_line(str(promoted.get("message"))))
 

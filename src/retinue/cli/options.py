@@ -3,14 +3,44 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
+from typing import Any
 
 from retinue.cli import output
 from retinue.cluster.local import DEFAULT_URL
+from retinue.redaction import RedactingParser
 from retinue.settings import DEFINITIONS, unknown_variables
 
 Subparsers = argparse._SubParsersAction
 Run = Callable[[argparse.Namespace], int]
+
+
+class Parser(RedactingParser):
+    """A parser that takes options between the arguments, as in `put KEY --json-value VALUE`.
+
+    argparse closes an optional or repeated argument at the first option. Its `parse_intermixed_args` supports no
+    subcommands, and loses a `--`.
+    """
+
+    def parse_known_args(self, args: Iterable[str] | None = None, namespace: Any = None) -> Any:
+        """Parse as usual, then give the words that are left over to the last argument, if it can take them."""
+        parsed, extras = super().parse_known_args(args, namespace)
+        last = next((action for action in reversed(self._actions) if not action.option_strings), None)
+        if not extras or last is None or last.type is not None:
+            return parsed, extras
+        leftovers = argparse.ArgumentParser(add_help=False)
+        leftovers.add_argument("words", nargs="*")
+        found, unknown = leftovers.parse_known_args(extras)
+        words, value = found.words, getattr(parsed, last.dest, None)
+        if unknown or (last.choices is not None and not all(word in last.choices for word in words)):
+            return parsed, extras
+        if last.nargs in ("*", "+"):
+            setattr(parsed, last.dest, [*(value or ()), *words])
+        elif last.nargs == "?" and value == last.default and len(words) == 1:
+            setattr(parsed, last.dest, words[0])
+        else:
+            return parsed, extras
+        return parsed, []
 
 
 def add_subcommand(

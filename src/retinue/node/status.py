@@ -10,6 +10,7 @@ from retinue.core.takeover import Takeover
 from retinue.errors import NotServing
 from retinue.node.node import Node
 from retinue.node.refusals import lack_of_followers
+from retinue.node.tolerance import failures_survivable
 
 
 def health(node: Node) -> dict[str, object]:
@@ -174,14 +175,31 @@ def cluster_status(node: Node) -> dict[str, object]:
         "watchers": node.watches.count,
         "write_quorum": node.write_quorum,
         "takeover_quorum": promises_needed(max(len(node.members), 1), node.write_quorum),
+        "failures_survivable": failures_survivable(node),
         "disk_low": replica.disk_low or node.disk_full,
         "lag": lag(node),
         "members": [{"name": member.name, "url": member.http_url} for member in node.driver.members],
         "without_vote": [] if leadership is None else [*leadership.reach.learners],
         "followers": _followers(node),
+        "link_problems": link_problems(node),
         "storage": node.driver.store.opened.summary,
         "why_not_serving": why_not_serving(node),
     }
+
+
+def link_problems(node: Node) -> list[str]:
+    """For each member that this node needs and cannot reach: its name, the address tried, and the reason."""
+    links, leadership = node.driver.peers.status(), node.replica.leadership
+    problems = []
+    for member in node.members:
+        link = links.get(member.name)
+        progress = None if leadership is None else leadership.progress.get(member.name)
+        reason = "" if link is None else link.refused or link.unreachable
+        if not reason and progress is not None and (progress.silent or not progress.linked) and not progress.diverged:
+            reason = "It does not respond."
+        if reason:
+            problems.append(f"The link to {member.name} at {member.peer_address} is down. {reason}")
+    return problems
 
 
 def _followers(node: Node) -> list[dict[str, object]]:

@@ -1,0 +1,51 @@
+"""Fault tolerance: how many nodes a cluster can lose, and what to do if that is none."""
+
+from __future__ import annotations
+
+import msgspec
+
+from retinue.core.quorum import promises_needed, replicas_needed
+from retinue.node.node import Node
+from retinue.parsing import acknowledgements
+
+
+class Tolerance(msgspec.Struct, frozen=True):
+    """How many nodes may fail. Only the leader knows the counts for now, which leave out nodes that are down."""
+
+    writes: int
+    """Followers without which the leader still commits."""
+    elections: int
+    """Nodes, the leader among them, without which the rest can get a leader that commits. At most `writes`."""
+    writes_now: int | None
+    elections_now: int | None
+    warning: str | None
+    """Set if one more failure can stop a cluster of several nodes; it names the cure."""
+
+
+def failures_survivable(node: Node) -> Tolerance | None:
+    """The fault tolerance of this node's cluster; `None` until the node knows the members and the write quorum."""
+    nodes, quorum, leadership = len(node.members), node.write_quorum, node.replica.leadership
+    if not nodes or not (node.replica.cluster_id or node.settings.role == "leader"):
+        return None
+    to_write = replicas_needed(quorum)
+    to_elect = max(to_write, promises_needed(nodes, quorum))
+    writes, elections = max(nodes - to_write, 0), max(nodes - to_elect, 0)
+    warning = None if elections or nodes == 1 else _configuration_warning(nodes, quorum)
+    if leadership is None:
+        return Tolerance(writes, elections, None, None, warning)
+    up = leadership.reachable + 1
+    if elections and up <= to_elect:
+        absent = ", ".join(name for name, progress in leadership.progress.items() if not progress.reachable)
+        warning = f"The cluster survives no further failure: {up} of {nodes} nodes take part. Bring back {absent}."
+    return Tolerance(writes, elections, max(up - to_write, 0), max(up - to_elect, 0), warning)
+
+
+def _configuration_warning(nodes: int, quorum: int) -> str:
+    effect = "writes stop when any node fails" if quorum else "no other node can safely take over when the leader fails"
+    cure = "Use three or more nodes, with write_quorum=majority."
+    if nodes > 2:
+        cure = (
+            f"Set write_quorum=majority, which is {acknowledgements('majority', nodes - 1)} here; on the running "
+            "leader: `retinue config write_quorum=majority`."
+        )
+    return f"The cluster survives no failure: with {nodes} nodes and write_quorum={quorum}, {effect}. {cure}"
