@@ -3,17 +3,23 @@
 The transferee requests the leadership. The leader holds back new writes, finishes the pending ones, and responds when
 the transferee has all of them. Only then does the transferee take over. If the leader does not finish in time, a
 promotion deposes it, and the outcome of its pending writes is unknown.
+
+A leader that is about to stop starts the same procedure, by offering the leadership to a follower (`Succession`).
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING
 
 from retinue.core.events import Reason, Send, Write
-from retinue.core.messages import TransferReady
+from retinue.core.messages import TransferOffer, TransferReady
+from retinue.core.takeover import Mode, Stage
 
 if TYPE_CHECKING:
     from retinue.core.leader import Leadership
+    from retinue.core.progress import Progress
+    from retinue.core.replica import Replica
 
 
 class LeadershipTransfer:
@@ -89,3 +95,42 @@ class LeadershipTransfer:
         """Refuse the held writes, which clients can now send to the new leader."""
         for write in self.held:
             self.leadership.refuse(write, Reason.NOT_LEADER)
+
+
+class Succession:
+    """Both sides of a leadership transfer that a stopping leader starts."""
+
+    def __init__(self, replica: Replica) -> None:
+        self.replica = replica
+        self.stopping = False
+        """This node is about to stop, so it starts no take-over by itself."""
+        self._offers: Counter[str] = Counter()
+
+    def successors(self, candidates: tuple[str, ...]) -> list[Progress]:
+        """Those of `candidates` to which this node could transfer the leadership now.
+
+        There are none if the others could not write without this node: it then resumes after its restart.
+        """
+        leadership = self.replica.leadership
+        if leadership is None or not self.replica.election.enabled or leadership.reachable <= leadership.quorum:
+            return []
+        followers = leadership.progress.values()
+        return [each for each in followers if each.name in candidates and each.live and each.voter and each.reachable]
+
+    def stop(self, candidates: tuple[str, ...]) -> None:
+        """Offer the leadership to the most advanced successor; when called again, to the next, as one may hang."""
+        replica, leadership, takeover = self.replica, self.replica.leadership, self.replica.takeover
+        self.stopping = True
+        if takeover is not None and takeover.mode is Mode.TRANSFER and takeover.stage is Stage.LINKING:
+            replica.step_down(Reason.NOT_LEADER)
+        elif leadership is not None and not leadership.transfer.transferee and (fit := self.successors(candidates)):
+            name = min(fit, key=lambda each: (self._offers[each.name], -each.contiguous)).name
+            self._offers[name] += 1
+            replica.out.append(Send(name, TransferOffer(leadership.epoch)))
+
+    def offered(self, sender: str, offer: TransferOffer) -> None:
+        """Begin a take-over if the offer comes from the current leader, and this node could also be elected."""
+        replica, election = self.replica, self.replica.election
+        is_current = (sender, offer.epoch) == (replica.leader, replica.promised)
+        if is_current and replica.takeover is None and election.enabled and election.may_lead:
+            replica.take_over(Mode.TRANSFER).tick()

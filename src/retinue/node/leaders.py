@@ -19,6 +19,7 @@ _REASONS = {
     Mode.PROMOTE.value: "it was promoted by an operator",
     Mode.ELECTION.value: "it was elected, because the previous leader restarted, sent no heartbeat, or could not write",
     Mode.RETURN.value: "it is the configured leader, and took the leadership back",
+    Mode.TRANSFER.value: "the previous leader transferred the leadership to it before it stopped",
 }
 
 

@@ -1,0 +1,56 @@
+"""The address that a leader advertises when it listens on every address.
+
+A host name often resolves only on its own machine, or to loopback. The address from which the leader reaches its
+followers is one that they can reach too. A follower needs none: the leader's settings have its address.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import logging
+import socket
+
+from retinue.settings import Settings, is_loopback, join_address, peer_address
+
+log = logging.getLogger("retinue.node.advertising")
+
+
+def with_reachable_address(settings: Settings) -> Settings:
+    """Replace the host name in the defaults of `peer_host` and `advertise_url`. May wait for name resolution."""
+    if not settings.listens_everywhere or settings.role != "leader" or not settings.followers:
+        return settings
+    host = settings.peer_host if "peer_host" in settings.explicit else _address_towards_followers(settings)
+    if host is None:
+        log.warning(
+            "No follower's address resolves to one that host=%s has a route to, so this node advertises its host name, "
+            "%s. If the others cannot reach that, it cannot rejoin after a failover: set peer_host and advertise_url.",
+            *(settings.host, settings.peer_host),
+        )
+        return settings
+    url, allowed = settings.advertise_url, settings.allowed_hosts
+    if "advertise_url" not in settings.explicit and not is_loopback(host):
+        url = f"http://{join_address(host, settings.port)}"
+    if not {"peer_host", "advertise_url"} <= settings.explicit:
+        allowed += (settings.reachable_host,)  # Clients may still use the host name.
+    return dataclasses.replace(settings, peer_host=host, advertise_url=url, allowed_hosts=allowed)
+
+
+def _address_towards_followers(settings: Settings) -> str | None:
+    """The source address of the route to the first follower on another machine; loopback if there is none."""
+    family = socket.AF_INET6 if ":" in settings.host else socket.AF_INET
+    sources = []
+    for url in settings.followers:
+        source = _source_address(family, peer_address(url))
+        if source is not None and not is_loopback(source):
+            return source
+        sources.append(source)
+    return None if None in sources else sources[0]
+
+
+def _source_address(family: socket.AddressFamily, target: tuple[str, int]) -> str | None:
+    try:
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.connect(target)  # This only selects a route: nothing is sent.
+            return str(probe.getsockname()[0])
+    except (OSError, UnicodeError):
+        return None

@@ -1,0 +1,50 @@
+"""Leadership transfer before a shutdown, so that clients need not wait for an election. See `core/transfer.py`."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+
+from retinue.core.events import Stopping
+from retinue.links.handshake import OFFER_PROTOCOL
+from retinue.node.node import Node
+
+log = logging.getLogger("retinue.node.resignation")
+
+TIMEOUT_S = 2.0
+POLL_S = 0.01
+
+OFFER_INTERVAL_S = 0.3
+"""A follower that has not requested the transfer after this long is passed over."""
+
+REDIRECT_S = 0.25
+"""How long the former leader redirects its clients. A write that meets a closing connection has an unknown outcome."""
+
+
+async def resign(node: Node) -> None:
+    """Keep this node from becoming the leader. If it leads, transfer the leadership within `TIMEOUT_S`, if possible."""
+    replica = node.replica
+    if not replica.succession.successors(_candidates(node)):
+        node.driver.post(Stopping(()))
+        return
+    end_s, offer_s = time.monotonic() + TIMEOUT_S, 0.0
+    while replica.leader in (None, node.name):
+        now_s, candidates = time.monotonic(), _candidates(node)
+        if replica.leadership is not None and not replica.succession.successors(candidates):
+            log.info("stopping as the leader: too few followers are left to take over")
+            return
+        if now_s >= end_s:
+            log.warning("stopping without a new leader: no follower took over within %g s", TIMEOUT_S)
+            return
+        if now_s >= offer_s:
+            offer_s = now_s + OFFER_INTERVAL_S
+            node.driver.post(Stopping(candidates))
+        await asyncio.sleep(POLL_S)
+    log.info("transferred the leadership to %s", replica.leader)
+    await asyncio.sleep(REDIRECT_S)
+
+
+def _candidates(node: Node) -> tuple[str, ...]:
+    links = node.driver.peers.status()
+    return tuple(name for name, link in links.items() if (link.protocol or 0) >= OFFER_PROTOCOL)
