@@ -10,10 +10,12 @@ import pytest
 import redis
 
 from retinue import Client
+from retinue.checking.history import Operation
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError, RetinueError
-from tests.cluster.verification import follower, put, status, wait_for_agreement
+from tests.cluster.verification import follower, led, put, status, verify, wait_for_agreement
+from tests.cluster.workload import Load
 from tests.releases.recorded import HERE
 from tests.releases.workload import batch, connect, observe
 from tests.waiting import wait_until
@@ -76,6 +78,46 @@ def test_a_cluster_is_upgraded_node_by_node_and_a_node_can_go_back(
         start_old("leader")
         cluster.request("leader", "POST", "/promote", {}, timeout_s=30).checked()
         write_through(cluster, "leader", "back")
+    finally:
+        cluster.stop()
+
+
+@pytest.mark.parametrize(
+    "order",
+    [
+        ("follower1", "follower2", "leader"),
+        pytest.param(("leader", "follower1", "follower2"), marks=pytest.mark.long),
+        pytest.param(("follower2", "leader", "follower1"), marks=pytest.mark.long),
+    ],
+)
+def test_an_upgrade_under_load_loses_nothing_and_is_linearizable(
+    order: tuple[str, ...], old_source: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = Cluster(tmp_path / "cluster", free_ports(3), {"write_quorum": "1"})
+    history: list[Operation] = []
+
+    def is_whole() -> bool:
+        return [each["state"] for each in status(cluster, led(cluster))["followers"]] == ["live", "live"]
+
+    def upgraded() -> set[str]:
+        return {name for name in cluster.names if "failures_survivable" in status(cluster, name)}
+
+    try:
+        with monkeypatch.context() as patched:
+            patched.setenv("PYTHONPATH", str(old_source))
+            cluster.start()
+        with Load(cluster, history, "load") as load:
+            for done, name in enumerate(order):
+                wait_until(is_whole, "both followers are live")
+                assert upgraded() == set(order[:done])
+                load.wait_for_writes(50)
+                cluster.stop([name])
+                load.wait_for_writes(50)
+                cluster.start([name])
+            wait_until(lambda: led(cluster) == "leader" and is_whole(), "the configured leader has returned")
+            load.wait_for_writes(50)
+        assert [each["link"]["protocol"] for each in status(cluster, "leader")["followers"]] == [7, 7]
+        verify(cluster, history)
     finally:
         cluster.stop()
 
