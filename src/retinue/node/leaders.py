@@ -52,7 +52,9 @@ class Leaders:
             self._log_why_nobody_leads()
             return
         self.leader, self.since_s = leader, time.monotonic()
-        if leader is None:
+        if leader is None and replica.leader is None and replica.promised > self._epoch:
+            log.info("a take-over for epoch %d has begun", replica.promised)
+        elif leader is None:
             log.warning("lost leader %s: no heartbeat, or it cannot write", replica.leader or "(unknown)")
         else:
             self._epoch, self._logged = replica.promised, None
