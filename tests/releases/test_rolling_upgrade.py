@@ -14,7 +14,7 @@ from retinue.checking.history import Operation
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError, RetinueError
-from tests.cluster.verification import follower, led, put, status, verify, wait_for_agreement
+from tests.cluster.verification import agree, follower, led, put, status, verify
 from tests.cluster.workload import Load
 from tests.releases.recorded import HERE
 from tests.releases.workload import batch, connect, observe
@@ -41,7 +41,7 @@ def write_through(cluster: Cluster, leader: str, turn: str) -> None:
     cluster.request(leader, "POST", "/batch", batch(turn), timeout_s=30).checked()
     with connect(cluster.ports[cluster.names.index(leader)]) as client:
         client.pipeline(transaction=False).set("a", 1).incr("n").set("a", turn, ex=3600).delete(turn).execute()
-    wait_for_agreement(cluster)
+    wait_until(lambda: agree(cluster), "all logs are equal")  # The dumps differ: the old one has no expires_ms.
     first, *others = map(observe, cluster.ports)
     assert others == [first, first]
     assert first["a"][0] == turn
