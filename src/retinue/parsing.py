@@ -51,6 +51,7 @@ _TERM = re.compile(r"([+-]?[0-9.][0-9.,_' ]*(?:e[+-]?[0-9]{1,3})?) *([^0-9 .,+-]
 _GROUPED = re.compile(r"[+-]?[1-9][0-9]{0,2}([,' ])[0-9]{3}(?:\1[0-9]{3})*(\.[0-9]+)?")
 _AMBIGUOUS = re.compile(r"[+-]?[1-9][0-9]{0,2}[.,][0-9]{3}")
 
+TTL_MIN_S, TTL_LIMIT_S = 0.001, 100 * 365 * 86_400
 QUORUM_RULES = ("majority", "all")
 
 _ON = ("1", "true", "t", "yes", "y", "on", "enable", "enabled")

@@ -23,6 +23,7 @@ from retinue.core.messages import (
     Rejected,
     Seal,
     Snapshot,
+    TransferOffer,
     TransferReady,
     TransferRequest,
 )
@@ -49,6 +50,7 @@ FRAMES = [
     ),
     PreVote(round=2, node_id="s3", configured=4),
     TransferRequest(epoch=2),
+    TransferOffer(epoch=2),
     Promise(
         epoch=2,
         node_id="s3",

@@ -35,7 +35,7 @@ from retinue.cluster.local import (
 from retinue.cluster.state import STATE_FILE
 from retinue.dashboard import process as dashboard
 from retinue.errors import EXIT_DONE, EXIT_FAILED, ClusterError, RetinueError, SettingsError
-from retinue.parsing import cleaned, integer, path
+from retinue.parsing import acknowledgements, cleaned, integer, path, quorum
 from retinue.settings import DEFINITIONS, HTTP_PORT_MAX, PREFIX, RANDOM_DELAYS, collect, load
 
 DEFAULT_PORT = 8000
@@ -188,10 +188,11 @@ def _start(parsed: argparse.Namespace) -> int:
 def _start_nodes(parsed: argparse.Namespace, cluster: Cluster, options: ClusterOptions) -> list[str]:
     """Start the named node, or all nodes. An explicit write quorum is applied to the leader."""
     started = cluster.start(_chosen(parsed))
-    quorum = options.settings.get("write_quorum")
-    leader = cluster.leader() if quorum else None
-    if quorum and leader and cluster.request(leader, "GET", "/health").json_object.get("write_quorum") != int(quorum):
-        change = {"write_quorum": int(quorum)}
+    given = options.settings.get("write_quorum")
+    leader = cluster.leader() if given else None
+    wanted = acknowledgements(quorum(given or 0), len(cluster.names) - 1)
+    if leader and cluster.request(leader, "GET", "/health").json_object.get("write_quorum") != wanted:
+        change = {"write_quorum": quorum(given)}
         cluster.request(leader, "PATCH", "/config", change, timeout_s=START_TIMEOUT_S).checked()
     return started
 

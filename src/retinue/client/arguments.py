@@ -16,8 +16,7 @@ from typing import Any
 
 from retinue.client.exchange import Address, is_visible, parse_address
 from retinue.errors import BadRequest, SettingsError
-from retinue.parsing import switch
-from retinue.settings import TTL_LIMIT_S, TTL_MIN_S
+from retinue.parsing import TTL_LIMIT_S, TTL_MIN_S, switch
 
 BYTES_TYPES = (bytes, bytearray, memoryview)
 MAX_TIMEOUT_S = 1e7

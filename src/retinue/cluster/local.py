@@ -156,7 +156,8 @@ class Cluster:
             before = cluster_state.read(self.data_dir)
             quorum = self.settings.get("write_quorum")
             # A write quorum changed at run time is kept, unless the setting has changed too.
-            new_quorum = None if before and before.settings.get("write_quorum") == quorum else quorum
+            is_kept = quorum is None or (before and before.settings.get("write_quorum") == quorum)
+            new_quorum = None if is_kept else str(self._leader_settings.write_quorum)
             started = self._launch(names)
             try:
                 self.wait_healthy(names, timeout_s)
@@ -382,7 +383,8 @@ class Cluster:
         return {"peer_secret_file": str(self.data_dir / SECRET_FILE)} if needed else {}
 
     def _terminate(self, running: Mapping[str, psutil.Process], timeout_s: float = STOP_TIMEOUT_S) -> None:
-        remaining = list(running.values())
+        # The leader comes last, or it might transfer the leadership to a follower that is about to stop too.
+        remaining = list(running.values())[::-1]
         for number, wait_s in ((signal.SIGTERM, timeout_s), (signal.SIGKILL, STOP_TIMEOUT_S)):
             processes.send(remaining, number)
             processes.send(remaining, signal.SIGCONT)

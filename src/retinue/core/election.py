@@ -191,7 +191,7 @@ class Election:
 
     def _is_stuck(self, takeover: Takeover) -> bool:
         """Whether an automatic take-over has timed out. Continuing it would depose the next leader."""
-        automatic = takeover.mode in (Mode.ELECTION, Mode.RETURN)
+        automatic = takeover.mode in (Mode.ELECTION, Mode.RETURN, Mode.TRANSFER)
         return automatic and takeover.stage is not Stage.FETCHING and self._has_stalled(takeover)
 
     def _has_stalled(self, takeover: Takeover) -> bool:
@@ -203,7 +203,7 @@ class Election:
         """Whether this node is eligible to lead."""
         replica = self.replica
         is_member = replica.cluster_id != "" and replica.membership.is_member and not self.stands_back
-        return is_member and replica.may_vote and not replica.disk_low
+        return is_member and replica.may_vote and not (replica.disk_low or replica.succession.stopping)
 
     @property
     def is_due(self) -> bool:

@@ -259,6 +259,13 @@ class PromoteRequested(msgspec.Struct, frozen=True):
     deadline: float
 
 
+class Stopping(msgspec.Struct, frozen=True):
+    """This node is about to stop. If it leads, each such event offers the leadership to one of `candidates`."""
+
+    candidates: tuple[str, ...]
+    """The members that understand a `TransferOffer`."""
+
+
 class ConfigureRequested(msgspec.Struct, frozen=True):
     """Change the write quorum."""
 
@@ -335,6 +342,7 @@ Event = (
     | StrongRead
     | SessionRead
     | PromoteRequested
+    | Stopping
     | ConfigureRequested
     | MembersRequested
     | MetadataRequested

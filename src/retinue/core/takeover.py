@@ -150,6 +150,8 @@ class Mode(enum.Enum):
     """It has won a pre-vote."""
     RETURN = "return"
     """It is the configured leader, and takes the leadership back after a start."""
+    TRANSFER = "transfer"
+    """The leader is about to stop, and has offered it the leadership."""
 
 
 class Stage(enum.Enum):
@@ -203,7 +205,7 @@ class Takeover:
     @property
     def needed(self) -> int:
         """Nodes that must take part, as far as this node knows yet."""
-        if self.mode is Mode.RETURN:
+        if self.mode in (Mode.RETURN, Mode.TRANSFER):
             return self.replica.election.needed  # with fewer it could not write, but would replace a leader that can
         promises = self.replica.promises_needed(self.replica.trusted_configuration)
         return max(promises, self.blank_needed) if self.is_bootstrapping else promises
@@ -245,7 +247,7 @@ class Takeover:
         if self.mode is Mode.BOOTSTRAP:
             return link.cluster_id != ""
         later = link.promised > replica.promised and owner_of(link.promised, replica.nodes) != replica.index
-        return self.mode is Mode.RESUME and later
+        return self.mode in (Mode.RESUME, Mode.TRANSFER) and later
 
     def _seal_if_enough(self) -> None:
         """Start sealing once enough nodes are reachable."""
@@ -275,7 +277,7 @@ class Takeover:
         finish.
         """
         replica, leader = self.replica, self.replica.leader
-        if self.mode not in (Mode.PROMOTE, Mode.RETURN) or leader is None:
+        if self.mode not in (Mode.PROMOTE, Mode.RETURN, Mode.TRANSFER) or leader is None:
             return False
         in_time, requested_ms = self._is_within(replica.retransmit_ms), self.transfer_requested_ms
         is_due = requested_ms is None or (in_time and replica.now >= requested_ms + replica.limits.heartbeat_ms)
@@ -283,7 +285,7 @@ class Takeover:
             self.transfer_requested_ms = replica.now
             replica.out.append(Send(leader, TransferRequest(replica.promised)))
         is_gone = replica.election.link_lost or replica.election.doubts_leader
-        return self.mode is Mode.RETURN or (in_time and not is_gone)
+        return self.mode is Mode.RETURN or ((in_time or self.mode is Mode.TRANSFER) and not is_gone)
 
     def transfer_ready(self) -> None:
         """Start sealing, as the leader has drained its writes. Ignore a response that is for an earlier attempt."""

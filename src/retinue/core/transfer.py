@@ -114,8 +114,9 @@ class Succession:
         leadership = self.replica.leadership
         if leadership is None or not self.replica.election.enabled or leadership.reachable <= leadership.quorum:
             return []
-        followers = leadership.progress.values()
-        return [each for each in followers if each.name in candidates and each.live and each.voter and each.reachable]
+        staying = frozenset(candidates).intersection(*leadership.reconfiguration.quorums)
+        followers = leadership.reconfiguration.followers
+        return [each for each in followers if each.name in staying and each.live and each.voter and each.reachable]
 
     def stop(self, candidates: tuple[str, ...]) -> None:
         """Offer the leadership to the most advanced successor; when called again, to the next, as one may hang."""

@@ -39,6 +39,7 @@ from retinue.http.schemas import (
     validate,
 )
 from retinue.http.values import json_from_stored
+from retinue.parsing import acknowledgements
 
 if TYPE_CHECKING:
     from retinue.core.entries import Row
@@ -201,16 +202,6 @@ def _acks(request: NodeRequest, query: dict[str, Any]) -> int | None:
     if acks > followers and request.node.role == "leader":
         raise BadRequest(f"w must be a number from 0 to {followers} (the followers), majority or all.")
     return acks
-
-
-def acknowledgements(w: int | str, followers: int) -> int:
-    """How many followers must acknowledge a write before the response.
-
-    `majority` is a majority of all nodes, of which the leader is one.
-    """
-    if isinstance(w, str):
-        return followers if w == "all" else (followers + 1) // 2
-    return w
 
 
 def _receipt_body(receipt: Receipt, operation: str) -> ReceiptAnswer:

@@ -8,11 +8,12 @@ import msgspec
 from msgspec import Meta
 from starlette.responses import Response
 
-from retinue.core.quorum import is_member_name, promises_needed, replicas_needed
+from retinue.core.quorum import is_member_name
 from retinue.errors import NOT_WRITTEN, InvalidValue
 from retinue.http.admin import read_document
 from retinue.http.responses import JsonResponse
 from retinue.http.schemas import validate
+from retinue.node.tolerance import failures_survivable
 from retinue.parsing import node_url
 from retinue.settings import HTTP_PORT_MAX, PEER_PORT_OFFSET, PORT_MAX, peer_address
 
@@ -106,13 +107,13 @@ def describe_members(node: Node) -> dict[str, object]:
 def _advice(node: Node) -> str:
     """How many failures the cluster survives, and what to do about its settings."""
     nodes, quorum = len(node.members), node.write_quorum
-    for_writes = nodes - replicas_needed(quorum)
-    for_elections = min(for_writes, nodes - promises_needed(nodes, quorum))
+    tolerance = failures_survivable(node)
+    for_writes, for_elections = (tolerance.writes, tolerance.elections) if tolerance else (0, 0)
     advice = (
         f"Nodes: {nodes}. Write quorum: {quorum}. Writes go on with {for_writes} down, elections with {for_elections}."
     )
     if for_elections < (nodes - 1) // 2:
-        advice += f" With `retinue config write_quorum={nodes // 2}`, any {(nodes - 1) // 2} may be down."
+        advice += f" With `retinue config write_quorum=majority`, any {(nodes - 1) // 2} may be down."
     if node.settings.followers:
         advice += " Update the setting followers of the first leader, or start it with role=follower."
     return advice

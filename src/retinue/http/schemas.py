@@ -12,7 +12,8 @@ from msgspec import UNSET, Meta, UnsetType
 
 from retinue.errors import BadRequest, InvalidValue
 from retinue.links.network import NetworkPatch
-from retinue.settings import TIMEOUT_LIMIT_MS, TIMEOUT_MIN_MS, TTL_LIMIT_S, TTL_MIN_S
+from retinue.parsing import TTL_LIMIT_S, TTL_MIN_S
+from retinue.settings import TIMEOUT_LIMIT_MS, TIMEOUT_MIN_MS
 
 T = TypeVar("T")
 
@@ -195,7 +196,12 @@ class ReplicatedEntry(msgspec.Struct):
 class ConfigPatch(NetworkPatch):
     """Settings to change. A minimum delay above the current maximum is 409."""
 
-    write_quorum: Maybe[Annotated[int, Meta(ge=0, description="At most the number of followers.")]] = UNSET
+    write_quorum: Maybe[
+        Annotated[
+            Count | Literal["majority", "all"],
+            Meta(description="At most the number of followers, or `majority` or `all`."),
+        ]
+    ] = UNSET
 
 
 class Promotion(msgspec.Struct, forbid_unknown_fields=True):

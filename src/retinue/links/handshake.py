@@ -48,6 +48,9 @@ from the releases below it."""
 FLUSH_PROTOCOL = SHARED_IDS_PROTOCOL = ROSTER_PROTOCOL = 7
 """The versions from which a node understands a flush, an entry that lists request ids, and a roster or metadata."""
 
+OFFER_PROTOCOL = 7
+"""The version from which a node understands a `TransferOffer`."""
+
 NONCE_BYTES = 32
 
 # A Hello lists all members: this is enough for several hundred.

@@ -528,11 +528,12 @@ class Driver:
         known, given = self.store.get_meta("write_quorum"), self._configured_quorum
         if known is None or (known and not given):
             self.store.set_meta("write_quorum", given)
-        return self.settings.write_quorum if given and known not in (None, given) else None
+        return self.settings.quorum_for(len(self.members)) if given and known not in (None, given) else None
 
     @property
     def _configured_quorum(self) -> str:
-        return str(self.settings.write_quorum) if "write_quorum" in self.settings.explicit else ""
+        settings = self.settings
+        return str(settings.quorum_rule or settings.write_quorum) if "write_quorum" in settings.explicit else ""
 
     def _record_quorum_setting(self) -> None:
         """Record that the core has applied or dropped the new write quorum: at the next start, the cluster's wins."""

@@ -24,6 +24,7 @@ from retinue.errors import (
 )
 from retinue.links.handshake import ROSTER_PROTOCOL
 from retinue.node.refusals import lack_of_followers, not_leader, write_error
+from retinue.parsing import acknowledgements
 from retinue.settings import join_address, peer_address
 
 if TYPE_CHECKING:
@@ -212,10 +213,9 @@ class MemberRequests:
 
     def _quorum_for(self, followers: int, wanted: Quorum) -> int:
         """The write quorum for so many followers. Unless one is given, the rule of the settings or the number stays."""
-        present, majority = self._node.write_quorum, (followers + 1) // 2
-        rules = {"majority": majority, "all": followers}
+        present, majority = self._node.write_quorum, acknowledgements("majority", followers)
         chosen = wanted if wanted is not None else self._node.settings.quorum_rule or present
-        quorum = rules[chosen] if isinstance(chosen, str) else chosen
+        quorum = acknowledgements(chosen, followers)
         needs_all = wanted is None and chosen == followers > majority and followers < len(self._node.members)
         if quorum > followers or needs_all:
             raise InvalidValue(

@@ -64,6 +64,7 @@ from retinue.node.ttl import alive, alive_now, now_ms, read_time
 from retinue.node.versions import check_not_before_restore, check_session, wait_until_trusted
 from retinue.node.watched_keys import WatchedKeys
 from retinue.node.watches import Watches
+from retinue.parsing import acknowledgements
 from retinue.settings import Settings
 from retinue.storage.memory import AnyStore
 
@@ -546,7 +547,7 @@ class Node:
         }
         return config | self.driver.network.settings(self.name)
 
-    async def configure(self, network: NetworkPatch, write_quorum: int | UnsetType = UNSET) -> dict[str, object]:
+    async def configure(self, network: NetworkPatch, write_quorum: int | str | UnsetType = UNSET) -> dict[str, object]:
         """Change the simulated network of this node's links and, on the leader, the write quorum.
 
         A leader publishes the delays: responsive followers have them when this returns. Everything is validated before
@@ -556,7 +557,7 @@ class Node:
         peers = tuple(member.name for member in self.members if member.name != self.name)
         copy(self.driver.network).configure(network, peers)
         if write_quorum is not UNSET:
-            await self._set_quorum(write_quorum, len(peers))
+            await self._set_quorum(acknowledgements(write_quorum, len(peers)), len(peers))
         try:
             self.driver.network.configure(network, peers)
         except SettingsConflict:

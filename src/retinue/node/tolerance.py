@@ -35,7 +35,8 @@ def failures_survivable(node: Node) -> Tolerance | None:
         return Tolerance(writes, elections, None, None, warning)
     up = leadership.reachable + 1
     if elections and up <= to_elect:
-        absent = ", ".join(name for name, progress in leadership.progress.items() if not progress.reachable)
+        followers = leadership.reconfiguration.followers
+        absent = ", ".join(node.label_of(each.name) or each.name for each in followers if not each.reachable)
         warning = f"The cluster survives no further failure: {up} of {nodes} nodes take part. Bring back {absent}."
     return Tolerance(writes, elections, max(up - to_write, 0), max(up - to_elect, 0), warning)
 

@@ -15,7 +15,18 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 from retinue.core.events import Event, InboundLinkDown, LinkDown, LinkFull, LinkUp, ReadResult, Received, Result
-from retinue.core.messages import Append, Confirm, Fetch, Heartbeat, Message, PreVote, Seal, Snapshot, TransferRequest
+from retinue.core.messages import (
+    Append,
+    Confirm,
+    Fetch,
+    Heartbeat,
+    Message,
+    PreVote,
+    Seal,
+    Snapshot,
+    TransferOffer,
+    TransferRequest,
+)
 from retinue.core.replica import Replica
 from retinue.links.network import LinkConditions, Network
 
@@ -28,7 +39,7 @@ SWEEP_MS = 25.0
 INBOX_LIMIT = 400
 """Messages that may queue at a paused node. Further ones are dropped, and the sender gets `LinkFull`."""
 
-_REQUESTS = frozenset((Seal, Append, Heartbeat, Confirm, Fetch, PreVote, TransferRequest))
+_REQUESTS = frozenset((Seal, Append, Heartbeat, Confirm, Fetch, PreVote, TransferRequest, TransferOffer))
 
 Pairs = list[tuple[str, str]]
 """Directions between two nodes, from the first to the second."""

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 import msgspec
+import psutil
 
 from retinue.errors import DataDirError, DiskFull, StorageError, SyncFailed
 from retinue.platforms import boot_id, file_system_type
@@ -156,6 +157,15 @@ class _LockInfo(msgspec.Struct, frozen=True):
     """The kernel's boot id."""
     unchecked: WalIndex | None = None
     """The previous process's WAL index, kept until it is checked for lost commits."""
+
+
+def is_abandoned(path: Path) -> bool:
+    """Whether a directory has a database whose last process has ended. Taking the lock could fail a node's start."""
+    try:
+        holder = msgspec.json.decode((path / LOCK_NAME).read_bytes(), type=_LockInfo)
+        return (path / DATABASE_NAME).exists() and not (holder.boot == boot_id() and psutil.pid_exists(holder.pid))
+    except (OSError, ValueError, OverflowError, msgspec.MsgspecError):
+        return False
 
 
 class DataDirectory:
