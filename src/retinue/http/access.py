@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from retinue.errors import BadRequest, Forbidden, Misdirected, Unauthorized
 from retinue.settings import is_ip_address, is_loopback
+from retinue.tls.credentials import Credentials
 from retinue.tokens import Role, TokenFile, read_secret
 
 if TYPE_CHECKING:
@@ -26,12 +27,12 @@ _LOOPBACK_NAMES = frozenset(("localhost", "ip6-localhost", "localhost.localdomai
 class Guard:
     """Access checks that run before a request's handler."""
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: Settings, credentials: Credentials | None = None) -> None:
         self._tokens = TokenFile(settings.token_file) if settings.token_file is not None else None
         secret_file = settings.peer_secret_file
-        self._peer_secret = None if secret_file is None else read_secret(secret_file)
+        self._credentials = None if secret_file is None else credentials or Credentials(read_secret(secret_file))
         self._loopback = is_loopback(settings.host)
-        self._names = _LOOPBACK_NAMES | {name.lower() for name in _own_names(settings)}
+        self._names = _LOOPBACK_NAMES | {name.lower() for name in settings.own_hosts}
 
     def check_host(self, request: NodeRequest) -> None:
         """Refuse a request whose `Host` is not a name of this node (DNS rebinding).
@@ -65,10 +66,10 @@ class Guard:
 
     def check_role(self, needed: Role, request: NodeRequest) -> None:
         """Authenticate the request and require the role `needed`. Raises `Unauthorized` or `Forbidden`."""
-        if (self._tokens is None and self._peer_secret is None) or needed is Role.PUBLIC:
+        if (self._tokens is None and self._credentials is None) or needed is Role.PUBLIC:
             return
-        if needed is Role.PEER and self._peer_secret is not None:
-            if not hmac.compare_digest(_bearer_token(request), self._peer_secret):
+        if needed is Role.PEER and self._credentials is not None:
+            if not any(hmac.compare_digest(_bearer_token(request), secret) for secret in self._credentials.trusted):
                 raise Unauthorized("This route is for cluster members: send `Authorization: Bearer <peer secret>`.")
         elif self._tokens is not None:
             token = _bearer_token(request)
@@ -95,12 +96,6 @@ def _bearer_token(request: NodeRequest) -> bytes:
     """The request's bearer token; empty if it has none."""
     scheme, _, token = request.headers.get(b"authorization", b"").partition(b" ")
     return token.strip() if scheme.lower() == b"bearer" else b""
-
-
-def _own_names(settings: Settings) -> set[str]:
-    names = {settings.host, settings.peer_host, *settings.allowed_hosts}
-    names.add(_host_name(settings.advertise_url.partition("://")[2].encode()))
-    return names
 
 
 @lru_cache(64)

@@ -22,6 +22,7 @@ from retinue.http.metrics import RequestMetrics, node_registry
 from retinue.http.requests import NodeRequest
 from retinue.http.responses import problem
 from retinue.http.routes import PAGE_ROUTES
+from retinue.http.tls import CertificateGauge
 from retinue.live.feed import LiveFeed
 from retinue.node.versions import check_cluster
 from retinue.tokens import Role
@@ -45,7 +46,7 @@ _PUBLIC = Role.PUBLIC
 class HttpApp:
     """The ASGI application of one node, with the state that its requests share.
 
-    Raises `SettingsError` for an unusable token file or peer secret.
+    Raises `SettingsError` for an unusable token file.
     """
 
     def __init__(self, node: Node, settings: Settings, routes: tuple[HttpRoute, ...]) -> None:
@@ -54,7 +55,7 @@ class HttpApp:
         self.routes = routes
         self.port = settings.port
         self.feed = LiveFeed(node)
-        self.guard = Guard(settings)
+        self.guard = Guard(settings, node.credentials)
         self.limits = ConnectionLimits(settings)
         self.held_bytes = 0
         """Memory that all requests buffer; limited by `max_pending_bytes`."""
@@ -63,6 +64,8 @@ class HttpApp:
         self.registry = node_registry(node)
         self._metrics = RequestMetrics()
         self.registry.register(self._metrics)
+        if node.credentials.tls:
+            self.registry.register(CertificateGauge(node.credentials))
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve a request that uvicorn has parsed."""

@@ -7,8 +7,9 @@ import contextlib
 import errno
 import os
 import socket
-from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 import uvicorn
 
@@ -16,11 +17,14 @@ from retinue.errors import SettingsError
 from retinue.http.app import HttpApp
 from retinue.http.connection import HttpConnection
 from retinue.http.routes import ROUTES, HttpRoute
+from retinue.http.tls import plain_text_refusal
 from retinue.settings import join_address
+from retinue.tls.layer import TlsPort
 
 if TYPE_CHECKING:
     from retinue.node.node import Node
     from retinue.settings import Settings
+    from retinue.tls.credentials import Credentials
 
 BACKLOG = 2048
 STOP_GRACE_S = 5
@@ -73,9 +77,8 @@ class _Server(uvicorn.Server):
                 task.add_done_callback(self.server_state.tasks.discard)
 
     async def _serve_client(self, client: socket.socket) -> None:
-        def connection() -> HttpConnection:
-            return HttpConnection(self.config, self.server_state, self.lifespan.state)
-
+        protocol: Callable[..., asyncio.Protocol] = self.config.http_protocol_class
+        connection = partial(protocol, self.config, self.server_state, self.lifespan.state)
         await asyncio.get_running_loop().connect_accepted_socket(connection, client)
 
     async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
@@ -88,19 +91,19 @@ class _Server(uvicorn.Server):
 class HttpServer:
     """The HTTP server of `node`. It runs in the node's event loop.
 
-    Raises `SettingsError` for an unusable token file or peer secret.
+    Raises `SettingsError` for an unusable token file.
     """
 
     def __init__(self, node: Node, settings: Settings, routes: tuple[HttpRoute, ...] = ROUTES) -> None:
         self.app = HttpApp(node, settings, routes)
         self.registry = self.app.registry
-        self._host = settings.host
+        self._host, self._scheme = settings.host, settings.scheme
         self._serving: asyncio.Task[None] | None = None
         self._server = _Server(
             uvicorn.Config(
                 self.app,
                 interface="asgi3",
-                http=HttpConnection,
+                http=_protocol_factory(node.credentials),  # type: ignore[arg-type]  # uvicorn only calls it
                 ws="none",
                 lifespan="off",
                 # The application logs its own errors.
@@ -124,7 +127,7 @@ class HttpServer:
     @property
     def url(self) -> str:
         """The server's URL, as seen from this machine."""
-        return f"http://{join_address(self._host, self.port)}"
+        return f"{self._scheme}://{join_address(self._host, self.port)}"
 
     @property
     def connections(self) -> set[HttpConnection]:
@@ -145,6 +148,18 @@ class HttpServer:
             await self._serving
         for connection in list(self.app.limits.open):
             connection.transport.abort()
+
+
+def _protocol_factory(credentials: Credentials) -> Callable[..., asyncio.Protocol]:
+    """What creates the protocol of a connection, in uvicorn's accept loop and in ours."""
+    if not credentials.tls:
+        return HttpConnection
+    port = TlsPort(credentials.for_clients, plain_text_refusal())
+
+    def encrypted(*arguments: Any, **options: Any) -> asyncio.Protocol:
+        return port.accept(HttpConnection(*arguments, **options))
+
+    return encrypted
 
 
 def _listen(host: str, port: int) -> list[socket.socket]:

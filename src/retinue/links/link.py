@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, cast, get_args
 
 from retinue.core.events import Received, SnapshotArriving
 from retinue.core.table import TableReplaced
+from retinue.links.encryption import ONLY_REMOTE_HAS_TLS, TLS_HELLO, tls_refusal
 from retinue.links.frames import (
     CHUNK_BYTES,
     FRAME_LIMIT_BYTES,
@@ -69,6 +70,7 @@ class Link(asyncio.Protocol):
         self.is_closed = False
         self.challenge: Challenge | None = None
         self.hello: Hello | None = None
+        self.secret = peers.credentials.secret  # signs the hello, even if it is replaced during the handshake
         self.opened: asyncio.Future[bool] = loop.create_future()  # the outcome of the handshake
         self.lost: asyncio.Future[None] = loop.create_future()  # resolved when the socket is closed
         self.connected_s = self.last_received_s = time.monotonic()
@@ -295,6 +297,9 @@ class Link(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Parse and dispatch frames. A malformed one closes the link."""
+        if not self.received_bytes and data.startswith(TLS_HELLO):
+            self._peers.refused_by_tls(self, ONLY_REMOTE_HAS_TLS)
+            return
         self.received_bytes += len(data)
         cut = self._peers.network.cut(self.peer)
         if not cut:
@@ -332,6 +337,8 @@ class Link(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         """Clean up after the socket is closed."""
+        if not self.is_open and not self.is_closed and (reason := tls_refusal(error)):
+            self._peers.refused_by_tls(self, reason)
         self._mark_closed()
         self._peers.lost(self)
         if not self.lost.done():

@@ -22,6 +22,7 @@ from retinue.resp.replies import INTERNAL_ERROR, CommandError, error
 from retinue.resp.scheduler import Scheduler
 from retinue.resp.scripts import Scripts
 from retinue.resp.sentinel import SentinelEvents
+from retinue.tls.layer import TlsPort
 from retinue.tokens import Role, TokenFile
 
 if TYPE_CHECKING:
@@ -55,6 +56,7 @@ _TCP_OPTIONS = {
     "TCP_USER_TIMEOUT": USER_TIMEOUT_MS,
 }
 
+NEEDS_TLS = "ERR this port uses TLS: connect with rediss://, or with redis-cli --tls"
 WRONG_TOKEN = "WRONGPASS invalid username-password pair or user is disabled."  # noqa: S105
 NO_TOKENS = (
     "ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration "
@@ -82,6 +84,7 @@ class RespServer(Collector):
         self.refused = 0
         self.calls = {"unknown": 0} | {command.name: 0 for command in COMMANDS.values()}
         self._tokens = None if settings.token_file is None else TokenFile(settings.token_file)
+        self._tls = TlsPort(node.credentials.for_clients, error(NEEDS_TLS)) if node.credentials.tls else None
         self._ids = itertools.count(1)
         self._dirty: list[RespConnection] = []
         self._server: asyncio.Server | None = None
@@ -148,8 +151,9 @@ class RespServer(Collector):
         self._server = None
         self.node.advertise_resp_port(0)
 
-    def _connection(self) -> RespConnection:
-        return RespConnection(self, next(self._ids))
+    def _connection(self) -> asyncio.Protocol:
+        connection = RespConnection(self, next(self._ids))
+        return connection if self._tls is None else self._tls.accept(connection)
 
     def admit(self, connection: RespConnection) -> bool:
         """Register a new connection; false at `max_connections`."""

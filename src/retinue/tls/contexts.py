@@ -1,0 +1,113 @@
+"""The TLS contexts of a node, for its own certificate and for the operator's.
+
+A context is never changed: a failed `load_cert_chain` would ruin it, and trust cannot be taken out of one.
+"""
+
+from __future__ import annotations
+
+import os
+import secrets
+import socket
+import ssl
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import psutil
+
+from retinue.errors import SettingsError
+from retinue.settings import Settings, is_ip_address
+from retinue.tls.certificates import Authority, expiry_s
+from retinue.tls.identity import NODE_NAME
+
+_EVERY_ADDRESS = ("0.0.0.0", "::", "")  # noqa: S104 - compared, not bound
+
+
+class NodeContexts:
+    """A new certificate of this node, signed with the first of `trusted`, in a context for each use. Raises `OSError`.
+
+    Links need TLS 1.3, and at both ends a certificate from the CA of a trusted secret.
+    """
+
+    def __init__(self, trusted: Sequence[bytes], settings: Settings, now_s: float) -> None:
+        authorities = [Authority(secret) for secret in trusted]
+        password = secrets.token_bytes(32)
+        pem = authorities[0].issue(_names(settings), now_s, password)
+        self.issued_s, self.expiry_s = now_s, expiry_s(pem)
+        self.ca_pem = "".join(authority.pem for authority in authorities)
+        self.for_clients, self.accepting = _server_context(), _server_context()
+        self.dialing = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        with _as_file(pem) as file:
+            for context in (self.for_clients, self.accepting, self.dialing):
+                context.load_cert_chain(file, password=password)
+        for context in (self.accepting, self.dialing):
+            context.minimum_version = ssl.TLSVersion.TLSv1_3
+            context.verify_mode = ssl.CERT_REQUIRED
+            context.load_verify_locations(cadata=self.ca_pem)
+        self.accepting.num_tickets = 0  # Links do not resume sessions.
+
+
+def operator_context(cert_file: Path, key_file: Path) -> tuple[ssl.SSLContext, float]:
+    """A context with the operator's certificate, and when that expires. Raises `SettingsError`."""
+    pem = _read("tls_cert_file", cert_file)
+    is_encrypted = b"ENCRYPTED" in _read("tls_key_file", key_file)
+    try:
+        expires_s = expiry_s(pem)
+    except ValueError:
+        raise SettingsError(f"tls_cert_file={cert_file} holds no certificate: give a file in PEM format.") from None
+    context = _server_context()
+    try:
+        context.load_cert_chain(cert_file, key_file, password=b"")  # Without one, OpenSSL would prompt for it.
+    except OSError as error:
+        reason = "it is encrypted" if is_encrypted else getattr(error, "reason", None) or "it holds no key"
+        raise SettingsError(
+            f"tls_key_file={key_file} cannot be used with tls_cert_file={cert_file} ({reason}): give the key of that "
+            "certificate, in PEM format and without a password."
+        ) from None
+    return context, expires_s
+
+
+def _read(setting: str, file: Path) -> bytes:
+    try:
+        return file.read_bytes()
+    except OSError as error:
+        raise SettingsError(f"{setting}={file} cannot be read: {error.strerror}.") from None
+
+
+def _server_context() -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    context.options |= ssl.OP_NO_RENEGOTIATION  # so that a write never has to wait for a read
+    return context
+
+
+def _names(settings: Settings) -> list[str]:
+    """All names and addresses by which this node may be reached."""
+    names = {NODE_NAME, "localhost", "127.0.0.1", "::1", *settings.own_hosts}
+    if settings.host in _EVERY_ADDRESS:
+        names.add(socket.gethostname())
+        with suppress(OSError):
+            interfaces = psutil.net_if_addrs().values()
+            names |= {each.address for found in interfaces for each in found if _is_ip(each.family)}
+    elif not is_ip_address(settings.host):
+        with suppress(OSError, UnicodeError):
+            names |= {str(found[4][0]) for found in socket.getaddrinfo(settings.host, None)}
+    return sorted(names.difference(_EVERY_ADDRESS))
+
+
+def _is_ip(family: int) -> bool:
+    return family in (socket.AF_INET, socket.AF_INET6)
+
+
+@contextmanager
+def _as_file(content: bytes) -> Iterator[str]:
+    """A path with this content, because `ssl` loads keys only from files. On Linux it is in memory."""
+    if hasattr(os, "memfd_create") and Path("/proc/self/fd").is_dir():
+        with os.fdopen(os.memfd_create("certificate"), "wb", buffering=0) as in_memory:
+            in_memory.write(content)
+            yield f"/proc/self/fd/{in_memory.fileno()}"
+    else:
+        with tempfile.NamedTemporaryFile(buffering=0) as temporary:
+            temporary.write(content)
+            yield temporary.name
