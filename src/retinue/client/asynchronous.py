@@ -10,7 +10,8 @@ from types import TracebackType
 from typing import Any, Self, TypeVar, Unpack
 
 from retinue.client.admission import Admission
-from retinue.client.arguments import Duration, access_token, whole_number
+from retinue.client.arguments import Duration, whole_number
+from retinue.client.cluster_url import destination
 from retinue.client.deadlines import DeadlinePassed
 from retinue.client.exchange import (
     NotSent,
@@ -23,6 +24,7 @@ from retinue.client.locks import DEFAULT_TTL_S, AsyncLock
 from retinue.client.loops import PerLoop
 from retinue.client.pool import AsyncEventStream, Pools
 from retinue.client.router import KeyValue, Listing, Router, Steps, WriteOptions, WriteReceipt
+from retinue.client.trust import Ca, Trust
 from retinue.client.watching import ClientClosed, KeyChange, Watching
 from retinue.errors import SettingsError
 from retinue.tokens import checked
@@ -41,18 +43,22 @@ class AsyncClient:
 
     def __init__(
         self,
-        nodes: str | Iterable[str],
+        nodes: str | Iterable[str] | None = None,
         *,
         token: str = "",
+        ca: Ca = None,
         timeout_s: float = 10.0,
         retry: bool = True,
         max_in_flight: int = DEFAULT_MAX_IN_FLIGHT,
     ) -> None:
-        token, limit = checked(access_token(token)), whole_number(max_in_flight, "max_in_flight")
+        to = destination(nodes, token, ca)
+        token, limit = checked(to.token), whole_number(max_in_flight, "max_in_flight")
         if limit < 1:
             raise SettingsError(f"max_in_flight must be 1 or more, not {limit}.")
-        self._router = Router(nodes, has_token=bool(token), timeout_s=timeout_s, retry=retry)
-        self._loops = PerLoop(partial(_LoopState, token, limit, self._router.timeout_s))
+        self._router = Router(
+            to.nodes, has_token=bool(token), timeout_s=timeout_s, retry=retry, has_cluster_ca=to.has_cluster_ca
+        )
+        self._loops = PerLoop(partial(_LoopState, token, to.trust, limit, self._router.timeout_s))
 
     async def put(
         self,
@@ -196,8 +202,8 @@ class AsyncClient:
 class _LoopState:
     """The client's state in one event loop. Reads have their own limit, so they run while writes wait for a leader."""
 
-    def __init__(self, token: str, max_in_flight: int, timeout_s: float) -> None:
-        self.pools = Pools(token)
+    def __init__(self, token: str, trust: Trust, max_in_flight: int, timeout_s: float) -> None:
+        self.pools = Pools(token, trust=trust)
         self.reads, self.writes = Admission(max_in_flight, timeout_s), Admission(max_in_flight, timeout_s)
 
     def close(self) -> None:

@@ -17,7 +17,8 @@ from typing import Any, Self, TypeVar, Unpack
 
 from msgspec import structs
 
-from retinue.client.arguments import Duration, access_token
+from retinue.client.arguments import Duration
+from retinue.client.cluster_url import destination
 from retinue.client.deadlines import DeadlinePassed, now_s
 from retinue.client.exchange import (
     IDLE_LIMIT_S,
@@ -31,11 +32,11 @@ from retinue.client.exchange import (
     explained,
     parse_address,
     reason_of,
-    tls_context,
 )
 from retinue.client.lease import LockStep, LockSteps, Pause, Read
 from retinue.client.locks import DEFAULT_TTL_S, Lock
 from retinue.client.router import KeyValue, Listing, Router, WriteOptions, WriteReceipt
+from retinue.client.trust import Ca, Trust, connect
 from retinue.client.watching import SILENCE_S, ClientClosed, KeyChange, Watching
 from retinue.tokens import checked
 
@@ -50,9 +51,13 @@ class Client:
 
     `nodes`: the node addresses, as a list or a comma-separated string. List all of them: the client finds the leader
     among them, also after a failover. Reads go to the first node that responds, and are never older than what this
-    client has written or read (read-your-writes and monotonic reads).
+    client has written or read (read-your-writes and monotonic reads). Or one URL with the token and the CA's
+    hash: `retinue://TOKEN@host1,host2,host3?ca=HASH`. Without `nodes`, `RETINUE_URL` and `RETINUE_TOKEN` are read.
 
-    `token`: the access token. It is sent only to the addresses in `nodes`.
+    `token`: the access token. It is sent only to the addresses in `nodes`, and to nodes that the cluster's CA verifies.
+
+    `ca`: verifies `https://` nodes: a PEM file, or the SHA-256 hash of the cluster's CA. The default is `RETINUE_CA`,
+    else the system's CAs.
 
     `timeout_s`: how long an operation is retried after a temporary error or an unknown outcome. All attempts share one
     request id, so a write is applied at most once.
@@ -64,11 +69,19 @@ class Client:
     """
 
     def __init__(
-        self, nodes: str | Iterable[str], *, token: str = "", timeout_s: float = DEFAULT_TIMEOUT_S, retry: bool = True
+        self,
+        nodes: str | Iterable[str] | None = None,
+        *,
+        token: str = "",
+        ca: Ca = None,
+        timeout_s: float = DEFAULT_TIMEOUT_S,
+        retry: bool = True,
     ) -> None:
-        token = access_token(token)
-        self._router = Router(nodes, has_token=bool(token), timeout_s=timeout_s, retry=retry)
-        self._connections = Connections(token)
+        to = destination(nodes, token, ca)
+        self._router = Router(
+            to.nodes, has_token=bool(to.token), timeout_s=timeout_s, retry=retry, has_cluster_ca=to.has_cluster_ca
+        )
+        self._connections = Connections(to.token, to.trust)
 
     def put(
         self,
@@ -245,6 +258,7 @@ def call(
     headers: Mapping[str, str] | None = None,
     *,
     token: str = "",
+    ca: Ca = None,
     timeout_s: float = DEFAULT_TIMEOUT_S,
 ) -> Response:
     """Send one request to one server, without retries, and return the response, whatever its status.
@@ -261,7 +275,7 @@ def call(
         headers={**content_type, **(headers or {})},
         timeout_s=timeout_s,
     )
-    connections = Connections(token)
+    connections = Connections(token, Trust(ca))
     try:
         return connections.send(request)
     except (NotSent, ResponseLost) as failure:
@@ -285,8 +299,9 @@ class Connections:
     is sent with every request. Raises `SettingsError` if it is not a valid header value.
     """
 
-    def __init__(self, token: str = "") -> None:
+    def __init__(self, token: str = "", trust: Trust | None = None) -> None:
         self.closed = False
+        self.trust = trust or Trust()
         self._token = token
         self._headers = {"Authorization": f"Bearer {checked(token)}"} if token else {}
         self._idle: dict[tuple[int, Address], deque[tuple[float, http.client.HTTPConnection]]] = {}
@@ -294,7 +309,7 @@ class Connections:
 
     def __reduce__(self) -> tuple[object, ...]:
         """A pickled copy is open, and has no connections yet."""
-        return Connections, (self._token,)
+        return Connections, (self._token, self.trust)
 
     def send(self, request: Request) -> Response:
         """Send one request and read the whole response. Raises `NotSent` or `ResponseLost`."""
@@ -340,7 +355,7 @@ class Connections:
                     connection.sock.settimeout(timeout_s)
                     return connection
                 connection.close()
-        return _connect(address, timeout_s)
+        return connect(address, self.trust, timeout_s)
 
 
 class EventStream:
@@ -360,7 +375,7 @@ class EventStream:
         if not request.is_stream:
             return self._connections.send(request)
         self.close()
-        connection = self._connection = _connect(request.address, request.timeout_s)
+        connection = self._connection = connect(request.address, self._connections.trust, request.timeout_s)
         with _close_on_error(connection):
             self._socket = connection.sock  # The connection drops it on `Connection: close`.
             self._pid = os.getpid()
@@ -401,21 +416,6 @@ class EventStream:
             self._response.close()
         if self._connection is not None:
             self._connection.close()
-
-
-def _connect(address: Address, timeout_s: float) -> http.client.HTTPConnection:
-    """Open a connection. Raises `NotSent`."""
-    host, port = address.host, address.port
-    connection = (
-        http.client.HTTPSConnection(host, port, timeout=timeout_s, context=tls_context())
-        if address.tls
-        else http.client.HTTPConnection(host, port, timeout=timeout_s)
-    )
-    try:
-        connection.connect()
-    except (OSError, UnicodeError) as error:
-        raise NotSent(reason_of(error)) from None
-    return connection
 
 
 def _is_dropped(sock: socket.socket) -> bool:

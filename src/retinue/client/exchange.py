@@ -29,6 +29,10 @@ _STREAMS = (EVENTS, JSON_LINES)
 class NotSent(Exception):
     """The server could not be reached. The request was never sent, so it had no effect."""
 
+    def __init__(self, reason: str, remedy: str = "start it, or use another address") -> None:
+        super().__init__(reason)
+        self.remedy = remedy
+
 
 class ResponseLost(Exception):
     """The request was sent, but no complete response arrived. `begun` is true if a part of it did."""
@@ -76,7 +80,7 @@ def parse_address(url: str) -> Address:
 
 @cache
 def tls_context() -> ssl.SSLContext:
-    """The TLS context that verifies servers. Cached, because loading the certificates is slow."""
+    """The TLS context with the system's CAs. Cached, because loading the certificates is slow."""
     return ssl.create_default_context()
 
 
@@ -172,7 +176,7 @@ def encoded(body: object) -> tuple[bytes | None, Mapping[str, str]]:
 def explained(failure: NotSent | ResponseLost, url: str, method: str) -> RetinueError:
     """Convert a transport failure to a public error. Only a write whose response was lost has an unknown outcome."""
     if isinstance(failure, NotSent):
-        return Unreachable(f"Cannot connect to {url} ({failure}): start it, or use another address.")
+        return Unreachable(f"Cannot connect to {url} ({failure}): {failure.remedy}.")
     if method in ("GET", "HEAD"):
         return Unreachable(f"No complete response from {url} ({failure}): retry.")
     return QuorumTimeout(f"The response from {url} was lost ({failure}): check the outcome before you retry.")

@@ -17,6 +17,7 @@ import time
 from collections import deque
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import cast
 from weakref import WeakSet
 
@@ -34,8 +35,8 @@ from retinue.client.exchange import (
     encoded,
     parse_address,
     reason_of,
-    tls_context,
 )
+from retinue.client.trust import Trust
 from retinue.client.watching import SILENCE_S
 from retinue.tokens import checked
 
@@ -49,8 +50,9 @@ UNREAD_BYTES = 1 << 20
 class ServerConnection(asyncio.Protocol):
     """One connection to a server, opened on demand. `headers` are sent with every request."""
 
-    def __init__(self, address: Address, headers: Mapping[str, str] | None = None) -> None:
+    def __init__(self, address: Address, headers: Mapping[str, str] | None = None, trust: Trust | None = None) -> None:
         self.address = address
+        self._trust = trust or Trust("")
         self.used_s = 0.0
         fixed = {"Host": address.authority, **(headers or {})}
         self._head = "".join(f"\r\n{name}: {text}" for name, text in fixed.items())
@@ -111,18 +113,27 @@ class ServerConnection(asyncio.Protocol):
 
     async def _connect(self, timeout_s: float) -> asyncio.Transport:
         if not self.connected:
-            host, port, _, tls = self.address
-            context = tls_context() if tls else None
+            timeout_s = min(CONNECT_TIMEOUT_S, timeout_s)
             try:
-                async with asyncio.timeout(min(CONNECT_TIMEOUT_S, timeout_s)):
-                    await asyncio.get_running_loop().create_connection(lambda: self, host, port, ssl=context)
+                async with asyncio.timeout(timeout_s):
+                    await self._open(timeout_s)
             except TimeoutError:
                 raise NotSent("connection timed out") from None
             except (OSError, UnicodeError) as error:
-                raise NotSent(reason_of(error)) from None
+                raise self._trust.failure(error) from None
         if self._transport is None:
             raise NotSent("connection closed immediately")
         return self._transport
+
+    async def _open(self, timeout_s: float) -> None:
+        address, trust, context, name = self.address, self._trust, None, None
+        if address.tls:
+            get_context = partial(trust.context, address, timeout_s)
+            context = await asyncio.to_thread(get_context) if trust.must_fetch else get_context()
+            name = trust.server_name(address)
+        await asyncio.get_running_loop().create_connection(
+            lambda: self, address.host, address.port, ssl=context, server_hostname=name
+        )
 
     def _fail(self, reason: str) -> None:
         if self._response is not None and not self._response.done():
@@ -200,8 +211,8 @@ class ServerConnection(asyncio.Protocol):
 class _EventConnection(ServerConnection):
     """A connection for one response. For an event stream, `send` returns after the headers and `read` continues."""
 
-    def __init__(self, address: Address, headers: Mapping[str, str]) -> None:
-        super().__init__(address, headers)
+    def __init__(self, address: Address, headers: Mapping[str, str], trust: Trust | None = None) -> None:
+        super().__init__(address, headers, trust)
         self._is_stream = False
         self._unread = bytearray()
         self._readable = asyncio.Event()
@@ -295,8 +306,9 @@ class AsyncEventStream:
 class Pool:
     """The connections to one server: one for each request in flight. The most recently used is reused first."""
 
-    def __init__(self, address: Address, headers: Mapping[str, str] | None = None) -> None:
+    def __init__(self, address: Address, headers: Mapping[str, str] | None = None, trust: Trust | None = None) -> None:
         self.address = address
+        self._trust = trust
         self._headers = dict(headers or {})
         self._idle: deque[ServerConnection] = deque()
         self._streams: WeakSet[_EventConnection] = WeakSet()
@@ -339,7 +351,7 @@ class Pool:
         except ResponseLost as lost:
             if not reused or lost.begun or request.method != "GET":
                 raise
-            connection = ServerConnection(self.address, self._headers)
+            connection = ServerConnection(self.address, self._headers, self._trust)
             response = await connection.send(request)
         if self._closed:
             connection.close()
@@ -349,7 +361,7 @@ class Pool:
 
     def stream(self) -> _EventConnection:
         """Create a dedicated connection for an event stream."""
-        connection = _EventConnection(self.address, self._headers)
+        connection = _EventConnection(self.address, self._headers, self._trust)
         self._streams.add(connection)
         return connection
 
@@ -370,7 +382,7 @@ class Pool:
             if connection.connected:
                 return connection
             connection.close()
-        return ServerConnection(self.address, self._headers)
+        return ServerConnection(self.address, self._headers, self._trust)
 
 
 class Pools:
@@ -379,8 +391,9 @@ class Pools:
     `named`: the addresses that the user gave. Raises `SettingsError` if the token is not a valid header value.
     """
 
-    def __init__(self, token: str = "", named: Sequence[str] = ()) -> None:
+    def __init__(self, token: str = "", named: Sequence[str] = (), trust: Trust | None = None) -> None:
         self.closed = False
+        self._trust = trust or Trust()
         self._headers = {"Authorization": f"Bearer {checked(token)}"} if token else {}
         self._named = {parse_address(url) for url in named}
         self._pools: dict[Address, Pool] = {}
@@ -389,7 +402,7 @@ class Pools:
         """The pool for this address. Raises `SettingsError` if the address is invalid."""
         address = parse_address(url) if isinstance(url, str) else url
         if address not in self._pools:
-            self._pools[address] = Pool(address, self._headers)
+            self._pools[address] = Pool(address, self._headers, self._trust)
             if self.closed:
                 self._pools[address].close()
         return self._pools[address]
@@ -399,8 +412,11 @@ class Pools:
         return await self.at(request.address).send(request)
 
     def may_learn_token(self, url: str) -> bool:
-        """Whether requests may go to `url`. With a token, only if the user gave it: a node could name any address."""
-        return not self._headers or parse_address(url) in self._named
+        """Whether requests may go to `url`. With a token, only if the user gave it or the cluster's CA verifies it."""
+        if not self._headers:
+            return True
+        address = parse_address(url)
+        return address in self._named or (address.tls and self._trust.is_cluster_ca)
 
     def close(self) -> None:
         """Close all pools."""

@@ -17,6 +17,7 @@ import uvloop
 
 from retinue import tokens
 from retinue.client.pool import Pools
+from retinue.client.trust import Trust
 from retinue.cluster import processes
 from retinue.cluster.local import Cluster
 from retinue.dashboard import process
@@ -101,7 +102,7 @@ def _listen(plan: Plan, previous: Record | None) -> socket.socket:
 
 async def _serve(plan: Plan, record: Record, listener: socket.socket) -> None:
     token = tokens.from_environment()
-    pools = Pools(token)
+    pools = Pools(token, trust=Trust(plan.cluster.ca_file if plan.cluster else None))
     nodes = Nodes(pools, plan.urls, plan.cluster)
     await nodes.poll()
     writes = Writes(pools, nodes)

@@ -17,6 +17,7 @@ import msgspec
 
 from retinue.client.exchange import NotSent, Response, ResponseLost, parse_address
 from retinue.client.pool import Pool, Pools
+from retinue.client.trust import Trust
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError, NoLeader, NotLeader, RetinueError, SettingsError, Unauthorized
@@ -365,7 +366,7 @@ class LocalCluster(RunningCluster):
 @asynccontextmanager
 async def opened(cluster: Cluster, worker: ThreadPoolExecutor, seed: int = 0) -> AsyncIterator[LocalCluster]:
     """Open a running local cluster as a target with fault injection."""
-    with closing(Pools()) as servers:
+    with closing(Pools(trust=Trust(cluster.ca_file))) as servers:
         yield LocalCluster(cluster, worker, await find_cluster(servers, cluster.url("leader")), seed)
 
 

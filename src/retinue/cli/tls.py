@@ -1,0 +1,100 @@
+"""TLS on the command line: the subcommand `ca`, and `retinue://` URLs and the local cluster's CA for all others."""
+
+from __future__ import annotations
+
+import argparse
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from retinue.cli import output
+from retinue.cli.options import Subparsers, add_subcommand, add_url_option
+from retinue.client.blocking import call
+from retinue.client.cluster_url import is_cluster_url, parse_cluster_url
+from retinue.client.exchange import NotSent, explained, parse_address
+from retinue.client.trust import download_cas
+from retinue.cluster.local import addresses, running_cluster
+from retinue.errors import RetinueError, SettingsError, Unreachable
+from retinue.tls.identity import ca_hash, split_certificates
+
+TIMEOUT_S = 5.0
+
+_MEASURING = ("lab", "bench")
+"""Subcommands whose `--url` is one address."""
+_IGNORING_ENVIRONMENT = (*_MEASURING, "dashboard")
+"""Subcommands that do not read `RETINUE_URL`."""
+
+
+def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
+    """Add this subcommand."""
+    ca = add_subcommand(subcommands, "ca", _ca, "print the cluster's CA certificate, for curl and other clients")
+    ca.add_argument("--hash", action="store_true", help="print its SHA-256 hash, for ?ca= in a cluster URL")
+    ca.add_argument("--unverified", action="store_true", help="do not verify the node: safe only on its own machine")
+    add_url_option(ca)
+
+
+def _ca(parsed: argparse.Namespace) -> int:
+    failures = []
+    for url in addresses(parsed.url, os.environ):
+        try:
+            certificates = _certificates(url, unverified=parsed.unverified)
+        except Unreachable as error:
+            failures.append(error)
+        else:
+            break
+    else:
+        raise failures[0]
+    pem, hashes = "".join(certificates), [ca_hash(certificate) for certificate in certificates]
+    text = ",".join(hashes) if parsed.hash else pem.rstrip()
+    return output.result(parsed, {"pem": pem, "hashes": hashes}, lambda: print(text))
+
+
+def _certificates(url: str, *, unverified: bool) -> list[str]:
+    address = parse_address(url)
+    if not address.tls:
+        raise SettingsError(f"{address.url} is not encrypted: give the https:// address of a node with tls=true.")
+    if unverified:
+        try:
+            return list(download_cas(address, TIMEOUT_S).values())
+        except NotSent as failure:
+            raise explained(failure, address.url, "GET") from None
+    response = call(url, "GET", "/ca.pem", timeout_s=TIMEOUT_S)
+    if response.status >= 400:
+        response.checked()
+    if not (certificates := split_certificates(response.body.decode("latin-1"))):
+        raise RetinueError(f"{address.url} has no certificate at /ca.pem: give the address of a node.")
+    return certificates
+
+
+@contextmanager
+def resolved_cluster(parsed: argparse.Namespace) -> Iterator[None]:
+    """For the block, split a `retinue://` URL into `--url`, `RETINUE_TOKEN` and `RETINUE_CA`, which subcommands read.
+
+    Without any URL, `RETINUE_CA` is that of the local cluster, if it has one.
+    """
+    variables = _resolve(parsed) if hasattr(parsed, "url") else {}
+    before = {name: os.environ.get(name) for name in variables}
+    os.environ.update(variables)
+    try:
+        yield
+    finally:
+        for name, value in before.items():
+            if value is None:
+                del os.environ[name]
+            else:
+                os.environ[name] = value
+
+
+def _resolve(parsed: argparse.Namespace) -> dict[str, str]:
+    if not parsed.url and parsed.subcommand in _IGNORING_ENVIRONMENT:
+        return {}
+    text = parsed.url or os.environ.get("RETINUE_URL", "")
+    if not text:
+        cluster = running_cluster(os.environ)
+        return {"RETINUE_CA": str(cluster.ca_file)} if cluster is not None and cluster.ca_file else {}
+    if not is_cluster_url(text):
+        return {}
+    url = parse_cluster_url(text)
+    parsed.url = url.nodes[0] if parsed.subcommand in _MEASURING else ",".join(url.nodes)
+    variables = {"RETINUE_TOKEN": url.token, "RETINUE_CA": ",".join(url.hashes)}
+    return {name: value for name, value in variables.items() if value}

@@ -1,0 +1,170 @@
+"""Which servers a client trusts: those signed by the system's CAs, by the CAs in a file, or by a CA of a given hash."""
+
+from __future__ import annotations
+
+import http.client
+import os
+import ssl
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from functools import cached_property
+from pathlib import Path
+
+from retinue.client.exchange import Address, NotSent, reason_of, tls_context
+from retinue.errors import SettingsError
+from retinue.parsing import unquoted
+from retinue.tls.identity import CA_ORGANIZATION, NODE_NAME, ca_hash, parse_hashes, split_certificates
+
+CA_LIMIT_BYTES = 65_536
+
+Ca = str | os.PathLike[str] | None
+"""A PEM file, PEM text, or comma-separated SHA-256 fingerprints."""
+
+_NAME_MISMATCH = (62, 64)  # OpenSSL's codes for a wrong host name and a wrong address
+_OUTSIDE_VALIDITY = (9, 10)
+_NOT_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "UNKNOWN_PROTOCOL", "PACKET_LENGTH_TOO_LONG")
+
+
+class Trust:
+    """The CAs that verify servers. `ca=None` reads `RETINUE_CA`; an empty one means the system's CAs.
+
+    Nothing is loaded before it is needed; then an unusable `ca` raises `SettingsError`.
+    """
+
+    def __init__(self, ca: Ca = None) -> None:
+        self._name = "RETINUE_CA" if ca is None else "ca"
+        if ca is None:
+            ca = unquoted(os.environ.get("RETINUE_CA", ""))
+        if not isinstance(ca, str | os.PathLike):
+            raise SettingsError(f"ca must be the path of a PEM file or a SHA-256 hash, not {type(ca).__name__}.")
+        self._source = os.fspath(ca)
+        self._hashes = parse_hashes(self._source)
+        self._fetched: dict[str, str] = {}
+        self._pinned: ssl.SSLContext | None = None
+
+    def __getstate__(self) -> dict[str, object]:
+        """A pickled copy has the certificates, so it does not need their file."""
+        return {name: value for name, value in vars(self).items() if name != "_loaded"} | {"_pinned": None}
+
+    @cached_property
+    def is_cluster_ca(self) -> bool:
+        """Whether only CAs of retinue clusters are trusted. Any server that they verify is then a node."""
+        if self._hashes or not self._source:
+            return bool(self._hashes)
+        subjects = [certificate["subject"] for certificate in self._loaded.get_ca_certs()]
+        is_own = [(("organizationName", CA_ORGANIZATION),) in subject for subject in subjects]
+        return all(is_own) and len(is_own) == self._loaded.cert_store_stats()["x509"]
+
+    @property
+    def must_fetch(self) -> bool:
+        """Whether `context` would send a request."""
+        return bool(self._hashes) and self._pinned is None
+
+    def server_name(self, address: Address) -> str:
+        """The name that the certificate of this server must have."""
+        return NODE_NAME if self.is_cluster_ca else address.host
+
+    def context(self, address: Address, timeout_s: float) -> ssl.SSLContext:
+        """The context that verifies this server. A CA known by its hash is fetched from it first. Raises `NotSent`."""
+        if not self._hashes:
+            return self._loaded if self._source else tls_context()
+        if (context := self._pinned) is None:
+            if len(self._fetched) < len(set(self._hashes)):
+                self._fetched = self._fetched | _matching(download_cas(address, timeout_s), self._hashes)
+            context = self._pinned = ssl.create_default_context(cadata="".join(self._fetched.values()))
+        return context
+
+    def failure(self, error: Exception) -> NotSent:
+        """Explain why connecting failed. After a refused certificate, CAs that are still missing are fetched again."""
+        if not isinstance(error, ssl.SSLCertVerificationError):
+            return _not_connected(error)
+        self._pinned = None
+        if error.verify_code in _NAME_MISMATCH:
+            remedy = "use a name that is in its certificate"
+        elif error.verify_code in _OUTSIDE_VALIDITY:
+            remedy = "check the clocks of both machines, and renew the certificate if it has expired"
+        elif self._source:
+            remedy = (
+                "the given CA did not sign its certificate, so check the address, and that the CA is this cluster's"
+            )
+        else:
+            remedy = "give the cluster's CA in RETINUE_CA or as ca=; `retinue ca` prints it"
+        return NotSent(f"certificate verify failed: {error.verify_message.rstrip('.')}", remedy)
+
+    @cached_property
+    def _loaded(self) -> ssl.SSLContext:
+        shown = self._name
+        if "-----BEGIN" not in self._source:
+            shown = f"{self._name}={self._source}"
+            try:
+                pem = Path(self._source).expanduser().read_text("latin-1")
+            except (OSError, ValueError) as error:
+                raise SettingsError(
+                    f"{shown} cannot be read ({reason_of(error)}): give a PEM file, or a hash of 64 hexadecimal digits."
+                ) from None
+        else:
+            pem = self._source
+        if certificates := "".join(split_certificates(pem)):
+            with suppress(ssl.SSLError):
+                context = ssl.create_default_context(cadata=certificates)
+                self._source = certificates
+                return context
+        raise SettingsError(f"{shown} holds no valid certificate: give the PEM text that `retinue ca` prints.")
+
+
+def connect(address: Address, trust: Trust, timeout_s: float) -> http.client.HTTPConnection:
+    """Open a blocking connection; with TLS, to a verified server. Raises `NotSent`."""
+    try:
+        if not address.tls:
+            return _open(address, timeout_s, None, "")
+        return _open(address, timeout_s, trust.context(address, timeout_s), trust.server_name(address))
+    except (OSError, UnicodeError) as error:
+        raise trust.failure(error) from None
+
+
+def download_cas(address: Address, timeout_s: float) -> dict[str, str]:
+    """The certificates in `/ca.pem` by their hashes. They are unverified, so nothing else is sent. Raises `NotSent`."""
+    unverified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    unverified.check_hostname, unverified.verify_mode = False, ssl.CERT_NONE
+    try:
+        with closing(_open(address, timeout_s, unverified, NODE_NAME)) as connection:
+            # Every node accepts this name.
+            connection.request("GET", f"{address.prefix}/ca.pem", headers={"Host": "localhost"})
+            with connection.getresponse() as response:
+                status, pem = response.status, response.read(CA_LIMIT_BYTES).decode("latin-1")
+    except (OSError, UnicodeError, http.client.HTTPException) as error:
+        raise _not_connected(error) from None
+    with suppress(ValueError):
+        if status == 200 and (certificates := split_certificates(pem)):
+            return {ca_hash(certificate): certificate for certificate in certificates}
+    raise NotSent(f"/ca.pem has no certificate, status {status}", "check that this is a node with tls=true")
+
+
+def fetch_ca(address: Address, hashes: Sequence[str], timeout_s: float) -> str:
+    """Those CAs of a node that have one of these hashes, as PEM. Raises `NotSent`, also if there is none."""
+    return "".join(_matching(download_cas(address, timeout_s), hashes).values())
+
+
+def _matching(offered: dict[str, str], hashes: Sequence[str]) -> dict[str, str]:
+    if matching := {each: offered[each] for each in hashes if each in offered}:
+        return matching
+    raise NotSent(
+        f"the hash of its CA begins with {next(iter(offered))[:12]}, not {hashes[0][:12]}",
+        "it belongs to another cluster, or the secret was changed; check the address and the hash",
+    )
+
+
+def _open(address: Address, timeout_s: float, context: ssl.SSLContext | None, name: str) -> http.client.HTTPConnection:
+    connection = http.client.HTTPConnection(address.host, address.port, timeout=timeout_s)
+    connection.connect()
+    if context is not None:
+        connection.auto_open = 0  # It would reconnect without TLS.
+        connection.default_port = http.client.HTTPS_PORT
+        connection.sock = context.wrap_socket(connection.sock, server_hostname=name)
+    return connection
+
+
+def _not_connected(error: Exception) -> NotSent:
+    if isinstance(error, ssl.SSLError) and error.reason in _NOT_TLS:
+        return NotSent("it does not speak TLS", "use http://, or set tls=true on the node")
+    return NotSent(reason_of(error))
