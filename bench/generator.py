@@ -15,7 +15,7 @@ import msgspec
 
 from retinue.errors import ClusterError
 
-SOURCES = tuple(Path(__file__).with_name(name) for name in ("load.c", "protocols.h", "paced.h"))
+SOURCES = tuple(Path(__file__).with_name(name) for name in ("load.c", "protocols.h", "paced.h", "tls.h"))
 WARM_UP_S = 0.5
 _GRACE_S = 40.0
 
@@ -73,10 +73,13 @@ def paced_number(value: bytes) -> int:
     return int(value[7::-1], 16) + 1 if value[8:9] == b"#" else 0
 
 
-def build(cache: Path) -> Path:
-    """Compile the generator unless it is in `cache`, and return its path. Raises `ClusterError`."""
+def build(cache: Path, *, tls: bool = False) -> Path:
+    """Compile the generator unless it is in `cache`, and return its path. Raises `ClusterError`.
+
+    With `tls` it speaks only TLS, and needs the headers of OpenSSL.
+    """
     digest = hashlib.sha256(b"".join(source.read_bytes() for source in SOURCES)).hexdigest()[:12]
-    program = cache / f"load-{digest}"
+    program = cache / f"load-{'tls-' if tls else ''}{digest}"
     if program.exists():
         return program
     compiler = next((found for name in ("cc", "gcc", "clang") if (found := shutil.which(name))), None)
@@ -84,8 +87,9 @@ def build(cache: Path) -> Path:
         raise ClusterError("The load generator cannot be built: there is no C compiler (on Debian: apt install gcc).")
     cache.mkdir(parents=True, exist_ok=True)
     temporary = program.with_suffix(f".{os.getpid()}")
+    options = ["-DWITH_TLS", "-lssl", "-lcrypto"] if tls else []
     done = subprocess.run(
-        [compiler, "-O2", "-o", str(temporary), str(SOURCES[0])], capture_output=True, text=True, check=False
+        [compiler, "-O2", "-o", str(temporary), str(SOURCES[0]), *options], capture_output=True, text=True, check=False
     )
     if done.returncode:
         raise ClusterError(f"{SOURCES[0].name} cannot be built: {(done.stderr.strip() or 'no reason given')[:300]}")

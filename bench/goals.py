@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 import msgspec
 
 from bench.systems.contract import System, Tools
+from bench.systems.encrypted import EncryptedRedis, EncryptedRetinue
 from bench.systems.etcd import Etcd
 from bench.systems.postgres import Postgres
 from bench.systems.pysyncobj_cluster import PySyncObj
@@ -27,6 +28,8 @@ SYSTEMS: dict[str, Callable[[Tools], System]] = {
     "Redis memory": lambda tools: Redis(tools, synced=False),
     "Redis always": lambda tools: Redis(tools, synced=True),
     "Valkey WAITAOF": Valkey,
+    "retinue TLS": EncryptedRetinue,
+    "Redis TLS": EncryptedRedis,
     "etcd": Etcd,
     "PostgreSQL ANY 2": Postgres,
     "PySyncObj inside": lambda tools: PySyncObj(tools, resp=False),
@@ -89,7 +92,7 @@ def _against(
 
 
 def all_goals() -> Sequence[Goal]:
-    """Goals 1 to 9 and 14, in the order of their numbers."""
+    """Goals 1 to 9, 14 and 15, in the order of their numbers."""
     goals = _against(1, "write in memory / Redis SET, WAIT 3", OURS_MEMORY, "Redis memory", {64: 1.3, 256: 1.5})
     goals += _against(2, "synced write / Redis always, WAIT 3", OURS_SYNCED, "Redis always", {64: 1.3, 256: 1.5})
     for number, ours, peer in ((1, OURS_MEMORY, "Redis memory"), (2, OURS_SYNCED, "Redis always")):
@@ -129,4 +132,5 @@ def all_goals() -> Sequence[Goal]:
         )
         for connections in (64, 256)
     ]
+    goals += _against(15, "synced write with TLS / Redis with TLS", "retinue TLS", "Redis TLS", {64: 1.0, 256: 1.0})
     return sorted(goals, key=lambda goal: goal.number)

@@ -36,6 +36,7 @@ struct connection {
     int failed;         /* whether a reply to the write in flight was an error */
     int64_t sent_ns;
     uint64_t index, built, flushed, replied; /* the open loop: its place among the connections, and its requests */
+    void *tls;
     char *out, *in;
     size_t out_length, out_done, in_length, in_size;
 };
@@ -95,9 +96,17 @@ static uint64_t choose_key(void) {
 
 /* --- connections --- */
 
+#ifdef WITH_TLS
+#include "tls.h"
+#else
+#define begin_tls(c) ((void)0)
+#define send_some(c, from, length) send((c)->fd, from, length, MSG_NOSIGNAL)
+#define receive_some(c, to, room) recv((c)->fd, to, room, 0)
+#endif
+
 static void flush_out(struct connection *c) {
     while (c->out_done < c->out_length) {
-        ssize_t written = send(c->fd, c->out + c->out_done, c->out_length - c->out_done, MSG_NOSIGNAL);
+        ssize_t written = send_some(c, c->out + c->out_done, c->out_length - c->out_done);
         if (written < 0 && errno != EAGAIN && errno != EINTR)
             die("a connection broke while sending");
         if (written < 0)
@@ -165,7 +174,7 @@ static void receive(struct connection *c, void (*take)(struct connection *)) {
     for (;;) {
         if (c->in_length == c->in_size)
             die("an answer is longer than the buffer");
-        ssize_t got = recv(c->fd, c->in + c->in_length, c->in_size - c->in_length, 0);
+        ssize_t got = receive_some(c, c->in + c->in_length, c->in_size - c->in_length);
         if (got == 0 || (got < 0 && errno != EAGAIN && errno != EINTR))
             die("the server closed a connection");
         if (got < 0)
@@ -190,6 +199,7 @@ static struct connection *open_connections(int poll_fd) {
         if (c->fd < 0 || connect(c->fd, (struct sockaddr *)&address, sizeof address))
             die("cannot connect");
         setsockopt(c->fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
+        begin_tls(c);
         fcntl(c->fd, F_SETFL, O_NONBLOCK);
         c->out = malloc((size_t)want.pipeline * (want.value_bytes * 2 + 1024));
         c->in_size = (size_t)want.pipeline * (want.value_bytes * 2 + 8192);

@@ -26,12 +26,12 @@ class Retinue(System):
         self.configuration = f"1 leader, {FOLLOWERS} followers, write_quorum 3, " + (
             "SQLite on this disk, WAL, synchronous FULL" if synced else "memory true"
         )
+        self.settings = {"write_quorum": "3", "memory": str(not synced).lower(), "min_free_bytes": "0"}
         self._cluster = ExitStack()
 
     def start(self) -> None:
         """Start the cluster, and select the port to load."""
-        settings = {"write_quorum": "3", "memory": str(not self.synced).lower(), "min_free_bytes": "0"}
-        self.cluster = Cluster(self.folder, free_ports(FOLLOWERS + 1), settings)
+        self.cluster = Cluster(self.folder, free_ports(FOLLOWERS + 1), self.settings)
         self._cluster.enter_context(self.cluster)
         self.port = resp_port(self.cluster) if self.protocol == "resp" else self.cluster.ports[0]
 

@@ -87,7 +87,7 @@ def test_plots_are_written_to_the_given_file(tmp_path: Path) -> None:
     [
         (peers.main, ["--rounds", "0"]),
         (peers.main, ["--seconds", "soon"]),
-        (peers.main, ["--goals", "15"]),
+        (peers.main, ["--goals", str(peers.LAST_GOAL + 1)]),
         (scaling.main, ["--keys", "10"]),
         (scaling.main, ["--seconds", "inf"]),
     ],
