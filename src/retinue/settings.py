@@ -70,7 +70,7 @@ RANDOM_DELAYS = ("min_delay_ms", "max_delay_ms", "delay_distribution")
 CREATE_SECRET_COMMAND = "(umask 077; head -c 32 /dev/urandom | base64 > peer-secret)"  # noqa: S105 - a command
 
 # Variables that are not node settings: those of the command, the Compose file and the tests.
-_OTHER_VARIABLES = ("TOKEN", "URL", "FOLLOWER_COUNT", "IMAGE", "LONG", "CONTAINERS", "CONTAINER_SETUP")
+_OTHER_VARIABLES = ("TOKEN", "URL", "CA", "FOLLOWER_COUNT", "IMAGE", "LONG", "CONTAINERS", "CONTAINER_SETUP")
 _INJECTED_NAME = re.compile(r"_SERVICE_(HOST|PORT)|_PORT_[0-9]+_(TCP|UDP)|_ENV_|RETINUE_NAME$")
 
 _ASSIGNMENT = re.compile(r"(?:export\s+)?([\w-]+)\s*=\s*(\"[^\"]*\"|'[^']*'|[^\"'\s].*?)?(?:\s+#.*)?")
@@ -198,7 +198,8 @@ class Settings:
     advertise_url: str = _setting(
         node_url,
         "address at which clients reach this node; followers refer writing clients to the leader's",
-        default_text="`http://<host>:<port>`; on every address, a leader uses `peer_host`, or else the host name",
+        default_text="`http://<host>:<port>`, or `https` with `tls`; on every address, a leader uses `peer_host`, or "
+        "else the host name",
         derive=lambda s: f"http://{join_address(s.reachable_host, s.port)}",
     )
     peer_host: str = _setting(
@@ -328,8 +329,20 @@ class Settings:
         optional(path),
         "file with the secret that all nodes share on their links: at least 32 random characters; required with "
         "`token_file`",
-        default_text="none; a local cluster with a `token_file` generates one",
+        default_text="none; a local cluster with a `token_file` or `tls` generates one",
     )
+    tls: bool = _setting(
+        switch,
+        "encrypt all ports, with certificates that follow from `peer_secret_file`; the same on all nodes",
+        default=False,
+        aliases=("TLS",),
+    )
+    tls_cert_file: Path | None = _setting(
+        optional(path),
+        "your own certificate chain for clients, as PEM; reloaded when it changes",
+        default_text="none: the node signs its own",
+    )
+    tls_key_file: Path | None = _setting(optional(path), "the key of `tls_cert_file`, as PEM", default_text="none")
     insecure: bool = _setting(switch, "allow listening beyond loopback without token and secret", default=False)
     allowed_hosts: tuple[str, ...] = _setting(
         host_names,
@@ -363,6 +376,10 @@ class Settings:
                 value = definition.ceiling
             object.__setattr__(self, definition.name, value)
         self._apply_quorum_rule()
+        if self.tls:
+            object.__setattr__(self, "advertise_url", _with_tls(self.advertise_url))
+            object.__setattr__(self, "followers", tuple(map(_with_tls, self.followers)))
+        self._check_tls()
         self._check()
 
     def _apply_quorum_rule(self) -> None:
@@ -406,6 +423,16 @@ class Settings:
         """Whether `host` is a wildcard, which stands for every address of this machine."""
         return is_ip_address(self.host) and ipaddress.ip_address(self.host).is_unspecified
 
+    @property
+    def scheme(self) -> str:
+        """The scheme of the nodes' URLs."""
+        return "https" if self.tls else "http"
+
+    @property
+    def own_hosts(self) -> set[str]:
+        """The names and addresses that the settings give this node."""
+        return {self.host, self.peer_host, urlsplit(self.advertise_url).hostname or self.host, *self.allowed_hosts}
+
     def to_json_object(self) -> dict[str, object]:
         """All settings as JSON values."""
         return {d.name: _json_value(getattr(self, d.name)) for d in DEFINITIONS}
@@ -437,6 +464,16 @@ class Settings:
             if self.role == "leader" and url == self.advertise_url:
                 raise self._invalid("followers", f"{url} is this node itself: list only the others")
         self._check_exposure()
+
+    def _check_tls(self) -> None:
+        if self.tls and self.peer_secret_file is None:
+            raise SettingsError(
+                f"{self._source('tls')} needs peer_secret_file, from which the certificates follow: create a secret "
+                f"with `{CREATE_SECRET_COMMAND}`, copy it to all nodes, and set peer_secret_file to it."
+            )
+        for name, other in (("tls_cert_file", "tls_key_file"), ("tls_key_file", "tls_cert_file")):
+            if getattr(self, name) is not None and not (self.tls and getattr(self, other)):
+                raise self._invalid(name, f"it needs {other} and tls=true: set them too")
 
     def _check_distances(self) -> None:
         count, followers = len(self.distances_ms), len(self.followers)
@@ -601,6 +638,11 @@ def peer_address(url: str) -> tuple[str, int]:
     parts = urlsplit(url)
     default_port = 443 if parts.scheme == "https" else 80
     return parts.hostname or "", (default_port if parts.port is None else parts.port) + PEER_PORT_OFFSET
+
+
+def _with_tls(url: str) -> str:
+    """A node's URL with `https`. An address without a scheme was given `http` when it was parsed."""
+    return urlsplit(url)._replace(scheme="https").geturl()
 
 
 def _json_value(value: object) -> object:

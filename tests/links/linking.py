@@ -15,6 +15,7 @@ from retinue.links.frames import FrameReader, encode_frame
 from retinue.links.handshake import Hello, Identity, Member, decode_handshake, make_welcome, new_challenge
 from retinue.links.network import LinkConditions, Network, NetworkPatch
 from retinue.links.peers import Peers
+from retinue.tls.credentials import Credentials
 from tests.waiting import until
 
 SECRET = b"a secret of the test"
@@ -44,7 +45,7 @@ class LinkedNode:
             **{"host": "127.0.0.1", "port": 0, "heartbeat_ms": 20, **options},
             identity=self._identity,
             network=self.network,
-            secret=secret,
+            credentials=Credentials(secret),
             on_event=on_event or self.events.append,
             on_received=self._on_received,
             on_members=self._on_members,

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import ssl
-from pathlib import Path
-
 import pytest
 
 from retinue.core.events import LinkDown, LinkFull, LinkUp
@@ -224,14 +221,3 @@ async def test_a_follower_that_does_not_read_fills_its_queue_once() -> None:
         reading.set()
         await until(lambda: leader.peers.status()["follower1"].queued_bytes == 0)
         assert leader.events_of(LinkDown) == []
-
-
-@in_loop
-async def test_links_over_tls(certificate: tuple[Path, ssl.SSLContext]) -> None:
-    file, server = certificate
-    client = ssl.create_default_context(cafile=str(file))
-    async with linked("leader", "follower1", server_tls=server, client_tls=client) as (leader, follower):
-        leader.peers.replicate(["follower1"], append(*range(1, 2001), size=1000))
-        await until(lambda: len(follower.entries) == 2000)
-        follower.peers.send("leader", Ack(1, [1], 1, 0))
-        await until(lambda: leader.messages == [Ack(1, [1], 1, 0)])

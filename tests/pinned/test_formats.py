@@ -7,7 +7,7 @@ from typing import get_args
 import msgspec
 
 from retinue import errors
-from retinue.core.entries import Configuration, Entry, HardState, RichValue, Row, Slice
+from retinue.core.entries import Configuration, Entry, HardState, Location, RichValue, Row, Slice
 from retinue.core.messages import (
     Ack,
     Append,
@@ -21,6 +21,7 @@ from retinue.core.messages import (
     PreVoteResponse,
     Promise,
     Rejected,
+    RosterSeal,
     Seal,
     Snapshot,
     TransferOffer,
@@ -36,6 +37,7 @@ HERE = Path(__file__).parent
 
 ENTRY = Entry(version=1, epoch=2, kind=1, key="k", value=b"v", encoding=0, request_id="id", expires_ms=3)
 CONFIGURATION = Configuration(write_quorum=1, members={"a": "b"}, surviving_voters=("a",))
+ROSTER = Configuration(1, roster={"a": Location("b:2", "c", "d")}, next_number=3, metadata={"e": "f"})
 SLICE = Slice(rows={"k": Row(version=1, epoch=2, value=b"v", encoding=1, expires_ms=3)}, requests={"id": (1, 2)})
 SNAPSHOT = Snapshot(epoch=1, start=2, trusted=3, chain=4, configuration=CONFIGURATION, configuration_version=5)
 
@@ -77,6 +79,7 @@ FRAMES = [
     SnapshotHead(stream=2, head=SNAPSHOT),
     SnapshotSlice(stream=2, slice=b"b3"),
     SnapshotEnd(stream=2, count=3, crc=4),
+    RosterSeal(epoch=2, cluster_id="s3", first_node_id="s4", tail=True, write_quorum=6, founders=5, roster=ROSTER),
 ]
 
 

@@ -362,14 +362,18 @@ def _show_examples(cluster: Cluster, nodes: list[NodeStatus]) -> None:
     leader = next((node.url for node in nodes if node.role == "leader" and node.healthy), nodes[0].url)
     reader = next((node.url for node in nodes if node.role == "follower" and node.healthy), leader)
     value = shlex.quote('{"value": "blue"}')
+    ca = f" --cacert {shlex.quote(str(cluster.ca_file))}" if cluster.ca_file else ""
     output.print_line(
         f"Data: {cluster.data_dir} (the processes are in {STATE_FILE} there)\n"
         "Try:\n"
-        f"  curl -X PUT {leader}/kv/color -H 'Content-Type: application/json' -d {value}\n"
-        f"  curl {reader}/kv/color\n"
-        f"  curl {leader}/status"
+        f"  curl{ca} -X PUT {leader}/kv/color -H 'Content-Type: application/json' -d {value}\n"
+        f"  curl{ca} {reader}/kv/color\n"
+        f"  curl{ca} {leader}/status"
     )
-    with suppress(RetinueError), Client(leader, token=tokens.from_environment(), retry=False) as client:
+    with (
+        suppress(RetinueError),
+        Client(leader, token=tokens.from_environment(), ca=cluster.ca_file, retry=False) as client,
+    ):
         resp_port = client.request("GET", "/config").get("resp_port")
         if resp_port:
-            output.print_line(f"  redis-cli -p {resp_port} get color")
+            output.print_line(f"  redis-cli{' --tls' if ca else ''}{ca} -p {resp_port} get color")

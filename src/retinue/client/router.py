@@ -121,12 +121,20 @@ class Router:
     `timeout_s` and `retry` are those of `Client`.
     """
 
-    def __init__(self, nodes: str | Iterable[str], *, has_token: bool, timeout_s: float, retry: bool) -> None:
+    def __init__(
+        self,
+        nodes: str | Iterable[str],
+        *,
+        has_token: bool,
+        timeout_s: float,
+        retry: bool,
+        has_cluster_ca: bool = False,
+    ) -> None:
         self.named = arguments.addresses(nodes)
         self.timeout_s = arguments.seconds(timeout_s)
         self.seen = Session()
         self.tags = ProvisionalTags()
-        self._has_token = has_token
+        self._has_token, self._has_cluster_ca = has_token, has_cluster_ca
         self._retry = arguments.flag(retry, "retry")
         self._leader = self._reader = self.named[0]
         self._avoided_until_s: dict[Address, float] = {}
@@ -470,7 +478,7 @@ class Router:
         hint, tried = error.fields.get("leader"), this_round.tried
         if isinstance(error, NotLeader) and isinstance(hint, str):
             leader = parse_address(hint)
-            if self._has_token and leader not in self.named:
+            if self._has_token and leader not in self.named and not (leader.tls and self._has_cluster_ca):
                 # A configured address may still reach it: a proxy, or another name of that host.
                 this_round.unlisted_leader = NotLeader(
                     f"A node reports that the leader is at {hint}. The token is sent only to addresses that you list: "

@@ -12,6 +12,7 @@ import signal
 import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
@@ -27,9 +28,10 @@ from retinue.cluster import state as cluster_state
 from retinue.cluster.ports import taken_port
 from retinue.cluster.state import ClusterState, NodeRecord
 from retinue.errors import ClusterError, RetinueError, SettingsError
-from retinue.parsing import cleaned, path, unquoted
+from retinue.parsing import cleaned, path, switch, unquoted
 from retinue.platforms import IS_WINDOWS
 from retinue.settings import DEFINITIONS, PEER_PORT_OFFSET, PREFIX, Settings, join_address, names_of
+from retinue.tls.credentials import Credentials
 
 if TYPE_CHECKING:
     from retinue.backup.reading import OnProgress
@@ -39,6 +41,7 @@ START_TIMEOUT_S = 30.0
 STOP_TIMEOUT_S = 10.0
 HEALTH_TIMEOUT_S = 2.0
 SECRET_FILE = "peer-secret"  # noqa: S105 - a name
+CA_FILE = "ca.pem"
 _POLL_S = 0.03
 _LOG_BLOCK_BYTES = 1 << 12
 _NODE_DIR_MODE = 0o700
@@ -96,8 +99,8 @@ class Cluster:
         shared: dict[str, Any] = self.settings | self._generated_secret()
         followers = tuple(f"http://127.0.0.1:{port}" for port in ports[1:])
         checked = Settings(**shared, role="leader", port=ports[0], followers=followers, sources=sources or {})
-        self._host = checked.host
-        self._leader_settings = checked
+        self._host, self._leader_settings = checked.host, checked
+        self.ca_file = self.data_dir / CA_FILE if checked.tls else None
 
     @classmethod
     def load(cls, data_dir: Path) -> Cluster | None:
@@ -119,7 +122,7 @@ class Cluster:
     def url(self, name: str) -> str:
         """The HTTP address of a node. Raises `ClusterError` for an unknown name."""
         host = "127.0.0.1" if self._host in ("0.0.0.0", "::") else self._host  # noqa: S104 - compared, not bound
-        return f"http://{join_address(host, self._ports[self._check_name(name)])}"
+        return f"{self._leader_settings.scheme}://{join_address(host, self._ports[self._check_name(name)])}"
 
     def node_dir(self, name: str) -> Path:
         """The data directory of a node."""
@@ -279,7 +282,8 @@ class Cluster:
         self, name: str, method: str, path: str, body: object = None, timeout_s: float = HEALTH_TIMEOUT_S
     ) -> Response:
         """Send one HTTP request to a node, with `body` as JSON and the token in `RETINUE_TOKEN`."""
-        return call(self.url(name), method, path, body, token=tokens.from_environment(), timeout_s=timeout_s)
+        token = tokens.from_environment()
+        return call(self.url(name), method, path, body, token=token, ca=self.ca_file, timeout_s=timeout_s)
 
     def leader(self) -> str | None:
         """The name of a healthy node that reports the role of leader; `None` if there is none."""
@@ -337,6 +341,7 @@ class Cluster:
             self._check_ports_free(name)
         for file in self._generated_secret().values():
             tokens.create_secret(Path(file))
+        self._write_ca()
         # An interrupt between spawning a process and recording it would orphan the process.
         blocked = signal.pthread_sigmask(signal.SIG_BLOCK, processes.TERMINATION_SIGNALS)
         started: dict[str, psutil.Process] = {}
@@ -350,6 +355,19 @@ class Cluster:
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
         return started
+
+    def _write_ca(self) -> None:
+        """With TLS, write the CA's certificate for clients. Others may be reading the file, so it is replaced."""
+        secret_file = self._leader_settings.peer_secret_file
+        if self.ca_file is None or secret_file is None:
+            return
+        pem = Credentials(tokens.read_secret(secret_file), self._leader_settings).ca_pem
+        try:
+            new = self.ca_file.with_suffix(".new")
+            new.write_text(pem, encoding="ascii")
+            new.replace(self.ca_file)
+        except OSError as error:
+            raise ClusterError(f"{self.ca_file} cannot be written: {error.strerror}.") from None
 
     def _spawn(self, name: str) -> psutil.Process:
         command = [*processes.RETINUE, "serve"]
@@ -378,8 +396,11 @@ class Cluster:
         return inherited | given
 
     def _generated_secret(self) -> dict[str, str]:
-        """The `peer_secret_file` setting for a generated secret, if tokens are required and no secret is configured."""
-        needed = "token_file" in self.settings and "peer_secret_file" not in self.settings
+        """The `peer_secret_file` setting for a generated secret, if tokens or TLS need one and none is configured."""
+        has_tls = False
+        with suppress(ValueError):  # `Settings` reports it
+            has_tls = switch(self.settings.get("tls", "false"))
+        needed = (has_tls or "token_file" in self.settings) and "peer_secret_file" not in self.settings
         return {"peer_secret_file": str(self.data_dir / SECRET_FILE)} if needed else {}
 
     def _terminate(self, running: Mapping[str, psutil.Process], timeout_s: float = STOP_TIMEOUT_S) -> None:
@@ -522,7 +543,14 @@ def addresses(given: str | None, environ: Mapping[str, str]) -> tuple[str, ...]:
     """
     named = given or environ.get(f"{PREFIX}URL") or ""
     urls = tuple(_as_url(url) for text in re.split(r"[,;\s]+", unquoted(named)) if (url := unquoted(text)))
-    return urls or _running(data_dir_from(environ)) or _running(_CHECKOUT / DEFAULT_DATA_DIR) or (DEFAULT_URL,)
+    if urls or (cluster := running_cluster(environ)) is None:
+        return urls or (DEFAULT_URL,)
+    return tuple(cluster.url(name) for name in sorted(cluster.names, key=lambda name: not cluster.running(name)))
+
+
+def running_cluster(environ: Mapping[str, str]) -> Cluster | None:
+    """The local cluster that subcommands use if they are given no address."""
+    return _running(data_dir_from(environ)) or _running(_CHECKOUT / DEFAULT_DATA_DIR)
 
 
 def _as_url(text: str) -> str:
@@ -530,22 +558,17 @@ def _as_url(text: str) -> str:
     return (text if "://" in text else f"http://{text}").rstrip("/")
 
 
-def _running(directory: str | Path) -> tuple[str, ...]:
-    """The node addresses of the cluster in this directory, running nodes first; empty if none is running.
+def _running(directory: str | Path) -> Cluster | None:
+    """The cluster in this directory, if any of its nodes is running.
 
     The directory must belong to this user, because another user could put any address in it.
     """
     if IS_WINDOWS:
-        return ()
+        return None
     try:
         data_dir = path(directory)
         owned = data_dir.stat().st_uid == os.getuid()
     except (OSError, ValueError):
-        return ()
+        return None
     cluster = Cluster.load(data_dir) if owned else None
-    if cluster is None:
-        return ()
-    runs = {name: cluster.running(name) for name in cluster.names}
-    return (
-        tuple(cluster.url(name) for name in sorted(runs, key=lambda name: not runs[name])) if any(runs.values()) else ()
-    )
+    return cluster if cluster is not None and any(map(cluster.running, cluster.names)) else None

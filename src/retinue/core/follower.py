@@ -35,6 +35,7 @@ from retinue.core.messages import (
     Promise,
     Rejected,
     Request,
+    RosterSeal,
     Seal,
     Snapshot,
 )
@@ -71,7 +72,7 @@ class Follower:
     def request(self, sender: str, message: Request) -> None:
         """Apply the epoch rules to a request from a leader or candidate, then handle it."""
         replica = self.replica
-        if type(message) is Seal:
+        if isinstance(message, Seal):
             if replica.cluster_id not in ("", message.cluster_id):
                 replica.out.append(Send(sender, Rejected(message.epoch, replica.promised, foreign=True)))
                 return
@@ -99,8 +100,10 @@ class Follower:
             replica.step_down(Reason.NOT_LEADER)
             replica.cluster_id = seal.cluster_id
             replica.voter = seal.first_node_id == replica.node_id
-            replica.members = founder_names(seal.founders or replica.nodes)
-            replica.log.configuration = seal.roster or Configuration(seal.write_quorum)
+            if isinstance(seal, RosterSeal):
+                replica.members, replica.log.configuration = founder_names(seal.founders), seal.roster
+            else:
+                replica.log.configuration = Configuration(seal.write_quorum)
             replica.save_state()
 
     def _dispatch(self, sender: str, message: Request) -> None:

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Any
 
-from retinue.http import admin, backup, compat, keys, live, members, watch
+from retinue.http import admin, backup, compat, keys, live, members, tls, watch
 from retinue.http.schemas import (
     IS_PUT_OR_DELETE,
     IS_VALUE,
@@ -126,6 +126,7 @@ ROUTES: tuple[HttpRoute, ...] = (
     _read("/status", admin.status),
     _read("/config", admin.config),
     _read("/metrics", admin.metrics, str),
+    HttpRoute("GET", "/ca.pem", Role.PUBLIC, tls.ca_certificates, str, errors=(404,)),
     HttpRoute("GET", "/openapi.json", Role.PUBLIC, admin.description),
     HttpRoute("PATCH", "/config", Role.ADMIN, admin.change_config, body=ConfigPatch, errors=(*_BODY_ERRORS, 409, 504)),
     HttpRoute(

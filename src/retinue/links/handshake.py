@@ -11,7 +11,7 @@ A proof is an HMAC-SHA256 over both nonces and the whole frame, keyed with the s
 use different labels, which prevents reflecting a proof to its sender. A refusal is not authenticated: it is only logged
 and shown in the status, and slows down the dialer's retries.
 
-There is no encryption, and no integrity protection after the handshake. Use TLS on untrusted networks.
+With `tls` all of this runs inside mutual TLS. Without it, nothing after the handshake is encrypted or authenticated.
 """
 
 from __future__ import annotations
@@ -205,6 +205,12 @@ def refuse_challenge(challenge: Challenge, protocols: Protocols = PROTOCOLS) -> 
     return ""
 
 
+def is_signed_with(hello: Hello, challenge: Challenge, secret: bytes) -> bool:
+    """Whether the proof of a hello was made with this secret."""
+    expected = _proof(secret, b"dialer", challenge.nonce, hello.nonce, msgspec.structs.replace(hello, proof=b""))
+    return len(hello.nonce) == NONCE_BYTES and hmac.compare_digest(expected, hello.proof)
+
+
 def refuse_hello(hello: Hello, challenge: Challenge, identity: Identity, secret: bytes) -> str:
     """The reason for the acceptor `identity` to refuse a hello; empty if it is valid."""
     own = challenge.protocols
@@ -214,8 +220,7 @@ def refuse_hello(hello: Hello, challenge: Challenge, identity: Identity, secret:
             f"The caller speaks {offered} of the peer protocol, this node {own}: "
             "upgrade the node with the older release."
         )
-    expected = _proof(secret, b"dialer", challenge.nonce, hello.nonce, msgspec.structs.replace(hello, proof=b""))
-    if len(hello.nonce) != NONCE_BYTES or not hmac.compare_digest(expected, hello.proof):
+    if not is_signed_with(hello, challenge, secret):
         return "The peer secrets differ: give all nodes of the cluster the same peer secret."
     if isinstance(hello, Offer) and (hello.acceptor, hello.protocol) != (own, own.negotiate(offered)):
         return "The versions of the peer protocol were changed in transit: check what is between the two nodes."

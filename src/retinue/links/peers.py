@@ -14,7 +14,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-import ssl
 import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -38,6 +37,7 @@ from retinue.core.messages import (
     TransferReady,
 )
 from retinue.links.delays import DelayedEntries, DrawnDelays
+from retinue.links.encryption import LinkEncryption
 from retinue.links.frames import encode_frame, snapshot_frames
 from retinue.links.handshake import (
     HANDSHAKE_TIMEOUT_S,
@@ -52,6 +52,7 @@ from retinue.links.handshake import (
     Refusal,
     RosterOffer,
     Welcome,
+    is_signed_with,
     make_hello,
     make_welcome,
     new_challenge,
@@ -64,6 +65,7 @@ from retinue.links.handshake import (
 )
 from retinue.links.link import Link
 from retinue.links.network import Network, NetworkPatch
+from retinue.tls.credentials import Credentials
 
 # Send queue limit per peer, delayed entries included. Above it the peer counts as not reading.
 QUEUE_LIMIT_BYTES = 64 * 2**20
@@ -173,7 +175,7 @@ class Peers:
         *,
         identity: Callable[[], Identity],
         network: Network,
-        secret: bytes,
+        credentials: Credentials,
         on_event: Callable[[Event], None],
         on_received: Callable[[list[Received]], None],
         on_members: Callable[[str, str, tuple[Member, ...]], str],
@@ -184,8 +186,6 @@ class Peers:
         peer_timeout_ms: float = 10_000,
         heartbeat_ms: float = 100,
         queue_limit_bytes: int = QUEUE_LIMIT_BYTES,
-        server_tls: ssl.SSLContext | None = None,
-        client_tls: ssl.SSLContext | None = None,
         protocols: Protocols = PROTOCOLS,
         spool_dir: Path | None = None,
     ) -> None:
@@ -197,15 +197,14 @@ class Peers:
         self.is_offered: Callable[[str], bool] = lambda name: True
         self.identity = identity
         self.network = network
-        self.secret, self.protocols = secret, protocols
+        self.credentials, self.protocols = credentials, protocols
         self.on_event, self.on_received, self.on_delays = on_event, on_received, on_delays
         self.queue_limit_bytes = queue_limit_bytes
-        self.client_tls = client_tls
+        self.encryption = LinkEncryption(credentials)
         self._on_members = on_members
         self._host = host
         self._peer_timeout_s = peer_timeout_ms / 1000
         self._heartbeat_s = min(heartbeat_ms, peer_timeout_ms / 3) / 1000
-        self._server_tls = server_tls
         self._members: dict[str, Member] = {}
         self._peers: dict[str, Peer] = {}
         self._links: set[Link] = set()
@@ -225,11 +224,9 @@ class Peers:
         """Start listening, and set `port` to the bound port. Raises `OSError` if binding fails."""
         self._loop = asyncio.get_running_loop()
         self._delayed = DelayedEntries(self._loop, self.network)
-        tls = self._server_tls
-        timeout_s = HANDSHAKE_TIMEOUT_S if tls else None
         try:
             self._server = await self._loop.create_server(
-                lambda: Link(self), self._host, self.port, ssl=tls, ssl_handshake_timeout=timeout_s
+                lambda: self.encryption.accept(Link(self)), self._host, self.port
             )
         except OSError:
             self._delayed.close()
@@ -426,6 +423,13 @@ class Peers:
         elif (dialer := self._peer(link.peer).dialer) is not None:
             dialer.handle_handshake(link, frame)
 
+    def refused_by_tls(self, link: Link, reason: str) -> None:
+        """Report and close a link whose two ends disagree on TLS."""
+        if not link.dialed:
+            self._refuse_inbound(link, "", reason)
+        elif (dialer := self._peer(link.peer).dialer) is not None:
+            dialer.handle_handshake(link, Refusal(reason))
+
     def mark_dirty(self, link: Link) -> None:
         """Schedule a `flush` for a link with queued frames."""
         if not self._dirty:
@@ -480,11 +484,11 @@ class Peers:
             return False
         return len(self._spoken) >= peers or None
 
-    def hello(self, challenge: Challenge, your_name: str) -> Hello:
+    def hello(self, challenge: Challenge, your_name: str, secret: bytes) -> Hello:
         """Build this node's hello for the member `your_name`."""
         members = tuple(self._members.values())
         offer = RosterOffer if self._has_roster or your_name not in self._members else Offer
-        return make_hello(challenge, self.identity(), your_name, members, self.secret, self.protocols, offer)
+        return make_hello(challenge, self.identity(), your_name, members, secret, self.protocols, offer)
 
     # --- inbound connections ---
 
@@ -497,9 +501,10 @@ class Peers:
         if self.network.cut(frame.name):
             link.abort()
             return
+        secret = next((s for s in self.credentials.trusted if is_signed_with(frame, link.challenge, s)), link.secret)
         on_members = (self.on_roster if isinstance(frame, RosterOffer) else None) or self._on_members
         reason = (
-            refuse_hello(frame, link.challenge, self.identity(), self.secret)
+            refuse_hello(frame, link.challenge, self.identity(), secret)
             or self._refuse_second_disk(frame)
             or on_members(frame.name, frame.your_name, frame.members)
             or refuse_name(frame, self.identity())
@@ -511,7 +516,7 @@ class Peers:
         del self._unauthenticated[link]
         link.open(frame.name)
         self._note_protocol(link)
-        link.send_now(encode_frame(make_welcome(link.challenge, frame, self.identity(), self.secret)))
+        link.send_now(encode_frame(make_welcome(link.challenge, frame, self.identity(), secret)))
         peer = self._peer(link.peer)
         older, peer.accepted = peer.accepted, link
         peer.refused = ""
@@ -610,7 +615,7 @@ class Dialer:
         loop = asyncio.get_running_loop()
         try:
             async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
-                await loop.create_connection(lambda: link, self._host, self._port, ssl=self._peers.client_tls)
+                await loop.create_connection(lambda: self._peers.encryption.dial(link), self._host, self._port)
                 opened = await link.opened
             if opened:
                 await link.lost
@@ -631,10 +636,10 @@ class Dialer:
             if reason := refuse_challenge(frame, self._peers.protocols):
                 self._refuse(link, reason)
                 return
-            link.challenge, link.hello = frame, self._peers.hello(frame, self._name)
+            link.challenge, link.hello = frame, self._peers.hello(frame, self._name, link.secret)
             link.send_now(encode_frame(link.hello))
         elif isinstance(frame, Welcome) and link.challenge is not None and link.hello is not None:
-            if reason := refuse_welcome(frame, link.hello, link.challenge, self._peers.secret):
+            if reason := refuse_welcome(frame, link.hello, link.challenge, link.secret):
                 self._refuse(link, reason)
             elif self._stopped:
                 link.abort()

@@ -73,6 +73,7 @@ from retinue.node.ttl import now_ms as wall_ms
 from retinue.settings import Settings, names_of
 from retinue.storage.directory import free_bytes
 from retinue.storage.memory import AnyStore
+from retinue.tls.credentials import Credentials
 
 log = logging.getLogger("retinue.node.driver")
 
@@ -106,7 +107,7 @@ class Driver:
             host=settings.host,
             port=settings.peer_port,
             members=self.members,
-            secret=secret,
+            credentials=Credentials(secret, settings),
             peer_timeout_ms=settings.peer_timeout_ms,
             heartbeat_ms=settings.heartbeat_ms,
             identity=lambda: identity_of(settings, self.name, self.replica),

@@ -130,6 +130,7 @@ class Node:
     def __init__(self, settings: Settings, store: AnyStore, secret: bytes = b"") -> None:
         self.settings = settings
         self.driver = Driver(settings, store, secret)
+        self.credentials = self.driver.peers.credentials
         self.replica = self.driver.replica
         self.executor = self.driver.executor
         self.expiry = self.driver.expiry

@@ -22,6 +22,7 @@ from retinue.core.messages import (
     Heartbeat,
     Message,
     PreVote,
+    RosterSeal,
     Seal,
     Snapshot,
     TransferOffer,
@@ -39,7 +40,7 @@ SWEEP_MS = 25.0
 INBOX_LIMIT = 400
 """Messages that may queue at a paused node. Further ones are dropped, and the sender gets `LinkFull`."""
 
-_REQUESTS = frozenset((Seal, Append, Heartbeat, Confirm, Fetch, PreVote, TransferRequest, TransferOffer))
+_REQUESTS = frozenset((Seal, RosterSeal, Append, Heartbeat, Confirm, Fetch, PreVote, TransferRequest, TransferOffer))
 
 Pairs = list[tuple[str, str]]
 """Directions between two nodes, from the first to the second."""
