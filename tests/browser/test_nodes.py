@@ -72,3 +72,12 @@ def test_without_the_token_of_the_dashboard_a_page_offers_no_changes(tmp_path: P
             assert "token" not in page.url
         finally:
             process.stop(tmp_path)
+
+
+def test_the_page_follows_a_member_change(tmp_path: Path, open_page: OpenPage) -> None:
+    with local.Cluster(tmp_path, free_ports(4), {"write_quorum": "1"}) as cluster:
+        reader = open_page(f"{cluster.url('leader')}/#free")
+        expect(reader.page.locator("#followers h2")).to_have_text(["follower 1", "follower 2", "follower 3"])
+        cluster.request("leader", "DELETE", "/members/follower1", timeout_s=15).checked()
+        expect(reader.page.locator("#followers h2")).to_have_text(["follower 2", "follower 3"])
+        expect(reader.page.locator("#source")).to_have_text("live, 3 nodes")

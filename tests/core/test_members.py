@@ -14,6 +14,7 @@ from retinue.core.events import (
     PromoteRequested,
     Reason,
     Received,
+    Send,
     Started,
     StrongRead,
 )
@@ -451,3 +452,15 @@ def test_every_member_owns_its_epochs_whatever_it_has_seen():
             for number in (*range(10), MAX_MEMBERS - 1):
                 epoch = next_epoch(seen, number, founders)
                 assert (epoch > seen, owner_of(epoch, founders)) == (True, number)
+
+
+def test_a_leader_that_missed_its_removal_steps_down_when_it_reconnects():
+    cluster = Growing(2, 1)
+    seal = cluster[L].make_seal(cluster[L].promised, "", "")
+    cluster.hold(lambda sender, to, _: L in (sender, to))
+    cluster.step(F1, PromoteRequested(7, False, FOREVER))
+    cluster.advance(100, 40)
+    cluster.remove(8, L, 1, to=F1)
+    assert cluster[F2].membership.is_removed(L)
+    rejection = Rejected(seal.epoch, cluster[F2].promised)
+    assert Send(L, rejection) in cluster[F2].step(Received(L, seal), cluster[F2].now)

@@ -104,7 +104,14 @@ class ClusterOptions:
             raise SettingsError(f"PORT={port} is not allowed: use a number from 1 to {HTTP_PORT_MAX - count}.")
         unchanged = before is not None and self.port is None and count == len(old_ports) - 1
         ports = old_ports if unchanged else tuple(range(port, port + count + 1))
-        return Cluster(self.data_dir, ports, self._kept(before.settings if before else {}) | self.settings, self.names)
+        kept = self._kept(before.settings if before else {})
+        cluster = Cluster(self.data_dir, ports, kept | self.settings, self.names)
+        if cluster.members_changed and (different := self.difference(cluster)):
+            raise SettingsError(
+                f"{different} cannot change, because the members of the cluster in {self.data_dir} have: use "
+                "`retinue member`, or another DATA_DIR."
+            )
+        return cluster
 
     def _kept(self, before: Mapping[str, str]) -> dict[str, str]:
         """The settings of `before` to keep: fixed distances replace random delays, and vice versa."""
@@ -210,7 +217,7 @@ def _followers_of_data(before: Cluster | None) -> int | None:
     """The number of followers that a cluster's data was created with; `None` if there is no data."""
     if before is None:
         return None
-    data = before.node_dir("leader")
+    data = before.node_dir(before.names[0])
     return len(before.names) - 1 if data.is_dir() and any(data.iterdir()) else None
 
 
@@ -220,7 +227,7 @@ def _check_size(before: Cluster | None, cluster: Cluster) -> None:
     if known not in (None, count):
         raise SettingsError(
             f"FOLLOWER_COUNT={count} is not allowed: the data in {cluster.data_dir} was created with "
-            f"FOLLOWER_COUNT={known}. Use that, or another DATA_DIR."
+            f"FOLLOWER_COUNT={known}. Use that, `retinue member`, or another DATA_DIR."
         )
 
 

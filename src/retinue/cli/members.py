@@ -13,8 +13,8 @@ from retinue.cli.options import Subparsers, add_subcommand, add_url_option
 from retinue.client.blocking import Client
 from retinue.client.exchange import quoted
 from retinue.client.router import query_of
-from retinue.cluster.local import addresses
-from retinue.errors import Conflict, NotFound, RetinueError
+from retinue.cluster.local import Cluster, addresses, running_cluster
+from retinue.errors import Conflict, NotFound, RetinueError, SettingsError
 
 REQUEST_TIMEOUT_S = 30.0
 
@@ -29,8 +29,13 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     replace = add_subcommand(actions, "replace", _replace, "move a dead member to a running follower that has no data")
     for each in remove, replace:
         each.add_argument("member", metavar="NAME")
-    for each in add, replace:
-        each.add_argument("address", metavar="URL", help="the HTTP address of the new node")
+    add.add_argument(
+        "address",
+        metavar="URL",
+        nargs="?",
+        help="its HTTP address; without one, the local cluster starts a node",
+    )
+    replace.add_argument("address", metavar="URL", help="the new node's HTTP address")
     add.add_argument("--name", default="", help="your name for the new member, such as its host name")
     for each in add, remove:
         each.add_argument("--write-quorum", metavar="K", help="from then on: a number, majority or all")
@@ -59,9 +64,27 @@ def _list(parsed: argparse.Namespace) -> int:
 
 def _add(parsed: argparse.Namespace) -> int:
     quorum = parsed.write_quorum
-    body = {"url": parsed.address, "label": parsed.name, "write_quorum": int(quorum) if _is_number(quorum) else quorum}
-    with _client(parsed) as client:
-        return _report(parsed, await_change(client, "POST", "/members", body))
+    body = {"label": parsed.name, "write_quorum": int(quorum) if _is_number(quorum) else quorum}
+    response: dict[str, Any] = {}
+
+    def admit(url: str) -> None:
+        with _client(parsed) as client:
+            response.update(await_change(client, "POST", "/members", body | {"url": url}))
+
+    if parsed.address is not None:
+        admit(parsed.address)
+    elif (cluster := _local_cluster(parsed)) is not None:
+        cluster.add(admit)
+    else:
+        raise SettingsError("Give the URL of the new node, or run `retinue invite`: this is not a local cluster.")
+    return _report(parsed, response)
+
+
+def _local_cluster(parsed: argparse.Namespace) -> Cluster | None:
+    """The cluster of `retinue start`, if the subcommand is addressed to it."""
+    cluster = running_cluster(os.environ)
+    own = set() if cluster is None else set(map(cluster.url, cluster.names))
+    return cluster if own.intersection(addresses(parsed.url, os.environ)) else None
 
 
 def _is_number(text: str | None) -> bool:
@@ -124,4 +147,7 @@ def _path(parsed: argparse.Namespace) -> str:
 
 
 def _report(parsed: argparse.Namespace, response: Mapping[str, Any]) -> int:
+    if (cluster := _local_cluster(parsed)) is not None:
+        for name in cluster.follow_members():
+            output.note(f"Stopped the local process of {name}. Its data is still in {cluster.data_dir / name}.")
     return output.result(parsed, response, lambda: output.print_line(str(response["message"])))

@@ -350,8 +350,13 @@ class Router:
         method, timeout_s = method.upper(), arguments.seconds(timeout_s) if timeout_s else None
         content = None if body is None else _json(body)
         headers = {} if body is None else {"Content-Type": JSON}
+        if at_leader and method != "GET" and len(self.named) > 1:
+            # Find out quickly which nodes are silent, because the request itself may take long.
+            yield from self.send_with_retries("GET", "/livez", at_leader=True)
         if method == "GET" or at_leader:
-            steps = self.send_with_retries(method, path, content, headers, wait_s=timeout_s, at_leader=at_leader)
+            steps = self.send_with_retries(
+                method, path, content, headers, wait_s=timeout_s, at_leader=at_leader, is_slow=method != "GET"
+            )
             return (yield from steps).json_object
         response = yield from self._send(
             self.named[0], method, path, content, headers, timeout_s=timeout_s or self.timeout_s
@@ -372,15 +377,16 @@ class Router:
         pause_s: float = 0.0,
         check: Callable[[Response], None] | None = None,
         one_round: bool = False,
+        is_slow: bool = False,
     ) -> Steps[Response]:
         """Try one node after another, by the module's table, until one succeeds or `timeout_s` has passed.
 
         A round tries each node once. The first round starts after `pause_s`, each later one after a backoff. `wait_s`
         is the longest timeout of one attempt. `check` may reject a response by raising an error. With
-        `one_round` there is no second round.
+        `one_round` there is no second round. With `is_slow` the first attempt gets all of `wait_s`.
         """
         address, headers = self._first(at_leader=at_leader), headers or {}
-        fail_fast = self._retry and len(self.named) > 1 and (at_leader or wait_s is None)
+        fail_fast = self._retry and len(self.named) > 1 and (at_leader or wait_s is None) and not is_slow
         max_wait_s = wait_s or self._attempt_timeout_s()
         wait_s = min(FIRST_TIMEOUT_S, max_wait_s) if fail_fast else max_wait_s
         # Without retries each node gets the full timeout, because it is tried only once.

@@ -10,12 +10,14 @@ import os
 import re
 import signal
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
+from urllib.parse import urlsplit
 
 import msgspec
 import psutil
@@ -25,10 +27,11 @@ from retinue.client.blocking import call
 from retinue.client.exchange import Response
 from retinue.cluster import processes
 from retinue.cluster import state as cluster_state
-from retinue.cluster.ports import taken_port
+from retinue.cluster.ports import next_free_port, taken_port
 from retinue.cluster.state import ClusterState, NodeRecord
+from retinue.core.quorum import is_member_name
 from retinue.errors import ClusterError, RetinueError, SettingsError
-from retinue.parsing import cleaned, path, switch, unquoted
+from retinue.parsing import QUORUM_RULES, cleaned, path, switch, unquoted
 from retinue.platforms import IS_WINDOWS
 from retinue.settings import DEFINITIONS, PEER_PORT_OFFSET, PREFIX, Settings, join_address, names_of
 from retinue.tls.credentials import Credentials
@@ -93,9 +96,11 @@ class Cluster:
     ) -> None:
         self.data_dir = data_dir.absolute()
         self.settings = dict(settings or {})
-        self.names = names_of(len(ports) - 1)
-        self._ports = dict(zip(self.names, ports, strict=True))
+        self._ports = dict(zip(names_of(len(ports) - 1), ports, strict=True))
+        self.members_changed = False
         self._children: dict[tuple[int, float], psutil.Process] = {}
+        self.reload()
+        ports = self.ports
         shared: dict[str, Any] = self.settings | self._generated_secret()
         followers = tuple(f"http://127.0.0.1:{port}" for port in ports[1:])
         checked = Settings(**shared, role="leader", port=ports[0], followers=followers, sources=sources or {})
@@ -107,6 +112,20 @@ class Cluster:
         """Load the cluster last started in this directory, running or not; `None` if there is none."""
         state = cluster_state.read(data_dir.absolute())
         return cls(data_dir, [record.port for record in state.nodes], state.settings) if state else None
+
+    def reload(self) -> None:
+        """Take over the member changes that another program has recorded, unless their data is gone."""
+        state = cluster_state.read(self.data_dir)
+        if state is None or not state.members_changed:
+            return
+        ports = {record.name: record.port for record in state.nodes if is_member_name(record.name)}
+        if not state.stopped or any(any((self.data_dir / name).glob("*.db")) for name in ports):
+            self._ports, self.members_changed = ports, True
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        """The names of the nodes."""
+        return tuple(self._ports)
 
     @property
     def stopped(self) -> bool:
@@ -155,7 +174,7 @@ class Cluster:
         in use, and `ClusterError` if a node exits or does not become healthy. If one exits, the nodes that this call
         started are stopped.
         """
-        with cluster_state.locked(self.data_dir):
+        with self._locked():
             before = cluster_state.read(self.data_dir)
             quorum = self.settings.get("write_quorum")
             # A write quorum changed at run time is kept, unless the setting has changed too.
@@ -163,9 +182,10 @@ class Cluster:
             new_quorum = None if is_kept else str(self._leader_settings.write_quorum)
             started = self._launch(names)
             try:
-                self.wait_healthy(names, timeout_s)
+                self._wait_until(self._why_not_healthy, self._chosen(names), timeout_s, follows_members=names is None)
                 if names is None:
-                    self._wait_until(lambda name: self._why_no_leader(name, new_quorum), self.names, timeout_s)
+                    why_no_leader = partial(self._why_no_leader, new_quorum=new_quorum)
+                    self._wait_until(why_no_leader, self.names, timeout_s, follows_members=True)
             except _Exited:
                 self._terminate(started)
                 raise
@@ -181,7 +201,7 @@ class Cluster:
         settings = self._leader_settings
         if settings.memory:
             raise SettingsError("A restore needs a data directory: leave out the setting memory.")
-        with cluster_state.locked(self.data_dir):
+        with self._locked():
             before = Cluster.load(self.data_dir) or self
             if any(before.running(name) for name in before.names) or any(
                 has_data(known.node_dir(name)) for known in (before, self) for name in known.names
@@ -202,16 +222,38 @@ class Cluster:
             self._write_state(dict.fromkeys(self.names), stopped=True)
         return restored
 
+    def add(self, admit: Callable[[str], object]) -> str:
+        """Start one more node, and return its name. `admit` gets its URL, and must make it a member or raise."""
+        with self._locked():
+            listed = self._list_members()
+            if listed is None:
+                raise ClusterError("The local cluster has no leader: start it first.")
+            name = str(listed["next_name"])
+            self._ports = self._ports | {name: next_free_port(self._host, max(self.ports))}
+            try:
+                self._launch([name])
+                self._wait_until(self._why_not_listening, [name], START_TIMEOUT_S)
+                admit(self.url(name))
+            finally:
+                self._follow_members(self._list_members() or listed, joining=name)
+        return name
+
+    def follow_members(self) -> list[str]:
+        """Stop and forget the nodes that are no members any more, and return their names. Their data stays."""
+        with self._locked():
+            listed = self._list_members()
+            return [] if listed is None else self._follow_members(listed)
+
     def launch(self, names: Sequence[str] | None = None) -> list[str]:
         """Like `start`, without waiting until the nodes are healthy."""
-        with cluster_state.locked(self.data_dir):
+        with self._locked():
             return list(self._launch(names))
 
     def stop(self, names: Sequence[str] | None = None, timeout_s: float = STOP_TIMEOUT_S) -> list[str]:
         """Stop these nodes (default: all), with SIGKILL after `timeout_s`. Returns those that were running."""
         if not self.data_dir.is_dir():
             return []
-        with cluster_state.locked(self.data_dir):
+        with self._locked():
             running = {name: process for name in self._chosen(names) if (process := self._process(name))}
             self._terminate(running, timeout_s)
             any_running = any(self.running(name) for name in self.names)
@@ -248,7 +290,7 @@ class Cluster:
 
         The old directory is renamed, because it may hold the only replica of a write. Returns its new path.
         """
-        with cluster_state.locked(self.data_dir):
+        with self._locked():
             process = self._process(name)
             if process is not None:
                 self._terminate({name: process})
@@ -310,6 +352,40 @@ class Cluster:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.stop()
+
+    # --- members ---
+
+    @contextmanager
+    def _locked(self) -> Iterator[None]:
+        with cluster_state.locked(self.data_dir):
+            self.reload()
+            yield
+
+    def _list_members(self) -> dict[str, Any] | None:
+        """`GET /members` of a leader that accepts writes; `None` if there is none, or it refuses."""
+        for name in filter(self.running, self.names):
+            with suppress(RetinueError):
+                self.request(name, "GET", "/leader").checked()
+                return self.request(name, "GET", "/members").checked().json_object
+        return None
+
+    def _follow_members(self, listed: Mapping[str, Any], joining: str = "") -> list[str]:
+        urls = {each["name"]: urlsplit(each["url"]) for each in listed["members"]}
+
+        def is_member(name: str) -> bool:
+            own, url = urlsplit(self.url(name)), urls.get(name)
+            return url is not None and url.port == own.port and (name == "leader" or url.hostname == own.hostname)
+
+        gone = [name for name in self.names if not is_member(name)]
+        if not (gone or joining or listed["changed"]):
+            return []
+        self._terminate({name: process for name in gone if (process := self._process(name))})
+        self._ports = {name: port for name, port in self._ports.items() if name not in gone}
+        self.members_changed = listed["changed"]
+        if self.members_changed and self.settings.get("write_quorum") not in QUORUM_RULES:
+            self.settings.pop("write_quorum", None)  # The log has it, and the old number may be too high by now.
+        self._write_state({}, stopped=False)
+        return gone
 
     # --- processes ---
 
@@ -383,10 +459,10 @@ class Cluster:
     def _environment(self, name: str) -> dict[str, str]:
         """The environment of a node process: the shared settings and its own, under canonical names only."""
         own = {"port": str(self._ports[name]), "data_dir": str(self.node_dir(name))}
-        if name == "leader":
+        if name == "leader" and not self.members_changed:
             own |= {"role": "leader", "followers": ",".join(map(self.url, self.names[1:]))}
         else:
-            own |= {"role": "follower", "follower_id": name}
+            own |= {"role": "follower", "follower_id": "" if name == "leader" else name}
         given = {
             PREFIX + setting.upper(): text for setting, text in (self.settings | self._generated_secret() | own).items()
         }
@@ -421,34 +497,47 @@ class Cluster:
             if taken_port(self._host, (0,)) is not None:
                 raise SettingsError(f"{PREFIX}HOST={self._host} is not an address of this machine. Try 127.0.0.1.")
             raise SettingsError(
-                f"PORT={self._ports['leader']} cannot be used: port {taken}, which {name} needs, is in use; "
+                f"PORT={self.ports[0]} cannot be used: port {taken}, which {name} needs, is in use; "
                 "stop the program that uses it, or set PORT to another number."
             )
 
     # --- health checks ---
 
-    def _wait_until(self, why_not: Callable[[str], str], names: Sequence[str], timeout_s: float) -> None:
-        """Wait until `why_not` returns "" for each node. On timeout, raises `ClusterError` with its last reason."""
+    def _wait_until(
+        self, why_not: Callable[[str], str], names: Sequence[str], timeout_s: float, *, follows_members: bool = False
+    ) -> None:
+        """Wait until `why_not` returns "" for each node. On timeout, raises `ClusterError` with its last reason.
+
+        `follows_members`: drop nodes that were removed meanwhile, which never become healthy.
+        """
         deadline = time.monotonic() + timeout_s
+        listed_s = time.monotonic()
         for name in names:
-            while True:
+            while name in self.names:
                 reason = why_not(name)
                 # Check even without a reason: another program may respond on the port of a node that has exited.
                 for node in names:
-                    if not self.running(node):
+                    if node in self.names and not self.running(node):
                         raise _Exited(f"{node} has exited: {self.last_words(node)}")
                 if not reason:
                     break
                 if time.monotonic() >= deadline:
                     raise ClusterError(f"{name} is running but did not become healthy within {timeout_s:g} s: {reason}")
+                if follows_members and time.monotonic() >= listed_s + HEALTH_TIMEOUT_S:
+                    if (listed := self._list_members()) is not None:
+                        self._follow_members(listed)
+                    listed_s = time.monotonic()
                 time.sleep(_POLL_S)
 
-    def _why_not_healthy(self, name: str) -> str:
+    def _why_not_healthy(self, name: str, path: str = "/health") -> str:
         try:
-            self.request(name, "GET", "/health").checked()
+            self.request(name, "GET", path).checked()
         except RetinueError as error:
             return error.detail
         return ""
+
+    def _why_not_listening(self, name: str) -> str:
+        return self._why_not_healthy(name, "/livez")
 
     def _why_no_leader(self, name: str, new_quorum: str | None) -> str:
         """Why a node has no leader that accepts writes (with `new_quorum`, if given); empty if it has one."""
@@ -505,7 +594,7 @@ class Cluster:
                 records.append(NodeRecord(name, self._ports[name], process.pid, processes.started_s(process)))
             else:
                 records.append(NodeRecord(name, self._ports[name]))
-        cluster_state.write(self.data_dir, ClusterState(self.settings, records, stopped))
+        cluster_state.write(self.data_dir, ClusterState(self.settings, records, stopped, self.members_changed))
 
 
 class _Exited(ClusterError):

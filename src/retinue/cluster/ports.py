@@ -10,7 +10,7 @@ from contextlib import closing
 from functools import cache
 
 from retinue.errors import ClusterError
-from retinue.settings import PEER_PORT_OFFSET, RESP_PORT_OFFSET
+from retinue.settings import HTTP_PORT_MAX, PEER_PORT_OFFSET, RESP_PORT_OFFSET
 
 FREE_FROM, FREE_UPTO = 10_000, 31_700
 """The range of `free_ports`: below the system's ephemeral ports."""
@@ -34,6 +34,14 @@ def taken_port(host: str, ports: Sequence[int]) -> int | None:
             except OSError:
                 return port
     return None
+
+
+def next_free_port(host: str, after: int) -> int:
+    """The first HTTP port above `after` that is free, with its Redis and peer ports. Raises `ClusterError`."""
+    for port in range(after + 1, min(after + BLOCK, HTTP_PORT_MAX + 1)):
+        if taken_port(host, (max(port - RESP_PORT_OFFSET, 0), port, port + PEER_PORT_OFFSET)) is None:
+            return port
+    raise ClusterError(f"There is no free port for another node above {after}: stop other programs.")
 
 
 def free_ports(count: int, host: str = "127.0.0.1") -> list[int]:

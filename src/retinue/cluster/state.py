@@ -44,6 +44,8 @@ class ClusterState(msgspec.Struct, frozen=True):
     nodes: list[NodeRecord]
     stopped: bool = False
     """Whether the last operation stopped all nodes."""
+    members_changed: bool = False
+    """Whether the nodes differ from the founders. Their data then fixes their names and ports."""
 
     def record(self, name: str) -> NodeRecord | None:
         """The record of a node."""

@@ -66,7 +66,7 @@ class MemberChanges:
             roster = {name: each for name, each in self._roster(request).items() if name != request.name}
             self._propose(request, roster, {})
         else:
-            name = request.name or f"follower{self._next_number}"
+            name = request.name or self.leadership.replica.membership.next_name
             progress = leadership.progress[name] = leadership.progress[name] if request.name else Progress(name)
             progress.new_location = request.location
             newcomer = Newcomer(request, progress, leadership.replica.now)

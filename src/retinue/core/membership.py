@@ -69,6 +69,11 @@ class Membership:
         if log.configuration_version > saved_version and self.replica.trusted_configuration.roster:
             self.replica.save_state()
 
+    @property
+    def next_name(self) -> str:
+        """The name that a new member gets."""
+        return f"follower{self.replica.trusted_configuration.next_number or self.replica.nodes}"
+
     def for_blank_nodes(self) -> Configuration | None:
         """What a seal carries beside the write quorum: a late founder must not apply that to the founders."""
         trusted = self.replica.trusted_configuration

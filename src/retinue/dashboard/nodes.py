@@ -11,7 +11,7 @@ from typing import Any
 from retinue.client.exchange import NotSent, ResponseLost
 from retinue.client.pool import Pools
 from retinue.cluster.local import Cluster
-from retinue.errors import RetinueError
+from retinue.errors import ClusterError, RetinueError
 from retinue.live.events import State
 
 POLL_S, IDLE_POLL_S = 0.5, 3.0
@@ -20,7 +20,7 @@ POLL_S, IDLE_POLL_S = 0.5, 3.0
 POLL_TIMEOUT_S = 1.0
 
 
-@dataclass
+@dataclass(eq=False)
 class Node:
     """The last polled state of one node."""
 
@@ -35,6 +35,8 @@ class Node:
     pid: int | None = None
     """Known only for local nodes, like `paused`."""
     paused: bool = False
+    wake: asyncio.Event = field(default_factory=asyncio.Event)
+    """Set to poll the node without waiting for the interval."""
 
     @property
     def leads(self) -> bool:
@@ -43,18 +45,17 @@ class Node:
 
 
 class Nodes:
-    """All nodes of a cluster, by name. `watch` polls them periodically, `poll` once."""
+    """All nodes of a cluster. `watch` polls them periodically, `poll` once."""
 
     def __init__(self, pools: Pools, urls: Mapping[str, str], cluster: Cluster | None = None) -> None:
         self.are_local = cluster is not None
         self._pools = pools
         self._cluster = cluster
         """The nodes' processes, if they run on this machine."""
-        self._by_name = {name: Node(name, url) for name, url in urls.items()}
-        self._wake = {name: asyncio.Event() for name in urls}
+        self._nodes = [Node(name, url) for name, url in urls.items()]
 
     def __iter__(self) -> Iterator[Node]:
-        return iter(self._by_name.values())
+        return iter(self._nodes)
 
     @property
     def leader(self) -> Node | None:
@@ -83,14 +84,29 @@ class Nodes:
             return "down" if self._cluster is None else "starting"
         if node.status.get("quarantined"):
             return "quarantined"
-        others = len(self._by_name) - 1
+        others = len(self._nodes) - 1
         return "cut" if others and len(node.config.get("cut", ())) == others else "up"
 
     async def watch(self, watched: Callable[[], bool]) -> None:
         """Poll all nodes until cancelled; an unresponsive node does not delay the others."""
         async with asyncio.TaskGroup() as group:
-            for node in self:
-                group.create_task(self._watch(node, watched))
+            tasks: dict[Node, asyncio.Task[None]] = {}
+            while True:
+                self._follow_members()
+                for node in tasks.keys() - set(self):
+                    tasks.pop(node).cancel()
+                for node in set(self) - tasks.keys():
+                    tasks[node] = group.create_task(self._watch(node, watched))
+                await asyncio.sleep(POLL_S if watched() else IDLE_POLL_S)
+
+    def _follow_members(self) -> None:
+        """Poll the present nodes of a local cluster. Other nodes get no request, because it would carry the token."""
+        if (cluster := self._cluster) is not None:
+            with suppress(ClusterError):
+                cluster.reload()
+            nodes = (Node(name, cluster.url(name)) for name in cluster.names)
+            known = {(node.name, node.url): node for node in self}
+            self._nodes = [known.get((node.name, node.url), node) for node in nodes]
 
     async def poll(self) -> None:
         """Poll all nodes now."""
@@ -98,11 +114,11 @@ class Nodes:
 
     def poll_soon(self) -> None:
         """Make `watch` poll without waiting for its interval."""
-        for event in self._wake.values():
-            event.set()
+        for node in self:
+            node.wake.set()
 
     async def _watch(self, node: Node, watched: Callable[[], bool]) -> None:
-        wake = self._wake[node.name]
+        wake = node.wake
         while True:
             wake.clear()
             await self._poll_node(node)
@@ -112,6 +128,8 @@ class Nodes:
 
     async def _poll_node(self, node: Node) -> None:
         if self._cluster is not None:
+            if node.name not in self._cluster.names:
+                return
             node.pid, node.paused = self._cluster.pid(node.name), self._cluster.paused(node.name)
             if node.pid is None or node.paused:
                 node.status, node.config, node.refusal = {}, {}, ""
@@ -126,3 +144,5 @@ class Nodes:
             node.status, node.config, node.refusal = {}, {}, error.detail
         else:
             node.status, node.config, node.refusal = status, config, ""
+            if self._cluster is None and status.get("cluster_id"):
+                node.name = str(status["node"])

@@ -45,8 +45,9 @@ class Ticks:
         """Add the dashboard's own data to a tick from the leader."""
         self._count(tick)
         self._last = tick
-        seen = {node.name: node for node in tick.nodes}
-        return self._merged(tick, [self._node(node, seen.get(node.name)) for node in self._nodes])
+        polled = {node.name: node for node in self._nodes}
+        nodes = [self._node(polled[seen.name], seen) if seen.name in polled else seen for seen in tick.nodes]
+        return self._merged(tick, nodes)
 
     def _count(self, tick: TickEvent) -> None:
         """Add the write outcomes since the last tick. A leader counts from 0, starting with its first viewer."""
@@ -61,7 +62,8 @@ class Ticks:
         if last is None:
             return None
         repeated = msgspec.structs.replace(last, t=now_ms(), took=Latencies(0, []))
-        return self._merged(repeated, [self._node(node, None) for node in self._nodes])
+        polled = {node.name: self._node(node, None) for node in self._nodes}
+        return self._merged(repeated, [polled.get(node.name, node) for node in last.nodes] or list(polled.values()))
 
     def _first(self) -> TickEvent | None:
         """The tick to show before any leader has sent one: the config, and no keys."""

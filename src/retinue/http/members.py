@@ -95,13 +95,14 @@ def _change_response(node: Node, name: str | None, url: str, done: str) -> Respo
 
 
 def describe_members(node: Node) -> dict[str, object]:
-    """The members and the write quorum."""
+    """The members, the write quorum, whether the members ever changed, and the name that a new one would get."""
     leader, label_of = node.replica.heard_leader, node.label_of
     members = [
         {"name": each.name, "label": label_of(each.name), "url": each.http_url, "leads": each.name == leader}
         for each in node.members
     ]
-    return {"members": members, "write_quorum": node.write_quorum}
+    changed, next_name = bool(node.replica.trusted_configuration.roster), node.replica.membership.next_name
+    return {"members": members, "write_quorum": node.write_quorum, "changed": changed, "next_name": next_name}
 
 
 def _advice(node: Node) -> str:

@@ -1,6 +1,7 @@
 """Event feed of the live page: its viewers, and a tick ten times a second.
 
-Only the leader publishes events, because only it sees all acknowledgements. Streams end when it loses leadership.
+Only the leader publishes events, because only it sees all acknowledgements. Streams end when it loses leadership,
+and when the members change.
 
 Each event is encoded once for all viewers. The traffic does not grow with the load: a tick covers the whole cluster,
 and only a few writes are traced (`Traces`). A viewer that does not read is dropped.
@@ -167,11 +168,11 @@ class LiveFeed:
             viewer.send(chunk)
 
     async def _publish_ticks(self, traces: Traces) -> None:
-        """Publish ticks until this node no longer leads in the same epoch."""
+        """Publish ticks until this node no longer leads in the same epoch, or the members of the hello change."""
         error: RetinueError | None = None
         try:
-            reporter = Reporter(self._driver, traces)
-            while self._driver.replica.leadership is traces.leadership:
+            reporter, members = Reporter(self._driver, traces), self._driver.members
+            while self._driver.replica.leadership is traces.leadership and self._driver.members == members:
                 for event in reporter.poll():
                     self._publish(event)
                 await asyncio.sleep(TICK_S)
@@ -226,7 +227,7 @@ class Reporter:
             took=took,
             since=self._since,
             keys=canvas.shades,
-            holds={name: canvas.held(name) for name in leadership.progress},
+            holds={node.name: canvas.held(node.name) for node in self._nodes if node.name in leadership.progress},
             pending=canvas.pending(),
         )
 

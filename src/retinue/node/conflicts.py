@@ -34,7 +34,8 @@ class ClusterConflicts:
         driver, foreign = self._driver, {}
         for name, refusal in driver.peers.refusals().items():
             match = _CLUSTER_IDS.search(refusal)
-            if match and name != driver.name and driver.replica.cluster_id in match.groups():
+            is_peer = name != driver.name and name in driver.replica.membership.names
+            if match and is_peer and driver.replica.cluster_id in match.groups():
                 foreign[name] = match[2] if match[1] == driver.replica.cluster_id else match[1]
         if foreign != self.foreign:
             self.foreign = foreign

@@ -105,6 +105,11 @@ class App {
   }
 
   #meet(hello) {
+    const names = ({ members }) => members.map(({ name }) => name).join();
+    if (names(hello) !== names(this.hello)) {
+      this.#forget();
+      this.view.scene = null;
+    }
     this.hello = this.source.hello = hello;
     if (hello.behind) this.moment.behind = hello.behind;
     this.nodes.members(hello.members.length - 1);

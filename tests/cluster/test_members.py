@@ -1,0 +1,158 @@
+"""Member changes on real processes, through the command line, while clients record what they see."""
+
+import json
+from contextlib import closing, contextmanager
+
+import pytest
+import redis
+
+from retinue import cli
+from retinue.cluster import processes
+from retinue.cluster.local import Cluster
+from retinue.cluster.ports import free_ports
+from retinue.dashboard import process as dashboard
+from retinue.errors import RetinueError
+from retinue.settings import RESP_PORT_OFFSET
+from tests.cluster.verification import dump, led, put, verify, wait_for_agreement
+from tests.cluster.workload import Load
+from tests.dashboard.watching import Watching, states
+from tests.waiting import wait_until
+
+
+class Operator:
+    """Runs subcommands beside a local cluster."""
+
+    def __init__(self, cluster, capfd):
+        self.cluster, self._capfd = cluster, capfd
+
+    def __call__(self, *arguments, code=0):
+        self._capfd.readouterr()
+        assert cli.main(list(arguments)) == code, self._capfd.readouterr()
+        self.cluster.reload()
+        return "".join(self._capfd.readouterr())
+
+    def members(self):
+        listed = json.loads(self("member", "list", "--json"))
+        return {each["name"]: each["url"] for each in listed["members"]}
+
+
+@pytest.fixture
+def operate(start_cluster, capfd, monkeypatch):
+    def operate(followers, **settings):
+        cluster = start_cluster(followers, **settings)
+        monkeypatch.setenv("DATA_DIR", str(cluster.data_dir))
+        return Operator(cluster, capfd)
+
+    return operate
+
+
+@contextmanager
+def machine(folder):
+    """A blank follower that the local cluster does not manage. Yields its URL."""
+    (port,) = free_ports(1)
+    arguments = ["serve", "--role", "follower", "--port", str(port), "--data-dir", str(folder)]
+    process = processes.spawn([*processes.RETINUE, *arguments], {}, folder.with_suffix(".log"))
+    try:
+        yield f"http://127.0.0.1:{port}"
+    finally:
+        process.kill()
+        processes.wait([process], 10)
+
+
+def test_a_cluster_grows_from_one_to_five_and_loses_its_leader_under_load(operate):
+    retinue = operate(0, write_quorum="majority")
+    cluster, history = retinue.cluster, []
+    with Load(cluster, history, "growing", 4) as load:
+        for nodes in range(2, 6):
+            load.wait_for_writes(20)
+            assert f"Nodes: {nodes}. Write quorum: {nodes // 2}." in retinue("member", "add")
+    with Load(cluster, history, "shrinking", 4) as load:
+        load.wait_for_writes(20)
+        assert "Stopped the local process of leader" in retinue("member", "remove", "leader")
+        load.wait_for_writes(20)
+        cluster.kill(leader := led(cluster))
+        load.wait_for_writes(20)
+        cluster.start([leader])
+    assert cluster.names == tuple(retinue.members()) == ("follower1", "follower2", "follower3", "follower4")
+    cluster.stop()
+    cluster.start()
+    put(cluster, "after", "a restart", led(cluster))
+    assert Cluster.load(cluster.data_dir).names == cluster.names
+    verify(cluster, history)
+
+
+def test_a_dead_machine_is_replaced_under_a_new_address_under_load(operate, tmp_path):
+    retinue = operate(2, write_quorum=1)
+    cluster, history = retinue.cluster, []
+    with machine(tmp_path / "new") as url:
+        with Load(cluster, history, "load", 4) as load:
+            load.wait_for_writes(20)
+            assert "follower2 still responds" in retinue("member", "replace", "follower2", url, code=1)
+            cluster.kill("follower2")
+            load.wait_for_writes(20)
+            retinue("member", "replace", "follower2", url)
+            assert (retinue.members()["follower2"], cluster.names) == (url, ("leader", "follower1"))
+            cluster.kill("leader")  # From here on, elections and writes need the vote of the new machine.
+            load.wait_for_writes(20)
+            cluster.start(["leader"])
+        wait_for_agreement(cluster)
+        verify(cluster, history)
+
+
+def test_refusals_change_nothing(operate, start_cluster):
+    retinue, other = operate(1, write_quorum=1), start_cluster(0)
+    before = retinue.members()
+    assert "No member is called 'nobody'" in retinue("member", "remove", "nobody", code=3)
+    assert "--write-quorum" in retinue("member", "remove", "follower1", code=2)
+    assert "give a write quorum" in retinue("member", "add", "--write-quorum", "3", code=2)
+    assert "choose another label" in retinue("member", "add", "--name", "follower9", code=2)
+    assert "is the address of leader" in retinue("member", "replace", "follower1", before["leader"], code=1)
+    assert "belongs to cluster" in retinue("member", "add", other.url("leader"), code=1)
+    assert retinue.members() == before
+    assert retinue.cluster.names == tuple(before)
+    for cluster in other, retinue.cluster:
+        put(cluster, "key", "both still write")
+    retinue("member", "add")
+    assert "retinue member" in retinue("restart", "--follower-count", "1", code=2)
+
+
+def test_a_node_that_was_removed_while_it_was_down_does_not_block_a_start(start_cluster):
+    cluster = start_cluster(2, write_quorum=1)
+    cluster.kill("follower2")
+    cluster.request("leader", "DELETE", "/members/follower2?write_quorum=1", timeout_s=15).checked()
+    put(cluster, "key", 1)
+    cluster.stop()
+    cluster.start()
+    assert cluster.names == ("leader", "follower1")
+    wait_for_agreement(cluster)
+    assert b"key" in dump(cluster, "follower1")
+
+
+def test_the_page_and_sentinel_follow_a_change(operate):
+    retinue = operate(2, write_quorum=1)
+    cluster = retinue.cluster
+
+    def redis_ports(*names):
+        return {int(cluster.url(name).rpartition(":")[2]) - RESP_PORT_OFFSET for name in names}
+
+    def offered(node):
+        with redis.Redis("127.0.0.1", *redis_ports(node)) as client:
+            return {each["port"] for each in client.sentinel_slaves("mymaster")}
+
+    record = dashboard.start(cluster.data_dir)
+    try:
+        with closing(Watching(record.port, record.token)) as page:
+            page.until(lambda hello: len(hello["members"]) == 3, "hello")
+            retinue("member", "add")
+            retinue("member", "remove", "follower1")
+            names = ["leader", "follower2", "follower3"]
+            page.until(lambda hello: [each["name"] for each in hello["members"]] == names, "hello")
+            tick = page.until(lambda tick: all(node.get("pid") for node in tick["nodes"]))
+            assert list(states(tick)) == names
+            assert list(tick["holds"]) == names[1:]
+            for node in names:
+                wait_until(lambda node=node: offered(node) == redis_ports(*names[1:]), f"{node} offers the followers")
+    finally:
+        dashboard.stop(cluster.data_dir)
+    with pytest.raises(RetinueError, match="There is no node follower1"):
+        cluster.start(["follower1"])
