@@ -325,6 +325,11 @@ class Settings:
     token_file: Path | None = _setting(
         optional(path), "file of client tokens, see `retinue token create`", default_text="none: no token required"
     )
+    require_token: bool = _setting(
+        switch,
+        "require a token even without a `token_file`: one of the whole cluster; needs `peer_secret_file`",
+        default=False,
+    )
     peer_secret_file: Path | None = _setting(
         optional(path),
         "file with the secret that all nodes share on their links: at least 32 random characters; required with "
@@ -429,6 +434,11 @@ class Settings:
         return "https" if self.tls else "http"
 
     @property
+    def needs_token(self) -> bool:
+        """Whether clients must authenticate."""
+        return self.require_token or self.token_file is not None
+
+    @property
     def own_hosts(self) -> set[str]:
         """The names and addresses that the settings give this node."""
         return {self.host, self.peer_host, urlsplit(self.advertise_url).hostname or self.host, *self.allowed_hosts}
@@ -488,13 +498,18 @@ class Settings:
             raise SettingsError(f"{source} has {count} values for {followers} followers: give one for each.")
 
     def _check_exposure(self) -> None:
+        if self.require_token and self.peer_secret_file is None:
+            raise SettingsError(
+                f"{self._source('require_token')} needs peer_secret_file, from which the first admin token follows: "
+                f"create a secret with `{CREATE_SECRET_COMMAND}`, copy it to all nodes, and set peer_secret_file to it."
+            )
         if self.token_file is not None and self.peer_secret_file is None and (self.followers or self.role != "leader"):
             raise self._invalid(
                 "token_file",
                 "without peer_secret_file the peer port exposes every value to unauthenticated callers; create a "
                 f"secret with `{CREATE_SECRET_COMMAND}`, copy it to all nodes, and set peer_secret_file to it",
             )
-        if self.insecure or is_loopback(self.host):
+        if self.insecure or self.require_token or is_loopback(self.host):
             return
         for name in ("token_file", "peer_secret_file"):
             if getattr(self, name) is None:

@@ -14,6 +14,7 @@ import os
 import secrets
 import stat
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -109,6 +110,11 @@ def read_secret(file: Path) -> bytes:
     return secret
 
 
+def operator_token(secret: bytes) -> str:
+    """The admin token that follows from a peer secret. It does not reveal the secret."""
+    return hmac.digest(secret, b"retinue operator token 1", "sha256").hex()
+
+
 def load(file: Path) -> tuple[TokenHash, ...]:
     """Read a token file, skipping empty lines and lines that start with `#`.
 
@@ -190,6 +196,24 @@ class TokenFile:
             log.info("Reloaded the token file: %d tokens.", len(self._tokens))
         except SettingsError as error:
             log.warning("Cannot reload the token file; keeping the previous tokens: %s", error.detail)
+
+
+class Authenticator:
+    """All tokens that a node accepts: those of its token file, and the operator token of each trusted peer secret.
+
+    Raises `SettingsError` for an unusable token file.
+    """
+
+    def __init__(self, file: Path | None, trusted: Callable[[], tuple[bytes, ...]] = tuple) -> None:
+        self._file = None if file is None else TokenFile(file)
+        self._trusted = trusted
+
+    def role_of(self, token: bytes) -> Role | None:
+        """The role of `token`; `None` if it is not valid."""
+        role = None if self._file is None else self._file.role_of(token)
+        if role is None and any(hmac.compare_digest(token, operator_token(each).encode()) for each in self._trusted()):
+            return Role.ADMIN
+        return role
 
 
 def _stamp(path: Path) -> tuple[int, int, int]:

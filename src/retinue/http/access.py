@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from retinue.errors import BadRequest, Forbidden, Misdirected, Unauthorized
 from retinue.settings import is_ip_address, is_loopback
 from retinue.tls.credentials import Credentials
-from retinue.tokens import Role, TokenFile, read_secret
+from retinue.tokens import Authenticator, Role, read_secret
 
 if TYPE_CHECKING:
     from retinue.http.requests import NodeRequest
@@ -28,11 +28,14 @@ class Guard:
     """Access checks that run before a request's handler."""
 
     def __init__(self, settings: Settings, credentials: Credentials | None = None) -> None:
-        self._tokens = TokenFile(settings.token_file) if settings.token_file is not None else None
         secret_file = settings.peer_secret_file
         self._credentials = None if secret_file is None else credentials or Credentials(read_secret(secret_file))
+        self._tokens = Authenticator(settings.token_file, self._secrets) if settings.needs_token else None
         self._loopback = is_loopback(settings.host)
         self._names = _LOOPBACK_NAMES | {name.lower() for name in settings.own_hosts}
+
+    def _secrets(self) -> tuple[bytes, ...]:
+        return () if self._credentials is None else self._credentials.trusted
 
     def check_host(self, request: NodeRequest) -> None:
         """Refuse a request whose `Host` is not a name of this node (DNS rebinding).

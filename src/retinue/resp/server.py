@@ -23,7 +23,7 @@ from retinue.resp.scheduler import Scheduler
 from retinue.resp.scripts import Scripts
 from retinue.resp.sentinel import SentinelEvents
 from retinue.tls.layer import TlsPort
-from retinue.tokens import Role, TokenFile
+from retinue.tokens import Authenticator, Role
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterator
@@ -83,7 +83,8 @@ class RespServer(Collector):
         self.accepted = 0
         self.refused = 0
         self.calls = {"unknown": 0} | {command.name: 0 for command in COMMANDS.values()}
-        self._tokens = None if settings.token_file is None else TokenFile(settings.token_file)
+        secrets = tuple if settings.peer_secret_file is None else lambda: node.credentials.trusted
+        self._tokens = Authenticator(settings.token_file, secrets) if settings.needs_token else None
         self._tls = TlsPort(node.credentials.for_clients, error(NEEDS_TLS)) if node.credentials.tls else None
         self._ids = itertools.count(1)
         self._dirty: list[RespConnection] = []
@@ -222,7 +223,7 @@ class RespServer(Collector):
     def role_of(self, user: bytes | None, token: bytes) -> Role:
         """The role of a token. `user` is `None` if the client sent none; any name is accepted with a token.
 
-        Raises `CommandError` for an unknown token, and for any token if this node has no token file.
+        Raises `CommandError` for an unknown token, and for any token if this node requires none.
         """
         if self._tokens is None and user is None:
             raise CommandError(NO_TOKENS)
