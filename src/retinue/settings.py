@@ -323,7 +323,9 @@ class Settings:
     header_timeout_s: float = _setting(_SECONDS, "time a client may take to send headers", 5.0, unit="s")
     idle_timeout_s: float = _setting(_SECONDS, "time after which an idle connection is closed", 120.0, unit="s")
     token_file: Path | None = _setting(
-        optional(path), "file of client tokens, see `retinue token create`", default_text="none: no token required"
+        optional(path),
+        "file of client tokens, see `retinue token create`",
+        default_text="none: no token required, but see `require_token`",
     )
     require_token: bool = _setting(
         switch,
@@ -334,7 +336,7 @@ class Settings:
         optional(path),
         "file with the secret that all nodes share on their links: at least 32 random characters; required with "
         "`token_file`",
-        default_text="none; a local cluster with a `token_file` or `tls` generates one",
+        default_text="none; a local cluster with tokens or `tls` generates one",
     )
     tls: bool = _setting(
         switch,

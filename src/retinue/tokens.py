@@ -86,6 +86,11 @@ def create(file: Path, role: str) -> str:
     return token
 
 
+def new_secret() -> bytes:
+    """A random peer secret."""
+    return secrets.token_urlsafe(TOKEN_BYTES).encode()
+
+
 def create_secret(file: Path) -> None:
     """Create a peer secret in `file` with mode 0600, unless the file exists. Raises `SettingsError`."""
     if file.exists():
@@ -93,7 +98,7 @@ def create_secret(file: Path) -> None:
     new = file.with_name(f"{file.name}.new")
     try:
         new.touch(0o600)
-        new.write_text(secrets.token_urlsafe(TOKEN_BYTES) + "\n", encoding="ascii")
+        new.write_bytes(new_secret() + b"\n")
         new.replace(file)
     except OSError as error:
         raise SettingsError(f"The peer secret {file} cannot be written: {error.strerror}.") from None
@@ -199,7 +204,7 @@ class TokenFile:
 
 
 class Authenticator:
-    """All tokens that a node accepts: those of its token file, and the operator token of each trusted peer secret.
+    """The tokens that need no log: those of a token file, and the operator token of each trusted peer secret.
 
     Raises `SettingsError` for an unusable token file.
     """

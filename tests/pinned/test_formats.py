@@ -30,7 +30,18 @@ from retinue.core.messages import (
 )
 from retinue.http.openapi import describe
 from retinue.http.routes import ROUTES
-from retinue.links.frames import Frame, Ping, Pong, SnapshotEnd, SnapshotHead, SnapshotSlice, encode_frame
+from retinue.links.frames import (
+    Frame,
+    Ping,
+    Pong,
+    RotationReply,
+    RotationRequest,
+    RotationStep,
+    SnapshotEnd,
+    SnapshotHead,
+    SnapshotSlice,
+    encode_frame,
+)
 from retinue.simulator.mutants import MUTANTS
 
 HERE = Path(__file__).parent
@@ -80,6 +91,10 @@ FRAMES = [
     SnapshotSlice(stream=2, slice=b"b3"),
     SnapshotEnd(stream=2, count=3, crc=4),
     RosterSeal(epoch=2, cluster_id="s3", first_node_id="s4", tail=True, write_quorum=6, founders=5, roster=ROSTER),
+    RotationRequest(step=RotationStep.TRUST, envelope=b"b3", recipients={"s4": "s5"}, proof=b"b6"),
+    RotationReply(
+        problem="s2", proof=b"b3", node_id="s4", signing=b"b5", new=b"b6", recipients={"s7": "s8"}, public_key=b"b9"
+    ),
 ]
 
 

@@ -1,17 +1,15 @@
-"""Subcommands that need no node: `settings`, `token` and `version`. Also the generator of docs/settings.md."""
+"""Subcommands that need no node: `settings` and `version`. Also the generator of docs/settings.md."""
 
 from __future__ import annotations
 
 import argparse
 import os
 import platform
-from pathlib import Path
 
-from retinue import __version__, tokens
+from retinue import __version__
 from retinue.cli import output
 from retinue.cli.options import Subparsers, add_subcommand, warn_of_unknown_variables
 from retinue.errors import EXIT_DONE
-from retinue.platforms import require_posix
 from retinue.settings import DEFINITIONS, Setting
 
 _INTRODUCTION = """\
@@ -64,19 +62,6 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     """Add these subcommands."""
     settings = add_subcommand(subcommands, "settings", _settings, "list every setting")
     settings.add_argument("--markdown", action="store_true", help="print the documentation page in Markdown")
-    token = add_subcommand(
-        subcommands, "token", lambda parsed: _token_help(token), "manage client tokens", with_json=False
-    )
-    create = add_subcommand(
-        token.add_subparsers(title="subcommands", metavar="SUBCOMMAND"),
-        "create",
-        _create_token,
-        "create a token and print it once",
-    )
-    create.add_argument(
-        "--role", choices=tokens.ROLES, required=True, help="the token's role; each includes the ones before it"
-    )
-    create.add_argument("--file", type=Path, required=True, help="append its hash to this file, see token_file")
     add_subcommand(subcommands, "version", _version, "print the version")
 
 
@@ -118,21 +103,6 @@ def _settings(parsed: argparse.Namespace) -> int:
         for d in DEFINITIONS
     ]
     return output.result(parsed, {"settings": rows}, lambda: output.show_rows(rows))
-
-
-def _create_token(parsed: argparse.Namespace) -> int:
-    require_posix("retinue token create")  # Nodes accept the file only with the permissions of POSIX.
-    token = tokens.create(parsed.file, parsed.role)
-
-    def show() -> None:
-        print(token)
-        output.note(f"The token is shown only once; {parsed.file} stores its hash.")
-
-    return output.result(parsed, {"token": token, "role": parsed.role, "file": str(parsed.file)}, show)
-
-
-def _token_help(parser: argparse.ArgumentParser) -> int:
-    parser.error("missing subcommand: retinue token create --role ROLE --file FILE")
 
 
 def _version(parsed: argparse.Namespace) -> int:

@@ -68,7 +68,10 @@ class Guard:
             raise Forbidden("Cross-site request refused: use this node's own page, or a non-browser client.")
 
     def check_role(self, needed: Role, request: NodeRequest) -> None:
-        """Authenticate the request and require the role `needed`. Raises `Unauthorized` or `Forbidden`."""
+        """Authenticate the request and require the role `needed`. Raises `Unauthorized` or `Forbidden`.
+
+        Raises `NotServing` for a cluster-wide token that may be too new for this node.
+        """
         if (self._tokens is None and self._credentials is None) or needed is Role.PUBLIC:
             return
         if needed is Role.PEER and self._credentials is not None:
@@ -76,10 +79,11 @@ class Guard:
                 raise Unauthorized("This route is for cluster members: send `Authorization: Bearer <peer secret>`.")
         elif self._tokens is not None:
             token = _bearer_token(request)
-            role = self._tokens.role_of(token) if token else None
+            role = (request.node.tokens.role_of(token) or self._tokens.role_of(token)) if token else None
             if role is None:
                 raise Unauthorized(
-                    "A valid token is required: send `Authorization: Bearer <token>` with a token of this node."
+                    f"A valid token is required{', and this one is unknown or revoked' if token else ''}: send "
+                    "`Authorization: Bearer <token>` with a token of this node."
                 )
             # Without a peer secret, an admin token grants the peer role.
             needed = min(needed, Role.ADMIN)

@@ -72,7 +72,10 @@ async def replace_member(request: NodeRequest) -> Response:
 async def remove_member(request: NodeRequest) -> Response:
     """Remove a member. After a 200 its machine may be switched off."""
     name = await request.node.member_requests.remove(request.tail, request.query(RemovalQuery).get("write_quorum"))
-    return _change_response(request.node, name, "", "was removed, and may be switched off")
+    done = "was removed, and may be switched off"
+    if request.node.settings.peer_secret_file is not None:
+        done += ". Its machine still knows the peer secret: change that with `retinue rotate`"
+    return _change_response(request.node, name, "", done)
 
 
 def _checked(text: str) -> str:

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Any
 
-from retinue.http import admin, backup, compat, keys, live, members, tls, watch
+from retinue.http import admin, backup, compat, credentials, keys, live, members, tls, watch
 from retinue.http.schemas import (
     IS_PUT_OR_DELETE,
     IS_VALUE,
@@ -92,7 +92,7 @@ def _read(path: str, handler: Handler, response: Any = dict[str, Any], **more: A
     return HttpRoute("GET", path, Role.READ, handler, response, **more)
 
 
-def _member(method: str, path: str, handler: Handler, **schemas: Any) -> HttpRoute:
+def _change(method: str, path: str, handler: Handler, **schemas: Any) -> HttpRoute:
     return HttpRoute(method, path, Role.ADMIN, handler, errors=(*_BODY_ERRORS, 404, 409, 504), **schemas)
 
 
@@ -139,9 +139,13 @@ ROUTES: tuple[HttpRoute, ...] = (
         errors=(*_BODY_ERRORS, 409, 504),
     ),
     _read("/members", members.list_members),
-    _member("POST", "/members", members.add_member, body=members.NewMember),
-    _member("PUT", "/members/{name}", members.replace_member, body=members.NewLocation),
-    _member("DELETE", "/members/{name}", members.remove_member, query=members.RemovalQuery),
+    _change("POST", "/members", members.add_member, body=members.NewMember),
+    _change("PUT", "/members/{name}", members.replace_member, body=members.NewLocation),
+    _change("DELETE", "/members/{name}", members.remove_member, query=members.RemovalQuery),
+    HttpRoute("GET", "/tokens", Role.ADMIN, credentials.list_tokens),
+    _change("POST", "/tokens", credentials.create_token, body=credentials.NewToken),
+    _change("DELETE", "/tokens/{name}", credentials.revoke_token),
+    _change("POST", "/rotation", credentials.rotate, body=credentials.RotationStage),
     _write("POST", "/set", compat.write_from_body, Annotated[KeyAndValue, IS_VALUE]),
     _read("/get/{key}", compat.read_from_path, FoundAnswer, query=ReadQuery, errors=_READ_ERRORS),
     _write("DELETE", "/delete/{key}", compat.delete_from_path),

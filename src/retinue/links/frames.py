@@ -10,6 +10,7 @@ either does not match.
 
 from __future__ import annotations
 
+import enum
 import re
 import struct
 from collections.abc import Generator, Iterator
@@ -60,6 +61,42 @@ class Pong(msgspec.Struct, frozen=True, array_like=True, tag="pong"):
     """This node's Redis port; 0 for none."""
 
 
+class RotationStep(enum.IntEnum):
+    """What a leader asks of a follower while it rotates the peer secret; see `node/rotation.py`."""
+
+    REPORT = 0
+    TRUST = 1
+    SIGN = 2
+    DROP = 3
+
+
+class RotationRequest(msgspec.Struct, frozen=True, array_like=True, tag="rotation-request"):
+    """One step of a rotation. A link has at most one without a reply."""
+
+    step: RotationStep
+    envelope: bytes = b""
+    """`TRUST`: the new secret, encrypted for the public key in the last report."""
+    recipients: dict[str, str] = {}
+    """`TRUST`: the member name of each node id that may have got it."""
+    proof: bytes = b""
+    """`SIGN` and `DROP`: made with the new secret, for this link."""
+
+
+class RotationReply(msgspec.Struct, frozen=True, array_like=True, tag="rotation-reply"):
+    """The response to a `RotationRequest`. The fields after `proof` are those of a report."""
+
+    problem: str = ""
+    """Why the step was not taken; empty if it is durable."""
+    proof: bytes = b""
+    node_id: str = ""
+    signing: bytes = b""
+    """The fingerprint of the signing secret."""
+    new: bytes = b""
+    """That of the new secret; empty outside a rotation."""
+    recipients: dict[str, str] = {}
+    public_key: bytes = b""
+
+
 class SnapshotHead(msgspec.Struct, frozen=True, array_like=True, tag="snapshot-head"):
     """The start of a stream: a snapshot without its chunks. It aborts any unfinished stream on the same link."""
 
@@ -93,7 +130,7 @@ class _RawAppend(msgspec.Struct, frozen=True, array_like=True, tag="append"):
 
 
 SnapshotFrame = SnapshotHead | SnapshotSlice | SnapshotEnd
-Frame = Message | Ping | Pong | SnapshotHead | SnapshotSlice | SnapshotEnd
+Frame = Message | Ping | Pong | RotationRequest | RotationReply | SnapshotHead | SnapshotSlice | SnapshotEnd
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder: msgspec.msgpack.Decoder[Frame] = msgspec.msgpack.Decoder(Frame)

@@ -51,6 +51,9 @@ FLUSH_PROTOCOL = SHARED_IDS_PROTOCOL = ROSTER_PROTOCOL = 7
 OFFER_PROTOCOL = 7
 """The version from which a node understands a `TransferOffer`."""
 
+ROTATION_PROTOCOL = 7
+"""The version from which a node understands a `RotationRequest`."""
+
 NONCE_BYTES = 32
 
 # A Hello lists all members: this is enough for several hundred.
@@ -265,6 +268,12 @@ def _cluster_mismatch(dialer_cluster: str, acceptor_cluster: str) -> str:
             f"{printable(dialer_cluster)}: correct the address, or empty the data directory of the node that joins."
         )
     return ""
+
+
+def renewal_proof(secret: bytes, challenge: Challenge, hello: Hello, *, of_dialer: bool) -> bytes:
+    """Proof that one end of an open link knows a secret other than that of its handshake."""
+    side = b"dialer again" if of_dialer else b"acceptor again"
+    return _proof(secret, side, challenge.nonce, hello.nonce, hello)
 
 
 def _proof(secret: bytes, side: bytes, challenge: bytes, nonce: bytes, frame: Hello | Welcome) -> bytes:

@@ -18,7 +18,7 @@ import socket
 import time
 from collections import deque
 from collections.abc import Callable, Generator
-from typing import TYPE_CHECKING, cast, get_args
+from typing import TYPE_CHECKING, Any, cast, get_args
 
 from retinue.core.events import Received, SnapshotArriving
 from retinue.core.table import TableReplaced
@@ -30,6 +30,8 @@ from retinue.links.frames import (
     FrameReader,
     Ping,
     Pong,
+    RotationReply,
+    RotationRequest,
     SnapshotEnd,
     SnapshotHead,
     SnapshotSlice,
@@ -43,6 +45,7 @@ from retinue.links.handshake import (
     Refusal,
     decode_handshake,
     printable,
+    renewal_proof,
 )
 from retinue.links.snapshots import SnapshotAssembly
 
@@ -54,7 +57,7 @@ TRANSPORT_BUFFER_BYTES = 2**20
 
 _logger = logging.getLogger("retinue.links.peers")
 
-LinkFrame = Ping | Pong | SnapshotHead | SnapshotSlice | SnapshotEnd
+LinkFrame = Ping | Pong | RotationRequest | RotationReply | SnapshotHead | SnapshotSlice | SnapshotEnd
 # A set of types: `isinstance` calls the metaclass of every class that does not match.
 _LINK_FRAMES = frozenset(get_args(LinkFrame))
 
@@ -70,7 +73,8 @@ class Link(asyncio.Protocol):
         self.is_closed = False
         self.challenge: Challenge | None = None
         self.hello: Hello | None = None
-        self.secret = peers.credentials.secret  # signs the hello, even if it is replaced during the handshake
+        # Signs the hello, even if it is replaced during the handshake. Then: the last secret that both ends proved.
+        self.secret = peers.credentials.secret
         self.opened: asyncio.Future[bool] = loop.create_future()  # the outcome of the handshake
         self.lost: asyncio.Future[None] = loop.create_future()  # resolved when the socket is closed
         self.connected_s = self.last_received_s = time.monotonic()
@@ -92,6 +96,7 @@ class Link(asyncio.Protocol):
         self._stream: Generator[bytes, None, None] | None = None
         self._on_stream_end: Callable[[bool], None] | None = None
         self._pumping = False
+        self._reply: asyncio.Future[RotationReply] | None = None
         self._assembly = SnapshotAssembly(peers.spool_dir)
 
     # --- connection state ---
@@ -146,6 +151,31 @@ class Link(asyncio.Protocol):
         if not self.opened.done():
             self.opened.set_result(False)
         self._peers.closed(self)
+
+    # --- rotation of the secret ---
+
+    def proof(self, secret: bytes, *, of_dialer: bool) -> bytes:
+        """What one end of this open link sends to prove that it knows `secret`."""
+        assert self.challenge is not None
+        assert self.hello is not None
+        return renewal_proof(secret, self.challenge, self.hello, of_dialer=of_dialer)
+
+    async def ask(self, request: RotationRequest, timeout_s: float) -> RotationReply | None:
+        """Send a request and return its reply. Without one the link is closed: it could be taken for the next one's."""
+        reply = self._reply = self._loop.create_future()
+        self.send_now(encode_frame(request))
+        awaited: list[asyncio.Future[Any]] = [reply, self.lost]
+        try:
+            await asyncio.wait(awaited, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            self._reply = None
+            if not reply.done():
+                self.abort("no reply during a rotation of the secret")
+        return reply.result() if reply.done() else None
+
+    def reply(self, reply: RotationReply) -> None:
+        """Respond to a `RotationRequest`."""
+        self.send_now(encode_frame(reply))
 
     # --- writing ---
 
@@ -357,6 +387,12 @@ class Link(asyncio.Protocol):
             self.round_trip_ms = (time.monotonic_ns() - frame.sent_ns) / 1e6
             self.redis_port = frame.redis_port
             self.acked_ping_ns = frame.sent_ns
+        elif isinstance(frame, RotationRequest):
+            if not self.dialed and self._peers.on_rotation is not None:
+                self._peers.on_rotation(self, frame)
+        elif isinstance(frame, RotationReply):
+            if self._reply is not None and not self._reply.done():
+                self._reply.set_result(frame)
         else:
             snapshot = self._assembly.feed(frame)
             if snapshot is not None:

@@ -38,7 +38,7 @@ from retinue.core.messages import (
 )
 from retinue.links.delays import DelayedEntries, DrawnDelays
 from retinue.links.encryption import LinkEncryption
-from retinue.links.frames import encode_frame, snapshot_frames
+from retinue.links.frames import RotationRequest, encode_frame, snapshot_frames
 from retinue.links.handshake import (
     HANDSHAKE_TIMEOUT_S,
     PROTOCOLS,
@@ -163,8 +163,10 @@ class Peers:
     * `on_delays(caller, delays)` gets the delays that a dialer simulates, with each ping.
     * `on_roster` replaces `on_members` for a dialer whose members have changed.
     * `is_leader(name)` tells whether that member leads now. Another disk of its name must not displace its link.
+    * `on_rotation(link, request)` must respond with `link.reply`.
     """
 
+    on_rotation: Callable[[Link, RotationRequest], None] | None = None
     on_roster: Callable[[str, str, tuple[Member, ...]], str] | None = None
     is_leader: Callable[[str], bool] | None = None
     _addresses: Mapping[str, str] = MappingProxyType({})  # of the nodes to dial
@@ -280,6 +282,16 @@ class Peers:
             for link in list(self._links):
                 if not link.is_open or (link.protocol or 0) < oldest:
                     link.abort("the cluster uses features of a newer release")
+
+    def close_untrusted(self) -> None:
+        """Close the links that were authenticated only with a secret that is no longer trusted."""
+        for link in list(self._links):
+            if link.secret not in self.credentials.trusted:
+                link.abort("it used the old peer secret" if link.is_open else "")
+
+    def dialed_link(self, name: str) -> Link | None:
+        """The open link that this node dialed to a member."""
+        return self._peers[name].dialed if name in self._peers else None
 
     def open_links(self) -> None:
         """Keep a link to every other member until `close_links`. Idempotent."""
@@ -514,6 +526,7 @@ class Peers:
             return
         self._last_refusal = ""
         del self._unauthenticated[link]
+        link.secret = secret
         link.open(frame.name)
         self._note_protocol(link)
         link.send_now(encode_frame(make_welcome(link.challenge, frame, self.identity(), secret)))

@@ -131,6 +131,8 @@ class Driver:
         self.observer: WriteObserver | None = None
         # Called after each step of the core, for clients that wait for a change of its state.
         self.after_step: set[Callable[[], None]] = set()
+        # Called when a token may have become invalid.
+        self.on_access_change: Callable[[], None] = lambda: None
         self.on_settled: list[Callable[[], None]] = []  # Called once, when the transaction in flight is durable.
         self._decided = 0
         self._inbox: list[Event] = []
@@ -297,7 +299,10 @@ class Driver:
     def _finish_step(self, saves: list[Save], others: list[Effect]) -> None:
         stepped, directory = self.replica.log, self.directory
         if stepped.configuration is not directory.configuration or stepped.configurations_above or directory.requests:
+            is_new = stepped.configuration is not directory.configuration
             directory.sync()
+            if is_new:
+                self._loop.call_soon(self.on_access_change)
         if saves:
             self.ticker.quiet_ticks = 0
             if self.ticker.is_idle:

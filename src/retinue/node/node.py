@@ -46,6 +46,7 @@ from retinue.links.handshake import Member
 from retinue.links.network import NetworkPatch
 from retinue.node.backups import Backups
 from retinue.node.batch import Finish
+from retinue.node.cluster_tokens import ClusterTokens
 from retinue.node.commands import LARGE_BYTES, Flush, Lane, Renewal, SoloWrite
 from retinue.node.driver import Driver
 from retinue.node.loading import LoadingTable
@@ -60,6 +61,7 @@ from retinue.node.refusals import (
     write_error,
 )
 from retinue.node.requests import new_future, resolve
+from retinue.node.rotation import Rotator
 from retinue.node.ttl import alive, alive_now, now_ms, read_time
 from retinue.node.versions import check_not_before_restore, check_session, wait_until_trusted
 from retinue.node.watched_keys import WatchedKeys
@@ -137,6 +139,8 @@ class Node:
         self.memory = MemoryMonitor(self.driver)
         self.watches = Watches(self.driver)
         self.member_requests = MemberRequests(self)
+        self.tokens = ClusterTokens(self)
+        self.rotator = Rotator(self)
         self.label_of = self.driver.directory.label_of
         self.backups = Backups(self)
         self.leaders = self.driver.leaders
@@ -180,6 +184,10 @@ class Node:
     def remove_step_listener(self, listener: Callable[[], None]) -> None:
         """Stop calling `listener`, if it was added."""
         self.driver.after_step.discard(listener)
+
+    def set_access_listener(self, listener: Callable[[], None]) -> None:
+        """Call `listener` whenever a cluster-wide token or an operator token may have become invalid."""
+        self.driver.on_access_change = listener
 
     @property
     def name(self) -> str:

@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.registry import Collector
 
-from retinue.errors import SettingsError
+from retinue.errors import NotServing, SettingsError
+from retinue.node.cluster_tokens import is_cluster_token
 from retinue.node.jobs import Pause
 from retinue.resp.commands import COMMANDS, find_for_script
 from retinue.resp.connection import RespConnection
@@ -58,6 +59,7 @@ _TCP_OPTIONS = {
 
 NEEDS_TLS = "ERR this port uses TLS: connect with rediss://, or with redis-cli --tls"
 WRONG_TOKEN = "WRONGPASS invalid username-password pair or user is disabled."  # noqa: S105
+REVOKED = "NOAUTH The token of this connection was revoked: connect again with another one."
 NO_TOKENS = (
     "ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration "
     "is correct?"
@@ -129,6 +131,7 @@ class RespServer(Collector):
         self.port = self._server.sockets[0].getsockname()[1]
         self.node.advertise_resp_port(self.port)
         self.node.add_step_listener(self.sentinel_events.poll)
+        self.node.set_access_listener(self._check_tokens)
         self._sweep()
         return True
 
@@ -189,12 +192,23 @@ class RespServer(Collector):
         processed = self.commands_processed
         self.commands_per_s, self._seen_commands = (processed - self._seen_commands) / SWEEP_INTERVAL_S, processed
 
+    def _check_tokens(self) -> None:
+        for connection in list(self.connections.values()):
+            if connection.token:
+                self._check_token(connection)
+
     def _check_token(self, connection: RespConnection) -> None:
         """Recheck a connection's token: its role may have changed, or it may be revoked."""
         try:
             connection.set_role(self.role_of(None, connection.token))
         except CommandError:
-            self._close(connection, "authenticated with a token that is no longer valid")
+            if not is_cluster_token(connection.token) or connection.psync_replica is not None or connection.closing:
+                self._close(connection, "authenticated with a token that is no longer valid")
+                return
+            # The next sweep closes it, if the replies in flight have not left by then.
+            connection.set_role(Role.PUBLIC)
+            connection.send_reply(error(REVOKED))
+            connection.end()
 
     def _close(self, connection: RespConnection, reason: str) -> None:
         log.warning("the Redis client at %s %s: closed", connection.address, reason)
@@ -229,7 +243,10 @@ class RespServer(Collector):
             raise CommandError(NO_TOKENS)
         if self._tokens is None and user == b"default":
             return Role.ADMIN
-        role = None if self._tokens is None else self._tokens.role_of(token)
+        try:
+            role = None if self._tokens is None else self.node.tokens.role_of(token) or self._tokens.role_of(token)
+        except NotServing as behind:
+            raise CommandError(f"TRYAGAIN {behind.detail}") from None
         if role is None:
             raise CommandError(WRONG_TOKEN)
         return role

@@ -1,0 +1,121 @@
+"""`retinue token create | list | revoke`, and `retinue rotate`."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import uuid
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+from retinue import tokens
+from retinue.cli import output
+from retinue.cli.options import Subparsers, add_subcommand, add_url_option
+from retinue.client.blocking import Client
+from retinue.client.cluster_url import ClusterUrl
+from retinue.client.exchange import quoted
+from retinue.cluster.local import addresses
+from retinue.errors import NotFound, RetinueError, SettingsError
+from retinue.platforms import require_posix
+
+REQUEST_TIMEOUT_S = 30.0
+
+
+class _TokenFileOption(argparse.Action):
+    """`--file` needs no cluster. Without the attribute `url`, none is looked for."""
+
+    def __call__(self, _: argparse.ArgumentParser, parsed: argparse.Namespace, value: Any, *__: Any) -> None:
+        parsed.file = value
+        if getattr(parsed, "url", "") is None:
+            del parsed.url
+
+
+def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
+    """Add these subcommands."""
+    token = add_subcommand(subcommands, "token", lambda _: _token_help(token), "manage client tokens", with_json=False)
+    actions = token.add_subparsers(title="subcommands", metavar="SUBCOMMAND")
+    create = add_subcommand(actions, "create", _create, "create a token and print it once")
+    create.add_argument(
+        "--role", choices=tokens.ROLES, required=True, help="the token's role; each includes the ones before it"
+    )
+    place = create.add_mutually_exclusive_group(required=True)
+    place.add_argument("--name", help="create it for the whole cluster, under this name")
+    place.add_argument(
+        "--file", type=Path, action=_TokenFileOption, help="append its hash to this file, see token_file"
+    )
+    listing = add_subcommand(actions, "list", _list, "show the tokens of the whole cluster")
+    revoke = add_subcommand(actions, "revoke", _revoke, "revoke a token of the whole cluster")
+    revoke.add_argument("name", metavar="NAME")
+    rotate = add_subcommand(subcommands, "rotate", _rotate, "change the peer secret and the CA of a running cluster")
+    rotate.add_argument("--finish", action="store_true", help="use only the new secret, once clients have the new CA")
+    for each in create, listing, revoke, rotate:
+        add_url_option(each)
+
+
+def _token_help(parser: argparse.ArgumentParser) -> int:
+    parser.error("missing subcommand: create, list or revoke")
+
+
+def _ask_leader(parsed: argparse.Namespace, method: str, path: str, body: object = None) -> dict[str, Any]:
+    with Client(",".join(addresses(parsed.url, os.environ)), token=tokens.from_environment()) as client:
+        return client.request(method, path, body, timeout_s=REQUEST_TIMEOUT_S, at_leader=method != "GET")
+
+
+def _create(parsed: argparse.Namespace) -> int:
+    if parsed.file is not None:
+        return _create_in_file(parsed)
+    body = {"name": parsed.name, "role": parsed.role, "request_id": uuid.uuid4().hex}
+    created = _ask_leader(parsed, "POST", "/tokens", body)
+    if created["ca_hashes"]:
+        created["url"] = ClusterUrl(tuple(created["urls"]), created["token"], tuple(created["ca_hashes"])).with_token()
+
+    def show() -> None:
+        print(f"RETINUE_URL={created['url']}" if "url" in created else created["token"])
+        output.note(created["message"])
+
+    return output.result(parsed, created, show)
+
+
+def _create_in_file(parsed: argparse.Namespace) -> int:
+    if hasattr(parsed, "url"):
+        raise SettingsError("--url does not go with --file: for a token of the whole cluster, give --name instead.")
+    require_posix("retinue token create")  # Nodes accept the file only with the permissions of POSIX.
+    token = tokens.create(parsed.file, parsed.role)
+
+    def show() -> None:
+        print(token)
+        output.note(f"The token is shown only once; {parsed.file} stores its hash.")
+
+    return output.result(parsed, {"token": token, "role": parsed.role, "file": str(parsed.file)}, show)
+
+
+def _list(parsed: argparse.Namespace) -> int:
+    listed = _ask_leader(parsed, "GET", "/tokens")
+    rows = [
+        [each["name"], each["role"], f"{datetime.fromtimestamp(each['created_ms'] / 1000, UTC):%Y-%m-%d %H:%M} UTC"]
+        for each in listed["tokens"]
+    ]
+    return output.result(parsed, listed, lambda: output.show_table(["name", "role", "created"], rows))
+
+
+def _revoke(parsed: argparse.Namespace) -> int:
+    try:
+        revoked = _ask_leader(parsed, "DELETE", f"/tokens/{quoted(parsed.name)}")
+    except RetinueError as error:
+        if not isinstance(error.__cause__, NotFound):  # Else an attempt with an unknown outcome has revoked it.
+            raise
+        revoked = {"status": "success", "message": f"The token {parsed.name} is revoked.", "name": parsed.name}
+    return output.result(parsed, revoked, lambda: output.print_line(revoked["message"]))
+
+
+def _rotate(parsed: argparse.Namespace) -> int:
+    rotated = _ask_leader(parsed, "POST", "/rotation", {"stage": "finish" if parsed.finish else "begin"})
+
+    def show() -> None:
+        output.print_line(rotated["message"])
+        if rotated["ca_hashes"]:
+            print(f"In RETINUE_URL: ?ca={','.join(rotated['ca_hashes'])}")
+            output.note("For clients with a CA file, `retinue ca` prints its new content.")
+
+    return output.result(parsed, rotated, show)

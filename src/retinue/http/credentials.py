@@ -1,0 +1,83 @@
+"""Routes for the cluster's credentials: its tokens, and the rotation of its peer secret."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated, Literal
+
+import msgspec
+from msgspec import Meta
+from starlette.responses import Response
+
+from retinue.http.admin import read_document
+from retinue.http.responses import JsonResponse
+from retinue.http.schemas import validate
+from retinue.tls.identity import ca_hash, split_certificates
+
+if TYPE_CHECKING:
+    from retinue.http.requests import NodeRequest
+    from retinue.node.node import Node
+
+
+class NewToken(msgspec.Struct, forbid_unknown_fields=True):
+    """The name and role of a token. A repeat with the same `request_id` replaces the token of the first attempt."""
+
+    name: Annotated[str, Meta(pattern=r"^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$(?!\n)")]
+    role: Literal["read", "write", "admin"]
+    request_id: Annotated[str, Meta(max_length=64)] = ""
+
+
+class RotationStage(msgspec.Struct, forbid_unknown_fields=True):
+    """`begin`: all members trust a new peer secret too. `finish`: they use only that one."""
+
+    stage: Literal["begin", "finish"]
+
+
+async def list_tokens(request: NodeRequest) -> Response:
+    """List the cluster-wide tokens, as this node knows them."""
+    stored = request.node.tokens.by_name().items()
+    listed = [{"name": name, "role": each.role, "created_ms": each.created_ms} for name, each in stored]
+    return JsonResponse({"tokens": listed})
+
+
+async def create_token(request: NodeRequest) -> Response:
+    """Create a token for all nodes. Only this response shows it."""
+    node, body = request.node, validate(await read_document(request), NewToken)
+    token, behind = await node.tokens.create(body.name, body.role, body.request_id)
+    message = "The token is shown only once; the cluster stores its hash."
+    if behind:
+        message += f" On {', '.join(behind)} it works only after catching up."
+    created = {"token": token, "name": body.name, "role": body.role, "behind": behind}
+    response = JsonResponse({"status": "success", "message": message, **created, **_destination(node)})
+    response.headers["cache-control"] = "no-store"
+    return response
+
+
+async def revoke_token(request: NodeRequest) -> Response:
+    """Revoke a cluster-wide token."""
+    name = request.tail
+    behind = await request.node.tokens.revoke(name)
+    message = f"The token {name} is revoked."
+    if behind:
+        message += f" Until it has caught up, it can still be used to read from {', '.join(behind)}."
+    return JsonResponse({"status": "success", "message": message, "name": name, "behind": behind})
+
+
+async def rotate(request: NodeRequest) -> Response:
+    """Begin or finish a rotation of the peer secret. Either may be repeated after an interruption."""
+    node, stage = request.node, validate(await read_document(request), RotationStage).stage
+    if stage == "begin":
+        await node.rotator.begin()
+        first = "Give all clients both CAs, then run" if node.credentials.tls else "Run"
+        message = f"All members trust the old and a new secret. {first} `retinue rotate --finish`."
+    else:
+        gone = await node.rotator.finish()
+        message = "All members use the new secret, and refuse the old one."
+        if gone:
+            message += f" The former {', '.join(gone)} knows the new one too: run `retinue rotate` again."
+    return JsonResponse({"status": "success", "message": message, "stage": stage, **_destination(node)})
+
+
+def _destination(node: Node) -> dict[str, list[str]]:
+    """What a client needs beside a token: the members' URLs, and the hashes of the trusted CAs."""
+    certificates = split_certificates(node.credentials.ca_pem) if node.credentials.tls else []
+    return {"urls": [member.http_url for member in node.members], "ca_hashes": list(map(ca_hash, certificates))}

@@ -1,0 +1,176 @@
+"""The leader's part in a rotation of the peer secret.
+
+There are three steps, and each begins only when every member has made the one before durable: all trust the new secret,
+all sign with it, all drop the old one. So any two members can link at any time, whatever restarts in between.
+
+The state is in each node's files (`keyring.py`) and not in the log, which would keep the secret, and which a removed
+member may still be sent. Each run first asks all members where they are, so any leader can continue. The links stay
+open, and no write is disturbed: in the second step both ends prove that they know the new secret.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, NamedTuple
+
+from retinue import tokens
+from retinue.errors import NOT_WRITTEN, Conflict, SettingsError
+from retinue.links.frames import RotationReply, RotationRequest, RotationStep
+from retinue.links.handshake import ROTATION_PROTOCOL, printable
+from retinue.node.keyring import Keyring, fingerprint
+from retinue.node.refusals import not_leader
+
+if TYPE_CHECKING:
+    from retinue.links.link import Link
+    from retinue.node.node import Node
+
+STEP_TIMEOUT_S = 5.0
+
+_REPEAT = "Then repeat the command."
+
+
+class Report(NamedTuple):
+    """The state of all members, by name."""
+
+    states: dict[str, RotationReply]
+
+    def recipients(self, new: bytes) -> dict[str, str]:
+        """The name of each node id that may know this new secret, now or once it is sent to all."""
+        earlier = [state.recipients for state in self.states.values() if state.new == fingerprint(new)]
+        present = {state.node_id: name for name, state in self.states.items()}
+        return {node_id: name for each in (*earlier, present) for node_id, name in each.items()}
+
+    def gone(self, new: bytes) -> list[str]:
+        """The machines that may know this new secret, and were removed or replaced since."""
+        present = {state.node_id for state in self.states.values()}
+        return sorted(name for node_id, name in self.recipients(new).items() if node_id not in present)
+
+    @property
+    def is_finishing(self) -> bool:
+        """Whether a member signs with the new secret, and has not dropped the old one."""
+        return any(state.signing == state.new for state in self.states.values())
+
+
+class Rotator:
+    """Rotates the peer secret while this node leads. The methods raise `NotLeader`, `NotServing` and `Conflict`."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._driver = node.driver
+        self._keyring = Keyring(node.driver)
+        self._running = asyncio.Lock()
+
+    async def begin(self) -> None:
+        """Have all members trust a new secret. A repeat keeps it, unless a machine that got it is no longer one."""
+        async with self._running:
+            report, rotation = await self._report(), self._keyring.rotation
+            if report.is_finishing:
+                raise _refusal("The end of the last rotation was interrupted: run `retinue rotate --finish` first.")
+            is_kept = rotation is not None and not report.gone(rotation.new)
+            await self._trust(rotation.new if rotation is not None and is_kept else tokens.new_secret(), report)
+
+    async def finish(self) -> list[str]:
+        """Have all members sign with the new secret and drop the old one. Returns the former members that know it."""
+        async with self._running:
+            report, rotation = await self._report(), self._keyring.rotation
+            if rotation is None and not report.is_finishing:
+                raise _refusal("No rotation is waiting for its end: begin one with `retinue rotate`.")
+            new = self._node.credentials.secret if rotation is None else rotation.new
+            for name, state in report.states.items():
+                if state.signing == state.new != fingerprint(new):
+                    raise _refusal(f"This leader joined too late to have the new secret: promote {name}. {_REPEAT}")
+            gone = report.gone(new)
+            if gone and not report.is_finishing:
+                raise _refusal(
+                    f"The former {', '.join(gone)} got the new secret too: run `retinue rotate` again, for another one."
+                )
+            await self._trust(new, report)  # A member may have joined since.
+            for step, take in ((RotationStep.SIGN, self._keyring.sign), (RotationStep.DROP, self._keyring.drop)):
+                self._check_members(report)
+                await self._take_here(take(new))
+                await self._prove(step, new)
+            return gone
+
+    async def _report(self) -> Report:
+        if self._node.settings.peer_secret_file is None:
+            raise _refusal("This cluster has no secret to rotate: give all nodes the same peer_secret_file.")
+        self._links()
+        await self._node.confirm_leadership()
+        states = await self._ask_all(lambda _: RotationRequest(RotationStep.REPORT))
+        return Report(states | {self._node.name: self._keyring.state()})
+
+    async def _trust(self, new: bytes, report: Report) -> None:
+        from retinue.tls.envelope import enclose
+
+        def request(link: Link) -> RotationRequest:
+            envelope = enclose(new, report.states[link.peer].public_key, link.secret)
+            return RotationRequest(RotationStep.TRUST, envelope, recipients)
+
+        recipients = report.recipients(new)
+        self._check_members(report)
+        await self._take_here(self._keyring.trust(new, recipients))
+        self._check_members(report)
+        await self._ask_all(request)
+
+    async def _prove(self, step: RotationStep, new: bytes) -> None:
+        await self._ask_all(lambda link: RotationRequest(step, proof=link.proof(new, of_dialer=True)), new)
+
+    async def _take_here(self, step: Awaitable[None]) -> None:
+        try:
+            await step
+        except SettingsError as error:
+            raise self._stopped_at(self._node.name, error.detail) from None
+
+    async def _ask_all(
+        self, request: Callable[[Link], RotationRequest], proves: bytes = b""
+    ) -> dict[str, RotationReply]:
+        """Have all followers take a step, and raise if one has not. With `proves`, each must know that secret."""
+        links = self._links()
+        replies = await asyncio.gather(*(self._ask(link, request(link), proves) for link in links))
+        for link, reply in zip(links, replies, strict=True):
+            if reply.problem:
+                raise self._stopped_at(link.peer, printable(reply.problem))
+        return {link.peer: reply for link, reply in zip(links, replies, strict=True)}
+
+    async def _ask(self, link: Link, request: RotationRequest, proves: bytes) -> RotationReply:
+        reply = await link.ask(request, STEP_TIMEOUT_S)
+        if reply is None:
+            return RotationReply(problem="It does not respond: start it, or remove it from the cluster.")
+        if proves and not reply.problem:
+            if not hmac.compare_digest(reply.proof, link.proof(proves, of_dialer=False)):
+                return RotationReply(problem="It did not prove that it has the new secret.")
+            link.secret = proves
+        return reply
+
+    def _links(self) -> list[Link]:
+        """The link to each follower. Raises unless this node leads all of them."""
+        node, leadership = self._node, self._node.replica.leadership
+        if leadership is None:
+            raise not_leader("a rotation of the secret", node.leader_url(), outcome=NOT_WRITTEN)
+        links = []
+        for name in (member.name for member in node.members if member.name != node.name):
+            link, progress = self._driver.peers.dialed_link(name), leadership.progress.get(name)
+            if link is None or progress is None or not progress.is_active or progress.silent:
+                raise self._stopped_at(
+                    name, "It is down or does not follow, and would be locked out: start it, or remove it."
+                )
+            if (link.protocol or 0) < ROTATION_PROTOCOL:
+                raise self._stopped_at(name, "It runs an older release: upgrade it.")
+            links.append(link)
+        return links
+
+    def _check_members(self, report: Report) -> None:
+        """Raise unless the members are those that have reported, and stay so. A newcomer would miss a step."""
+        self._links()
+        is_changing = self._driver.directory.requests or self._node.replica.log.configurations_above
+        if is_changing or {member.name for member in self._node.members} != report.states.keys():
+            raise _refusal(f"Another change of the cluster is in progress: wait until it is done. {_REPEAT}")
+
+    def _stopped_at(self, name: str, problem: str) -> Conflict:
+        return _refusal(f"The rotation needs {self._node.label_of(name) or name}. {problem} {_REPEAT}")
+
+
+def _refusal(detail: str) -> Conflict:
+    return Conflict(detail, outcome=NOT_WRITTEN)

@@ -1,0 +1,42 @@
+"""Encrypts a new peer secret for one member, so that knowing the old one and reading the link does not reveal it.
+
+Both ends make an X25519 key for this one message. The link's secret is mixed into the key, so that without TLS a
+stranger cannot put its own in between. `cryptography` is slow to import, so import this module late.
+"""
+
+from __future__ import annotations
+
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
+from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
+from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+
+_KEY_BYTES = 32
+_NONCE = bytes(12)  # Each key encrypts one message.
+
+
+class Recipient:
+    """A key pair that can open the envelopes made for its `public_key`."""
+
+    def __init__(self) -> None:
+        self._key = X25519PrivateKey.generate()
+        self.public_key = self._key.public_key().public_bytes_raw()
+
+    def open(self, envelope: bytes, link_secret: bytes) -> bytes:
+        """The content of an envelope. Raises `ValueError`."""
+        try:
+            return _cipher(self._key, envelope[:_KEY_BYTES], link_secret).decrypt(_NONCE, envelope[_KEY_BYTES:], None)
+        except InvalidTag:
+            raise ValueError("the envelope is for another key") from None
+
+
+def enclose(content: bytes, public_key: bytes, link_secret: bytes) -> bytes:
+    """An envelope that only the owner of `public_key` can open. Raises `ValueError` for an invalid key."""
+    key = X25519PrivateKey.generate()
+    return key.public_key().public_bytes_raw() + _cipher(key, public_key, link_secret).encrypt(_NONCE, content, None)
+
+
+def _cipher(own: X25519PrivateKey, other: bytes, link_secret: bytes) -> ChaCha20Poly1305:
+    shared = own.exchange(X25519PublicKey.from_public_bytes(other))
+    return ChaCha20Poly1305(HKDF(hashes.SHA256(), _KEY_BYTES, link_secret, b"retinue envelope 1").derive(shared))

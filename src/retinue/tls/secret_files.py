@@ -1,0 +1,112 @@
+"""The files of a node's peer secret: the signing one, both secrets of a rotation beside it, and `ca.pem`.
+
+Several nodes may share these files. Each is replaced atomically, in an order that a crash may interrupt anywhere.
+"""
+
+from __future__ import annotations
+
+import os
+import ssl
+import stat
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from retinue.errors import SettingsError
+from retinue.tls.identity import CA_ORGANIZATION, split_certificates
+
+
+class Rotation(msgspec.Struct, frozen=True):
+    """An unfinished change of the peer secret."""
+
+    old: bytes
+    new: bytes
+    recipients: dict[str, str]
+    """The member name of each node id that may have got `new`."""
+
+    def __repr__(self) -> str:
+        return "Rotation(...)"
+
+
+def read_rotation(secret_file: Path, secret: bytes) -> Rotation | None:
+    """The unfinished rotation from or to `secret`, if there is one. Raises `SettingsError`."""
+    file = _rotation_file(secret_file)
+    try:
+        rotation = msgspec.json.decode(file.read_bytes(), type=Rotation)
+    except FileNotFoundError:
+        return None
+    except OSError as error:
+        raise SettingsError(f"{file} cannot be read: {error.strerror}.") from None
+    except msgspec.MsgspecError:
+        raise SettingsError(f"{file} is damaged: copy it from another node, or delete it if none has it.") from None
+    return rotation if secret in (rotation.old, rotation.new) else None
+
+
+def trusted_secrets(secret: bytes, rotation: Rotation | None) -> tuple[bytes, ...]:
+    """All secrets that a node accepts, the signing one first."""
+    return (secret,) if rotation is None else tuple(dict.fromkeys((secret, rotation.old, rotation.new)))
+
+
+def save(secret_file: Path, secret: bytes, rotation: Rotation | None) -> None:
+    """Make the signing secret and the rotation durable. Raises `SettingsError`.
+
+    An unchanged secret is written too, so that a file that cannot be replaced stops a rotation at its first step.
+    """
+    if rotation is not None:
+        _replace(_rotation_file(secret_file), msgspec.json.encode(rotation))
+    _replace(secret_file, secret + b"\n")
+    if rotation is None:
+        _replace(_rotation_file(secret_file), None)
+
+
+def save_ca(secret_file: Path, trusted: tuple[bytes, ...]) -> None:
+    """Rewrite the `ca.pem` beside the secret, unless it is missing or another CA's. Raises `SettingsError`."""
+    from retinue.tls.certificates import Authority
+
+    file = secret_file.with_name("ca.pem")
+    try:
+        present = [ssl.PEM_cert_to_DER_cert(pem) for pem in split_certificates(file.read_text("latin-1"))]
+    except (OSError, ValueError):
+        return
+    if all(CA_ORGANIZATION.encode() in certificate for certificate in present):
+        _replace(file, "".join(Authority(secret).pem for secret in trusted).encode())
+
+
+def _rotation_file(secret_file: Path) -> Path:
+    return secret_file.with_name(f"{secret_file.name}.rotation")
+
+
+def _replace(file: Path, content: bytes | None) -> None:
+    """Replace or, without content, delete a file durably. It keeps its mode; a new one is private."""
+    target = file.resolve()
+    try:
+        if content is None:
+            target.unlink(missing_ok=True)
+        else:
+            _write(target, content)
+        directory = os.open(target.parent, os.O_RDONLY)
+        try:
+            os.fsync(directory)
+        finally:
+            os.close(directory)
+    except OSError as error:
+        raise SettingsError(
+            f"{file} cannot be written ({error.strerror}): let the node replace files in {target.parent}."
+        ) from None
+
+
+def _write(target: Path, content: bytes) -> None:
+    descriptor, name = tempfile.mkstemp(prefix=f".{target.name}.", dir=target.parent)
+    new = Path(name)
+    try:
+        with os.fdopen(descriptor, "wb") as opened:
+            with suppress(FileNotFoundError):
+                new.chmod(stat.S_IMODE(target.stat().st_mode))
+            opened.write(content)
+            opened.flush()
+            os.fsync(descriptor)
+        new.replace(target)
+    finally:
+        new.unlink(missing_ok=True)
