@@ -49,6 +49,7 @@ def test_a_token_holds_on_all_nodes_until_it_is_revoked(start_cluster, retinue, 
     assert "revoke it" in retinue(cluster, "token", "create", "--role", "read", "--name", "shop", code=1)["detail"]
     assert call(cluster.url("follower1"), "GET", "/kv", token="rt_next.1000").status == 503
     assert call(cluster.url("leader"), "GET", "/kv", token="rt_next.1000").status == 401
+    assert "letter" in retinue(cluster, "token", "create", "--role", "read", "--name", "a b", code=2)["detail"]
     put(cluster, "k", 1)
     assert b"shop" not in cluster.request("leader", "GET", "/backup").body
 

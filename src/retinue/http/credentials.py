@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Annotated, Literal
 
 import msgspec
 from msgspec import Meta
 from starlette.responses import Response
 
+from retinue.errors import NOT_WRITTEN, InvalidValue
 from retinue.http.admin import read_document
 from retinue.http.responses import JsonResponse
 from retinue.http.schemas import validate
@@ -17,11 +19,13 @@ if TYPE_CHECKING:
     from retinue.http.requests import NodeRequest
     from retinue.node.node import Node
 
+_NAME = r"^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$(?!\n)"
+
 
 class NewToken(msgspec.Struct, forbid_unknown_fields=True):
     """The name and role of a token. A repeat with the same `request_id` replaces the token of the first attempt."""
 
-    name: Annotated[str, Meta(pattern=r"^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$(?!\n)")]
+    name: Annotated[str, Meta(pattern=_NAME)]
     role: Literal["read", "write", "admin"]
     request_id: Annotated[str, Meta(max_length=64)] = ""
 
@@ -41,7 +45,14 @@ async def list_tokens(request: NodeRequest) -> Response:
 
 async def create_token(request: NodeRequest) -> Response:
     """Create a token for all nodes. Only this response shows it."""
-    node, body = request.node, validate(await read_document(request), NewToken)
+    document = await read_document(request)
+    name = document.get("name")
+    if isinstance(name, str) and not re.match(_NAME, name):
+        raise InvalidValue(
+            f"A token cannot be called {name[:64]!r}: use a letter or digit, then up to 62 of those or of . _ -",
+            outcome=NOT_WRITTEN,
+        )
+    node, body = request.node, validate(document, NewToken)
     token, behind = await node.tokens.create(body.name, body.role, body.request_id)
     message = "The token is shown only once; the cluster stores its hash."
     if behind:
