@@ -17,6 +17,7 @@ from retinue.cluster import processes
 from retinue.cluster.local import Cluster, addresses
 from retinue.cluster.ports import free_ports
 from retinue.errors import EXIT_DONE, ClusterError, SettingsError
+from retinue.parsing import switch
 from retinue.settings import PORT_MAX, names_of
 
 if TYPE_CHECKING:
@@ -71,7 +72,8 @@ def _dashboard(parsed: argparse.Namespace) -> int:
             raise ClusterError(
                 f"No cluster is running in {parsed.data_dir}: run `retinue start --data-dir {parsed.data_dir}`."
             )
-        if cluster.settings.get("token_file") and not tokens.from_environment():
+        needs_token = cluster.settings.get("token_file") or switch(cluster.settings.get("require_token", "false"))
+        if needs_token and not tokens.from_environment():
             raise SettingsError("The nodes require a token: set RETINUE_TOKEN to one with the role admin, and retry.")
         run(Plan(_urls(cluster), cluster, parsed.allow_faults, port), _print_address)
     return EXIT_DONE

@@ -35,6 +35,7 @@ from retinue.parsing import QUORUM_RULES, cleaned, path, switch, unquoted
 from retinue.platforms import IS_WINDOWS
 from retinue.settings import DEFINITIONS, PEER_PORT_OFFSET, PREFIX, Settings, join_address, names_of
 from retinue.tls.credentials import Credentials
+from retinue.tls.secret_files import read_rotation, trusted_secrets
 
 if TYPE_CHECKING:
     from retinue.backup.reading import OnProgress
@@ -437,7 +438,10 @@ class Cluster:
         secret_file = self._leader_settings.peer_secret_file
         if self.ca_file is None or secret_file is None:
             return
-        pem = Credentials(tokens.read_secret(secret_file), self._leader_settings).ca_pem
+        secret = tokens.read_secret(secret_file)
+        credentials = Credentials(secret, self._leader_settings)
+        credentials.replace(secret, trusted_secrets(secret, read_rotation(secret_file, secret)))
+        pem = credentials.ca_pem
         try:
             new = self.ca_file.with_suffix(".new")
             new.write_text(pem, encoding="ascii")
@@ -473,10 +477,10 @@ class Cluster:
 
     def _generated_secret(self) -> dict[str, str]:
         """The `peer_secret_file` setting for a generated secret, if tokens or TLS need one and none is configured."""
-        has_tls = False
+        needs_secret = False
         with suppress(ValueError):  # `Settings` reports it
-            has_tls = switch(self.settings.get("tls", "false"))
-        needed = (has_tls or "token_file" in self.settings) and "peer_secret_file" not in self.settings
+            needs_secret = any(switch(self.settings.get(name, "false")) for name in ("tls", "require_token"))
+        needed = (needs_secret or "token_file" in self.settings) and "peer_secret_file" not in self.settings
         return {"peer_secret_file": str(self.data_dir / SECRET_FILE)} if needed else {}
 
     def _terminate(self, running: Mapping[str, psutil.Process], timeout_s: float = STOP_TIMEOUT_S) -> None:

@@ -159,7 +159,7 @@ def _parameters(route: HttpRoute, components: Document) -> list[Document]:
     parameters: list[Document] = []
     if "{" in route.path:
         name = route.path.partition("{")[2].rstrip("}")
-        schema = {"type": "string", "minLength": 1} if name == "key" else msgspec.json.schema(Version)
+        schema = {"type": "string", "minLength": 1} if name != "version" else msgspec.json.schema(Version)
         parameters.append({"name": name, "in": "path", "required": True, "schema": schema})
     if route.query is not None:
         query = components[route.query.__name__]
