@@ -14,6 +14,7 @@ from retinue.http.responses import JsonResponse
 from retinue.http.schemas import ConfigPatch, PromoteQuery, Promotion, ReplicaQuery, validate
 from retinue.http.values import without_fraction
 from retinue.node import status as node_status
+from retinue.node.reachability import probe_members
 from retinue.tokens import Role
 
 if TYPE_CHECKING:
@@ -97,6 +98,11 @@ async def ping(request: NodeRequest) -> Response:
 async def status(request: NodeRequest) -> Response:
     """Get the cluster's status as this node sees it."""
     return JsonResponse(node_status.cluster_status(request.node))
+
+
+async def links(request: NodeRequest) -> Response:
+    """Check whether this node reaches the peer port of each other member."""
+    return JsonResponse({"links": await probe_members(request.node)})
 
 
 async def config(request: NodeRequest) -> Response:

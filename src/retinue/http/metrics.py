@@ -14,6 +14,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.registry import Collector
 
 from retinue.node.status import cluster_status, lag
+from retinue.node.tolerance import failures_survivable
 
 if TYPE_CHECKING:
     from retinue.node.node import Node
@@ -37,6 +38,8 @@ _NODE = {
     "serving": "1 on the node that accepts writes",
     "quarantined": "1 on a node whose history differs from the leader's",
     "disk_low": "1 while writes are refused because the disk is nearly full",
+    "disk_free_bytes": "Free space on the disk of the data directory",
+    "writable": "1 on a leader that has the followers and the disk space that a write needs",
 }
 _FOLLOWER = {
     "contiguous": "Version up to which a follower holds everything, as the leader knows it",
@@ -88,6 +91,18 @@ class NodeGauges(Collector):
             state.add_metric([follower["name"], str(follower.get("state"))], 1)
         yield state
         yield from self._leadership()
+        yield from self._tolerance()
+        build = GaugeMetricFamily("retinue_build_info", "The release, always 1", labels=["version", "peer_protocol"])
+        build.add_metric([str(status["release"]), str(status["peer_protocol"])], 1)
+        yield build
+
+    def _tolerance(self) -> Iterator[Metric]:
+        """Yield the number of members and, on the leader, how many of them may fail."""
+        yield GaugeMetricFamily("retinue_members", "Members that this node knows of", len(self._node.members))
+        tolerance = failures_survivable(self._node)
+        if tolerance is not None and tolerance.elections_now is not None:
+            help_text = "Further nodes, the leader among them, that may fail without stopping writes"
+            yield GaugeMetricFamily("retinue_failures_survivable", help_text, tolerance.elections_now)
 
     def _leadership(self) -> Iterator[Metric]:
         """Yield the leader's name, age and reason, or the members that an election lacks."""

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import time
 
+from retinue import __version__
 from retinue.core.progress import Progress
 from retinue.core.quorum import promises_needed
 from retinue.core.takeover import Takeover
-from retinue.errors import NotServing
+from retinue.errors import NotServing, StorageError
 from retinue.node.node import Node
 from retinue.node.refusals import lack_of_followers
 from retinue.node.tolerance import failures_survivable
+from retinue.storage.directory import free_bytes
 
 
 def health(node: Node) -> dict[str, object]:
@@ -178,12 +180,41 @@ def cluster_status(node: Node) -> dict[str, object]:
         "failures_survivable": failures_survivable(node),
         "disk_low": replica.disk_low or node.disk_full,
         "lag": lag(node),
-        "members": [{"name": member.name, "url": member.http_url} for member in node.driver.members],
+        "members": [
+            {"name": each.name, "url": each.http_url, "label": node.label_of(each.name)} for each in node.members
+        ],
         "without_vote": [] if leadership is None else [*leadership.reach.learners],
         "followers": _followers(node),
         "link_problems": link_problems(node),
         "storage": node.driver.store.opened.summary,
         "why_not_serving": why_not_serving(node),
+        "writable": _is_writable(node),
+        "removed": replica.membership.is_removed(node.name),
+        **_machine(node),
+    }
+
+
+def _is_writable(node: Node) -> bool:
+    """Whether this node leads, and has the followers and the disk space that a write needs."""
+    replica, leadership = node.replica, node.replica.leadership
+    if leadership is None or not replica.serving or replica.disputed or replica.disk_low or node.disk_full:
+        return False
+    return leadership.reachable >= leadership.required
+
+
+def _machine(node: Node) -> dict[str, object]:
+    """The release, clock, disk and certificate of this node."""
+    now_s, credentials = time.time(), node.credentials
+    try:
+        free = None if node.settings.memory else free_bytes(node.settings.data_dir)
+    except StorageError:  # The driver's own check stops the node.
+        free = None
+    return {
+        "release": __version__,
+        "peer_protocol": node.driver.peers.protocols.newest,
+        "time_ms": round(now_s * 1000),
+        "disk_free_bytes": free,
+        "certificate_expiry_s": round(credentials.expiry_s - now_s) if credentials.tls else None,
     }
 
 

@@ -1,0 +1,58 @@
+# Prometheus alert rules. Scrape each cluster as one job whose name begins with "retinue": see docs/doctor.md.
+groups:
+  - name: retinue
+    rules:
+      # A node of an earlier release has only retinue_serving.
+      - alert: RetinueNoWrites
+        expr: count by (job) (up{job=~"retinue.*"}) unless max by (job) (retinue_writable or retinue_serving) == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "No node of {{ $labels.job }} accepts writes: run retinue doctor."
+
+      - alert: RetinueNodeDown
+        expr: up{job=~"retinue.*"} == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot be scraped: start it, or replace its machine."
+
+      - alert: RetinueNoFailureSurvivable
+        expr: max by (job) (retinue_failures_survivable and retinue_members > 1) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "One more failure can stop {{ $labels.job }}: run retinue doctor."
+
+      - alert: RetinueQuarantine
+        expr: retinue_quarantined == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} is in quarantine: stop it, move its data directory away and start it."
+
+      - alert: RetinueDiskLow
+        expr: retinue_disk_low == 1 or retinue_disk_free_bytes < 1024 ^ 3
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is nearly full: free some space."
+
+      - alert: RetinueLeaderFlapping
+        expr: max by (job) (increase(retinue_leader_changes_seen_total[10m])) >= 3
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} keeps changing its leader: check network and disks, or raise failover_ms."
+
+      - alert: RetinueCertificateExpiring
+        expr: retinue_certificate_expiry_seconds < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} has under 14 days left: renew its tls_cert_file."
+
+      # Only the node that served a backup knows of it, and that node may be down now.
+      - alert: RetinueNoBackup
+        expr: time() - max by (job) (max_over_time(retinue_last_backup_timestamp_seconds[26h])) > 26 * 3600
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has no backup from the last 26 hours: run retinue backup."

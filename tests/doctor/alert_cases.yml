@@ -1,0 +1,125 @@
+# For `promtool test rules`. A case without exp_alerts expects silence.
+rule_files: [../../examples/alerts.yml]
+evaluation_interval: 30s
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="retinue",instance="a"}', values: "1x9"}
+      - {series: 'retinue_serving{job="retinue",instance="a"}', values: "1x9"}
+      - {series: 'retinue_writable{job="retinue",instance="a"}', values: "1 1 0x7"}
+    alert_rule_test:
+      - {alertname: RetinueNoWrites, eval_time: 1m}
+      - {alertname: RetinueNoWrites, eval_time: 2m}
+      - alertname: RetinueNoWrites
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {job: retinue, severity: critical}
+            exp_annotations:
+              summary: "No node of retinue accepts writes: run retinue doctor."
+
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="retinue",instance="a"}', values: "1 1 0x7"}
+      - {series: 'retinue_serving{job="retinue",instance="a"}', values: "1 1 stale"}
+    alert_rule_test:
+      - {alertname: RetinueNoWrites, eval_time: 1m}
+      - alertname: RetinueNoWrites
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {job: retinue, severity: critical}
+            exp_annotations:
+              summary: "No node of retinue accepts writes: run retinue doctor."
+
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="retinue",instance="a"}', values: "1 0x9"}
+    alert_rule_test:
+      - {alertname: RetinueNodeDown, eval_time: 5m}
+      - alertname: RetinueNodeDown
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {job: retinue, instance: a, severity: warning}
+            exp_annotations:
+              summary: "a cannot be scraped: start it, or replace its machine."
+
+  - interval: 1m
+    input_series:
+      - {series: 'retinue_members{job="retinue",instance="a"}', values: "3x9"}
+      - {series: 'retinue_failures_survivable{job="retinue",instance="a"}', values: "1 0x9"}
+    alert_rule_test:
+      - {alertname: RetinueNoFailureSurvivable, eval_time: 5m}
+      - alertname: RetinueNoFailureSurvivable
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {job: retinue, severity: warning}
+            exp_annotations:
+              summary: "One more failure can stop retinue: run retinue doctor."
+
+  - interval: 1m
+    input_series:
+      - {series: 'retinue_members{job="retinue",instance="a"}', values: "1x9"}
+      - {series: 'retinue_failures_survivable{job="retinue",instance="a"}', values: "0x9"}
+    alert_rule_test:
+      - {alertname: RetinueNoFailureSurvivable, eval_time: 9m}
+
+  - interval: 1m
+    input_series:
+      - {series: 'retinue_quarantined{job="retinue",instance="a"}', values: "0 1"}
+    alert_rule_test:
+      - {alertname: RetinueQuarantine, eval_time: 0m}
+      - alertname: RetinueQuarantine
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {job: retinue, instance: a, severity: critical}
+            exp_annotations:
+              summary: "a is in quarantine: stop it, move its data directory away and start it."
+
+  - interval: 1m
+    input_series:
+      - {series: 'retinue_disk_low{job="retinue",instance="a"}', values: "0x4"}
+      - {series: 'retinue_disk_free_bytes{job="retinue",instance="a"}', values: "2e9 2e9 1e9 1e9"}
+    alert_rule_test:
+      - {alertname: RetinueDiskLow, eval_time: 2m}
+      - alertname: RetinueDiskLow
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {job: retinue, instance: a, severity: warning}
+            exp_annotations:
+              summary: "The disk of a is nearly full: free some space."
+
+  - interval: 1m
+    input_series:
+      - {series: 'retinue_leader_changes_seen_total{job="retinue",instance="a"}', values: "1x10 2 3x3 4"}
+    alert_rule_test:
+      - {alertname: RetinueLeaderFlapping, eval_time: 14m}
+      - alertname: RetinueLeaderFlapping
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {job: retinue, severity: warning}
+            exp_annotations:
+              summary: "retinue keeps changing its leader: check network and disks, or raise failover_ms."
+
+  - interval: 1m
+    input_series:
+      - {series: 'retinue_certificate_expiry_seconds{job="retinue",instance="a"}', values: "1300000 1200000"}
+    alert_rule_test:
+      - {alertname: RetinueCertificateExpiring, eval_time: 0m}
+      - alertname: RetinueCertificateExpiring
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {job: retinue, instance: a, severity: warning}
+            exp_annotations:
+              summary: "The certificate of a has under 14 days left: renew its tls_cert_file."
+
+  - interval: 1h
+    input_series:
+      - {series: 'retinue_last_backup_timestamp_seconds{job="retinue",instance="a"}', values: "0 3600"}
+      - {series: 'retinue_last_backup_timestamp_seconds{job="retinue",instance="b"}', values: "0x28"}
+    alert_rule_test:
+      - {alertname: RetinueNoBackup, eval_time: 27h}
+      - alertname: RetinueNoBackup
+        eval_time: 27h15m
+        exp_alerts:
+          - exp_labels: {job: retinue, severity: warning}
+            exp_annotations:
+              summary: "retinue has no backup from the last 26 hours: run retinue backup."

@@ -1,0 +1,36 @@
+"""The alert rules, checked by promtool, and the metrics that they use."""
+
+import re
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from retinue import __version__
+from retinue.client.blocking import call
+from retinue.cluster.local import Cluster
+from retinue.cluster.ports import free_ports
+
+HERE = Path(__file__).parent
+RULES = HERE.parents[1] / "examples" / "alerts.yml"
+
+
+@pytest.mark.skipif(shutil.which("promtool") is None, reason="needs promtool")
+@pytest.mark.parametrize("words", [("check", "rules", RULES), ("test", "rules", HERE / "alert_cases.yml")])
+def test_promtool_accepts_the_rules_and_their_cases(words):
+    done = subprocess.run(["promtool", *words], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_every_rule_has_a_case():
+    cases = re.findall(r"- alertname: (\w+)", (HERE / "alert_cases.yml").read_text())
+    assert set(re.findall(r"alert: (\w+)", RULES.read_text())) == set(cases)
+
+
+def test_a_node_exports_every_metric_of_the_rules(tmp_path):
+    with Cluster(tmp_path, free_ports(1), {"tls": "true"}) as cluster:
+        text = call(cluster.url("leader"), "GET", "/metrics", ca=str(cluster.ca_file)).body.decode()
+    assert set(re.findall(r"retinue_\w+", RULES.read_text())) <= set(re.findall(r"^\w+", text, re.MULTILINE))
+    assert f'version="{__version__}"}} 1.0' in text
+    assert "retinue_writable 1.0" in text

@@ -1,0 +1,202 @@
+"""`retinue doctor` and the gauges, on real processes with real faults."""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+
+import msgspec
+import pytest
+
+from retinue.cli import main
+from retinue.cli.doctor.diagnosis import diagnose
+from retinue.cli.doctor.gathering import survey_cluster
+from retinue.client.blocking import call
+from retinue.cluster.local import Cluster
+from retinue.cluster.ports import free_ports
+from retinue.errors import Unreachable
+from tests.cluster.conftest import start_cluster  # noqa: F401
+from tests.releases.test_rolling_upgrade import old_source  # noqa: F401
+from tests.waiting import wait_until
+
+
+@pytest.fixture
+def doctor(capsys):
+    def run(url, *options):
+        capsys.readouterr()
+        return main(["doctor", "--url", url, *options]), capsys.readouterr().out
+
+    return run
+
+
+@pytest.fixture
+def finds(doctor):
+    """Wait until the doctor has these findings, as (check, member), and return all messages by that key."""
+
+    def wait(url, *wanted):
+        found = {}
+
+        def has_all():
+            code, text = doctor(url, "--json")
+            found.clear()
+            found.update({(each["check"], each["member"]): each["message"] for each in json.loads(text)["findings"]})
+            return code == 7 and set(wanted) <= found.keys()
+
+        wait_until(has_all, str(wanted), poll_s=0.1)
+        return found
+
+    return wait
+
+
+@pytest.fixture(scope="module")
+def three(tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("three"), free_ports(3), {"write_quorum": "1", "failover_ms": "0"}) as started:
+        yield started
+
+
+@pytest.fixture
+def serve(tmp_path):
+    """Start a node outside the local cluster's control, and return its URL."""
+    started = []
+
+    def start(port, *options):
+        command = [sys.executable, "-m", "retinue", "serve", f"--port={port}", f"--data-dir={tmp_path / str(port)}"]
+        started.append(subprocess.Popen([*command, *options], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
+        wait_until(lambda: responds(f"http://127.0.0.1:{port}"), poll_s=0.05)
+        return f"http://127.0.0.1:{port}"
+
+    yield start
+    for process in started:
+        process.kill()
+        process.wait()
+
+
+def responds(url):
+    try:
+        return call(url, "GET", "/livez").status == 200
+    except Unreachable:
+        return False
+
+
+def metrics(url):
+    return call(url, "GET", "/metrics").body.decode()
+
+
+def test_a_healthy_cluster_gets_one_line(three, doctor):
+    assert doctor(three.url("follower2"), "--wait", "20")[0] == 0
+    code, text = doctor(three.url("follower2"))
+    assert code == 0
+    assert re.fullmatch(r"ok     3 of 3 nodes, release \S+, not encrypted; 1 may fail\n", text)
+    assert "retinue_failures_survivable 1.0" in metrics(three.url("leader"))
+
+
+def test_a_dead_node_is_named_once_and_waited_for(three, doctor, finds):
+    url = three.url("leader")
+    three.kill("follower1")
+    found = finds(url, ("node", "follower1"), ("tolerance", None))
+    assert len(found) == 2
+    assert "retinue member replace follower1" in found["node", "follower1"]
+    assert "retinue_failures_survivable 0.0" in metrics(url)
+    assert doctor(url, "--wait", "0")[0] == 7
+    three.launch(["follower1"])
+    assert doctor(url, "--wait", "20")[0] == 0
+
+
+def test_a_link_between_followers_is_checked(three, finds):
+    three.cut_off("follower1", ["follower2"])
+    try:
+        message = finds(three.url("leader"), ("link", "follower1"))["link", "follower1"]
+    finally:
+        three.heal("follower1")
+    assert f"follower1 does not reach follower2 at 127.0.0.1:{three.ports[2] + 1000}" in message
+
+
+@pytest.mark.parametrize(
+    ("check", "status", "settings"),
+    [
+        ("clock", {"time_ms": 0}, {}),
+        ("quarantine", {"quarantined": True}, {}),
+        ("vote", {"voter": False}, {}),
+        ("lag", {"caught_up": False}, {}),
+        ("disk", {"disk_free_bytes": 100 << 20}, {}),
+        ("data_limit", {"data_bytes": 95, "max_data_bytes": 100}, {}),
+        ("certificate", {"certificate_expiry_s": 86_400}, {}),
+        ("release", {"peer_protocol": 99}, {}),
+        ("encryption", {}, {"host": "192.0.2.1", "token_file": "tokens"}),
+        ("tokens", {}, {"host": "192.0.2.1"}),
+    ],
+)
+def test_the_diagnosis_of_a_changed_report(three, doctor, check, status, settings):
+    assert doctor(three.url("leader"), "--wait", "20")[0] == 0
+    survey = survey_cluster([three.url("leader")], "")
+    report = survey.nodes["follower2"]
+    survey.nodes["follower2"] = msgspec.structs.replace(
+        report, status=msgspec.structs.replace(report.status, **status), settings=report.settings | settings
+    )
+    [message] = [each.message for each in diagnose(survey) if each.check == check]
+    assert "follower2" in message
+
+
+def test_no_node_at_all(doctor):
+    code, text = doctor(f"http://127.0.0.1:{free_ports(1)[0]}")
+    assert (code, text[:5]) == (7, "WRONG")
+
+
+def test_the_doctor_and_the_metrics_follow_member_changes(start_cluster, serve, finds):  # noqa: F811
+    url = start_cluster(1, write_quorum=1).url("leader")
+    new = serve(free_ports(1)[0], "--role=follower", "--value-limit-bytes=4096")
+    assert main(["member", "add", new, "--name", "cellar", "--url", url]) == 0
+    wait_until(lambda: 'retinue_follower_state{follower="follower2",state="live"}' in metrics(url))
+    assert "4096 on cellar" in finds(url, ("settings", None))["settings", None]
+    assert main(["member", "remove", "follower2", "--url", url]) == 0
+    wait_until(lambda: "follower2" not in metrics(url))
+    assert "retinue_members 2.0" in metrics(url)
+    assert "was removed" in finds(f"{new},{url}", ("address", None))["address", None]
+
+
+@pytest.mark.long
+def test_a_silent_leader_a_wrong_port_a_full_disk_and_another_cluster(start_cluster, serve, finds):  # noqa: F811
+    cluster = start_cluster(2, write_quorum=1)
+    url = cluster.url("leader")
+    cluster.stop(["follower1", "follower2"])
+    finds(url, ("leader", "leader"))
+    assert "retinue_writable 0.0" in metrics(url)
+    data, peer_port = cluster.node_dir("follower1"), free_ports(1)[0]
+    options = [f"--data-dir={data}", f"--peer-port={peer_port}", f"--min-free-bytes={2 * shutil.disk_usage(data).free}"]
+    other = serve(cluster.ports[1], "--role=follower", *options)
+    assert "open that port" in finds(url, ("link", "leader"), ("disk", "follower1"))["link", "leader"]
+    serve(cluster.ports[2])
+    assert "another cluster" in finds(url, ("node", "follower2"))["node", "follower2"]
+    cluster.pause("leader")
+    assert "No response within 2 s" in finds(other, ("node", "leader"), ("leader", None))["node", "leader"]
+    cluster.resume("leader")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("tls", [True, False])
+def test_a_read_token_goes_to_listed_members_only_over_tls(start_cluster, doctor, tmp_path, monkeypatch, tls):  # noqa: F811
+    file = tmp_path / "tokens"
+    command = [sys.executable, "-m", "retinue", "token", "create", "--role", "read", "--file", file, "--json"]
+    token = json.loads(subprocess.run(command, capture_output=True, check=True).stdout)["token"]
+    cluster = start_cluster(2, write_quorum=1, tls=tls, token_file=file)
+    if tls:
+        monkeypatch.setenv("RETINUE_CA", os.fspath(cluster.ca_file))
+    assert "Set RETINUE_TOKEN" in doctor(cluster.url("leader"))[1]
+    monkeypatch.setenv("RETINUE_TOKEN", token)
+    assert doctor(",".join(map(cluster.url, cluster.names)), "--wait", "20")[0] == 0
+    assert (", encrypted; 1 may fail" if tls else "only to the addresses in --url") in doctor(cluster.url("leader"))[1]
+
+
+@pytest.mark.long
+def test_a_rolling_upgrade_is_not_held_up_by_its_mixed_releases(start_cluster, old_source, doctor, monkeypatch):  # noqa: F811
+    with monkeypatch.context() as patched:
+        patched.setenv("PYTHONPATH", str(old_source))
+        cluster = start_cluster(2, write_quorum=1)
+    url = cluster.url("leader")
+    assert doctor(url, "--wait", "20") == (0, "ok     3 of 3 nodes, an earlier release, not encrypted; 1 may fail\n")
+    for name in reversed(cluster.names):
+        cluster.restart(name)
+        code, text = doctor(url, "--wait", "20")
+        assert (code, "The releases differ" in text) == (0, name != "leader")
