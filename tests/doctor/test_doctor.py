@@ -139,6 +139,10 @@ def test_the_diagnosis_of_a_changed_report(three, doctor, check, status, setting
     assert "follower2" in message
 
 
+def test_a_tls_mismatch_gets_its_own_cure(three, doctor):
+    assert "(it does not speak TLS). Use http://" in doctor(three.url("leader").replace("http:", "https:"))[1]
+
+
 def test_no_node_at_all(doctor):
     code, text = doctor(f"http://127.0.0.1:{free_ports(1)[0]}")
     assert (code, text[:5]) == (7, "WRONG")

@@ -14,7 +14,7 @@ import msgspec
 
 from retinue.cli.doctor.reports import Failure, Links, Member, Report, Status
 from retinue.client.blocking import call
-from retinue.client.exchange import Response, parse_address
+from retinue.client.exchange import NotSent, Response, parse_address
 from retinue.errors import Forbidden, RetinueError, SettingsError, Unauthorized, Unreachable
 
 TIMEOUT_S = 2.0
@@ -96,7 +96,7 @@ def _ask(tokens: Mapping[str, str], *, listed: bool = False, withheld: bool = Fa
         except TimeoutError:
             results[url] = Failure(url, f"No response within {TIMEOUT_S:g} s.")
         except Unreachable as error:
-            results[url] = Failure(url, error.detail)
+            results[url] = _unreachable(url, error)
         except (Unauthorized, Forbidden):
             cure = "Set RETINUE_TOKEN to a token that this node knows; the role read is enough."
             if withheld and not tokens[url]:
@@ -109,6 +109,15 @@ def _ask(tokens: Mapping[str, str], *, listed: bool = False, withheld: bool = Fa
         except (ValueError, msgspec.MsgspecError):
             results[url] = Failure(url, "The response is not that of a retinue node.", "Check the address.")
     return results
+
+
+def _unreachable(url: str, error: Unreachable) -> Failure:
+    """A failure with a remedy of its own, such as a certificate of another CA, is not that of a node that is down."""
+    failure = error.__context__
+    if not isinstance(failure, NotSent):
+        return Failure(url, error.detail)
+    remedy = "" if failure.remedy == NotSent("").remedy else f"{failure.remedy[0].upper()}{failure.remedy[1:]}."
+    return Failure(url, f"No connection ({failure}).", remedy)
 
 
 def _begin(function: Callable[[], _T]) -> Future[_T]:
