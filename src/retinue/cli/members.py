@@ -21,7 +21,8 @@ REQUEST_TIMEOUT_S = 30.0
 
 def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     """Add the subcommand `member`."""
-    parser = subcommands.add_parser("member", help="list, add, remove or replace the nodes of a cluster")
+    summary = "list, add, remove or replace the nodes of a cluster"
+    parser = subcommands.add_parser("member", help=summary, description=summary)
     actions = parser.add_subparsers(metavar="ACTION", required=True)
     listing = add_subcommand(actions, "list", _list, "show the members")
     add = add_subcommand(actions, "add", _add, "add a running follower that has no data")

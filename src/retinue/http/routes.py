@@ -124,6 +124,7 @@ ROUTES: tuple[HttpRoute, ...] = (
     _probe("/ping", admin.ping),
     _probe("/", admin.index),
     _read("/status", admin.status),
+    _read("/links", admin.links),
     _read("/config", admin.config),
     _read("/metrics", admin.metrics, str),
     HttpRoute("GET", "/ca.pem", Role.PUBLIC, tls.ca_certificates, str, errors=(404,)),
