@@ -20,7 +20,9 @@ import pytest
 
 from tests.serving import Cluster, Served, StartLeader
 
-ENDLESS = ("/watch", "/events")
+ENDLESS = ("GET /watch", "GET /events")
+DIALING = ("POST /members", "PUT /members/{name}")
+"""These would make the node connect to generated addresses."""
 WITHOUT = """
 [[operations]]
 include-name = "{operation}"
@@ -51,7 +53,7 @@ only_long = pytest.mark.parametrize("effort", LONG, ids=" ".join)
 def fuzz(served: Served, config: str, directory: Path, effort: tuple[str, ...], leader: str = "") -> None:
     """Run schemathesis against a node, and fail with its output if it finds anything."""
     path = directory / "schemathesis.toml"
-    path.write_text(config + "".join(WITHOUT.format(operation=f"GET {path}") for path in ENDLESS))
+    path.write_text(config + "".join(WITHOUT.format(operation=each) for each in (*ENDLESS, *DIALING)))
     command = [str(Path(sys.executable).with_name("st")), f"--config-file={path}", "run", "--checks=all", "--no-color"]
     found = subprocess.run(
         [*command, *effort, f"{served.http.url}/openapi.json"],

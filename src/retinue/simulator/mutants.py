@@ -289,8 +289,7 @@ class _NoRequestIdCheck(Leadership):
 
 @mutant("a node takes over only if enough others miss a leader too", draw_elected)
 class _NoQuestion(Election):
-    @property
-    def needed(self) -> int:
+    def _needed_in(self, configuration: Configuration) -> int:
         return 1
 
 
