@@ -6,16 +6,32 @@ import argparse
 import os
 from datetime import UTC, datetime
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from retinue import tokens
 from retinue.backup import reading, saving
 from retinue.backup.format import Header
-from retinue.cli import local, output
-from retinue.cli.options import Subparsers, add_subcommand, add_url_option
+from retinue.cli import home, local, output
+from retinue.cli.home_choice import names_local_cluster
+from retinue.cli.options import Subparsers, add_home_option, add_subcommand, add_url_option, given_settings
 from retinue.cli.progress import key_progress, spinner
 from retinue.client.blocking import Client
 from retinue.cluster.local import START_TIMEOUT_S, Cluster, addresses
-from retinue.errors import BadRequest, ClusterError, NoLeader, NoQuorum, NotLeader, NotServing, Unreachable
+from retinue.errors import (
+    BadRequest,
+    ClusterError,
+    NoLeader,
+    NoQuorum,
+    NotLeader,
+    NotServing,
+    SettingsError,
+    Unreachable,
+)
+from retinue.home.addresses import new_identity
+from retinue.home.files import named_home
+
+if TYPE_CHECKING:
+    from retinue.backup.restoring import Restored
 
 START_KEYS_PER_S = 5000
 """A restored cluster gets another second to start for each so many keys."""
@@ -31,9 +47,13 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
         "--stale", action="store_true", help="take what the first node that responds has; needs no leader or quorum"
     )
     add_url_option(backup)
-    restore = add_subcommand(subcommands, "restore", _restore, "start a new local cluster from a backup")
+    restore = add_subcommand(
+        subcommands, "restore", _restore, "start a new cluster from a backup: a local one, or in a home"
+    )
     restore.add_argument("file", metavar="FILE", help="a backup; - is standard input")
     restore.set_defaults(needs_posix=True, node=None)
+    add_home_option(restore, may_be_bare=True)
+    home.add_node_options(restore)
     local.add_cluster_options(restore)
 
 
@@ -75,17 +95,65 @@ def _save(parsed: argparse.Namespace, file: Path) -> reading.Summary:
 
 
 def _restore(parsed: argparse.Namespace) -> int:
+    has_node_option = parsed.address or parsed.name or parsed.background or parsed.foreground
+    if parsed.home is not None or has_node_option or (named_home() and not names_local_cluster(parsed)):
+        return _restore_home(parsed)
     options = local.read_options(parsed, os.environ)
     cluster = options.cluster()
     with key_progress() as stage:
         restored = cluster.restore(_file(parsed), stage("restoring"))
+    document = _announce(parsed, restored)
+    with spinner(f"starting {len(cluster.names)} nodes"):
+        started = _start(cluster, restored.version, START_TIMEOUT_S + restored.keys / START_KEYS_PER_S)
+    return local.show_started(parsed, cluster, started, document)
+
+
+def _announce(parsed: argparse.Namespace, restored: Restored) -> dict[str, object]:
+    """Print what was restored, and return it as JSON fields."""
     if not parsed.json:
         expired = f" Left out {_keys(restored.expired)} whose TTL has passed." if restored.expired else ""
         output.print_line(f"A new cluster with {_keys(restored.keys)}, as of {_taken(restored.header)}.{expired}")
-    with spinner(f"starting {len(cluster.names)} nodes"):
-        started = _start(cluster, restored.version, START_TIMEOUT_S + restored.keys / START_KEYS_PER_S)
     document = {name: getattr(restored, name) for name in ("keys", "expired", "cluster_id", "version")}
-    return local.show_started(parsed, cluster, started, document | {"backup": _header_fields(restored.header)})
+    return document | {"backup": _header_fields(restored.header)}
+
+
+def _restore_home(parsed: argparse.Namespace) -> int:
+    from retinue.backup.restoring import restore_into  # not at the top: Windows has no store
+    from retinue.home import founding
+
+    others = [*given_settings(parsed).keys() - {"port"}, *(["follower_count"] if parsed.follower_count else [])]
+    if others:
+        raise SettingsError(f"{min(others)} is for the local cluster: a home has its settings in retinue.toml.")
+    target, file = home.home_of(parsed), _file(parsed)
+    if target.exists():
+        with reading.open_backup(file) as reader:
+            if _origin(reader.header) != target.identity().backup:
+                raise SettingsError(
+                    f"{target.path} has a node, which a restore never overwrites: stop it and move that directory "
+                    "away, or choose another --home."
+                )
+        output.note("This backup was restored here before. The data stays as it is now.")
+        return home.start(parsed, target, lambda: home.started(target))
+    with key_progress() as stage:
+        restored = founding.create_home(
+            target,
+            new_identity(parsed.name, parsed.address, parsed.port),
+            lambda settings: restore_into(
+                settings.data_dir, file, nodes=1, write_quorum=0, progress=stage("restoring")
+            ),
+            lambda done: _origin(done.header),
+        )
+    document = _announce(parsed, restored)
+
+    def invite() -> home.Report:
+        fields, lines = home.first_ticket(target)
+        return document | fields, lines
+
+    return home.start(parsed, target, invite)
+
+
+def _origin(header: Header) -> str:
+    return f"{header.cluster_id}/{header.version}/{header.taken_ms}"
 
 
 def _start(cluster: Cluster, version: int, timeout_s: float) -> list[str]:

@@ -1,4 +1,4 @@
-"""Subcommands for local nodes: one node in the foreground, or a whole cluster in the background."""
+"""Subcommands for local nodes: one in the foreground, a whole cluster in the background, or a home's node."""
 
 from __future__ import annotations
 
@@ -14,8 +14,12 @@ from pathlib import Path
 
 from retinue import tokens
 from retinue.cli import output
+from retinue.cli.home import start as start_home
+from retinue.cli.home import started as home_started
+from retinue.cli.home_choice import chosen_home
 from retinue.cli.options import (
     Subparsers,
+    add_home_option,
     add_setting_options,
     add_subcommand,
     given_settings,
@@ -35,6 +39,8 @@ from retinue.cluster.local import (
 from retinue.cluster.state import STATE_FILE
 from retinue.dashboard import process as dashboard
 from retinue.errors import EXIT_DONE, EXIT_FAILED, ClusterError, RetinueError, SettingsError
+from retinue.home import process, systemd
+from retinue.home.files import Home, named_home
 from retinue.parsing import acknowledgements, cleaned, integer, path, quorum
 from retinue.settings import DEFINITIONS, HTTP_PORT_MAX, PREFIX, RANDOM_DELAYS, collect, load
 
@@ -52,21 +58,24 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     """Add these subcommands."""
     serve = add_subcommand(subcommands, "serve", _serve, "run one node in the foreground", with_json=False)
     serve.add_argument("--config", metavar="FILE", type=Path, help="a TOML or env file with settings")
+    add_home_option(serve)
     add_setting_options(serve)
     start = add_subcommand(
         subcommands, "start", _start, "start a local cluster in the background, or its stopped nodes"
     )
     restart = add_subcommand(subcommands, "restart", _restart, "stop and start with the same data and settings")
-    stop = add_subcommand(subcommands, "stop", _stop, "stop the local cluster")
+    stop = add_subcommand(subcommands, "stop", _stop, "stop the local cluster, or this machine's node")
     nodes = add_subcommand(subcommands, "nodes", _nodes, "show the nodes of the local cluster")
     logs = add_subcommand(subcommands, "logs", _logs, "print the logs of the local cluster", with_json=False)
     for parser in (start, restart, stop, logs):
         parser.add_argument("node", metavar="NODE", nargs="?", help="only this node")
+        add_home_option(parser)
     logs.add_argument(
         "--lines", metavar="N", type=int, default=LOG_LINES, help="the last N lines (default: %(default)s)"
     )
     logs.add_argument("--follow", action="store_true", help="keep printing until Ctrl-C")
     for parser in (start, restart):
+        parser.add_argument("--background", action="store_true", help="run a home's node without systemd")
         add_cluster_options(parser)
     for parser in (stop, nodes, logs):
         parser.add_argument(
@@ -172,10 +181,33 @@ def _serve(parsed: argparse.Namespace) -> int:
     from retinue import server
 
     warn_of_unknown_variables(os.environ)
-    return server.run(load(given_settings(parsed), os.environ, parsed.config))
+    flags = given_settings(parsed)
+    is_configured = bool(parsed.config or flags or (not parsed.home and collect({}, os.environ)[0]))
+    if (parsed.home or not is_configured) and (home := named_home(parsed.home)) is not None:
+        from retinue.home import serving
+
+        if parsed.config:
+            raise SettingsError(f"--config is not allowed with --home: edit {home.settings_file}.")
+        return serving.serve(home, flags)
+    return server.run(load(flags, os.environ, parsed.config))
+
+
+def _home(parsed: argparse.Namespace) -> Home | None:
+    """The home that `start`, `restart`, `stop` or `logs` is meant for; `None` for the local cluster."""
+    for_cluster = [*given_settings(parsed), *(name for name in ("node", "follower_count") if vars(parsed).get(name))]
+    if parsed.home and for_cluster:
+        raise SettingsError(f"{for_cluster[0]} is for the local cluster: with --home, edit retinue.toml there.")
+    if for_cluster:
+        return None
+    has_local_cluster = (_directory(data_dir_from(os.environ)) / STATE_FILE).exists()
+    if (home := chosen_home(parsed, has_local_cluster=has_local_cluster)) is not None:
+        home.identity()  # Raises unless it is one.
+    return home
 
 
 def _start(parsed: argparse.Namespace) -> int:
+    if (home := _home(parsed)) is not None:
+        return start_home(parsed, home, lambda: home_started(home))
     options = read_options(parsed, os.environ)
     before = Cluster.load(options.data_dir)
     if before is not None and not before.stopped:
@@ -232,6 +264,10 @@ def _check_size(before: Cluster | None, cluster: Cluster) -> None:
 
 
 def _restart(parsed: argparse.Namespace) -> int:
+    if (home := _home(parsed)) is not None:
+        home.settings(home.identity())  # An invalid setting leaves the node running.
+        process.stop(home)
+        return _start(parsed)
     options = read_options(parsed, os.environ)
     before = Cluster.load(options.data_dir)
     cluster = options.cluster(before)
@@ -247,10 +283,16 @@ def _restart(parsed: argparse.Namespace) -> int:
 
 
 def _stop(parsed: argparse.Namespace) -> int:
+    if (home := _home(parsed)) is not None:
+        return _show_stopped(parsed, [home.identity().name] if process.stop(home) else [])
     cluster = _existing(parsed)
     with spinner("stopping"):
         page = cluster is not None and parsed.node is None and dashboard.stop(cluster.data_dir)
         stopped = cluster.stop(_chosen(parsed)) if cluster else []
+    return _show_stopped(parsed, stopped, page=page)
+
+
+def _show_stopped(parsed: argparse.Namespace, stopped: list[str], *, page: bool = False) -> int:
     ended = [*stopped, *(["the dashboard"] if page else [])]
     message = f"Stopped {', '.join(ended)}." if ended else "Nothing was running."
     return output.result(parsed, {"stopped": stopped}, lambda: output.print_line(message))
@@ -281,17 +323,25 @@ def _node_fields(node: NodeStatus) -> dict[str, object]:
     return {name: getattr(node, name) for name in ("name", "role", "url", "pid", "data_dir", "healthy")}
 
 
-def _logs(parsed: argparse.Namespace) -> int:
+def _log_files(parsed: argparse.Namespace) -> dict[str, Path]:
+    if (home := _home(parsed)) is not None:
+        if command := systemd.log_command(home):
+            output.note(f"Under systemd, the log is in the journal: {command}")
+        return {home.identity().name: home.log_file}
     cluster = _existing(parsed)
     if cluster is None:
         raise ClusterError("No cluster exists here yet: start one with `retinue start`.")
-    names = _chosen(parsed) or cluster.names
-    read_bytes = dict.fromkeys(names, 0)
+    return {name: cluster.log_file(name) for name in _chosen(parsed) or cluster.names}
+
+
+def _logs(parsed: argparse.Namespace) -> int:
+    files = _log_files(parsed)
+    read_bytes = dict.fromkeys(files, 0)
     while True:
-        for name in names:
-            lines, read_bytes[name] = _new_lines(cluster.log_file(name), read_bytes[name], parsed.lines)
+        for name, file in files.items():
+            lines, read_bytes[name] = _new_lines(file, read_bytes[name], parsed.lines)
             for line in lines:
-                output.print_line(f"{name}: {line}" if len(names) > 1 else line)
+                output.print_line(f"{name}: {line}" if len(files) > 1 else line)
         sys.stdout.flush()
         if not parsed.follow:
             return EXIT_DONE

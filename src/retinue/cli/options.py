@@ -60,7 +60,20 @@ def add_url_option(parser: argparse.ArgumentParser) -> None:
         "--url",
         metavar="URL[,URL...]",
         help="node addresses: the first that responds is used, and the token in RETINUE_TOKEN is sent only to these "
-        f"(default: RETINUE_URL, else the running local cluster, else {DEFAULT_URL})",
+        f"(default: RETINUE_URL, else the running local cluster, else this machine's node, else {DEFAULT_URL})",
+    )
+    add_home_option(parser)
+
+
+def add_home_option(parser: argparse.ArgumentParser, *, may_be_bare: bool = False) -> None:
+    """Add `--home`. A bare one is the empty string."""
+    parser.add_argument(
+        "--home",
+        metavar="DIR",
+        nargs="?" if may_be_bare else None,
+        const="" if may_be_bare else None,
+        help="the directory of this machine's node (default: RETINUE_HOME, else ~/.local/state/retinue, or "
+        "/var/lib/retinue for root)",
     )
 
 

@@ -1,4 +1,4 @@
-"""TLS on the command line: the subcommand `ca`, and `retinue://` URLs and the local cluster's CA for all others."""
+"""TLS on the command line: the subcommand `ca`, and the URLs, token and CA that all others use."""
 
 from __future__ import annotations
 
@@ -7,7 +7,9 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from retinue import tokens
 from retinue.cli import output
+from retinue.cli.home_choice import chosen_home
 from retinue.cli.options import Subparsers, add_subcommand, add_url_option
 from retinue.client.blocking import call
 from retinue.client.cluster_url import is_cluster_url, parse_cluster_url
@@ -15,6 +17,7 @@ from retinue.client.exchange import NotSent, explained, parse_address
 from retinue.client.trust import download_cas
 from retinue.cluster.local import addresses, running_cluster
 from retinue.errors import RetinueError, SettingsError, Unreachable
+from retinue.home.files import Home
 from retinue.tls.identity import ca_hash, split_certificates
 
 TIMEOUT_S = 5.0
@@ -70,7 +73,8 @@ def _certificates(url: str, *, unverified: bool) -> list[str]:
 def resolved_cluster(parsed: argparse.Namespace) -> Iterator[None]:
     """For the block, split a `retinue://` URL into `--url`, `RETINUE_TOKEN` and `RETINUE_CA`, which subcommands read.
 
-    Without any URL, `RETINUE_CA` is that of the local cluster, if it has one.
+    Without any URL, they are those of the local cluster or of the home. A home's token and CA also serve a URL that
+    names only its members.
     """
     variables = _resolve(parsed) if hasattr(parsed, "url") else {}
     before = {name: os.environ.get(name) for name in variables}
@@ -88,13 +92,23 @@ def resolved_cluster(parsed: argparse.Namespace) -> Iterator[None]:
 def _resolve(parsed: argparse.Namespace) -> dict[str, str]:
     if not parsed.url and parsed.subcommand in _IGNORING_ENVIRONMENT:
         return {}
-    text = parsed.url or os.environ.get("RETINUE_URL", "")
+    text = parsed.url or ("" if getattr(parsed, "home", None) else os.environ.get("RETINUE_URL", ""))
     if not text:
         cluster = running_cluster(os.environ)
+        if (home := chosen_home(parsed, has_local_cluster=cluster is not None)) is not None:
+            return {"RETINUE_URL": ",".join(home.member_urls()), **_credentials(home)}
         return {"RETINUE_CA": str(cluster.ca_file)} if cluster is not None and cluster.ca_file else {}
     if not is_cluster_url(text):
-        return {}
+        home = chosen_home(parsed, has_local_cluster=False)
+        is_of_home = home is not None and home.exists() and {*addresses(text, {})} <= {*home.member_urls()}
+        return _credentials(home) if home is not None and is_of_home else {}
     url = parse_cluster_url(text)
     parsed.url = url.nodes[0] if parsed.subcommand in _MEASURING else ",".join(url.nodes)
     variables = {"RETINUE_TOKEN": url.token, "RETINUE_CA": ",".join(url.hashes)}
     return {name: value for name, value in variables.items() if value}
+
+
+def _credentials(home: Home) -> dict[str, str]:
+    """The CA of a home, and its operator's token unless another is given."""
+    token = tokens.from_environment() or tokens.operator_token(tokens.read_secret(home.secret_file))
+    return {"RETINUE_CA": str(home.ca_file), "RETINUE_TOKEN": token}

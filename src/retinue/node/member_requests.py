@@ -19,6 +19,7 @@ from retinue.errors import (
     InvalidValue,
     NoQuorum,
     NotFound,
+    NotServing,
     QuorumTimeout,
     RetinueError,
 )
@@ -64,38 +65,36 @@ class MemberRequests:
 
         The change then goes on, and the same call reports its result.
         """
-        self._refuse_unless_possible()
+        self.refuse_unless_possible()
         key = "", _location(url, label)
         if key not in self._changes:
             if (name := self._member_at(url)) is not None:
                 return name
-            self._refuse_taken(label)
-            self._begin(key, self._quorum_for(len(self._node.members), write_quorum))
+            self._begin(key, lambda: self._quorum_with(label, write_quorum))
         return self._member_at(url) if await self._poll(key, wait_s) else None
 
-    async def replace(self, member: str, url: str, wait_s: float = 2.0) -> str | None:
-        """Give a member the machine at `url`. Returns as `add` does."""
-        self._refuse_unless_possible()
+    async def replace(self, member: str, url: str, wait_s: float = 2.0, label: str = "") -> str | None:
+        """Give a member the machine at `url`, and perhaps a new label. Returns as `add` does."""
+        self.refuse_unless_possible()
         name = self.name_of(member)
-        key = name, _location(url, self._driver.directory.label_of(name))
+        key = name, _location(url, label or self._driver.directory.label_of(name))
         if key not in self._changes:
-            if (holder := self._member_at(url)) not in (None, name):
-                raise Conflict(f"{url} is the address of {holder}: use another machine.", outcome=NOT_WRITTEN)
-            if holder is not None and name in self._able():
+            self._refuse_others(url, label, name)
+            if self._member_at(url) is not None and name in self._able():
                 return name
             self._refuse_leader(name)
-            self._begin(key, 0)
+            self._begin(key, lambda: 0)
         return name if await self._poll(key, wait_s) else None
 
     async def remove(self, member: str, write_quorum: Quorum = None) -> str:
         """Remove a follower, and return its name. Its machine may then be switched off."""
-        self._refuse_unless_possible()
+        self.refuse_unless_possible()
         name = self.name_of(member)
         self._refuse_leader(name)
-        await self._request(name, None, self._quorum_for(len(self._node.members) - 2, write_quorum))
+        await self._request(name, None, lambda: self._quorum_for(len(self._node.members) - 2, write_quorum))
         return name
 
-    def _begin(self, key: tuple[str, Location], write_quorum: int) -> None:
+    def _begin(self, key: tuple[str, Location], write_quorum: Callable[[], int]) -> None:
         self._changes = {other: task for other, task in self._changes.items() if not task.done()}
         task = self._changes[key] = asyncio.create_task(self._request(*key, write_quorum))
         task.add_done_callback(lambda done: done.cancelled() or done.exception())  # Nobody may ask again.
@@ -108,17 +107,17 @@ class MemberRequests:
             task.result()
         return task.done()
 
-    async def _request(self, name: str, location: Location | None, write_quorum: int) -> None:
-        """Ask the core, again while another change is in flight."""
+    async def _request(self, name: str, location: Location | None, write_quorum: Callable[[], int]) -> None:
+        """Ask the core, again while another change is in flight. That one may change the write quorum to ask for."""
         driver, problem = self._driver, ""
         driver.peers.require_protocol(ROSTER_PROTOCOL)
         busy_until_ms = driver.now_ms + TIMEOUT_MS / 5
         driver.directory.requests += 1
         try:
             while True:
+                founders, quorum = driver.directory.founders, write_quorum()
                 call_id, future = driver.waiting.enter_future()
-                founders = driver.directory.founders
-                driver.post(MembersRequested(call_id, name, location, write_quorum, founders, TIMEOUT_MS))
+                driver.post(MembersRequested(call_id, name, location, quorum, founders, TIMEOUT_MS))
                 while not (await asyncio.wait([future], timeout=0.2))[0]:
                     problem = self._link_problem(location) or problem
                 result = future.result()
@@ -157,6 +156,15 @@ class MemberRequests:
         """What all nodes share beside the data, as this node trusts it. It is replaced, never changed."""
         return self._node.replica.trusted_configuration.metadata
 
+    async def recovered(self) -> None:
+        """Wait until this leader has the metadata of its predecessors. Raises `NotLeader` and `NotServing`."""
+        deadline = self._driver.now_ms + TIMEOUT_MS / 5
+        while not self._node.replica.serving:
+            self._refuse_unless_leading()
+            if self._driver.now_ms > deadline:
+                raise NotServing("The leader has not finished its take-over: try again.", outcome=NOT_WRITTEN)
+            await asyncio.sleep(RETRY_S)
+
     async def update_metadata(self, change: Callable[[dict[str, str]], dict[str, str]]) -> None:
         """Replace the metadata by what `change` makes of a copy, atomically. It may be called again, and may raise.
 
@@ -189,7 +197,8 @@ class MemberRequests:
             if link.protocol is not None and link.protocol < ROSTER_PROTOCOL:
                 raise Conflict(f"{name} runs an older release: upgrade it first.", outcome=NOT_WRITTEN)
 
-    def _refuse_unless_possible(self) -> None:
+    def refuse_unless_possible(self) -> None:
+        """Raise unless this node can change the members."""
         self._refuse_unless_leading()
         if self._node.settings.token_file is not None and self._node.settings.peer_secret_file is None:
             raise Conflict("This node has no peer_secret_file: give all nodes the same one first.", outcome=NOT_WRITTEN)
@@ -199,9 +208,31 @@ class MemberRequests:
             url = self._driver.url_of(name)
             raise Conflict(f"{name} leads: promote another member first.", outcome=NOT_WRITTEN, leads=url)
 
-    def _refuse_taken(self, label: str) -> None:
-        if label and any(self._node.label_of(member.name) == label for member in self._node.members):
+    def _refuse_taken(self, label: str, own: str = "") -> None:
+        if label and any(self._node.label_of(each.name) == label for each in self._node.members if each.name != own):
             raise Conflict(f"Another member is called {label}: choose another name.", outcome=NOT_WRITTEN)
+
+    def _refuse_others(self, url: str, label: str, own: str) -> None:
+        if (holder := self._member_at(url)) not in (None, own):
+            raise Conflict(f"{url} is the address of {holder}: use another machine.", outcome=NOT_WRITTEN)
+        self._refuse_taken(label, own)
+
+    def check_newcomer(self, url: str, label: str, replaces: str = "") -> None:
+        """Raise if a machine that does not run yet could not be added, or take the place of the member `replaces`.
+
+        A machine with the address and label of a member is that member, which has lost its files.
+        """
+        holder = self._member_at(url) or ""
+        name = self.name_of(replaces) if replaces else holder if self._node.label_of(holder) == label else ""
+        self._refuse_others(url, label, name)
+        if name in self._able():
+            detail = _CONFLICTS[Reason.STILL_ANSWERS].format(name=self._node.label_of(name) or name)
+            raise Conflict(detail, outcome=NOT_WRITTEN)
+
+    def _quorum_with(self, label: str, wanted: Quorum) -> int:
+        """The write quorum with one more member, whose label must be free."""
+        self._refuse_taken(label)
+        return self._quorum_for(len(self._node.members), wanted)
 
     def _member_at(self, url: str) -> str | None:
         address = _location(url, "").peer_address
@@ -238,6 +269,8 @@ class MemberRequests:
                 f"Nothing was changed: {lack_of_followers(result.reach, result.required)} Replace a member that is "
                 "gone for good."
             )
+        if reason is Reason.BUSY:
+            return Conflict(_CONFLICTS[reason], outcome=NOT_WRITTEN, busy=True)
         if reason in _CONFLICTS:
             return Conflict(_CONFLICTS[reason].format(name=name), outcome=NOT_WRITTEN)
         return write_error(result, "", self._node.leader_url())

@@ -1,0 +1,203 @@
+"""Subcommands for a node on a machine of its own: `init`, `join` and `invite`, and the start that `restore` shares."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import shlex
+import signal
+import sys
+import threading
+import time
+from collections.abc import Callable, Mapping
+from datetime import UTC, datetime
+from typing import Any
+
+import msgspec
+
+from retinue import tokens
+from retinue.cli import output
+from retinue.cli.members import await_change
+from retinue.cli.options import Subparsers, add_home_option, add_subcommand, add_url_option
+from retinue.client.blocking import Client, call
+from retinue.cluster.local import addresses
+from retinue.errors import EXIT_DONE, ClusterError, Conflict, RetinueError, SettingsError
+from retinue.home import joining, process
+from retinue.home.addresses import DEFAULT_PORT, check_ports, new_identity, parsed_address, parsed_port
+from retinue.home.files import Home, default_home, named_home
+from retinue.parsing import integer, seconds
+
+FIRST_TICKET_USES = 2
+TIMEOUT_S = 30.0
+_RETRY_S = 0.1
+
+Report = tuple[dict[str, object], list[str]]
+"""A result as JSON fields and as lines of text."""
+
+
+def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
+    """Add these subcommands."""
+    init = add_subcommand(subcommands, "init", _init, "make this machine the first node of a new cluster")
+    join = add_subcommand(subcommands, "join", _join, "make this machine a node of the cluster that issued a ticket")
+    join.add_argument("ticket", metavar="TICKET", help="from `retinue init` or `retinue invite`; - is standard input")
+    for parser in init, join:
+        parser.set_defaults(needs_posix=True)
+        parser.add_argument("--port", help=f"HTTP port (default: {DEFAULT_PORT}); peers use +1000, Redis clients -1600")
+        add_home_option(parser)
+        add_node_options(parser)
+    invite = add_subcommand(subcommands, "invite", _invite, "print the command with which another machine joins")
+    invite.add_argument("--ttl", metavar="TIME", default="3600", help="how long the ticket lasts (default: 1h)")
+    mode = invite.add_mutually_exclusive_group()
+    mode.add_argument("--uses", metavar="N", default="1", help="how many machines may join (default: 1)")
+    mode.add_argument("--replace", metavar="NAME", default="", help="the machine takes the place of this dead member")
+    add_url_option(invite)
+
+
+def add_node_options(parser: argparse.ArgumentParser) -> None:
+    """Add the options of a new home, except `--home` and `--port`."""
+    parser.add_argument("--address", help="where others reach this machine (default: its IP address on their route)")
+    parser.add_argument("--name", help="the node's name (default: the host name)")
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("--background", action="store_true", help="run the node without systemd")
+    mode.add_argument("--foreground", action="store_true", help="run the node in this process, until Ctrl-C")
+
+
+def home_of(parsed: argparse.Namespace) -> Home:
+    """The home to create or start. Raises `SettingsError` if it exists with other options than the given ones."""
+    home = named_home(parsed.home) or default_home()
+    if home.exists():
+        identity = home.identity()
+        for option, parse in (("name", str), ("address", parsed_address), ("port", parsed_port)):
+            if (given := getattr(parsed, option)) and parse(given) != (known := getattr(identity, option)):
+                raise SettingsError(
+                    f"The node in {home.path} has the {option} {known}: leave out --{option}, or choose another --home."
+                )
+    return home
+
+
+def _init(parsed: argparse.Namespace) -> int:
+    home = home_of(parsed)
+    if home.exists():
+        return start(parsed, home, lambda: started(home))
+    from retinue.home import founding  # not at the top: Windows has no store
+
+    founding.create_home(home, new_identity(parsed.name, parsed.address, parsed.port), founding.bootstrap, lambda _: "")
+    return start(parsed, home, lambda: first_ticket(home))
+
+
+def _join(parsed: argparse.Namespace) -> int:
+    ticket = joining.parse_ticket(sys.stdin.readline() if parsed.ticket == "-" else parsed.ticket)
+    home = home_of(parsed)
+    if home.exists():
+        joining.check_same_cluster(home, ticket)
+    else:
+        joining.create_home(home, new_identity(parsed.name, parsed.address, parsed.port, ticket.host), ticket)
+    return start(parsed, home, lambda: started(home))
+
+
+def start(parsed: argparse.Namespace, home: Home, then: Callable[[], Report]) -> int:
+    """Start the home's node as the options say, call `then` once it listens, and print the result."""
+    identity = home.identity()
+    if process.running(home) is None:
+        check_ports(identity)
+
+    def report(how: str) -> None:
+        fields, lines = then()
+        if not parsed.json:
+            output.note(f"{identity.name} serves {identity.url} from {home.path}. {how}")
+        document = {"name": identity.name, "url": identity.url, "home": str(home.path), **fields}
+        output.result(parsed, document, lambda: output.print_line("\n".join(lines)) if lines else None)
+        sys.stdout.flush()
+
+    if getattr(parsed, "foreground", False):
+        return _serve(home, lambda: report("Ctrl-C stops it."))
+    report(process.start(home, background=getattr(parsed, "background", False)))
+    return EXIT_DONE
+
+
+def _serve(home: Home, then: Callable[[], None]) -> int:
+    """Run the node in this process, and `then` in a thread. If that fails, the node stops."""
+    from retinue.home import serving  # not at the top: Windows has no store
+
+    failures: list[Exception] = []
+
+    def run() -> None:
+        try:
+            then()
+        except Exception as error:
+            failures.append(error)
+            os.kill(os.getpid(), signal.SIGTERM)
+
+    code = serving.serve(home, {}, threading.Thread(target=run, daemon=True).start)
+    if failures:
+        raise failures[0]
+    return code
+
+
+def _client(home: Home, urls: tuple[str, ...]) -> Client:
+    token = tokens.operator_token(tokens.read_secret(home.secret_file))
+    return Client(urls, token=token, ca=home.ca_file, timeout_s=TIMEOUT_S)
+
+
+def first_ticket(home: Home) -> Report:
+    """Invite the second and third node of a new cluster."""
+    with _client(home, (process.own_url(home),)) as client:
+        return _ticket(client, {"uses": FIRST_TICKET_USES})
+
+
+def started(home: Home) -> Report:
+    """Finish the join of a node that has started, if that is still open."""
+    identity = home.identity()
+    if not identity.is_joining:
+        health = call(process.own_url(home), "GET", "/health", ca=home.ca_file)
+        return {}, [] if health.status == 200 else [f"It is not healthy yet: {health.json_object.get('detail')}"]
+    try:
+        admitted = _admit(home)
+    except RetinueError as error:
+        raise ClusterError(f"{identity.name} has not joined yet. {error.detail} Then run this command again.") from None
+    home.write(home.members_file, "".join(f"{member['url']}\n" for member in admitted["members"]))
+    home.write_identity(msgspec.structs.replace(identity, is_joining=False, replaces=""))
+    nodes, quorum = len(admitted["members"]), admitted["write_quorum"]
+    spare = min(quorum, nodes - 1 - quorum)
+    advice = f"Any {spare} may fail." if spare else "None may fail yet: add a third." if nodes < 3 else "None may fail."
+    line = f"{identity.name} has joined: {nodes} nodes, write quorum {quorum}. {advice}"
+    return {"members": admitted["members"], "write_quorum": quorum}, [line]
+
+
+def _admit(home: Home) -> dict[str, Any]:
+    """Ask the leader to make this node a member. While another machine joins, wait for it."""
+    identity = home.identity()
+    method, path = ("PUT", f"/members/{identity.replaces}") if identity.replaces else ("POST", "/members")
+    has_waited = False
+    with _client(home, home.member_urls()[1:]) as client:
+        while True:
+            try:
+                return await_change(client, method, path, {"url": identity.url, "label": identity.name})
+            except Conflict as error:
+                if not error.fields.get("busy"):
+                    raise
+            if not has_waited:
+                output.note("Waiting for another change of the members.")
+            has_waited = True
+            time.sleep(_RETRY_S)
+
+
+def _invite(parsed: argparse.Namespace) -> int:
+    body: dict[str, object] = {"replaces": parsed.replace}
+    for option, field, parse in (("ttl", "ttl_s", seconds(0.001, 7 * 86_400)), ("uses", "uses", integer(1, 16))):
+        try:
+            body[field] = parse(getattr(parsed, option))
+        except ValueError as error:
+            raise SettingsError(f"--{option}={getattr(parsed, option)} is not allowed: {error}.") from None
+    with Client(addresses(parsed.url, os.environ), token=tokens.from_environment()) as client:
+        fields, lines = _ticket(client, body, quiet=parsed.json)
+    return output.result(parsed, fields, lambda: output.print_line(lines[0]))
+
+
+def _ticket(client: Client, body: Mapping[str, object], *, quiet: bool = False) -> Report:
+    issued = client.request("POST", "/tickets", body, timeout_s=TIMEOUT_S, at_leader=True)
+    until = datetime.fromtimestamp(issued["expires_ms"] / 1000, UTC)
+    machines = "the new machine" if issued["uses"] == 1 else f"up to {issued['uses']} other machines"
+    if not quiet:
+        output.note(f"Keep the join line secret, and run it on {machines} before {until:%Y-%m-%d %H:%M} UTC.")
+    return issued, [f"retinue join {shlex.quote(issued['ticket'])}"]

@@ -1,0 +1,105 @@
+"""The name, address and ports of a new node."""
+
+from __future__ import annotations
+
+import re
+import socket
+from collections.abc import Callable
+from contextlib import closing
+from typing import Any
+
+from retinue.core.quorum import is_member_name
+from retinue.errors import SettingsError
+from retinue.home.files import Identity
+from retinue.parsing import host_name, integer, is_ip_address
+from retinue.settings import HTTP_PORT_MAX, PEER_PORT_OFFSET, RESP_PORT_OFFSET, is_loopback
+
+DEFAULT_PORT = 8000
+MIN_PORT = RESP_PORT_OFFSET + 1024
+"""Below it, a node has no Redis port."""
+
+_BEYOND_DEFAULT_ROUTE = ("192.0.2.1", "2001:db8::1")
+"""Addresses reserved for documentation. They only select a route: nothing is sent to them."""
+_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
+
+
+def new_identity(name: str | None, address: str | None, port: str | None, towards: str = "") -> Identity:
+    """Complete the given options. The default address is that of the route to `towards`, else of the default route.
+
+    Raises `SettingsError`.
+    """
+    number = parsed_port(port) if port else DEFAULT_PORT
+    if address:
+        address = parsed_address(address)
+    elif not (address := _routed_from((towards,) if towards else _BEYOND_DEFAULT_ROUTE)):
+        route = f"route to {towards}" if towards else "default route"
+        raise SettingsError(f"This machine has no {route}: give the address at which others reach it with --address.")
+    if not name:
+        name = socket.gethostname().partition(".")[0][:56] + ("" if number == DEFAULT_PORT else f"-{number}")
+    if not _NAME.fullmatch(name) or is_member_name(name):
+        raise SettingsError(
+            f"A node cannot be called {name[:64]!r}: give a --name of up to 63 letters, digits, dots and dashes, other "
+            "than leader or follower1."
+        )
+    return Identity(name, address, number, _listening_host(address))
+
+
+def parsed_port(text: str) -> int:
+    """The value of `--port`."""
+    return int(_parsed("--port", text, integer(MIN_PORT, HTTP_PORT_MAX)))
+
+
+def parsed_address(text: str) -> str:
+    """The value of `--address`."""
+    address = str(_parsed("--address", text, host_name))
+    if is_ip_address(address) and not address.strip("0.:"):
+        raise SettingsError(f"--address={text} is not allowed: give the address at which others reach this machine.")
+    return address
+
+
+def _parsed(option: str, text: str, parse: Callable[[object], Any]) -> Any:
+    try:
+        return parse(text)
+    except ValueError as error:
+        raise SettingsError(f"{option}={text} is not allowed: {error}.") from None
+
+
+def _routed_from(targets: tuple[str, ...]) -> str:
+    from retinue.node.advertising import source_address  # not at the top: only a new node needs it
+
+    families = (socket.AF_INET, socket.AF_INET6)
+    sources = (source_address(family, (target, DEFAULT_PORT)) for target in targets for family in families)
+    return next(filter(None, sources), "")
+
+
+def _listening_host(address: str) -> str:
+    """The address itself if this machine has it. Behind NAT, or under a DNS name, every address."""
+    if is_loopback(address):
+        return address
+    if is_ip_address(address):
+        try:
+            listen(address, 0).close()
+        except OSError:
+            pass
+        else:
+            return address
+    return "::" if ":" in address else "0.0.0.0"  # noqa: S104 - other machines must reach the node
+
+
+def listen(host: str, port: int) -> socket.socket:
+    """A listening socket. Raises `OSError`."""
+    return socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
+
+
+def check_ports(identity: Identity) -> None:
+    """Raise `SettingsError` unless the node can listen on its three ports."""
+    for purpose, offset in (("HTTP", 0), ("peer", PEER_PORT_OFFSET), ("Redis", -RESP_PORT_OFFSET)):
+        try:
+            with closing(listen(identity.host, identity.port + offset)):
+                pass
+        except OSError as error:
+            reason = (error.strerror or "").partition(" (")[0]
+            raise SettingsError(
+                f"Port {identity.port + offset}, the node's {purpose} port, cannot be used on {identity.host} "
+                f"({reason}): stop the program that has it, or choose another --port."
+            ) from None

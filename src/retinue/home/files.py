@@ -1,0 +1,218 @@
+"""The home: the directory with all files of one node."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+import msgspec
+
+from retinue.errors import DataDirError, SettingsError
+from retinue.parsing import cleaned, join_address, path
+from retinue.platforms import IS_WINDOWS, sync_path
+from retinue.settings import Settings, collect, load
+
+HOME_VARIABLE = "RETINUE_HOME"
+ROOT_HOME = Path("/var/lib/retinue")
+
+NEW_SETTINGS = {"tls": True, "require_token": True, "resp": True, "write_quorum": "majority", "leader_returns": False}
+"""The settings of a new cluster."""
+
+_UNFINISHED = "unfinished"
+"""Marks a directory whose other entries an interrupted `creating` has left."""
+_OF_FILE_SYSTEM = "lost+found"
+
+
+class Identity(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What distinguishes this node from the others."""
+
+    name: str
+    address: str
+    port: int
+    host: str
+    """The address to listen on."""
+    is_joining: bool = False
+    replaces: str = ""
+    """The member whose place a joining node takes."""
+    backup: str = ""
+    """Identifies the backup that the home was restored from."""
+
+    @property
+    def url(self) -> str:
+        """The node's HTTP address."""
+        return f"https://{join_address(self.address, self.port)}"
+
+
+@dataclass(frozen=True)
+class Home:
+    """The files of one node."""
+
+    path: Path
+
+    @property
+    def settings_file(self) -> Path:
+        """The settings that are the same on all nodes."""
+        return self.path / "retinue.toml"
+
+    @property
+    def identity_file(self) -> Path:
+        """Written last: a directory is a home once it has this file."""
+        return self.path / "node.json"
+
+    @property
+    def secret_file(self) -> Path:
+        """The peer secret."""
+        return self.path / "secret"
+
+    @property
+    def ca_file(self) -> Path:
+        """The cluster's CA certificates. The node keeps them up to date."""
+        return self.path / "ca.pem"
+
+    @property
+    def members_file(self) -> Path:
+        """The members' URLs, one a line. The node keeps them up to date."""
+        return self.path / "members"
+
+    @property
+    def data_dir(self) -> Path:
+        """The node's data directory."""
+        return self.path / "data"
+
+    @property
+    def log_file(self) -> Path:
+        """The log of a node that runs in the background."""
+        return self.path / "node.log"
+
+    def exists(self) -> bool:
+        """Whether this is a complete home that this user can read."""
+        return os.access(self.identity_file, os.R_OK)
+
+    def identity(self) -> Identity:
+        """Read the node's identity. Raises `SettingsError`."""
+        try:
+            return msgspec.json.decode(self.identity_file.read_bytes(), type=Identity)
+        except (FileNotFoundError, NotADirectoryError):
+            raise SettingsError(f"{self.path} is not a node's home: run `retinue init` or `retinue join`.") from None
+        except OSError as error:
+            raise SettingsError(f"{self.path} cannot be read ({error.strerror}): run this as its owner.") from None
+        except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+            raise SettingsError(f"{self.identity_file} is damaged ({error}): correct it.") from None
+
+    def write_identity(self, identity: Identity) -> None:
+        """Replace the node's identity."""
+        self.write(self.identity_file, msgspec.json.encode(identity).decode() + "\n")
+
+    def write_settings(self, settings: Mapping[str, object]) -> None:
+        """Replace the shared settings."""
+        lines = (f"{name} = {json.dumps(value)}\n" for name, value in settings.items())
+        self.write(self.settings_file, "# See `retinue settings`. Restart the node after a change.\n" + "".join(lines))
+
+    def member_urls(self) -> tuple[str, ...]:
+        """The URLs of the members as last seen, this node's first."""
+        known: list[str] = []
+        with suppress(OSError, UnicodeDecodeError):
+            known = self.members_file.read_text(encoding="utf-8").split()
+        return tuple(dict.fromkeys([self.identity().url, *known]))
+
+    def settings(self, identity: Identity, flags: Mapping[str, object] | None = None) -> Settings:
+        """The node's settings, which ignore the environment. Raises `SettingsError`.
+
+        The role is always `follower`, so a node that has lost its data never bootstraps a second cluster.
+        """
+        own = {
+            "role": "follower",
+            "port": identity.port,
+            "advertise_url": identity.url,
+            "peer_host": identity.address,
+            "data_dir": self.data_dir,
+            "peer_secret_file": self.secret_file,
+        }
+        values, sources = collect(flags or {}, {}, self.settings_file)
+        if fixed := next((name for name in (*own, "followers", "follower_id", "peer_port") if name in values), None):
+            raise SettingsError(f"{sources[fixed]} cannot be set for the node in {self.path}: remove it.")
+        return load({**(flags or {}), **own, "host": values.get("host", identity.host)}, {}, self.settings_file)
+
+    def write(self, file: Path, text: str) -> None:
+        """Replace a file atomically and durably, with mode 0600. Raises `DataDirError`."""
+        new = file.with_name(f"{file.name}.{os.getpid()}.new")
+        try:
+            new.touch(0o600)
+            new.write_text(text, encoding="utf-8")
+            sync_path(new)
+            new.replace(file)
+            sync_path(self.path)
+        except OSError as error:
+            raise DataDirError(f"{file} cannot be written ({error.strerror}): check its disk.") from None
+
+    @contextmanager
+    def creating(self) -> Iterator[None]:
+        """Provide the empty directory to a block that ends with `write_identity`. If that raises, nothing is left."""
+        import fcntl  # not at the top: Windows lacks it
+
+        made = [each for each in (self.path, *self.path.parents) if not os.path.exists(each)]  # noqa: PTH110
+        try:
+            self.path.mkdir(0o700, parents=True, exist_ok=True)
+            descriptor = os.open(self.path, os.O_RDONLY)
+        except OSError as error:
+            raise DataDirError(f"{self.path} cannot be created ({error.strerror}): choose another --home.") from None
+        try:
+            try:
+                fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                raise DataDirError(f"Another command is creating {self.path}: wait for it to end.") from None
+            self._claim()
+            try:
+                yield
+            except BaseException:
+                self._empty()
+                with suppress(OSError):
+                    for directory in made:
+                        directory.rmdir()
+                raise
+            (self.path / _UNFINISHED).unlink()
+        finally:
+            os.close(descriptor)
+
+    def _entries(self) -> list[Path]:
+        return [entry for entry in self.path.iterdir() if entry.name != _OF_FILE_SYSTEM]
+
+    def _claim(self) -> None:
+        marker = self.path / _UNFINISHED
+        try:
+            if self._entries() and (self.exists() or not marker.exists()):
+                raise DataDirError(f"{self.path} is not empty: move it away, or choose another --home.")
+            self._empty()
+            self.path.chmod(0o700)
+            marker.touch(0o600)
+        except OSError as error:
+            raise DataDirError(f"{self.path} cannot be written ({error.strerror}): choose another --home.") from None
+
+    def _empty(self) -> None:
+        for entry in sorted(self._entries(), key=lambda entry: entry.name == _UNFINISHED):
+            if entry.is_dir():
+                shutil.rmtree(entry)
+            else:
+                entry.unlink()
+
+
+def default_home() -> Home:
+    """The home of a user who names none."""
+    if not IS_WINDOWS and os.geteuid() == 0:
+        return Home(ROOT_HOME)
+    state = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")  # noqa: PTH111 - never raises
+    return Home(Path(state).absolute() / "retinue")
+
+
+def named_home(given: str | None = None) -> Home | None:
+    """The home that `--home` or else `RETINUE_HOME` names. Raises `SettingsError`."""
+    source, text = ("--home", given) if given else (HOME_VARIABLE, os.environ.get(HOME_VARIABLE, ""))
+    try:
+        return Home(Path(path(text)).absolute()) if cleaned(text) else None
+    except ValueError as error:
+        raise SettingsError(f"{source}={text} is not allowed: {error}.") from None

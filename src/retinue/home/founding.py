@@ -1,0 +1,65 @@
+"""The home of a cluster's first node. Its data is created here, once: a running node never bootstraps."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+from collections.abc import Callable
+from contextlib import closing
+from typing import TypeVar
+
+import msgspec
+import uvloop
+
+from retinue import tokens
+from retinue.errors import RetinueError
+from retinue.home.addresses import check_ports
+from retinue.home.files import NEW_SETTINGS, Home, Identity
+from retinue.node.members import members_of
+from retinue.node.node import Node
+from retinue.server import open_store
+from retinue.settings import Settings
+from retinue.tls.certificates import Authority
+
+_POLL_S = 0.005
+
+T = TypeVar("T")
+
+
+def create_home(home: Home, identity: Identity, fill: Callable[[Settings], T], backup: Callable[[T], str]) -> T:
+    """Create the home of a cluster of one node. `fill` creates its data, and `backup` names where that came from."""
+    check_ports(identity)
+    with home.creating():
+        tokens.create_secret(home.secret_file)
+        secret = tokens.read_secret(home.secret_file)
+        home.write(home.secret_file, f"{secret.decode()}\n")  # durably
+        home.write(home.ca_file, Authority(secret).pem)
+        home.write_settings(NEW_SETTINGS)
+        settings = dataclasses.replace(home.settings(identity), role="leader")
+        filled = fill(settings)
+        with closing(open_store(settings)) as store:
+            store.set_meta("members", msgspec.json.encode(members_of(settings)).decode())
+        home.write_identity(msgspec.structs.replace(identity, backup=backup(filled)))
+    return filled
+
+
+def bootstrap(settings: Settings) -> None:
+    """Run a node without clients until it has bootstrapped an empty cluster."""
+    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        runner.run(_bootstrap(settings))
+
+
+async def _bootstrap(settings: Settings) -> None:
+    assert settings.peer_secret_file is not None
+    failures: list[RetinueError] = []
+    with closing(open_store(settings)) as store:
+        node = Node(settings, store, tokens.read_secret(settings.peer_secret_file))
+        try:
+            await node.start(failures.append)
+            while not (failures or node.replica.serving or node.driver.disk_full):  # noqa: ASYNC110 - no event exists
+                await asyncio.sleep(_POLL_S)
+            if failures:
+                raise failures[0]
+            await node.driver.durable_prefix()
+        finally:
+            await node.stop()

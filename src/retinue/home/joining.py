@@ -1,0 +1,118 @@
+"""The joining machine's side of a ticket: verify the cluster, prove the own address, and create the home."""
+
+from __future__ import annotations
+
+import re
+import secrets
+import threading
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass, field
+from urllib.parse import urlsplit
+
+import msgspec
+
+from retinue.client.blocking import Client
+from retinue.client.exchange import NotSent, parse_address
+from retinue.client.trust import download_cas
+from retinue.errors import SettingsError, Unauthorized, Unreachable
+from retinue.home.addresses import check_ports, listen
+from retinue.home.files import Home, Identity
+from retinue.parsing import unquoted
+from retinue.settings import PEER_PORT_OFFSET, PORT_MAX
+from retinue.tls.identity import ca_hash, split_certificates
+
+CONNECT_TIMEOUT_S = 5.0
+REQUEST_TIMEOUT_S = 30.0
+_POLL_S = 0.05
+
+_TICKET = re.compile(r"((?:\[[0-9A-Fa-f:.]+\]|[\w.-]+):([0-9]{1,5}))/([0-9a-f]{64})\.([0-9a-f]{32})", re.ASCII)
+
+
+@dataclass(frozen=True)
+class Ticket:
+    """`HOST:PORT/CA_HASH.KEY`: a member, the hash of the cluster's CA, and the proof of an invitation."""
+
+    url: str
+    ca_hash: str
+    key: str = field(repr=False)
+
+    @property
+    def host(self) -> str:
+        """The member's host."""
+        return urlsplit(self.url).hostname or ""
+
+
+def parse_ticket(text: str) -> Ticket:
+    """Parse a ticket, or the whole line of `invite`. Raises `SettingsError`, which does not quote it."""
+    match = _TICKET.fullmatch(unquoted(re.sub(r"^\s*retinue\s+join\s", "", text)))
+    if match is None or not 0 < int(match[2]) <= PORT_MAX:
+        raise SettingsError("This is not a complete ticket: copy the whole line that `retinue invite` prints.")
+    return Ticket(f"https://{match[1]}", match[3], match[4])
+
+
+def check_same_cluster(home: Home, ticket: Ticket) -> None:
+    """Raise `SettingsError` if an existing home has another CA than the ticket."""
+    try:
+        hashes = [ca_hash(each) for each in split_certificates(home.ca_file.read_text(encoding="ascii"))]
+    except (OSError, ValueError):
+        raise SettingsError(f"{home.ca_file} cannot be read: `retinue start` writes it again.") from None
+    if ticket.ca_hash not in hashes:
+        raise SettingsError(
+            f"{home.path} belongs to another cluster than this ticket, or to an earlier secret. `retinue start` starts "
+            "it. To join anew, stop it and move it away, or choose another --home."
+        )
+
+
+def create_home(home: Home, identity: Identity, ticket: Ticket) -> None:
+    """Take one of the ticket's places, and create the home with the cluster's secret and settings."""
+    check_ports(identity)
+    with home.creating():
+        ca = _verified_ca(ticket)
+        with _responding(identity) as nonce, Client(ticket.url, ca=ca) as client:
+            body = {"ticket": ticket.key, "url": identity.url, "label": identity.name, "nonce": nonce}
+            granted = client.request("POST", "/join", body, timeout_s=REQUEST_TIMEOUT_S, at_leader=True)
+        home.write(home.secret_file, granted["secret"])
+        home.write(home.ca_file, granted["ca"])
+        home.write(home.members_file, "".join(f"{url}\n" for url in granted["members"]))
+        home.write_settings(granted["settings"])
+        home.settings(identity)  # A setting that this release lacks leaves no home behind.
+        home.write_identity(msgspec.structs.replace(identity, is_joining=True, replaces=granted["replaces"]))
+
+
+def _verified_ca(ticket: Ticket) -> str:
+    """The CA that the ticket names. Nothing secret is sent before it is found."""
+    try:
+        offered = download_cas(parse_address(ticket.url), CONNECT_TIMEOUT_S)
+    except NotSent as failure:
+        raise Unreachable(
+            f"The ticket's node {ticket.url} does not respond ({failure.args[0]}): open that port, or put the address "
+            "of another member into the ticket."
+        ) from None
+    if ticket.ca_hash not in offered:
+        raise Unauthorized(
+            f"The CA of {ticket.url} does not have the ticket's hash, so the ticket was not sent: that node belongs to "
+            "another cluster, or the secret was changed. Get a new ticket with `retinue invite`."
+        )
+    return offered[ticket.ca_hash]
+
+
+@contextmanager
+def _responding(identity: Identity) -> Iterator[str]:
+    """For the block, send a nonce to whoever connects to the peer port: the leader checks that it reaches this node."""
+    nonce, done = secrets.token_hex(16), threading.Event()
+    with closing(listen(identity.host, identity.port + PEER_PORT_OFFSET)) as listener:
+        listener.settimeout(_POLL_S)
+
+        def respond() -> None:
+            while not done.is_set():
+                with suppress(OSError), listener.accept()[0] as connection:
+                    connection.sendall(nonce.encode())
+
+        thread = threading.Thread(target=respond, daemon=True)
+        thread.start()
+        try:
+            yield nonce
+        finally:
+            done.set()
+            thread.join()

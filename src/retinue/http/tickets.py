@@ -1,0 +1,83 @@
+"""Ticket routes: invite a machine, and let it fetch what it needs to become a member."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import msgspec
+from msgspec import Meta
+from starlette.responses import Response
+
+from retinue.errors import InvalidValue
+from retinue.http.admin import read_document
+from retinue.http.members import Label, checked_label, checked_url
+from retinue.http.responses import JsonResponse
+from retinue.http.schemas import validate
+from retinue.node import tickets
+from retinue.tls.identity import ca_hash, split_certificates
+
+if TYPE_CHECKING:
+    from retinue.http.requests import NodeRequest
+    from retinue.settings import Settings
+
+Hex128 = Annotated[str, Meta(pattern=r"^[0-9a-f]{32}$(?!\n)")]
+
+_OF_ONE_MACHINE = frozenset(
+    {"role", "host", "port", "peer_port", "resp_port", "followers", "follower_id", "advertise_url", "peer_host"}
+    | {"memory", "distances_ms", "insecure", "max_data_bytes"}
+)
+
+
+class NewTicket(msgspec.Struct, forbid_unknown_fields=True):
+    """How long a ticket lasts, for how many machines, and the dead member whose place it gives away."""
+
+    ttl_s: Annotated[float, Meta(gt=0, le=7 * 86_400)] = 3600
+    uses: Annotated[int, Meta(ge=1, le=16)] = 1
+    replaces: Label = ""
+
+
+class JoinRequest(msgspec.Struct):
+    """A ticket's key, the new node's address and name, and the nonce that it sends on its peer port."""
+
+    ticket: Hex128
+    url: Annotated[str, Meta(max_length=300)]
+    nonce: Hex128
+    label: Label = ""
+
+
+async def create_ticket(request: NodeRequest) -> Response:
+    """Create a ticket for `retinue join`."""
+    node, body = request.node, validate(await read_document(request), NewTicket)
+    if body.replaces and body.uses > 1:
+        raise InvalidValue("A ticket that replaces a member is for one machine: leave out uses.")
+    key, invitation = await tickets.issue(node, body.ttl_s, body.uses, body.replaces)
+    address = node.settings.advertise_url.partition("://")[2]
+    ticket = f"{address}/{ca_hash(split_certificates(node.credentials.ca_pem)[0])}.{key}"
+    fields = {"ticket": ticket, "expires_ms": invitation.expires_ms, "uses": body.uses, "replaces": invitation.replaces}
+    return JsonResponse(fields)
+
+
+async def join(request: NodeRequest) -> Response:
+    """Exchange a ticket for the peer secret and the settings. The new node is then added like any other."""
+    node, body = request.node, validate(await read_document(request), JoinRequest)
+    invitation = await tickets.redeem(node, body.ticket, checked_url(body.url), checked_label(body.label), body.nonce)
+    return JsonResponse(
+        {
+            "secret": b"\n".join(node.credentials.trusted).decode() + "\n",
+            "ca": node.credentials.ca_pem,
+            "settings": _shared(node.settings),
+            "members": [member.http_url for member in node.members],
+            "replaces": invitation.replaces,
+        }
+    )
+
+
+def _shared(settings: Settings) -> dict[str, object]:
+    """The settings that were given to this node, except those that concern only its machine."""
+    values = settings.to_json_object() | {"write_quorum": settings.quorum_rule or settings.write_quorum}
+    return {
+        name: value
+        for name, value in values.items()
+        if name in settings.explicit - _OF_ONE_MACHINE and not isinstance(getattr(settings, name), Path | None)
+    }

@@ -1,0 +1,119 @@
+"""Tickets: invitations to join the cluster. The metadata has their hashes, so every later leader knows them.
+
+A ticket has a number of places, and each address takes one. Its hash is keyed with the peer secret, so it ends with
+that secret.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+import secrets
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from retinue.errors import NOT_WRITTEN, Conflict, Unauthorized
+from retinue.node.ttl import now_ms
+from retinue.parsing import join_address
+from retinue.settings import peer_address
+
+if TYPE_CHECKING:
+    from retinue.node.node import Node
+
+PREFIX = "ticket/"
+MAX_TICKETS = 32
+DIAL_TIMEOUT_S = 3.0
+
+_CURE = "run `retinue invite` on a member for a new one."
+
+
+class Invitation(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What the cluster knows of a ticket."""
+
+    expires_ms: int
+    uses: int
+    replaces: str = ""
+    used_by: tuple[str, ...] = ()
+    """The URLs that have taken a place."""
+
+
+def _name(secret: bytes, key: str) -> str:
+    return PREFIX + hmac.new(secret, f"retinue ticket {key}".encode(), "sha256").hexdigest()
+
+
+def _decoded(text: str) -> Invitation:
+    return msgspec.json.decode(text, type=Invitation)
+
+
+async def issue(node: Node, ttl_s: float, uses: int, replaces: str) -> tuple[str, Invitation]:
+    """Create a ticket, and return its key. Tickets that cannot be used any more make room for it."""
+    node.member_requests.refuse_unless_possible()
+    if not (node.settings.tls and node.settings.require_token):
+        raise Conflict("Tickets need tls and require_token: set them, or use `member add`.", outcome=NOT_WRITTEN)
+    key, member = secrets.token_hex(16), replaces and node.member_requests.name_of(replaces)
+    invitation = Invitation(int(now_ms() + ttl_s * 1000), uses, member)
+
+    def add(metadata: dict[str, str]) -> dict[str, str]:
+        tickets = {name: _decoded(text) for name, text in metadata.items() if name.startswith(PREFIX)}
+        ended = [name for name, each in tickets.items() if each.expires_ms <= now_ms()]
+        if len(tickets) - len(ended) >= MAX_TICKETS:
+            ended += [name for name, each in tickets.items() if len(each.used_by) >= each.uses]
+        if len(tickets.keys() - ended) >= MAX_TICKETS:
+            raise Conflict(f"{MAX_TICKETS} tickets are open: use one, or wait until one expires.", outcome=NOT_WRITTEN)
+        kept = {name: text for name, text in metadata.items() if name not in ended}
+        return kept | {_name(node.credentials.secret, key): msgspec.json.encode(invitation).decode()}
+
+    await node.member_requests.update_metadata(add)
+    return key, invitation
+
+
+async def redeem(node: Node, key: str, url: str, label: str, nonce: str) -> Invitation:
+    """Give the machine at `url` a place of the ticket, if it could join. Repeating this takes no second place."""
+
+    def take(metadata: dict[str, str]) -> dict[str, str]:
+        name, found = _usable(node, metadata, key, url)
+        taken = msgspec.structs.replace(found, used_by=tuple(dict.fromkeys((*found.used_by, url))))
+        return metadata | {name: msgspec.json.encode(taken).decode()}
+
+    requests = node.member_requests
+    requests.refuse_unless_possible()
+    await requests.recovered()
+    _, invitation = _usable(node, requests.metadata, key, url)
+    requests.check_newcomer(url, label, invitation.replaces)
+    await _dial(url, nonce)
+    await requests.update_metadata(take)
+    return invitation
+
+
+def _usable(node: Node, metadata: dict[str, str], key: str, url: str) -> tuple[str, Invitation]:
+    names = (_name(secret, key) for secret in node.credentials.trusted)
+    if (name := next((name for name in names if name in metadata), None)) is None:
+        raise Unauthorized(f"This cluster did not issue the ticket, or it has expired: {_CURE}")
+    invitation = _decoded(metadata[name])
+    if invitation.expires_ms <= now_ms():
+        raise Unauthorized(f"The ticket has expired: {_CURE}")
+    if url not in invitation.used_by and len(invitation.used_by) >= invitation.uses:
+        raise Unauthorized(f"The ticket is used up, by {' and '.join(invitation.used_by)}: {_CURE}")
+    return name, invitation
+
+
+async def _dial(url: str, nonce: str) -> None:
+    """Check that the peer port of `url` leads to the joining machine, which sends `nonce` there."""
+    address = peer_address(url)
+    try:
+        async with asyncio.timeout(DIAL_TIMEOUT_S):
+            reader, writer = await asyncio.open_connection(*address)
+            try:
+                if await reader.readexactly(len(nonce)) == nonce.encode():
+                    return
+            finally:
+                writer.close()
+        reason = "another program responds"
+    except (OSError, EOFError, UnicodeError) as error:
+        reason = getattr(error, "strerror", None) or "no response"
+    raise Conflict(
+        f"The leader does not reach the new node at {join_address(*address)} ({reason}): open that port, or give "
+        "another --address.",
+        outcome=NOT_WRITTEN,
+    )
