@@ -70,7 +70,7 @@ RANDOM_DELAYS = ("min_delay_ms", "max_delay_ms", "delay_distribution")
 CREATE_SECRET_COMMAND = "(umask 077; head -c 32 /dev/urandom | base64 > peer-secret)"  # noqa: S105 - a command
 
 # Variables that are not node settings: those of the command, the Compose file and the tests.
-_OTHER_VARIABLES = ("TOKEN", "URL", "CA", "FOLLOWER_COUNT", "IMAGE", "LONG", "CONTAINERS", "CONTAINER_SETUP")
+_OTHER_VARIABLES = ("TOKEN", "URL", "CA", "HOME", "FOLLOWER_COUNT", "IMAGE", "LONG", "CONTAINERS", "CONTAINER_SETUP")
 _INJECTED_NAME = re.compile(r"_SERVICE_(HOST|PORT)|_PORT_[0-9]+_(TCP|UDP)|_ENV_|RETINUE_NAME$")
 
 _ASSIGNMENT = re.compile(r"(?:export\s+)?([\w-]+)\s*=\s*(\"[^\"]*\"|'[^']*'|[^\"'\s].*?)?(?:\s+#.*)?")

@@ -59,7 +59,8 @@ def test_tokens_do_not_appear_in_responses(secured: Secured) -> None:
 
 def test_list_of_public_routes() -> None:
     public = {route.path for route in ROUTES if route.role is Role.PUBLIC}
-    assert public == {"/", "/ca.pem", "/health", "/leader", "/livez", "/openapi.json", "/ping", "/readyz", "/replica"}
+    probes = {"/", "/health", "/leader", "/livez", "/ping", "/readyz", "/replica"}
+    assert public == probes | {"/ca.pem", "/openapi.json", "/join"}  # The body of /join has a ticket.
 
 
 @pytest.mark.parametrize("header", ["", "Bearer", "Bearer ", "Bearer nonsense", "Basic eDp5", "Bearer \xff\xfe"])

@@ -9,7 +9,7 @@ from __future__ import annotations
 import shutil
 import time
 import uuid
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import closing
 from pathlib import Path
 
@@ -58,6 +58,7 @@ def restore_into(
     write_quorum: int,
     progress: OnProgress | None = None,
     name: str = "leader",
+    meta: Mapping[str, str] | None = None,
 ) -> Restored:
     """Fill the empty `data_dir` from a backup, for the first member, `name`, of a new cluster of `nodes` nodes.
 
@@ -76,6 +77,8 @@ def restore_into(
             shutil.rmtree(staging, ignore_errors=True)
             with closing(Store(staging)) as store:
                 restored = _fill(store, reader, name, nodes, write_quorum, progress)
+                for key, value in (meta or {}).items():
+                    store.set_meta(key, value)
             _move_database(staging, data_dir)
         except DiskFull:
             raise DiskFull(f"There is not enough space in {data_dir}: free some, and restore again.") from None

@@ -138,8 +138,8 @@ def _restore_home(parsed: argparse.Namespace) -> int:
         restored = founding.create_home(
             target,
             new_identity(parsed.name, parsed.address, parsed.port),
-            lambda settings: restore_into(
-                settings.data_dir, file, nodes=1, write_quorum=0, progress=stage("restoring")
+            lambda settings, meta: restore_into(
+                settings.data_dir, file, nodes=1, write_quorum=0, progress=stage("restoring"), meta=meta
             ),
             lambda done: _origin(done.header),
         )

@@ -136,14 +136,17 @@ class Home:
         values, sources = collect(flags or {}, {}, self.settings_file)
         if fixed := next((name for name in (*own, "followers", "follower_id", "peer_port") if name in values), None):
             raise SettingsError(f"{sources[fixed]} cannot be set for the node in {self.path}: remove it.")
-        return load({**(flags or {}), **own, "host": values.get("host", identity.host)}, {}, self.settings_file)
+        settings = load({**(flags or {}), **own, "host": values.get("host", identity.host)}, {}, self.settings_file)
+        if not (settings.tls and settings.require_token):
+            raise SettingsError(f"The node in {self.path} needs tls and require_token: set both to true.")
+        return settings
 
-    def write(self, file: Path, text: str) -> None:
+    def write(self, file: Path, content: str | bytes) -> None:
         """Replace a file atomically and durably, with mode 0600. Raises `DataDirError`."""
         new = file.with_name(f"{file.name}.{os.getpid()}.new")
         try:
             new.touch(0o600)
-            new.write_text(text, encoding="utf-8")
+            new.write_bytes(content.encode() if isinstance(content, str) else content)
             sync_path(new)
             new.replace(file)
             sync_path(self.path)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import closing
 from typing import TypeVar
 
@@ -24,36 +24,38 @@ from retinue.tls.certificates import Authority
 _POLL_S = 0.005
 
 T = TypeVar("T")
+Meta = Mapping[str, str]
+"""What the new store must have beside the data: its node starts as a follower, whose settings name no members."""
 
 
-def create_home(home: Home, identity: Identity, fill: Callable[[Settings], T], backup: Callable[[T], str]) -> T:
+def create_home(home: Home, identity: Identity, fill: Callable[[Settings, Meta], T], backup: Callable[[T], str]) -> T:
     """Create the home of a cluster of one node. `fill` creates its data, and `backup` names where that came from."""
     check_ports(identity)
     with home.creating():
         tokens.create_secret(home.secret_file)
         secret = tokens.read_secret(home.secret_file)
-        home.write(home.secret_file, f"{secret.decode()}\n")  # durably
+        home.write(home.secret_file, secret + b"\n")  # durably
         home.write(home.ca_file, Authority(secret).pem)
         home.write_settings(NEW_SETTINGS)
         settings = dataclasses.replace(home.settings(identity), role="leader")
-        filled = fill(settings)
-        with closing(open_store(settings)) as store:
-            store.set_meta("members", msgspec.json.encode(members_of(settings)).decode())
+        filled = fill(settings, {"members": msgspec.json.encode(members_of(settings)).decode()})
         home.write_identity(msgspec.structs.replace(identity, backup=backup(filled)))
     return filled
 
 
-def bootstrap(settings: Settings) -> None:
+def bootstrap(settings: Settings, meta: Meta) -> None:
     """Run a node without clients until it has bootstrapped an empty cluster."""
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        runner.run(_bootstrap(settings))
+        runner.run(_bootstrap(settings, meta))
 
 
-async def _bootstrap(settings: Settings) -> None:
+async def _bootstrap(settings: Settings, meta: Meta) -> None:
     assert settings.peer_secret_file is not None
     failures: list[RetinueError] = []
     with closing(open_store(settings)) as store:
         node = Node(settings, store, tokens.read_secret(settings.peer_secret_file))
+        for name, value in meta.items():
+            store.set_meta(name, value)
         try:
             await node.start(failures.append)
             while not (failures or node.replica.serving or node.driver.disk_full):  # noqa: ASYNC110 - no event exists

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import re
 import secrets
 import threading
@@ -72,7 +73,7 @@ def create_home(home: Home, identity: Identity, ticket: Ticket) -> None:
         with _responding(identity) as nonce, Client(ticket.url, ca=ca) as client:
             body = {"ticket": ticket.key, "url": identity.url, "label": identity.name, "nonce": nonce}
             granted = client.request("POST", "/join", body, timeout_s=REQUEST_TIMEOUT_S, at_leader=True)
-        home.write(home.secret_file, granted["secret"])
+        home.write(home.secret_file, base64.b64decode(granted["secret"]) + b"\n")
         home.write(home.ca_file, granted["ca"])
         home.write(home.members_file, "".join(f"{url}\n" for url in granted["members"]))
         home.write_settings(granted["settings"])

@@ -25,31 +25,31 @@ def serve(home: Home, flags: Mapping[str, object], on_listening: Callable[[], No
 
     async def accompany(node: Node) -> None:
         node.driver.directory.own_label = identity.name
+        _write(home, home.ca_file, node.credentials.ca_pem)
         systemd.notify_ready()
         on_listening()
-        written: dict[Path, str] = {}
+        written = ""
         try:
             while True:
-                _write(home, _changed(home, node, written), written)
+                written = _write_members(home, node, written)
                 await asyncio.sleep(REFRESH_S)
         finally:
-            _write(home, _changed(home, node, written), written)
+            _write_members(home, node, written)
 
     with process.registered(home):
         return server.run(settings, accompany)
 
 
-def _changed(home: Home, node: Node, written: Mapping[Path, str]) -> dict[Path, str]:
+def _write_members(home: Home, node: Node, written: str) -> str:
+    """Write the members' URLs if they are known and differ from `written`. Returns what the file then has."""
     members = "".join(f"{member.http_url}\n" for member in node.members)
-    current = {home.members_file: members, home.ca_file: node.credentials.ca_pem}
-    return {file: text for file, text in current.items() if text and written.get(file) != text}
+    return members if members not in ("", written) and _write(home, home.members_file, members) else written
 
 
-def _write(home: Home, files: Mapping[Path, str], written: dict[Path, str]) -> None:
-    for file, text in files.items():
-        try:
-            home.write(file, text)
-        except DataDirError as error:
-            log.debug("%s", error.detail)  # The node reports a full disk itself; the next refresh tries again.
-        else:
-            written[file] = text
+def _write(home: Home, file: Path, text: str) -> bool:
+    try:
+        home.write(file, text)
+    except DataDirError as error:
+        log.debug("%s", error.detail)  # The node itself reports a full disk.
+        return False
+    return True

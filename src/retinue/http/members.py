@@ -26,15 +26,15 @@ Label = Annotated[str, Meta(pattern=r"^([A-Za-z0-9][A-Za-z0-9._-]{0,62})?$(?!\n)
 
 
 class NewLocation(msgspec.Struct, forbid_unknown_fields=True):
-    """The address of a follower with an empty data directory."""
+    """The address of a follower with an empty data directory, and your name for it."""
 
     url: str
+    label: Label = ""
 
 
 class NewMember(NewLocation, forbid_unknown_fields=True):
-    """A follower to add, your name for it, and the write quorum from then on."""
+    """A follower to add, and the write quorum from then on."""
 
-    label: Label = ""
     write_quorum: WriteQuorum | None = None
 
 
@@ -57,16 +57,17 @@ async def add_member(request: NodeRequest) -> Response:
 
 async def add_response(node: Node, body: NewMember) -> Response:
     """Add a member, and build the response."""
-    if is_member_name(body.label):
-        raise InvalidValue(f"The cluster assigns names like {body.label}: choose another label.", outcome=NOT_WRITTEN)
-    url = _checked(body.url)
+    checked_label(body.label)
+    url = checked_url(body.url)
     return _change_response(node, await node.member_requests.add(url, body.label, body.write_quorum), url, "was added")
 
 
 async def replace_member(request: NodeRequest) -> Response:
     """Move a member to a new machine. 202 while that catches up: repeat the request."""
-    node, url = request.node, _checked(validate(await read_document(request), NewLocation).url)
-    return _change_response(node, await node.member_requests.replace(request.tail, url), url, f"runs at {url}")
+    node, body = request.node, validate(await read_document(request), NewLocation)
+    url = checked_url(body.url)
+    name = await node.member_requests.replace(request.tail, url, label=checked_label(body.label))
+    return _change_response(node, name, url, f"runs at {url}")
 
 
 async def remove_member(request: NodeRequest) -> Response:
@@ -78,7 +79,15 @@ async def remove_member(request: NodeRequest) -> Response:
     return _change_response(request.node, name, "", done)
 
 
-def _checked(text: str) -> str:
+def checked_label(label: str) -> str:
+    """Return the label of a new node. Raises `InvalidValue`."""
+    if is_member_name(label):
+        raise InvalidValue(f"The cluster assigns names like {label}: choose another label.", outcome=NOT_WRITTEN)
+    return label
+
+
+def checked_url(text: str) -> str:
+    """Normalise the URL of a new node. Raises `InvalidValue`."""
     try:
         url: str = node_url(text)
     except ValueError as error:

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Any
 
-from retinue.http import admin, backup, compat, credentials, keys, live, members, tls, watch
+from retinue.http import admin, backup, compat, credentials, keys, live, members, tickets, tls, watch
 from retinue.http.schemas import (
     IS_PUT_OR_DELETE,
     IS_VALUE,
@@ -147,6 +147,8 @@ ROUTES: tuple[HttpRoute, ...] = (
     _change("POST", "/tokens", credentials.create_token, body=credentials.NewToken),
     _change("DELETE", "/tokens/{name}", credentials.revoke_token),
     _change("POST", "/rotation", credentials.rotate, body=credentials.RotationStage),
+    _change("POST", "/tickets", tickets.create_ticket, body=tickets.NewTicket),
+    HttpRoute("POST", "/join", Role.PUBLIC, tickets.join, body=tickets.JoinRequest, errors=(*_BODY_ERRORS, 401, 409)),
     _write("POST", "/set", compat.write_from_body, Annotated[KeyAndValue, IS_VALUE]),
     _read("/get/{key}", compat.read_from_path, FoundAnswer, query=ReadQuery, errors=_READ_ERRORS),
     _write("DELETE", "/delete/{key}", compat.delete_from_path),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -64,7 +65,7 @@ async def join(request: NodeRequest) -> Response:
     invitation = await tickets.redeem(node, body.ticket, checked_url(body.url), checked_label(body.label), body.nonce)
     return JsonResponse(
         {
-            "secret": b"\n".join(node.credentials.trusted).decode() + "\n",
+            "secret": base64.b64encode(node.credentials.secret).decode(),
             "ca": node.credentials.ca_pem,
             "settings": _shared(node.settings),
             "members": [member.http_url for member in node.members],

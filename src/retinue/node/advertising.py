@@ -40,14 +40,15 @@ def _address_towards_followers(settings: Settings) -> str | None:
     family = socket.AF_INET6 if ":" in settings.host else socket.AF_INET
     sources = []
     for url in settings.followers:
-        source = _source_address(family, peer_address(url))
+        source = source_address(family, peer_address(url))
         if source is not None and not is_loopback(source):
             return source
         sources.append(source)
     return None if None in sources else sources[0]
 
 
-def _source_address(family: socket.AddressFamily, target: tuple[str, int]) -> str | None:
+def source_address(family: socket.AddressFamily, target: tuple[str, int]) -> str | None:
+    """This machine's address on the route to `target`; `None` if there is no route."""
     try:
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
             probe.connect(target)  # This only selects a route: nothing is sent.

@@ -30,6 +30,8 @@ class Directory:
         self.given = given
         self.configuration: Configuration | None = None
         """The trusted configuration at the last `sync`."""
+        self.own_label = ""
+        """This node's label as a founder, which the first roster records."""
         self.requests = 0
         """The member changes in flight. They change whom to dial in any step."""
         self._driver = driver
@@ -42,12 +44,14 @@ class Directory:
     @property
     def founders(self) -> dict[str, Location]:
         """The locations from which the first roster is made."""
-        return {member.name: Location(member.peer_address, member.http_url) for member in self.given}
+        return {each.name: Location(each.peer_address, each.http_url, self.label_of(each.name)) for each in self.given}
 
     def label_of(self, name: str) -> str:
         """The operator's name for a member; empty if it has none."""
         location = self._driver.replica.trusted_configuration.roster.get(name)
-        return "" if location is None else location.label
+        if location is None:
+            return self.own_label if name == self._driver.name else ""
+        return location.label
 
     def sync(self) -> None:
         """Follow the core. Called at each tick, and after each step that may have changed a roster."""

@@ -1,0 +1,234 @@
+"""`init`, `join`, `invite` and the home, with real node processes on loopback."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import signal
+import socket
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from retinue import Client
+from retinue.cli import build_parser, main
+from retinue.cli.home_choice import chosen_home
+from retinue.cluster import processes
+from retinue.cluster.ports import free_ports
+from retinue.errors import Conflict
+from retinue.home import addresses, joining, process, systemd
+from retinue.home.files import Home
+from tests.waiting import wait_until
+
+
+class Machines:
+    """Homes in one folder. Commands run in this process, which saves their start; nodes are processes."""
+
+    def __init__(self, folder: Path, capsys) -> None:
+        self.folder, self.capsys = folder, capsys
+        self.ports: dict[str, int] = {}
+
+    def home(self, name: str) -> Home:
+        return Home(self.folder / "homes" / name)
+
+    def options(self, name: str) -> list[str]:
+        port = self.ports.setdefault(name, free_ports(1)[0])
+        return ["--name", name, "--address", "127.0.0.1", "--port", str(port), "--background"]
+
+    def run(self, name: str, *words: str, code: int = 0) -> str:
+        """The standard output of a command, or its standard error if it is to fail."""
+        exit_code = main([*words, "--home", str(self.home(name).path)])
+        out, err = self.capsys.readouterr()
+        assert exit_code == code, out + err
+        return " ".join(err.split()) if code else out
+
+    def create(self, name: str, *words: str, code: int = 0) -> str:
+        return self.run(name, *words, *self.options(name), code=code)
+
+    def refused(self, name: str, *words: str, code: int = 1) -> str:
+        message = self.create(name, *words, code=code)
+        assert not self.home(name).path.exists()
+        return message
+
+    def invite(self, name: str, *options: str) -> str:
+        return self.run(name, "invite", *options).split()[-1]
+
+    def members(self, name: str) -> tuple[list[str], int]:
+        listed = json.loads(self.run(name, "member", "list", "--json"))
+        return sorted(member["label"] for member in listed["members"]), listed["write_quorum"]
+
+    def kill(self, name: str) -> None:
+        if (found := process.running(self.home(name))) is not None:
+            processes.send([found], signal.SIGKILL)
+            processes.wait([found], 20)
+
+    def join_at_once(self, ticket: str, *names: str) -> list[subprocess.CompletedProcess[str]]:
+        commands = [
+            [*processes.RETINUE, "join", "-", "--home", str(self.home(name).path), *self.options(name)]
+            for name in names
+        ]
+        with ThreadPoolExecutor() as pool:
+            return [
+                *pool.map(
+                    lambda words: subprocess.run(words, input=ticket, text=True, capture_output=True, check=False),
+                    commands,
+                )
+            ]
+
+
+@pytest.fixture
+def machines(tmp_path, capsys, monkeypatch):
+    for name in [name for name in os.environ if name.startswith("RETINUE_")]:
+        monkeypatch.delenv(name)
+    monkeypatch.delenv("DATA_DIR", raising=False)
+    monkeypatch.setenv("RETINUE_HOME", str(tmp_path / "unused"))
+    monkeypatch.chdir(tmp_path)
+    made = Machines(tmp_path, capsys)
+    yield made
+    for name in made.ports:
+        made.kill(name)
+
+
+def test_a_cluster_grows_and_outlives_its_first_node(machines) -> None:
+    line = machines.create("a", "init")
+    assert machines.home("a").path.stat().st_mode & 0o777 == 0o700
+    assert machines.members("a") == (["a"], 0)
+    assert [done.stderr for done in machines.join_at_once(line, "b", "c") if done.returncode] == []
+    assert machines.members("a") == (["a", "b", "c"], 1)
+    machines.run("c", "put", "color", "blue")
+
+    ticket = line.split()[-1]
+    assert "used up" in machines.refused("d", "join", ticket)
+    machines.create("b", "join", ticket)
+    assert machines.members("a") == (["a", "b", "c"], 1)
+    assert "c still responds" in machines.refused("d", "join", machines.invite("a", "--replace", "c"))
+
+    assert machines.run("a", "stop") == "Stopped a.\n"
+    assert machines.run("a", "get", "color").strip() == "blue"
+    shutil.rmtree(machines.home("a").data_dir)
+    assert "retinue join" not in machines.create("a", "init")
+    with Client(machines.home("a").identity().url, ca=machines.home("a").ca_file, timeout_s=20) as client:
+        client.request("GET", "/readyz")
+    assert machines.run("a", "get", "color", "--url", machines.home("a").identity().url).strip() == "blue"
+    assert machines.members("a") == (["a", "b", "c"], 1)
+
+
+def test_refusals_change_nothing_and_an_interrupted_join_goes_on(machines) -> None:
+    machines.create("a", "init")
+    expired = machines.invite("a", "--ttl", "1ms")
+    assert "expired" in machines.refused("b", "join", expired)
+    ticket = machines.invite("a")
+    address, ca, key = ticket.replace("/", " ").replace(".", " ").replace("127 0 0 1", "127.0.0.1").split()
+    foreign_ca = f"{address}/{'0' * 64}.{key}"
+    assert "did not issue" in machines.refused("b", "join", f"{address}/{ca}.{'0' * 32}")
+    assert "does not have the ticket's hash" in machines.refused("b", "join", foreign_ca)
+    assert key[:-1] not in machines.refused("b", "join", ticket[:-1], code=2)
+    assert "another cluster" in machines.create("a", "join", foreign_ca, code=2)
+    assert "has the name a" in machines.run("a", "init", "--name", "other", "--background", code=2)
+    assert "Another member is called a" in machines.run("b", "join", ticket, *machines.options("b"), "--name=a", code=1)
+    for offset in (0, 1000, -1600):
+        with closing(socket.create_server(("127.0.0.1", machines.ports["b"] + offset))):
+            assert f"Port {machines.ports['b'] + offset}," in machines.refused("b", "join", ticket, code=2)
+            machines.refused("b", "init", code=2)
+    silent = {"ticket": key, "url": f"https://127.0.0.1:{machines.ports['b']}", "nonce": "0" * 32}
+    with Client(f"https://{address}", ca=ca) as client, pytest.raises(Conflict, match="does not reach the new node"):
+        client.request("POST", "/join", silent)
+
+    identity = addresses.new_identity("b", "127.0.0.1", str(machines.ports["b"]))
+    joining.create_home(machines.home("b"), identity, joining.parse_ticket(ticket))
+    machines.home("b").identity_file.rename(machines.home("b").path / "unfinished")  # killed just before the end
+    assert "b has joined: 2 nodes" in machines.create("b", "join", ticket)
+
+
+@pytest.mark.long
+def test_members_come_and_go(machines) -> None:
+    machines.create("a", "init")
+    joins = machines.join_at_once(machines.invite("a", "--uses", "4"), "b", "c", "d", "e", "f")
+    assert sorted(done.returncode for done in joins) == [0, 0, 0, 0, 1]
+    (_, b, c, d, e), quorum = machines.members("a")
+    assert quorum == 2
+
+    ticket = machines.invite("a", "--replace", e)
+    machines.run(b, "promote")
+    machines.kill(e)
+    assert "g has joined: 5 nodes" in machines.create("g", "join", ticket)
+    machines.run("g", "member", "remove", d)
+    machines.run("g", "member", "remove", c)
+    assert machines.members(b) == (["a", b, "g"], 1)
+
+
+def test_restore_into_a_home_in_the_foreground(machines, alone) -> None:
+    with Client(alone.http.url) as client:
+        client.put("restored/flags", {"beta": True})
+    assert (
+        main(["backup", "shop.jsonl", "--url", alone.http.url])
+        == main(["backup", "other.jsonl", "--url", alone.http.url])
+        == 0
+    )
+    Path("cut.jsonl").write_bytes(Path("shop.jsonl").read_bytes()[:-20])
+    assert main(["restore", "cut.jsonl", *machines.options("x")]) != 0
+    assert not (machines.folder / "unused").exists()
+
+    options = ["--home", str(machines.home("x").path), *machines.options("x")[:-1], "--foreground"]
+    with subprocess.Popen([*processes.RETINUE, "restore", "shop.jsonl", *options], stdout=subprocess.PIPE) as node:
+        try:
+            assert node.stdout.readline().startswith(b"A new cluster with")
+            assert "y has joined" in machines.create("y", "join", node.stdout.readline().decode())
+            assert json.loads(machines.run("y", "get", "restored/flags")) == {"beta": True}
+            machines.create("x", "restore", "shop.jsonl")
+            assert "never overwrites" in machines.create("x", "restore", "other.jsonl", code=2)
+            machines.kill("y")
+        finally:
+            node.terminate()
+    assert node.returncode == 0
+
+
+@pytest.mark.long
+def test_serve_tells_systemd_when_it_listens(machines) -> None:
+    machines.create("a", "init")
+    machines.run("a", "stop")
+    environment = os.environ | {"NOTIFY_SOCKET": "notify", "RETINUE_HOME": str(machines.home("a").path)}
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind("notify")
+        manager.settimeout(30)
+        node = subprocess.Popen([*processes.RETINUE, "serve"], env=environment)
+        assert manager.recv(100) == b"READY=1"
+    machines.run("a", "put", "k", "v")
+    machines.run("a", "restart", "--background")
+    wait_until(lambda: node.poll() is not None)
+    assert machines.run("a", "get", "k").strip() == "v"
+    assert "serves https://" in machines.run("a", "logs")
+
+
+def test_a_directory_with_other_files_is_left_alone(machines) -> None:
+    machines.home("a").path.mkdir(parents=True)
+    (machines.home("a").path / "notes").write_text("mine")
+    assert "is not empty" in machines.create("a", "init", code=2)
+    assert [entry.name for entry in machines.home("a").path.iterdir()] == ["notes"]
+    assert "not a node's home" in machines.run("a", "status", code=2)
+
+
+@pytest.mark.usefixtures("machines")
+def test_the_local_cluster_of_run_sh_ignores_a_home(monkeypatch) -> None:
+    def chosen(*words: str, has_local_cluster: bool) -> bool:
+        return chosen_home(build_parser().parse_args(words), has_local_cluster=has_local_cluster) is not None
+
+    assert chosen("stop", has_local_cluster=False)
+    assert not chosen("stop", "follower1", has_local_cluster=True)
+    monkeypatch.setenv("DATA_DIR", "cluster")
+    assert not chosen("start", has_local_cluster=False)
+    assert not chosen("status", has_local_cluster=True)
+    assert chosen("status", "--home", "there", has_local_cluster=True)
+
+
+@pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="needs systemd-analyze")
+@pytest.mark.parametrize("system", [True, False])
+def test_systemd_accepts_the_unit(tmp_path, system) -> None:
+    file = tmp_path / "retinue.service"
+    file.write_text(systemd.unit(Home(tmp_path / 'a "home" at 100% $HOME'), system=system))
+    done = subprocess.run(["systemd-analyze", "verify", file], capture_output=True, text=True, check=False)
+    assert (done.returncode, [line for line in done.stderr.splitlines() if "retinue" in line]) == (0, [])
