@@ -161,6 +161,18 @@ def test_members_come_and_go(machines) -> None:
     assert machines.members(b) == (["a", b, "g"], 1)
 
 
+@pytest.mark.long
+def test_a_machine_joins_during_a_rotation_which_then_voids_tickets(machines) -> None:
+    ticket = machines.create("a", "init").split()[-1]
+    machines.run("a", "rotate")
+    machines.create("b", "join", ticket)
+    machines.run("b", "rotate", "--finish")
+    address, _, key = ticket.rpartition(".")
+    renewed = f"{address.partition('/')[0]}/{machines.run('b', 'ca', '--hash').strip()}.{key}"
+    assert "did not issue" in machines.refused("c", "join", renewed)
+    assert "c has joined: 3 nodes" in machines.create("c", "join", machines.invite("b"))
+
+
 def test_restore_into_a_home_in_the_foreground(machines, alone) -> None:
     with Client(alone.http.url) as client:
         client.put("restored/flags", {"beta": True})

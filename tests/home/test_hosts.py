@@ -172,7 +172,7 @@ def test_from_empty_machines_to_a_replaced_one(network) -> None:
     assert "d has joined: 3 nodes" in network.follow("Replacing a machine")
     network.type("a", "retinue stop")
     network.type("app", "retinue put after replacement")
-    assert network.type("d", "retinue get after && retinue get visits").split() == ["replacement", "many"]
+    assert [network.type("d", f"retinue get {key}") for key in ("after", "visits")] == ["replacement", "many"]
 
 
 def status(network: Network) -> dict:

@@ -105,6 +105,8 @@ def start(parsed: argparse.Namespace, home: Home, then: Callable[[], Report]) ->
         fields, lines = then()
         if not parsed.json:
             output.note(f"{identity.name} serves {identity.url} from {home.path}. {how}")
+            if identity.host != identity.address:
+                output.note(f"It listens on all addresses: make sure that {identity.address} leads to this machine.")
         document = {"name": identity.name, "url": identity.url, "home": str(home.path), **fields}
         output.result(parsed, document, lambda: output.print_line("\n".join(lines)) if lines else None)
         sys.stdout.flush()

@@ -182,7 +182,7 @@ def _serve(parsed: argparse.Namespace) -> int:
 
     warn_of_unknown_variables(os.environ)
     flags = given_settings(parsed)
-    is_configured = bool(parsed.config or flags or (not parsed.home and collect({}, os.environ)[0]))
+    is_configured = bool(parsed.config or flags or (not parsed.home and _environment_has_settings()))
     if (parsed.home or not is_configured) and (home := named_home(parsed.home)) is not None:
         from retinue.home import serving
 
@@ -192,12 +192,16 @@ def _serve(parsed: argparse.Namespace) -> int:
     return server.run(load(flags, os.environ, parsed.config))
 
 
+def _environment_has_settings() -> bool:
+    return bool(collect({}, os.environ)[0]) or any(os.environ.get(name) for name in FOLLOWER_COUNT_NAMES)
+
+
 def _home(parsed: argparse.Namespace) -> Home | None:
     """The home that `start`, `restart`, `stop` or `logs` is meant for; `None` for the local cluster."""
     for_cluster = [*given_settings(parsed), *(name for name in ("node", "follower_count") if vars(parsed).get(name))]
     if parsed.home and for_cluster:
         raise SettingsError(f"{for_cluster[0]} is for the local cluster: with --home, edit retinue.toml there.")
-    if for_cluster:
+    if for_cluster or (not parsed.home and hasattr(parsed, "follower_count") and _environment_has_settings()):
         return None
     has_local_cluster = (_directory(data_dir_from(os.environ)) / STATE_FILE).exists()
     if (home := chosen_home(parsed, has_local_cluster=has_local_cluster)) is not None:

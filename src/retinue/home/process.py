@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import signal
 import time
 from collections.abc import Iterator
@@ -15,9 +16,8 @@ from retinue.cluster import processes
 from retinue.cluster.local import read_end
 from retinue.errors import ClusterError, DataDirError, Unreachable
 from retinue.home import systemd
-from retinue.home.files import Home
+from retinue.home.files import Home, default_home
 from retinue.parsing import join_address
-from retinue.settings import is_loopback
 
 STOP_TIMEOUT_S = 30.0
 _POLL_S = 0.03
@@ -56,16 +56,14 @@ def running(home: Home) -> psutil.Process | None:
 
 def own_url(home: Home) -> str:
     """The URL at which this machine reaches its node, also behind NAT."""
-    identity = home.identity()
-    host = identity.host
-    if host != identity.address and not is_loopback(host):
-        host = "::1" if ":" in host else "127.0.0.1"
-    return f"https://{join_address(host, identity.port)}"
+    settings = home.settings(home.identity())
+    loopback = "::1" if ":" in settings.host else "127.0.0.1"
+    return f"https://{join_address(loopback if settings.listens_everywhere else settings.host, settings.port)}"
 
 
 def start(home: Home, *, background: bool) -> str:
     """Start the node unless it runs, and wait until it listens. Returns a sentence on how it runs."""
-    home.settings(home.identity())  # An invalid setting is reported here, not in a log.
+    url = own_url(home)  # An invalid setting is reported here, not in a log.
     if (process := running(home)) is not None:
         how = f"It was already running (pid {process.pid})."
     elif not background and systemd.is_available():
@@ -73,8 +71,9 @@ def start(home: Home, *, background: bool) -> str:
     else:
         command = [*processes.RETINUE, "serve", "--home", str(home.path)]
         process = processes.spawn(command, os.environ, home.log_file)
-        how = f"It runs in the background (pid {process.pid}); after a reboot, run `retinue start`."
-    while not _listens(home):
+        option = "" if home == default_home() else f" --home {shlex.quote(str(home.path))}"
+        how = f"It runs in the background (pid {process.pid}); after a reboot, run `retinue start{option}`."
+    while not (home.ca_file.exists() and _listens(home, url)):
         if not processes.alive(process):
             last = read_end(home.log_file, 1)[0] if home.log_file.exists() else []
             raise ClusterError(f"The node did not start; see {home.log_file}. {' '.join(last)}".rstrip())
@@ -82,9 +81,9 @@ def start(home: Home, *, background: bool) -> str:
     return how
 
 
-def _listens(home: Home) -> bool:
+def _listens(home: Home, url: str) -> bool:
     with suppress(Unreachable):
-        return call(own_url(home), "GET", "/livez", ca=home.ca_file, timeout_s=_PROBE_TIMEOUT_S).status == 200
+        return call(url, "GET", "/livez", ca=home.ca_file, timeout_s=_PROBE_TIMEOUT_S).status == 200
     return False
 
 
