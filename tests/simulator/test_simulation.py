@@ -113,6 +113,11 @@ def test_no_seed_with_member_changes_violates_an_invariant(first: int) -> None:
         assert not report.violations, f"./run.sh retinue simulate --members --seed {seed} --trace: {report.violations}"
 
 
+@pytest.mark.parametrize("seed", [836, 19310])
+def test_a_first_leader_that_is_removed_or_wiped_leaves_one_cluster(seed: int) -> None:
+    assert not Simulation(seed, plan=draw_members(random.Random(f"plan {seed}"))).run().violations
+
+
 @pytest.mark.parametrize("seed", [6618, 9998, 12781])
 def test_a_take_over_of_a_long_log_converges(seed: int) -> None:
     assert not Simulation(seed).run().violations

@@ -13,6 +13,7 @@ import msgspec
 
 from retinue.core.entries import Change, Kind, content_of
 from retinue.core.events import Condition, Paced
+from retinue.core.log import decode_configuration
 from retinue.core.quorum import replicas_needed
 from retinue.core.replica import Limits, Replica
 from retinue.errors import ClusterError
@@ -118,6 +119,11 @@ class SimulatedCluster:
     def serving(self) -> list[SimulatedNode]:
         """Nodes that lead, as far as they know."""
         return [node for node in self.nodes.values() if node.serving]
+
+    def has_roster(self) -> bool:
+        """Whether a member change has been decided."""
+        entries = self.oracle.decided.values()
+        return any(decode_configuration(entry).roster for entry in entries if entry.kind == Kind.CONFIG)
 
     def can_write(self) -> bool:
         """Whether a node leads and has the followers that a write needs."""

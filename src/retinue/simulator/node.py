@@ -114,10 +114,13 @@ class SimulatedNode:
     # --- lifecycle ---
 
     def start(self) -> None:
-        """Start the process on what its disk holds. The first member is the configured leader."""
+        """Start the process on what its disk holds. The first member is the configured leader.
+
+        After a member change it gets an empty disk only as a follower, as docs/members.md demands.
+        """
         assert self.replica is None
         cluster, setup = self.cluster, self.cluster.setup
-        lead = self.name == setup.members[0]
+        lead = self.name == setup.members[0] and bool(self.disk.hard.cluster_id or not self.cluster.has_roster())
         self.incarnation += 1
         self.paused = False
         cluster.oracle.holds(self.name, self.disk.hard)
