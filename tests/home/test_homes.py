@@ -173,6 +173,7 @@ def test_a_machine_joins_during_a_rotation_which_then_voids_tickets(machines) ->
     assert "c has joined: 3 nodes" in machines.create("c", "join", machines.invite("b"))
 
 
+@pytest.mark.long
 def test_restore_into_a_home_in_the_foreground(machines, alone) -> None:
     with Client(alone.http.url) as client:
         client.put("restored/flags", {"beta": True})
