@@ -405,6 +405,29 @@ def test_a_disk_that_moves_to_another_machine_keeps_its_vote():
     assert (trusted.roster[F2], trusted.members, cluster[F2].voter) == (NEW, {}, True)
 
 
+def test_a_replacement_at_the_same_address_waits_for_the_node():
+    cluster = Growing(2, 1)
+    cluster.add(2, F3, 1)
+    cluster.stop(F3)
+    cluster.request(3, F3, NEW)
+    cluster.advance(10, 5)
+    assert 3 not in cluster.replies
+    cluster.wipe(F3)
+    cluster.start(F3)
+    cluster.advance(10, 5)
+    cluster.assert_committed(3)
+
+
+def test_the_open_link_to_a_silent_member_does_not_confirm_its_new_address():
+    cluster = Growing(2, 1)
+    cluster.hold(lambda sender, *_: sender == F2)
+    cluster.advance(100, 20)
+    cluster.request(2, F2, NEW, timeout_ms=500)
+    cluster.advance(100, 10)
+    cluster.assert_refused(2, Reason.TIMEOUT)
+    assert not cluster[L].trusted_configuration.roster
+
+
 def test_an_accepted_loss_admits_several_replacements_at_once():
     cluster = Growing(4, 2)
     lost = F2, F3, F4

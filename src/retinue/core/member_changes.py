@@ -37,6 +37,11 @@ class Newcomer(msgspec.Struct):
     """When it was last reachable. The request's timeout counts from then, because copying may take any time."""
 
 
+def _votes(progress: Progress) -> bool:
+    """Whether a voter responds. A dead one keeps the flag, and a silent one also its link to the old location."""
+    return progress.voter and progress.reachable
+
+
 class MemberChanges:
     """The member changes of one leadership."""
 
@@ -119,7 +124,8 @@ class MemberChanges:
         """The configuration with the new location of each replacement that votes in it."""
         for name, each in self.replacing.items():
             progress = each.progress
-            if progress.is_active and (progress.voter or configuration.members.get(name) == progress.node_id):
+            is_admitted = progress.is_learner and configuration.members.get(name) == progress.node_id
+            if _votes(progress) or is_admitted:
                 assert progress.new_location is not None
                 roster = (configuration.roster or dict(each.request.founders)) | {name: progress.new_location}
                 number = configuration.next_number or self.leadership.replica.nodes
@@ -138,7 +144,7 @@ class MemberChanges:
             (call_id, _), self.settling = self.settling, None
             reconfiguration.report(call_id, self.leadership.log.configuration_version)
         for name, each in list(self.replacing.items()):
-            if each.progress.voter and trusted.roster.get(name) == each.progress.new_location:
+            if _votes(each.progress) and trusted.roster.get(name) == each.progress.new_location:
                 self._forget(each)
                 reconfiguration.report(each.request.call_id, self.leadership.log.configuration_version)
         if (moved := self.with_locations(trusted)) != trusted:  # A disk has moved to another machine.
