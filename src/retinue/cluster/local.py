@@ -103,6 +103,8 @@ class Cluster:
         self.reload()
         ports = self.ports
         shared: dict[str, Any] = self.settings | self._generated_secret()
+        if "distances_ms" in shared and self._has_recorded_distances():
+            del shared["distances_ms"]  # They apply by name: during and after a member change, their number may differ.
         followers = tuple(f"http://127.0.0.1:{port}" for port in ports[1:])
         checked = Settings(**shared, role="leader", port=ports[0], followers=followers, sources=sources or {})
         self._host, self._leader_settings = checked.host, checked
@@ -122,6 +124,13 @@ class Cluster:
         ports = {record.name: record.port for record in state.nodes if is_member_name(record.name)}
         if not state.stopped or any(any((self.data_dir / name).glob("*.db")) for name in ports):
             self._ports, self.members_changed = ports, True
+
+    def _has_recorded_distances(self) -> bool:
+        """Whether the state file has these distances, for as many nodes."""
+        state = cluster_state.read(self.data_dir)
+        if state is None or len(state.nodes) != len(self.names):
+            return False
+        return state.settings.get("distances_ms") == self.settings["distances_ms"]
 
     @property
     def names(self) -> tuple[str, ...]:
