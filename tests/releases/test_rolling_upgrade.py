@@ -61,6 +61,9 @@ def test_a_cluster_is_upgraded_node_by_node_and_a_node_can_go_back(
             patched.setenv("PYTHONPATH", str(old_source))
             cluster.start(names)
 
+    def remove(name: str) -> str:
+        return cluster.request("follower1", "DELETE", f"/members/{name}?write_quorum=1", timeout_s=30).json()["detail"]
+
     try:
         start_old(*cluster.names)
         write_through(cluster, "leader", "old")
@@ -74,8 +77,11 @@ def test_a_cluster_is_upgraded_node_by_node_and_a_node_can_go_back(
         assert [each["link"]["protocol"] for each in status(cluster, "follower1")["followers"]] == [7, 6]
         with connect(cluster.ports[1]) as client, pytest.raises(redis.ResponseError, match="upgrade all members"):
             client.flushall()
-        cluster.stop(["leader"])
-        start_old("leader")
+        assert "upgrade it first" in remove("leader")
+        cluster.stop(["leader", "follower2"])
+        assert "Nothing was changed" in remove("leader")
+        start_old("leader", "follower2")
+        write_through(cluster, "follower1", "after-a-refused-change")
         cluster.request("leader", "POST", "/promote", {}, timeout_s=30).checked()
         write_through(cluster, "leader", "back")
     finally:

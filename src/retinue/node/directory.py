@@ -7,6 +7,8 @@ truth: the roster of the trusted configuration.
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -36,6 +38,7 @@ class Directory:
         """The member changes in flight. They change whom to dial in any step."""
         self._driver = driver
         self._synced: object = None
+        self._protocols, self._was_extended = driver.peers.protocols, False
         driver.peers.on_roster = self.on_roster
         driver.peers.is_leader = lambda name: driver.replica.heard_leader == name
         self.sync()
@@ -45,6 +48,23 @@ class Directory:
     def founders(self) -> dict[str, Location]:
         """The locations from which the first roster is made."""
         return {each.name: Location(each.peer_address, each.http_url, self.label_of(each.name)) for each in self.given}
+
+    @contextmanager
+    def changing(self) -> Iterator[None]:
+        """Count a request for a member change. Older releases get no link from now on, unless it is refused."""
+        peers, replica = self._driver.peers, self._driver.replica
+        peers.require_protocol(ROSTER_PROTOCOL)
+        self.requests += 1
+        try:
+            yield
+        finally:
+            self.requests -= 1
+            is_pending = replica.leadership is not None and replica.leadership.reconfiguration.change is not None
+            if not (self.requests or is_pending or self._was_extended or self._is_extended()):
+                peers.protocols = self._protocols
+
+    def _is_extended(self) -> bool:
+        return any(each.is_extended for each in self._driver.replica.membership.known_configurations())
 
     def label_of(self, name: str) -> str:
         """The operator's name for a member; empty if it has none."""
@@ -58,7 +78,8 @@ class Directory:
         driver, replica = self._driver, self._driver.replica
         self.configuration = replica.log.configuration
         roster, peers = replica.trusted_configuration.roster, replica.membership.peers()
-        if any(each.is_extended for each in replica.membership.known_configurations()):
+        if self._is_extended():
+            self._was_extended = True
             driver.peers.require_protocol(ROSTER_PROTOCOL)
         if self._synced == (roster, peers, self.given):
             return

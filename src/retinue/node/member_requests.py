@@ -110,10 +110,8 @@ class MemberRequests:
     async def _request(self, name: str, location: Location | None, write_quorum: Callable[[], int]) -> None:
         """Ask the core, again while another change is in flight. That one may change the write quorum to ask for."""
         driver, problem = self._driver, ""
-        driver.peers.require_protocol(ROSTER_PROTOCOL)
         busy_until_ms = driver.now_ms + TIMEOUT_MS / 5
-        driver.directory.requests += 1
-        try:
+        with driver.directory.changing():
             while True:
                 founders, quorum = driver.directory.founders, write_quorum()
                 call_id, future = driver.waiting.enter_future()
@@ -125,8 +123,6 @@ class MemberRequests:
                 if result.reason not in (Reason.BUSY, Reason.RECOVERING) or driver.now_ms > busy_until_ms:
                     break
                 await asyncio.sleep(RETRY_S)
-        finally:
-            driver.directory.requests -= 1
         if result.outcome is not Outcome.COMMITTED:
             raise self._error(result, name, location, problem)
 
