@@ -140,7 +140,7 @@ def test_refusals_change_nothing_and_an_interrupted_join_goes_on(machines) -> No
 
     identity = addresses.new_identity("b", "127.0.0.1", str(machines.ports["b"]))
     joining.create_home(machines.home("b"), identity, joining.parse_ticket(ticket))
-    machines.home("b").identity_file.rename(machines.home("b").path / "unfinished")  # killed just before the end
+    machines.home("b").identity_file.rename(machines.home("b").path / ".retinue-unfinished")  # killed at the end
     assert "b has joined: 2 nodes" in machines.create("b", "join", ticket)
 
 
@@ -217,11 +217,12 @@ def test_serve_tells_systemd_when_it_listens(machines) -> None:
     assert "serves https://" in machines.run("a", "logs")
 
 
-def test_a_directory_with_other_files_is_left_alone(machines) -> None:
+@pytest.mark.parametrize("name", ["notes", "unfinished"])
+def test_a_directory_with_other_files_is_left_alone(machines, name) -> None:
     machines.home("a").path.mkdir(parents=True)
-    (machines.home("a").path / "notes").write_text("mine")
+    (machines.home("a").path / name).write_text("mine")
     assert "is not empty" in machines.create("a", "init", code=2)
-    assert [entry.name for entry in machines.home("a").path.iterdir()] == ["notes"]
+    assert [entry.name for entry in machines.home("a").path.iterdir()] == [name]
     assert "not a node's home" in machines.run("a", "status", code=2)
 
 

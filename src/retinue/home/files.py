@@ -23,8 +23,8 @@ ROOT_HOME = Path("/var/lib/retinue")
 NEW_SETTINGS = {"tls": True, "require_token": True, "resp": True, "write_quorum": "majority", "leader_returns": False}
 """The settings of a new cluster."""
 
-_UNFINISHED = "unfinished"
-"""Marks a directory whose other entries an interrupted `creating` has left."""
+_UNFINISHED = ".retinue-unfinished"
+"""Marks a directory whose other entries an interrupted `creating` has left. No user's file may have this name."""
 _OF_FILE_SYSTEM = "lost+found"
 
 
