@@ -100,6 +100,7 @@ def test_a_cluster_grows_and_outlives_its_first_node(machines) -> None:
     assert [done.stderr for done in machines.join_at_once(line, "b", "c") if done.returncode] == []
     assert machines.members("a") == (["a", "b", "c"], 1)
     machines.run("c", "put", "color", "blue")
+    assert "3 of 3 nodes" in machines.run("b", "doctor", "--wait", "30")
 
     ticket = line.split()[-1]
     assert "used up" in machines.refused("d", "join", ticket)

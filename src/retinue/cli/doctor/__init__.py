@@ -12,7 +12,7 @@ from retinue import parsing, tokens
 from retinue.cli import output
 from retinue.cli.doctor.diagnosis import Finding, diagnose, summary
 from retinue.cli.doctor.gathering import Survey, survey_cluster
-from retinue.cli.options import Subparsers, add_subcommand
+from retinue.cli.options import Subparsers, add_home_option, add_subcommand
 from retinue.cluster.local import DEFAULT_URL, addresses
 from retinue.errors import EXIT_DONE, EXIT_VIOLATION
 
@@ -36,8 +36,10 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
         "--url",
         metavar="URL[,URL...]",
         help="node addresses: these and the members that they list are asked; without TLS, the token in RETINUE_TOKEN "
-        f"is sent only to these (default: RETINUE_URL, else the running local cluster, else {DEFAULT_URL})",
+        "is sent only to these (default: RETINUE_URL, else the running local cluster, else this machine's node, else "
+        f"{DEFAULT_URL})",
     )
+    add_home_option(parser)
 
 
 def _seconds(text: str) -> object:
