@@ -183,6 +183,7 @@ def test_restore_into_a_home_in_the_foreground(machines, alone) -> None:
         == main(["backup", "other.jsonl", "--url", alone.http.url])
         == 0
     )
+    assert main(["backup", "--check", "shop.jsonl"]) == 0  # RETINUE_HOME names no home yet
     Path("cut.jsonl").write_bytes(Path("shop.jsonl").read_bytes()[:-20])
     assert main(["restore", "cut.jsonl", *machines.options("x")]) != 0
     assert not (machines.folder / "unused").exists()

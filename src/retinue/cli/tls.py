@@ -76,7 +76,8 @@ def resolved_cluster(parsed: argparse.Namespace) -> Iterator[None]:
     Without any URL, they are those of the local cluster or of the home. A home's token and CA also serve a URL that
     names only its members.
     """
-    variables = _resolve(parsed) if hasattr(parsed, "url") else {}
+    is_offline = parsed.subcommand == "backup" and parsed.check
+    variables = _resolve(parsed) if hasattr(parsed, "url") and not is_offline else {}
     before = {name: os.environ.get(name) for name in variables}
     os.environ.update(variables)
     try:
