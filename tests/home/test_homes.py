@@ -228,6 +228,15 @@ def test_a_directory_with_other_files_is_left_alone(machines, name) -> None:
     assert "not a node's home" in machines.run("a", "status", code=2)
 
 
+@pytest.mark.long
+def test_the_home_of_a_removed_member_does_not_pass_for_joined(machines) -> None:
+    ticket = machines.create("a", "init").split()[-1]
+    machines.create("b", "join", ticket)
+    machines.run("a", "member", "remove", "b")
+    wait_until(lambda: json.loads(machines.run("b", "status", "--json"))["removed"], poll_s=0.1)
+    assert "move that directory away" in machines.create("b", "join", machines.invite("a"), code=1)
+
+
 @pytest.mark.usefixtures("machines")
 def test_the_local_cluster_of_run_sh_ignores_a_home(monkeypatch) -> None:
     def chosen(*words: str, has_local_cluster: bool) -> bool:

@@ -92,7 +92,19 @@ def _join(parsed: argparse.Namespace) -> int:
         joining.check_same_cluster(home, ticket)
     else:
         joining.create_home(home, new_identity(parsed.name, parsed.address, parsed.port, ticket.host), ticket)
-    return start(parsed, home, lambda: started(home))
+    return start(parsed, home, lambda: _joined(home))
+
+
+def _joined(home: Home) -> Report:
+    """As `started`, but the home of a removed member is an error: it never joins again."""
+    if not home.identity().is_joining:
+        token = tokens.operator_token(tokens.read_secret(home.secret_file))
+        if call(process.own_url(home), "GET", "/status", token=token, ca=home.ca_file).json_object.get("removed"):
+            raise ClusterError(
+                f"The node in {home.path} was removed from the cluster. To join anew, stop it and move that directory "
+                "away, or choose another --home."
+            )
+    return started(home)
 
 
 def start(parsed: argparse.Namespace, home: Home, then: Callable[[], Report]) -> int:
