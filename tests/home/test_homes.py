@@ -237,6 +237,16 @@ def test_the_home_of_a_removed_member_does_not_pass_for_joined(machines) -> None
     assert "move that directory away" in machines.create("b", "join", machines.invite("a"), code=1)
 
 
+@pytest.mark.long
+def test_a_start_does_not_need_a_redis_port_that_is_turned_off(machines) -> None:
+    machines.create("a", "init")
+    machines.run("a", "stop")
+    file = machines.home("a").settings_file
+    file.write_text(file.read_text().replace("resp = true", "resp = false"))
+    with closing(socket.create_server(("127.0.0.1", machines.ports["a"] - 1600))):
+        machines.run("a", "start", "--background")
+
+
 @pytest.mark.usefixtures("machines")
 def test_the_local_cluster_of_run_sh_ignores_a_home(monkeypatch) -> None:
     def chosen(*words: str, has_local_cluster: bool) -> bool:

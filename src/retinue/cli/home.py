@@ -111,7 +111,7 @@ def start(parsed: argparse.Namespace, home: Home, then: Callable[[], Report]) ->
     """Start the home's node as the options say, call `then` once it listens, and print the result."""
     identity = home.identity()
     if process.running(home) is None:
-        check_ports(identity)
+        check_ports(identity, with_redis=False)  # The settings may have moved that port, or turned it off.
 
     def report(how: str) -> None:
         fields, lines = then()

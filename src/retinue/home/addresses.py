@@ -91,9 +91,10 @@ def listen(host: str, port: int) -> socket.socket:
     return socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
 
 
-def check_ports(identity: Identity) -> None:
-    """Raise `SettingsError` unless the node can listen on its three ports."""
-    for purpose, offset in (("HTTP", 0), ("peer", PEER_PORT_OFFSET), ("Redis", -RESP_PORT_OFFSET)):
+def check_ports(identity: Identity, *, with_redis: bool = True) -> None:
+    """Raise `SettingsError` unless the node can listen on its HTTP port, its peer port and its default Redis port."""
+    redis = [("Redis", -RESP_PORT_OFFSET)] if with_redis else []
+    for purpose, offset in (("HTTP", 0), ("peer", PEER_PORT_OFFSET), *redis):
         try:
             with closing(listen(identity.host, identity.port + offset)):
                 pass
