@@ -110,6 +110,12 @@ def test_a_cluster_grows_and_outlives_its_first_node(machines) -> None:
 
     assert machines.run("a", "stop") == "Stopped a.\n"
     assert machines.run("a", "get", "color").strip() == "blue"
+
+    def advises_a_ticket() -> bool:
+        main(["doctor", "--home", str(machines.home("b").path)])
+        return "`retinue invite --replace a`" in machines.capsys.readouterr().out
+
+    wait_until(advises_a_ticket, poll_s=0.1)
     shutil.rmtree(machines.home("a").data_dir)
     assert "retinue join" not in machines.create("a", "init")
     with Client(machines.home("a").identity().url, ca=machines.home("a").ca_file, timeout_s=20) as client:

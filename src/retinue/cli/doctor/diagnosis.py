@@ -102,10 +102,10 @@ def _failed(survey: Survey, member: Member, failure: Failure) -> str:
     follower = _followers(survey).get(member.name)
     if follower is not None and follower.state == "live":
         return f"does not respond here, though the leader reaches it. {failure.reason} Open that port to this machine."
-    return (
-        f"is down or silent. {failure.reason} Start or restart it; if its machine is lost, run "
-        f"`retinue member replace {member.name} URL`."
-    )
+    settings = {} if survey.reference is None else survey.reference.settings
+    has_tickets = settings.get("tls") and settings.get("require_token")
+    command = f"invite --replace {survey.label(member.name)}" if has_tickets else f"member replace {member.name} URL"
+    return f"is down or silent. {failure.reason} Start or restart it; if its machine is lost, run `retinue {command}`."
 
 
 def _misplaced(survey: Survey, status: Status) -> str:
