@@ -25,10 +25,11 @@ from bench.harness import console
 from retinue.core.entries import Change, Entry, HardState, Image, merge_changes
 from retinue.core.events import Event, LinkUp, Proposed, Received, SaveEntries, Started, Write
 from retinue.core.messages import Ack, Append, Promise, Seal
+from retinue.core.quorum import founder_names
 from retinue.core.replica import Replica
 from retinue.storage.store import Store
 
-NAMES = ("leader", "f1", "f2", "f3", "f4", "f5")
+NAMES = founder_names(6)
 GROUPS = (1, 16, 64)
 WRITES, ROUNDS, KEYS = 12_800, 5, 1000
 PUT, VALUE = 1, b"x" * 100
@@ -57,7 +58,7 @@ def _time_steps(node: Replica, events: list[Event]) -> float:
 
 def follower_s(group: int) -> float:
     """A follower accepts and trusts all writes; seconds."""
-    node = _node("f1")
+    node = _node("follower1")
     node.step(Received("leader", Seal(1, "c", node.node_id, False, 3)), 0)
     return _time_steps(node, [Received("leader", Append(1, 1, each.version - 1, [each])) for each in _entries(group)])
 

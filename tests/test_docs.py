@@ -195,7 +195,11 @@ def terminal(tmp_path: Path) -> Iterator[Terminal]:
 
 
 def test_no_readme_command_is_overlooked() -> None:
-    assert {language for language, _ in FENCE.findall(README)} == {"sh", "python"}
+    assert {language for language, _ in FENCE.findall(README)} == {"sh", "python", "console"}
+    # These need several machines: tests/home/test_hosts.py runs them from the other page.
+    on_hosts = re.findall(r"^\w+\$ [^#\n]*[^#\s]", README, re.MULTILINE)
+    assert on_hosts
+    assert set(on_hosts) <= set((ROOT / "docs/operate.md").read_text().splitlines())
     prose = without_fences(README)
     assert not re.search(r"^    ", prose, re.MULTILINE), "use a fenced sh block"
     inline = re.compile(r"(\w+=\S+ )*(\./run\.sh|retinue|curl|docker|pip|python|redis-cli|git|rm) ")

@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from retinue.cluster.processes import OPEN_FILES, RETINUE
-from retinue.errors import EXIT_USAGE, ClusterError
+from retinue.errors import ClusterError
 from retinue.home.files import Home, default_home
 
 
@@ -63,7 +63,7 @@ def unit(home: Home, *, system: bool) -> str:
     lines = [
         *("[Unit]", "Description=retinue node", *(network if system else ()), "StartLimitIntervalSec=0", ""),
         *("[Service]", "Type=notify", f"ExecStart={command}", "TimeoutStartSec=infinity"),
-        *("Restart=on-failure", "RestartSec=2", f"RestartPreventExitStatus={EXIT_USAGE}"),
+        *("Restart=on-failure", "RestartSec=5"),  # Also after a usage error: at boot, the address may come late.
         *(f"LimitNOFILE={OPEN_FILES}", "NoNewPrivileges=yes", *(confinement if system else ()), ""),
         *("[Install]", f"WantedBy={'multi-user' if system else 'default'}.target", ""),
     ]

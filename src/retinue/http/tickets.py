@@ -34,7 +34,7 @@ class NewTicket(msgspec.Struct, forbid_unknown_fields=True):
     """How long a ticket lasts, for how many machines, and the dead member whose place it gives away."""
 
     ttl_s: Annotated[float, Meta(gt=0, le=7 * 86_400)] = 3600
-    uses: Annotated[int, Meta(ge=1, le=16)] = 1
+    uses: Annotated[float, Meta(ge=1, le=16, multiple_of=1)] = 1  # In JSON, 2.0 is an integer too.
     replaces: Label = ""
 
 
@@ -52,10 +52,11 @@ async def create_ticket(request: NodeRequest) -> Response:
     node, body = request.node, validate(await read_document(request), NewTicket)
     if body.replaces and body.uses > 1:
         raise InvalidValue("A ticket that replaces a member is for one machine: leave out uses.")
-    key, invitation = await tickets.issue(node, body.ttl_s, body.uses, body.replaces)
+    uses = int(body.uses)
+    key, invitation = await tickets.issue(node, body.ttl_s, uses, body.replaces)
     address = node.settings.advertise_url.partition("://")[2]
     ticket = f"{address}/{ca_hash(split_certificates(node.credentials.ca_pem)[0])}.{key}"
-    fields = {"ticket": ticket, "expires_ms": invitation.expires_ms, "uses": body.uses, "replaces": invitation.replaces}
+    fields = {"ticket": ticket, "expires_ms": invitation.expires_ms, "uses": uses, "replaces": invitation.replaces}
     return JsonResponse(fields)
 
 
