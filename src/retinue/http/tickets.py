@@ -10,7 +10,7 @@ import msgspec
 from msgspec import Meta
 from starlette.responses import Response
 
-from retinue.errors import InvalidValue
+from retinue.errors import Conflict
 from retinue.http.admin import read_document
 from retinue.http.members import Label, checked_label, checked_url
 from retinue.http.responses import JsonResponse
@@ -51,7 +51,7 @@ async def create_ticket(request: NodeRequest) -> Response:
     """Create a ticket for `retinue join`."""
     node, body = request.node, validate(await read_document(request), NewTicket)
     if body.replaces and body.uses > 1:
-        raise InvalidValue("A ticket that replaces a member is for one machine: leave out uses.")
+        raise Conflict("A ticket that replaces a member is for one machine: leave out uses.")
     uses = int(body.uses)
     key, invitation = await tickets.issue(node, body.ttl_s, uses, body.replaces)
     address = node.settings.advertise_url.partition("://")[2]
