@@ -40,7 +40,7 @@ class _AsyncRun(Protocol):
 
 
 _queues: WeakValueDictionary[tuple[object, ...], Any] = WeakValueDictionary()
-"""A mutex for each process, event loop, client and name, as long as somebody uses it."""
+"""A mutex for each process, event loop, client and name, kept while it is in use."""
 
 _tasks: set[asyncio.Task[None]] = set()
 """The background tasks of all locks: an event loop references its tasks only weakly."""

@@ -59,9 +59,9 @@ class Membership:
         trusted = self.replica.trusted_configuration
         return is_member_name(name) and number_of(name) < trusted.next_number and name not in trusted.roster
 
-    def listens_to(self, stranger: str) -> bool:
+    def listens_to(self, sender: str) -> bool:
         """Whether to handle messages of a node that is no founder. It may lead before this node has heard of it."""
-        return bool(self.replica.members) and is_member_name(stranger)
+        return bool(self.replica.members) and is_member_name(sender)
 
     def save_roster(self, saved_version: int) -> None:
         """Save a roster in the step that trusts it, because the leader relies on the report of that."""

@@ -100,7 +100,7 @@ def _verified_ca(ticket: Ticket) -> str:
 
 @contextmanager
 def _responding(identity: Identity) -> Iterator[str]:
-    """For the block, send a nonce to whoever connects to the peer port: the leader checks that it reaches this node."""
+    """For the block, send a nonce on each connection to the peer port: the leader checks that it reaches this node."""
     nonce, done = secrets.token_hex(16), threading.Event()
     with closing(listen(identity.host, identity.port + PEER_PORT_OFFSET)) as listener:
         listener.settimeout(_POLL_S)

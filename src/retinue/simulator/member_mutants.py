@@ -91,8 +91,8 @@ class _NewcomerMustKnow(Takeover):
 
 @mutant("a node follows a leader that it has not heard of", draw_members)
 class _UnknownLeaderIgnored(Membership):
-    def listens_to(self, stranger: str) -> bool:
-        return stranger in self.peers()
+    def listens_to(self, sender: str) -> bool:
+        return sender in self.peers()
 
 
 @mutant("a leader is in every roster that may be in force", draw_members)

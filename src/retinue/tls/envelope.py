@@ -1,7 +1,7 @@
 """Encrypts a new peer secret for one member, so that knowing the old one and reading the link does not reveal it.
 
 Both ends make an X25519 key for this one message. The link's secret is mixed into the key, so that without TLS a
-stranger cannot put its own in between. `cryptography` is slow to import, so import this module late.
+man in the middle cannot substitute a key. `cryptography` is slow to import, so import this module late.
 """
 
 from __future__ import annotations

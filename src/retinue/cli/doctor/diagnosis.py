@@ -44,7 +44,7 @@ class Finding(msgspec.Struct, frozen=True):
 
 def diagnose(survey: Survey) -> list[Finding]:
     """All problems, those that are wrong first."""
-    findings = [*_absent_members(survey), *_strangers(survey)]
+    findings = [*_absent_members(survey), *_non_members(survey)]
     if survey.nodes:
         for check in (_leadership, _links, _replicas, _tolerance, _clocks, _releases, _settings, _exposure):
             findings += check(survey)
@@ -123,7 +123,7 @@ def _misplaced(survey: Survey, status: Status) -> str:
     return f"was {status.node}, which was removed from the cluster: stop it."
 
 
-def _strangers(survey: Survey) -> Iterator[Finding]:
+def _non_members(survey: Survey) -> Iterator[Finding]:
     """Given addresses that are not those of members."""
     listed = {member.url for member in survey.members}
     level: Literal["wrong", "warning"] = "warning" if survey.nodes else "wrong"
