@@ -140,11 +140,6 @@ def download_cas(address: Address, timeout_s: float) -> dict[str, str]:
     raise NotSent(f"/ca.pem has no certificate, status {status}", "check that this is a node with tls=true")
 
 
-def fetch_ca(address: Address, hashes: Sequence[str], timeout_s: float) -> str:
-    """Those CAs of a node that have one of these hashes, as PEM. Raises `NotSent`, also if there is none."""
-    return "".join(_matching(download_cas(address, timeout_s), hashes).values())
-
-
 def _matching(offered: dict[str, str], hashes: Sequence[str]) -> dict[str, str]:
     if matching := {each: offered[each] for each in hashes if each in offered}:
         return matching
