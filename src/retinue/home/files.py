@@ -156,19 +156,13 @@ class Home:
     @contextmanager
     def creating(self) -> Iterator[None]:
         """Provide the empty directory to a block that ends with `write_identity`. If that raises, nothing is left."""
-        import fcntl  # not at the top: Windows lacks it
-
         made = [each for each in (self.path, *self.path.parents) if not os.path.exists(each)]  # noqa: PTH110
         try:
             self.path.mkdir(0o700, parents=True, exist_ok=True)
             descriptor = os.open(self.path, os.O_RDONLY)
         except OSError as error:
             raise DataDirError(f"{self.path} cannot be created ({error.strerror}): choose another --home.") from None
-        try:
-            try:
-                fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
-                raise DataDirError(f"Another command is creating {self.path}: wait for it to end.") from None
+        with locked(descriptor, f"Another command is creating {self.path}: wait for it to end."):
             self._claim()
             try:
                 yield
@@ -179,8 +173,6 @@ class Home:
                         directory.rmdir()
                 raise
             (self.path / _UNFINISHED).unlink()
-        finally:
-            os.close(descriptor)
 
     def _entries(self) -> list[Path]:
         return [entry for entry in self.path.iterdir() if entry.name != _OF_FILE_SYSTEM]
@@ -219,3 +211,18 @@ def named_home(given: str | None = None) -> Home | None:
         return Home(Path(path(text)).absolute()) if cleaned(text) else None
     except ValueError as error:
         raise SettingsError(f"{source}={text} is not allowed: {error}.") from None
+
+
+@contextmanager
+def locked(descriptor: int, if_taken: str) -> Iterator[None]:
+    """Lock an open file for the block, then close it. Raises `DataDirError` with `if_taken` if it is locked already."""
+    import fcntl  # not at the top: Windows lacks it
+
+    try:
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise DataDirError(if_taken) from None
+        yield
+    finally:
+        os.close(descriptor)

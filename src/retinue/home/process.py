@@ -16,7 +16,7 @@ from retinue.cluster import processes
 from retinue.cluster.local import read_end
 from retinue.errors import ClusterError, DataDirError, Unreachable
 from retinue.home import systemd
-from retinue.home.files import Home, default_home
+from retinue.home.files import Home, default_home, locked
 from retinue.parsing import join_address
 
 STOP_TIMEOUT_S = 30.0
@@ -28,21 +28,13 @@ _PID_FILE = "pid"
 @contextmanager
 def registered(home: Home) -> Iterator[None]:
     """Record this process as the home's node for the block. Raises `DataDirError` if it has one."""
-    import fcntl  # not at the top: Windows lacks it
-
     try:
         descriptor = os.open(home.path / _PID_FILE, os.O_RDWR | os.O_CREAT, 0o600)
     except OSError as error:
         raise DataDirError(f"{home.path} cannot be written ({error.strerror}): run this as its owner.") from None
-    try:
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise DataDirError(f"The node in {home.path} is already running: `retinue stop` ends it.") from None
+    with locked(descriptor, f"The node in {home.path} is already running: `retinue stop` ends it."):
         os.pwrite(descriptor, f"{os.getpid()} {processes.started_s(psutil.Process())}".ljust(63).encode() + b"\n", 0)
         yield
-    finally:
-        os.close(descriptor)
 
 
 def running(home: Home) -> psutil.Process | None:
