@@ -29,12 +29,9 @@ def check_cluster(replica: Replica, expected: str) -> None:
 def check_not_before_restore(replica: Replica, version: int) -> None:
     """Raise `Conflict` for a version of the cluster that this one was restored from. Later writes there are lost."""
     if 0 < version < (base := base_version(replica.cluster_id)):
-        raise Conflict(
-            f"Version {version} is of an earlier cluster: this one was restored from a backup, at version {base}. "
-            "Discard it, and read or list the keys again.",
-            cluster=replica.cluster_id,
-            last_version=replica.log.last,
-            session=f"{replica.epoch}.{replica.log.trusted}",
+        raise _unknown_version(
+            replica,
+            f"Version {version} is of an earlier cluster: this one was restored from a backup, at version {base}.",
         )
 
 
@@ -76,12 +73,9 @@ async def check_assigned(driver: Driver, version: int, deadline_ms: float) -> No
             f"This node does not have version {version} and cannot confirm that it still leads: use another node, or "
             "try again."
         )
-    raise Conflict(
-        f"There is no version {version}, the last one is {replica.log.last}: it is of another cluster, or it was lost. "
-        "Discard it, and read or list the keys again.",
-        cluster=replica.cluster_id,
-        last_version=replica.log.last,
-        session=f"{replica.epoch}.{replica.log.trusted}",
+    raise _unknown_version(
+        replica,
+        f"There is no version {version}, the last one is {replica.log.last}: it is of another cluster, or it was lost.",
     )
 
 
@@ -93,3 +87,13 @@ async def wait_until_trusted(driver: Driver, version: int) -> None:
             raise NotServing(f"This node does not have version {version} yet: use another node, or try again.")
         await check_assigned(driver, version, deadline_ms)
         await asyncio.sleep(POLL_S)
+
+
+def _unknown_version(replica: Replica, why: str) -> Conflict:
+    """The error for a version that this cluster never assigned, with what a client needs to start over."""
+    return Conflict(
+        f"{why} Discard it, and read or list the keys again.",
+        cluster=replica.cluster_id,
+        last_version=replica.log.last,
+        session=f"{replica.epoch}.{replica.log.trusted}",
+    )
