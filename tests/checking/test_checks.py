@@ -294,3 +294,40 @@ def test_without_versions_the_search_for_an_order_decides() -> None:
 def test_without_a_final_state_no_write_is_reported_lost() -> None:
     found = check_outcome([put("a", 0, 1)], None, 10, FIXED_LEADER)
     assert (found.lost, found.violations, found.linearizable) == ((), [], True)
+
+
+@settings(max_examples=300, deadline=None)
+@given(st.lists(st.tuples(st.sampled_from("wcdrs"), st.booleans()), max_size=12), st.booleans())
+def test_a_correct_history_stays_correct_whichever_versions_are_unknown(
+    steps: list[tuple[str, bool]], final_known: bool
+) -> None:
+    history: list[Operation] = []
+    value: str | None = None
+    version = 0
+    for step, (what, known) in enumerate(steps, 1):
+        begin, end = 2 * step, 2 * step + 1
+        if what in "rs":
+            level = Level.STRONG if what == "r" else Level.SESSION
+            history.append(read(value, begin, end, version if known and value else 0, level))
+            continue
+        expected = version if what == "c" and value else None
+        value, version = None if what == "d" else f"v{step}", step
+        write = delete(begin, end) if value is None else put(value, begin, end, expected=expected)
+        history.append(structs.replace(write, client="r", version=version if known else 0))
+    state = {} if value is None else {"k": Cell(value, version if final_known else 0)}
+    found = check_outcome(history, state, 100, FIXED_LEADER)
+    assert (found.violations, found.lost) == ([], [])
+
+
+def test_a_delete_without_a_version_is_not_older_than_a_put_with_one() -> None:
+    history = [put("a", 0, 1, 7), delete(2, 3)]
+    found = check_outcome(history, {}, 10, FIXED_LEADER)
+    assert (found.violations, found.lost) == ([], [])
+    [loss] = find_losses(history, {"k": Cell("a", 7)})
+    assert loss.write.kind is OperationKind.DELETE
+
+
+def test_a_delete_without_a_version_does_not_excuse_the_loss_of_a_later_put() -> None:
+    found = check_outcome([delete(0, 1), put("a", 2, 3, 7)], {}, 10, FIXED_LEADER)
+    assert [loss.write.value for loss in found.lost] == ["a"]
+    assert found.linearizable is False

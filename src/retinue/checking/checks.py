@@ -8,8 +8,9 @@
 * `check_final`: all nodes equal, nothing pending, every acknowledged write exactly once everywhere.
 * `check_list`, `check_sums`: workload invariants.
 
-No check raises on a bad history. If a server reports no versions (they are 0), the version checks pass, and the
-linearizability search alone decides. Keys on which the search gave up count as undecided, never as correct.
+No check raises on a bad history. Version 0 is unknown, never old, also beside known versions: the version checks pass
+for such an operation, and the linearizability search alone decides.
+Keys on which the search gave up count as undecided, never as correct.
 """
 
 from __future__ import annotations
@@ -154,7 +155,7 @@ def _check_real_time(operations: Sequence[Operation], linearizable: Collection[L
         elif op.version:
             broken = "stale read" if op.version < floor else ""
         else:
-            absent = op.is_read and floor and not deletes.may_explain(op, floor)
+            absent = op.is_read and op.observed is None and floor and not deletes.may_explain(op, floor)
             broken = "lost value" if absent else ""
         if broken:
             yield Violation(broken, f"version {floor} was finished before: {op.brief()}")
@@ -167,10 +168,10 @@ class _Deletes:
         deletes = [op for op in operations if op.kind is OperationKind.DELETE and op.may_have_effect]
         deletes.sort(key=lambda op: op.invoked_ms)
         self.invoked = [op.invoked_ms for op in deletes]
-        self.newest = [*accumulate((op.version if op.ok else math.inf for op in deletes), max)]
+        self.newest = [*accumulate((op.version if op.ok and op.version else math.inf for op in deletes), max)]
 
     def may_explain(self, read: Operation, floor: int) -> bool:
-        """Whether a delete that is not older than `floor` was invoked before the read completed."""
+        """Whether a delete that is not known to be older than `floor` was invoked before the read completed."""
         known = bisect_right(self.invoked, read.completed_ms or 0.0)
         return known > 0 and self.newest[known - 1] >= floor
 
@@ -179,7 +180,7 @@ def _check_conditions(operations: Sequence[Operation]) -> Iterator[Violation]:
     """Check compare-and-set: no known version lies between the expected version and the write."""
     versions = sorted({op.version for op in operations if op.is_write and op.ok})
     for op in operations:
-        if not op.ok or not op.is_write or op.expected is None or op.expected <= 0:
+        if not op.ok or not op.is_write or not op.version or op.expected is None or op.expected <= 0:
             continue
         between = versions[bisect_right(versions, op.expected) : bisect_left(versions, op.version)]
         if op.version <= op.expected or between:
@@ -200,8 +201,8 @@ def _check_sessions(history: Sequence[Operation]) -> Iterator[Violation]:
             continue
         place = (op.client, op.key)
         if op.level is Level.SESSION:
-            gone = not op.version and deletes[op.key].may_explain(op, floors[place])
-            if op.version < floors[place] and not gone:
+            excused = not op.version and (op.observed is not None or deletes[op.key].may_explain(op, floors[place]))
+            if op.version < floors[place] and not excused:
                 yield Violation("session", f"the session knew version {floors[place]}: {op.brief()}")
             elif op.observed is not None and 0 < op.version <= deleted[place]:
                 yield Violation("session", f"the session knew that it was deleted: {op.brief()}")
@@ -252,11 +253,9 @@ def find_losses(history: Iterable[Operation], final: Mapping[str, Cell]) -> list
             continue
         latest_ms = max(op.invoked_ms for op in acknowledged)
         newest = max(op.version for op in acknowledged)
-        possibly_last = [
-            op for op in writes if not op.ok or (op.version >= newest and (op.completed_ms or math.inf) >= latest_ms)
-        ]
-        if not any(_explains(op, cell) for op in possibly_last):
-            found.append(Loss(max(acknowledged, key=lambda op: (op.version, op.completed_ms or 0.0)), cell))
+        last = [op for op in acknowledged if op.version in (0, newest) and (op.completed_ms or math.inf) >= latest_ms]
+        if not any(_explains(op, cell) for op in (*last, *(op for op in writes if not op.ok))):
+            found.append(Loss(max(last or acknowledged, key=lambda op: (op.version, op.completed_ms or 0.0)), cell))
     return found
 
 

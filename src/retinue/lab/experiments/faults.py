@@ -340,6 +340,7 @@ class _Trial(ABC):
             quiet_s=settled.quiet_ms / 1000,
             nodes=nodes,
             lost=[str(loss) for loss in verdict.lost[:MAX_LISTED]],
+            unlisted_losses=len(verdict.lost[MAX_LISTED:]),
             broken=[*(str(violation) for violation in verdict.violations[:MAX_LISTED]), *broken],
             undecided=verdict.undecided,
             compared=settled.leader in settled.dumps,

@@ -95,7 +95,9 @@ class FinalState(msgspec.Struct, frozen=True, kw_only=True):
     nodes: list[NodeFacts]
     """The number of differing keys of each follower."""
     lost: list[str]
-    """One message per lost acknowledged write."""
+    """Messages about the first lost acknowledged writes."""
+    unlisted_losses: int = 0
+    """How many more were lost."""
     broken: list[str]
     """One message per other violation."""
     undecided: int
@@ -107,6 +109,11 @@ class FinalState(msgspec.Struct, frozen=True, kw_only=True):
     once: int
     """Keys that were written exactly once."""
     few_copies: int
+
+    @property
+    def losses(self) -> list[str]:
+        """One message per lost acknowledged write, listed or not."""
+        return [*self.lost, *["a write that is not listed"] * self.unlisted_losses]
 
 
 class TrialResult(msgspec.Struct, frozen=True, kw_only=True):
@@ -151,7 +158,7 @@ def named_faults(results: Sequence[TrialResult]) -> list[NamedFault]:
             settled_s=min((ending.quiet_s for ending in endings), default=0.0),
             once=sum(ending.once for ending in endings),
             quorum=quorums.pop() if len(quorums) == 1 else 0,
-            lost=tuple(loss for ending in endings for loss in ending.lost),
+            lost=tuple(loss for ending in endings for loss in ending.losses),
             few_copies=sum(ending.few_copies for ending in endings),
         )
     )
@@ -220,7 +227,7 @@ def _quorum_row(quorum: int, results: Sequence[TrialResult]) -> Row:
         "committed": sum(result.committed for result in results),
         "available (%)": round(100 * sum(shares) / len(shares)) if shares else None,
         "longest outage (ms)": round(max(result.longest_outage_ms for result in results)),
-        "lost": sum(len(result.ending.lost) for result in results if result.ending),
+        "lost": sum(len(result.ending.losses) for result in results if result.ending),
     }
 
 
@@ -237,7 +244,7 @@ def _row(result: TrialResult) -> Row:
         "available (%)": None if result.available is None else round(100 * result.available),
         "longest outage (ms)": round(result.longest_outage_ms),
         "recovery (ms)": round(max(recoveries)) if recoveries else None,
-        "lost": len(ending.lost) if ending and ending.compared else None,
+        "lost": len(ending.losses) if ending and ending.compared else None,
         "one order": result.answer(LINEARIZABLE),
         "replicas equal": result.answer(EQUAL),
         "after (s)": ending.waited_ms / 1000 if ending else None,
@@ -273,7 +280,7 @@ def _verdicts(results: Sequence[TrialResult], violated: bool) -> dict[str, Verdi
     """The verdicts on all schedules together. An unfinished schedule leaves them undecided."""
     endings = [result.ending for result in results if result.ending]
     committed, operations = sum(c.committed for c in results), sum(c.operations for c in results)
-    lost, undecided = sum(len(ending.lost) for ending in endings), sum(ending.undecided for ending in endings)
+    lost, undecided = sum(len(ending.losses) for ending in endings), sum(ending.undecided for ending in endings)
     aborted = len(results) - len(endings)
     unjudged = f" {counted(aborted, 'schedule')} ended early and had no verdict." if aborted else ""
     silent = sum(not ending.compared for ending in endings)

@@ -80,7 +80,7 @@ def _ordering(_: ExperimentSettings, samples: Sequence[ordering.OrderingSample])
 
 def _faults(_: ExperimentSettings, results: Sequence[TrialResult]) -> Figures:
     endings = [result.ending for result in results if result.ending]
-    yield "acknowledged writes lost", sum(len(ending.lost) for ending in endings)
+    yield "acknowledged writes lost", sum(len(ending.losses) for ending in endings)
     yield "violations", len(summarize(results).violations)
     yield "keys undecided", sum(ending.undecided for ending in endings)
     yield "writes committed", sum(result.committed for result in results if result.ending)
