@@ -173,7 +173,7 @@ def test_numbers_of_a_column_have_as_many_decimals_as_its_largest_needs() -> Non
     ]
 
 
-def test_a_run_prints_15_lines_of_80_columns_and_splits_no_number() -> None:
+def test_a_run_prints_one_screen_of_80_columns_and_splits_no_number() -> None:
     columns = ["quorum", *(f"figure {number} (ms)" for number in range(20))]
     table = Table(title="T", columns=columns, rows=[[quorum, *[1234.5] * 20] for quorum in range(99)])
     verdicts = {f"number_{number}": Verdict(NO, "Because of much. " * 20) for number in range(9)}
@@ -181,11 +181,26 @@ def test_a_run_prints_15_lines_of_80_columns_and_splits_no_number() -> None:
         tables=[table], reading=[], conclusion="It is so. " * 30, verdicts=verdicts, violations=["Lost. " * 40]
     )
     lines = text.brief(summary, ["Report: here"], "interrupted")
-    assert len(lines) == 15
+    assert len(lines) <= 23
     assert max(map(len, lines)) <= 80
     assert set(lines[2].split()) == {"0", "1,234", "ms"}
     assert any(line.startswith("Violation") for line in lines)
     assert lines[-1] == "Report: here"
+
+
+@pytest.mark.parametrize("count", [1, 2, 3, 4, 9])
+@pytest.mark.parametrize("words", [1, 25, 40, 1000])
+def test_a_printed_violation_ends_with_its_cause(count: int, words: int) -> None:
+    table = Table(title="T", columns=["quorum"], rows=[[quorum] for quorum in range(9)])
+    violations = [f"fault {number}: {'evidence ' * words}: cause-{number}." for number in range(count)]
+    lines = text.brief(Summary(tables=[table], reading=[], violations=violations), ["Seed", "Report"])
+    printed = " ".join(lines)
+    shown = printed.count("Violation: ")
+    assert shown >= min(count, 2)
+    assert all(f"cause-{number}." in printed for number in range(shown))
+    assert ("more findings" in printed) == (shown < count)
+    assert len(lines) <= (15 if words == 1 else 23)
+    assert max(map(len, lines)) <= 80
 
 
 def run(label: str, rows: list[dict[str, Any]], **changes: Any) -> page.Compared:

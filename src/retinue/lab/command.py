@@ -148,7 +148,7 @@ def _add_common(parser: argparse.ArgumentParser) -> None:
     )
     group.add_argument("--simulated", action="store_true", help="run in the simulator, on virtual time: takes seconds")
     group.add_argument("--out", type=Path, default=RUNS, metavar="DIR", help="output folder (default results)")
-    group.add_argument("--details", action="store_true", help="print the whole report instead of a 15-line summary")
+    group.add_argument("--details", action="store_true", help="print the whole report instead of a short summary")
 
 
 def _experiment(arguments: argparse.Namespace) -> int:

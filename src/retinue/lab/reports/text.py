@@ -5,13 +5,17 @@ from __future__ import annotations
 import textwrap
 from collections.abc import Sequence
 
-from retinue.lab.results import YES, Summary, Table, TableCell, Verdict, name_and_unit
+from retinue.lab.results import NO, YES, Summary, Table, TableCell, Verdict, name_and_unit
 
 WIDTH = 80
 MAX_LINES = 15
 """The output limit of a run without `--details`."""
+SCREEN_LINES = 23
+"""The limit with wrapped findings: a terminal of 24 lines, less the prompt."""
 
 _MAX_MESSAGES = 4
+_MAX_MESSAGE_LINES = 7
+_MIN_TABLE_LINES = 4
 
 
 def format_cells(table: Table) -> list[list[str]]:
@@ -77,22 +81,42 @@ def _title_lines(title: str, width: int | None) -> list[str]:
 
 
 def brief(summary: Summary, last: Sequence[str], note: str = "") -> list[str]:
-    """A run's short output: first table, problems, `last`. At most 15 lines, and 80 columns except for a path."""
-    messages = [f"Violation: {message}" for message in summary.violations]
-    messages += [verdict_line(name, verdict) for name, verdict in summary.verdicts.items() if verdict.answer != YES]
-    messages = [*([f"Not complete: {note}"] if note else []), *messages]
-    if len(messages) > _MAX_MESSAGES:
-        messages = [*messages[: _MAX_MESSAGES - 1], "There are more findings: see the report, or give --details."]
-    below = [textwrap.shorten(safe(message), WIDTH, placeholder=" ...") for message in messages]
-    below = textwrap.wrap(safe(summary.conclusion), WIDTH)[:2] + below + list(last)
+    """A run's short output: first table, findings, `last`, in 80 columns except for a path.
+
+    It has at most `MAX_LINES`, or `SCREEN_LINES` if findings need several lines each.
+    """
+    verdicts = sorted(summary.verdicts.items(), key=lambda named: named[1].answer != NO)
+    messages = [f"Not complete: {note}"] if note else []
+    messages += [f"Violation: {message}" for message in summary.violations]
+    messages += [verdict_line(name, verdict) for name, verdict in verdicts if verdict.answer != YES]
     above = lines_of(summary.tables[0], WIDTH) if summary.tables else []
-    available = MAX_LINES - len(below)
+    repeated = any(summary.conclusion in message for message in messages)
+    conclusion = [] if repeated else textwrap.wrap(safe(summary.conclusion), WIDTH, max_lines=2, placeholder=" ...")
+    findings = _findings(messages, SCREEN_LINES - len(last) - len(conclusion) - min(len(above), _MIN_TABLE_LINES))
+    below = [*conclusion, *(line for finding in findings for line in finding), *last]
+    available = min(SCREEN_LINES, MAX_LINES + sum(len(finding) - 1 for finding in findings)) - len(below)
     if len(above) > available:
         above = [
             *above[: available - 1],
             f"  ... and {len(above) - available + 1} more rows: see the report, or give --details.",
         ]
     return above + below
+
+
+def _findings(messages: Sequence[str], max_lines: int) -> list[list[str]]:
+    """The lines of each of the first messages that fit; a message is shown to its end or not at all."""
+    shown = [_wrapped(message) for message in messages[:_MAX_MESSAGES]]
+    if len(shown) == len(messages) and sum(map(len, shown)) <= max_lines:
+        return shown
+    while len(shown) > 1 and (len(shown) == _MAX_MESSAGES or sum(map(len, shown)) >= max_lines):
+        shown.pop()
+    return [*shown, ["There are more findings: see the report, or give --details."]]
+
+
+def _wrapped(message: str) -> list[str]:
+    """The lines of a message. A very long one loses its middle, because it ends with the cause."""
+    lines = textwrap.wrap(safe(message), WIDTH, subsequent_indent="  ", break_on_hyphens=False)
+    return lines if len(lines) <= _MAX_MESSAGE_LINES else [*lines[:2], "  ...", *lines[3 - _MAX_MESSAGE_LINES :]]
 
 
 def print_table(table: Table) -> None:
