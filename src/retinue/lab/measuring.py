@@ -19,7 +19,8 @@ from retinue.cluster import processes
 from retinue.errors import RetinueError, SettingsError
 from retinue.lab.experiments.contract import Experiment, Run
 from retinue.lab.experiments.key_figures import key_figures
-from retinue.lab.options import Delivery, ExperimentSettings
+from retinue.lab.experiments.restarts import with_restarts
+from retinue.lab.options import UNKNOWN_DELAYS, Delivery, ExperimentSettings
 from retinue.lab.reports import folder as folders
 from retinue.lab.reports.folder import Record, describe_host, describe_versions, write_record
 from retinue.lab.reports.page import write_report
@@ -110,6 +111,8 @@ def report(
 ) -> None:
     """Summarize the samples and save the summary, then draw the plots and write the page."""
     summary, plots = experiment.report(settings, samples)
+    if record.probes is not None:
+        summary = with_restarts(summary, settings, record.probes)
     record.summary = msgspec.structs.replace(summary, key_figures=key_figures(experiment.name, settings, samples))
     write_record(folder, record)
     write_report(folder, record, plots)
@@ -189,8 +192,10 @@ def _network_found(plan: Plan, target: Target, chosen: set[str]) -> dict[str, An
             "The links of this cluster have random delays that differ from follower to follower, and no theory covers "
             "that: choose others for this run with --max-delay-ms or --distances-ms."
         )
-    delivery = plan.settings.delivery if "delivery" in chosen else target.delivery
-    return {"delivery": delivery} | ({} if chosen - {"delivery"} else {"min_delay_ms": 0.0, "max_delay_ms": 0.0})
+    other = {"other_server": not target.sessions}  # only retinue has sessions
+    if not chosen & {"max_delay_ms", "distances_ms"}:
+        return other | UNKNOWN_DELAYS
+    return other | {"delivery": plan.settings.delivery if "delivery" in chosen else target.delivery}
 
 
 def _record(plan: Plan, progress: _RunState, begun: str, stopped_by: BaseException | None) -> Record:
@@ -220,6 +225,7 @@ def _record(plan: Plan, progress: _RunState, begun: str, stopped_by: BaseExcepti
         versions=describe_versions(),
         host=describe_host(),
         attachments=[attachment.name for attachment in progress.run.attachments],
+        probes=progress.run.probes,
     )
 
 

@@ -86,13 +86,17 @@ LargestDelay = Annotated[
 ]
 
 
+UNKNOWN_DELAYS = {"delay_known": False, "min_delay_ms": 0.0, "max_delay_ms": 0.0, "delivery": Delivery.UNKNOWN}
+"""The settings for a server whose delays are neither reported nor stated: no theory applies."""
+
+
 def draw_seed() -> int:
     """A seed for a new run: six digits distinguish runs and are easy to type."""
     return secrets.randbelow(1_000_000)
 
 
 class ExperimentSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Settings shared by all experiments. Each field is an option: `min_delay_ms` is `--min-delay-ms`.
+    """Settings shared by all experiments. Most fields are options: `min_delay_ms` is `--min-delay-ms`.
 
     msgspec checks the types' constraints when options and presets are read. Each `__post_init__` calls its base,
     validates combinations of values, and raises `SettingsError`.
@@ -125,6 +129,10 @@ class ExperimentSettings(msgspec.Struct, frozen=True, kw_only=True):
         int,
         Meta(description="seed for keys, delays and faults (default: random)"),
     ] = msgspec.field(default_factory=draw_seed)
+    other_server: bool = False
+    """The target is a running server that reports neither its network nor its storage."""
+    delay_known: bool = True
+    """False if the user did not state such a server's delays either. They are then 0, and `delivery` is unknown."""
 
     def __post_init__(self) -> None:
         if self.min_delay_ms > self.max_delay_ms:
@@ -171,6 +179,8 @@ class ExperimentSettings(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def simulated_delay(self) -> str:
         """A short description of one simulated delay."""
+        if not self.delay_known:
+            return "delay unknown"
         if self.distances_ms:
             return f"distances {', '.join(map(_format, self.distances_ms))} ms"
         low, high = f"{self.min_delay_ms:g}", f"{self.max_delay_ms:g}"
@@ -260,11 +270,11 @@ def option_name(field: str) -> str:
 
 
 def add_options(parser: argparse.ArgumentParser, settings_type: type[ExperimentSettings]) -> None:
-    """Add an option for each field except `followers`, which also accepts addresses."""
+    """Add an option for each field except `followers`, which also accepts addresses, and those about the target."""
     group = parser.add_argument_group("settings of the experiment")
     defaults = settings_type()
     for field in msgspec.structs.fields(settings_type):
-        if field.name == "followers":
+        if field.name in ("followers", "other_server", "delay_known"):
             continue
         kind, about = _base_type(field.type), _description(field.type).replace("%", "%%")
         default = getattr(defaults, field.name)

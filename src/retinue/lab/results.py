@@ -74,6 +74,17 @@ class Attachment(msgspec.Struct, frozen=True):
     content: bytes
 
 
+class QuorumProbe(msgspec.Struct, frozen=True):
+    """An acknowledged write after a restart with another quorum, and a read of it at all nodes."""
+
+    quorum: int
+    latency_ms: float
+    read_ms: float
+    """From the acknowledgement until all nodes had responded."""
+    copies: int | None
+    """The followers that had the write; `None` if they could not be counted."""
+
+
 class Table(msgspec.Struct, frozen=True, kw_only=True):
     """A table of the summary; build one from rows with `table`."""
 

@@ -18,16 +18,18 @@ from matplotlib.colors import ListedColormap
 from matplotlib.lines import Line2D
 from msgspec import Meta
 
-from retinue.checking.diagnosis import LAST_ARRIVAL, LOST_SENDS, LOST_WRITES, counted
+from retinue.checking.diagnosis import LAST_ARRIVAL, LOST_DELETES, LOST_SENDS, LOST_WRITES, counted
 from retinue.checking.replicas import difference
 from retinue.core.events import Outcome
 from retinue.errors import SettingsError
-from retinue.lab.experiments.contract import Experiment, Report, Run, check_target, choose_quorum, simulate_network
+from retinue.lab.experiments.catching_up import snapshots_after
+from retinue.lab.experiments.contract import Experiment, Report, Run, check_target, simulate_network
+from retinue.lab.experiments.restarts import switch_quorum
 from retinue.lab.loads import closed_loop, new_key_prefix
 from retinue.lab.options import LARGEST, Count, Delivery, LargestDelay, SeveralQuorums
 from retinue.lab.reports.figures import INK, Panel, Series, curve, new_figure, plot
-from retinue.lab.results import Latency, Plot, Row, Summary, Verdict, grouped, judged, table
-from retinue.lab.settling import Snapshot, replicas_after
+from retinue.lab.results import UNDECIDED, YES, Latency, Plot, Row, Summary, Verdict, grouped, judged, table
+from retinue.lab.settling import Snapshot
 from retinue.lab.targets.contract import Target, Unsuitable, Written
 from retinue.lab.theory import Array, Load, simulated
 
@@ -163,6 +165,8 @@ class CellSample(msgspec.Struct, frozen=True, kw_only=True):
     versioned: bool
     unacknowledged: int
     """Writes of this burst that failed or have an unknown outcome."""
+    leader_empty: bool = False
+    """The leader showed no key of the burst although some should remain, so equality proves nothing."""
 
 
 class Consistency(Experiment[ConsistencySettings, CellSample]):
@@ -184,7 +188,7 @@ class Consistency(Experiment[ConsistencySettings, CellSample]):
         writing_ms = [len(settings.written_keys) / settings.concurrency * mean_ms for mean_ms in means_ms]
         run.expect(settings.rounds * sum(ms + settings.settled_ms for ms in writing_ms))
         for quorum, expected_ms in zip(settings.chosen_quorums, writing_ms, strict=True):
-            await choose_quorum(target, quorum)
+            await switch_quorum(target, settings, quorum, run)
             for number in range(1, settings.rounds + 1):
                 what = f"quorum {quorum}, burst {number} of {settings.rounds}"
                 run.begin(what, expected_ms)
@@ -207,7 +211,10 @@ def _summary(
     rows = [_row(settings, quorum, here) for quorum, here in quorums.items()]
     name = f"Replicas after the last write: {settings.followers} followers, {settings.delays}"
     equality = _equality(settings, rows)
+    if equality.answer == YES and any(sample.leader_empty for sample in samples):
+        equality = Verdict(UNDECIDED, "The leader showed none of the keys that were written: nothing was compared.")
     first, last = rows[0], rows[-1]
+    explained = ": their entries are in flight. A larger quorum makes writes slower and reduces the lag"
     left = {quorum: diverged_cells(settings, here) for quorum, here in quorums.items()}
     return Summary(
         tables=[
@@ -224,8 +231,8 @@ def _summary(
         reading=[
             (
                 f"{first[BEHIND]:,.1f} of {first['cells']} cells are behind after the last write at write quorum "
-                f"{first['quorum']}, and {last[BEHIND]:,.1f} at {last['quorum']}: their entries are in flight. A "
-                "larger quorum makes writes slower and reduces the lag."
+                f"{first['quorum']}, and {last[BEHIND]:,.1f} at {last['quorum']}"
+                f"{explained if equality.answer == YES else ''}."
             )
         ],
         conclusion=equality.why,
@@ -330,6 +337,9 @@ def _divergence(settings: ConsistencySettings, quorum: int, left: Sequence[CellS
     deleted = set(settings.deleted_keys)
     states = {"older" if sample.state == "extra" and sample.key in deleted else sample.state for sample in left}
     causes = []
+    if "older" in states and not any(sample.versioned for sample in left):
+        states.remove("older")
+        causes.append(f"{LOST_DELETES}, or a late put that brings a deleted key back")
     if states & {"missing", "older"}:
         causes.append(f"{LOST_SENDS}, entries that are not delivered once the quorum is met")
     if "extra" in states:
@@ -451,7 +461,8 @@ class _Burst:
 
     def replicas(self) -> AsyncIterator[Snapshot]:
         """Snapshots of all nodes at each scheduled time."""
-        return replicas_after(self._target, {*self._names.values()}, self._ended_ms, self._settings.offsets_ms)
+        settings = self._settings
+        return snapshots_after(self._target, settings, {*self._names.values()}, self._results, settings.offsets_ms)
 
     def samples(self, snapshot: Snapshot) -> Iterator[CellSample]:
         """Every key at every follower, compared with the leader."""
@@ -474,6 +485,7 @@ class _Burst:
                     node_version=follower_cell.version if follower_cell else 0,
                     versioned=versioned,
                     unacknowledged=failures,
+                    leader_empty=not snapshot.leading and self._settings.deletes < self._settings.keys,
                 )
 
     @property

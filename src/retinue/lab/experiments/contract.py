@@ -13,13 +13,20 @@ from typing import ClassVar, Generic, NamedTuple, TypeVar
 import msgspec
 
 from retinue.lab.options import ExperimentSettings, check_quorums
-from retinue.lab.results import Attachment, Plot, Summary
+from retinue.lab.results import Attachment, Plot, QuorumProbe, Summary
 from retinue.lab.targets.contract import Target, Unsuitable
 
 NO_THEORY = (
     "No theory applies, because the delivery order of this server's links is unknown: pass --delivery=independent or "
     "--delivery=in-order."
 )
+
+
+def no_theory(settings: ExperimentSettings) -> str:
+    """Why no theory applies, and which options to add."""
+    if settings.delay_known:
+        return NO_THEORY
+    return "No theory applies, because this server's delay is unknown: pass --max-delay-ms and --delivery."
 
 
 class Report(NamedTuple):
@@ -42,6 +49,8 @@ class Run(Generic[SampleT]):
     def __init__(self, show: Callable[[float, str], None] = lambda share, what: None) -> None:
         self.samples: list[SampleT] = []
         self.attachments: list[Attachment] = []
+        self.probes: list[QuorumProbe] | None = None
+        """The writes after restarts; `None` if the server was not restarted."""
         self.share = 0.0
         """The completed fraction, from 0 to 1."""
         self.what = "starting"

@@ -24,17 +24,18 @@ from retinue.checking.diagnosis import counted, slower_than_all
 from retinue.checking.replicas import compare
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError
+from retinue.lab.experiments.catching_up import snapshots_after
 from retinue.lab.experiments.contract import (
-    NO_THEORY,
     Experiment,
     Report,
     Run,
     check_target,
-    choose_quorum,
+    no_theory,
     simulate_network,
 )
+from retinue.lab.experiments.restarts import switch_quorum
 from retinue.lab.inference import allowed_ms, fit_p_value, fit_verdict, latency_verdict, standard_error_in_order
-from retinue.lab.loads import closed_loop
+from retinue.lab.loads import closed_loop, new_key_prefix
 from retinue.lab.options import LARGEST, PRESETS, Count, Delivery, LargestDelay, SeveralQuorums
 from retinue.lab.reports.figures import Panel, Series, curve, plot, points
 from retinue.lab.results import (
@@ -49,7 +50,6 @@ from retinue.lab.results import (
     judged,
     table,
 )
-from retinue.lab.settling import replicas_after
 from retinue.lab.targets.contract import Target, Written
 from retinue.lab.theory import MAX_DRAWN_WRITES, DrawnLatency, Load, links_in_order, simulated
 
@@ -186,7 +186,7 @@ class Quorum(Experiment[QuorumSettings, QuorumSample]):
         run.expect(sum(settings.expected_ms(k) + settings.settled_ms for k in settings.chosen_quorums))
         for quorum in settings.chosen_quorums:
             run.begin(f"write quorum {quorum}", settings.expected_ms(quorum))
-            await choose_quorum(target, quorum)
+            await switch_quorum(target, settings, quorum, run)
             load = _Load(target, settings, quorum, run)
             await load.write()
             run.begin(f"write quorum {quorum}, settling", settings.settled_ms)
@@ -375,8 +375,8 @@ def _verdicts(settings: QuorumSettings, rows: Sequence[Row]) -> dict[str, Verdic
     verdicts = {"writes_acknowledged": all_succeeded(sent - failed, sent, "writes were acknowledged")}
     known = [row for row in rows if row["writes"] > row["failed"]]
     delayed = settings.conditions.delayed
-    if delayed and settings.delivery is Delivery.UNKNOWN:
-        verdicts["latency_as_theory"] = Verdict(UNDECIDED, NO_THEORY)
+    if not settings.delay_known or (delayed and settings.delivery is Delivery.UNKNOWN):
+        verdicts["latency_as_theory"] = Verdict(UNDECIDED, no_theory(settings))
     elif delayed:
         compared = [(row["mean (ms)"], row["expected (ms)"], row["allowed ± (ms)"]) for row in known]
         if settings.distances_ms:  # Followers too near to measure count only if they disagree with theory.
@@ -457,9 +457,11 @@ class _Load:
         self._settings = settings
         self._quorum = quorum
         self._run = run
-        self._keys = settings.written_keys()
-        self._origin_ms = self._ended_ms = target.now_ms()
-        self._completed = 0
+        # Copies from an earlier quorum or run would hide lost sends, or outrank the writes of a restarted leader.
+        prefix = new_key_prefix(target) if settings.other_server else ""
+        self._keys = [prefix + key for key in settings.written_keys()]
+        self._origin_ms = target.now_ms()
+        self._writes: list[Written] = []
         self._failed_in_a_row = 0
 
     async def write(self) -> None:
@@ -488,10 +490,9 @@ class _Load:
 
     async def _measure(self, numbered: tuple[int, str]) -> None:
         written = await self._put(numbered)
-        self._ended_ms = max(self._ended_ms, written.ended_ms)
-        self._completed += 1
+        self._writes.append(written)
         self._run.samples.append(self._sample(numbered[1], written))
-        self._run.at(self._completed / self._settings.writes)
+        self._run.at(len(self._writes) / self._settings.writes)
         await self._check_alive(written)
 
     async def compare(self) -> None:
@@ -499,7 +500,7 @@ class _Load:
         if len(self._target.nodes) == 1:
             return
         offsets_ms = (0.0, self._settings.settled_ms)
-        async for snapshot in replicas_after(self._target, {*self._keys}, self._ended_ms, offsets_ms):
+        async for snapshot in snapshots_after(self._target, self._settings, {*self._keys}, self._writes, offsets_ms):
             for node, (dump, responded_ms) in snapshot.followers.items():
                 self._run.samples.append(
                     QuorumSample(

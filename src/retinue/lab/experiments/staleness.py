@@ -21,15 +21,16 @@ from msgspec import Meta
 from scipy import stats
 
 from retinue.core.events import Outcome
+from retinue.errors import ClusterError
 from retinue.lab.experiments.contract import (
-    NO_THEORY,
     Experiment,
     Report,
     Run,
     check_target,
-    choose_quorum,
+    no_theory,
     simulate_network,
 )
+from retinue.lab.experiments.restarts import switch_quorum
 from retinue.lab.inference import BLOCKS, standard_error
 from retinue.lab.loads import new_key_prefix, open_loop
 from retinue.lab.options import Count, Delivery, LargestDelay, SeveralQuorums, some_quorums
@@ -118,7 +119,7 @@ class Staleness(Experiment[StalenessSettings, ReadSample]):
         run.expect(len(settings.chosen_quorums))
         for quorum in settings.chosen_quorums:
             run.begin(f"quorum {quorum}", 1)
-            await choose_quorum(target, quorum)
+            await switch_quorum(target, settings, quorum, run)
             await _measure(target, settings, quorum, run)
 
     def report(self, settings: StalenessSettings, samples: Sequence[ReadSample]) -> Report:
@@ -158,7 +159,7 @@ def _summary(
     ]
     verdicts = {}
     if local:
-        verdicts["stale_as_theory"] = _theory_verdict(totals) if known else Verdict(UNDECIDED, NO_THEORY)
+        verdicts["stale_as_theory"] = _theory_verdict(totals) if known else Verdict(UNDECIDED, no_theory(settings))
     if waits:
         verdicts["session_reads_fresh"] = _freshness(waits)
     return Summary(
@@ -373,12 +374,15 @@ def _reading(by_time: Sequence[Row], *, has_sessions: bool) -> list[str]:
 async def _measure(target: Target, settings: StalenessSettings, quorum: int, run: Run[ReadSample]) -> None:
     """Write at one quorum and read each write at the scheduled times; returns when all reads have finished."""
     prefix, rng = f"{new_key_prefix(target)}{quorum}", random.Random(f"{settings.seed}/{quorum}")
+    failures: list[str] = []
 
     async def write(number: int, _: float) -> None:
         written = await target.write(f"{prefix}-{number}", f"write {number}", quorum)
         if written.outcome is Outcome.COMMITTED:
             for node, due_ms, session in _reads_of(written, target, settings, rng):
                 reads.create_task(read(number, written.ended_ms, node, due_ms, session))
+        else:
+            failures.append(written.detail)
 
     async def read(number: int, acknowledged_ms: float, node: str, due_ms: float, session: str) -> None:
         await asyncio.sleep(max(0.0, acknowledged_ms + due_ms - target.now_ms()) / 1000)
@@ -400,6 +404,8 @@ async def _measure(target: Target, settings: StalenessSettings, quorum: int, run
 
     async with tasks() as reads:
         await open_loop(target, range(settings.writes), settings.writes_per_s, write)
+    if len(failures) == settings.writes:
+        raise ClusterError(f"No write was acknowledged at write quorum {quorum}, so none was read. {failures[0]}")
 
 
 def _reads_of(

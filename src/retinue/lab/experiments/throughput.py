@@ -24,7 +24,8 @@ from msgspec import Meta
 from retinue.checking.diagnosis import counted
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError
-from retinue.lab.experiments.contract import Experiment, Report, Run, check_target, choose_quorum, simulate_network
+from retinue.lab.experiments.contract import Experiment, Report, Run, check_target, simulate_network
+from retinue.lab.experiments.restarts import switch_quorum
 from retinue.lab.loads import closed_loop, new_key_prefix, open_loop
 from retinue.lab.options import SeveralQuorums, some_quorums
 from retinue.lab.reports.figures import Panel, Series, plot, points
@@ -213,7 +214,7 @@ class Throughput(Experiment[ThroughputSettings, LoadSample]):
         capacity = 0.0
         for case in cases:
             if case.quorum:
-                await choose_quorum(target, case.quorum)
+                await switch_quorum(target, settings, case.quorum, run)
             await meter.fill(case)
             for clients in settings.chosen_clients:
                 run.begin(f"{case.name}, {counted(clients, 'client')}", 1)
@@ -222,7 +223,7 @@ class Throughput(Experiment[ThroughputSettings, LoadSample]):
                     capacity = max(capacity, sample.per_second)
                 run.samples.append(sample)
         if capacity > 0:
-            await choose_quorum(target, settings.open_case.quorum)
+            await switch_quorum(target, settings, settings.open_case.quorum, run)
             for fraction in fractions:
                 run.begin(f"writes at {fraction:.0%} of the highest rate", 1)
                 run.samples.append(await meter.open(settings.open_case, fraction * capacity))
@@ -239,6 +240,8 @@ def _summary(
     settings: ThroughputSettings, samples: Sequence[LoadSample], virtual: bool, closed: Rows, opened: Sequence[Row]
 ) -> Summary:
     where = "on virtual time" if virtual else "in memory" if settings.memory else "synced to disk"
+    if settings.other_server:
+        where = settings.delays
     verdicts = _verdicts(samples, virtual)
     tables = [
         table(

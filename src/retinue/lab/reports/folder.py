@@ -11,6 +11,7 @@ import importlib.metadata
 import io
 import os
 import platform
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
@@ -21,8 +22,8 @@ import psutil
 
 from retinue import __version__
 from retinue.errors import SettingsError
-from retinue.lab.options import ExperimentSettings
-from retinue.lab.results import Attachment, Summary
+from retinue.lab.options import UNKNOWN_DELAYS, ExperimentSettings
+from retinue.lab.results import Attachment, QuorumProbe, Summary
 from retinue.platforms import cpu_model, usable_cores
 from retinue.redaction import redact, redact_command
 
@@ -70,6 +71,8 @@ class Record(msgspec.Struct, kw_only=True):
     note: str = ""
     """How far an incomplete run got, and why it ended."""
     attachments: list[str] = []
+    probes: list[QuorumProbe] | None = None
+    """The writes after restarts; `None` if the server was not restarted."""
     format: int = FORMAT
 
     def __post_init__(self) -> None:
@@ -146,6 +149,10 @@ def read_record(folder: Path) -> Record:
         raise SettingsError(
             f"{folder / RESULTS} has format {record.format}, not {FORMAT}: read it with the version that wrote it."
         )
+    if "other_server" not in record.settings and re.match(r"server at \S+ that speaks the dialect", record.target):
+        # Earlier releases saved a delay of 0 for one that was not stated.
+        stated = record.settings.get("max_delay_ms") or re.search("--(max-delay|distances|preset)", record.command)
+        record.settings |= {"other_server": True} | ({} if stated else msgspec.to_builtins(UNKNOWN_DELAYS))
     return record
 
 

@@ -46,12 +46,24 @@ def write_report(folder: Path, record: Record, plots: Iterable[Plot]) -> None:
         tables=[
             Table(title="What was judged", columns=["question", "answer", "why"], rows=verdicts),
             *summary.tables,
-            facts("Settings", record.settings),
+            facts("Settings", _shown_settings(record)),
             facts("Where it was measured", where | {f"version of {name}": v for name, v in record.versions.items()}),
         ],
         command=record.command,
         files=["results.json (everything)", "results.csv (the samples)", *record.attachments],
     )
+
+
+def _shown_settings(record: Record) -> dict[str, object]:
+    """The settings, without the defaults that stand in for what is unknown about another server."""
+    unknown = ["memory"] if record.settings.get("other_server") else []
+    if not record.settings.get("delay_known", True):
+        unknown += ["distribution", "min_delay_ms", "max_delay_ms", "distances_ms"]
+    return {
+        name: "unknown" if name in unknown else value
+        for name, value in record.settings.items()
+        if name not in ("other_server", "delay_known")
+    }
 
 
 def write_page(
@@ -185,7 +197,7 @@ def _differences(a: Record, b: Record) -> list[list[TableCell]]:
         [name, getattr(a, name) or "-", getattr(b, name) or "-"] for name in ("preset", "target", "begun", "state")
     ]
     for kind, ours, theirs in (
-        ("setting", a.settings, b.settings),
+        ("setting", _shown_settings(a), _shown_settings(b)),
         ("version of", a.versions, b.versions),
         ("host:", a.host, b.host),
     ):

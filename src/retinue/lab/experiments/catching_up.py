@@ -1,0 +1,42 @@
+"""Replica snapshots that wait for a server whose sends may take longer than its stated delays."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import AsyncIterator, Collection, Sequence
+
+from retinue.lab.options import ExperimentSettings
+from retinue.lab.settling import GRACE_MS, Snapshot, Watch, replicas_after, settle
+from retinue.lab.targets.contract import Target, Written
+
+TIMEOUT_MS = 120_000.0
+LATENCIES_PER_DELAY = 3
+"""A write at a small quorum waits only for the fastest sends; the slowest may take this many times as long."""
+
+
+async def snapshots_after(
+    target: Target,
+    settings: ExperimentSettings,
+    keys: Collection[str],
+    writes: Sequence[Written],
+    offsets_ms: Sequence[float],
+) -> AsyncIterator[Snapshot]:
+    """Snapshot all nodes at these offsets after the last of the writes.
+
+    Another server's delays may be unknown, and its sends may queue. So its last snapshot waits until the replicas are
+    equal or have stopped changing, and is left out if they do neither.
+    """
+    ended_ms = max(written.ended_ms for written in writes)
+    snapshots = replicas_after(target, keys, ended_ms, offsets_ms)
+    for _ in offsets_ms[:-1]:
+        yield await anext(snapshots)
+    if settings.other_server:
+        slowest_ms = 0.0 if settings.delay_known else max(written.latency_ms for written in writes)
+        quiet_ms = max(offsets_ms[-1] - offsets_ms[-2] + GRACE_MS, LATENCIES_PER_DELAY * slowest_ms)
+        watch = Watch(target, os.path.commonprefix([*keys]))  # noqa: RUF071 - keys, not paths
+        settled = await settle(target, watch, timeout_ms=quiet_ms + TIMEOUT_MS, quiet_ms=quiet_ms)
+        if not settled.equal and settled.quiet_ms < quiet_ms:
+            return
+        offsets_ms = [*offsets_ms[:-1], max(offsets_ms[-1], round(target.now_ms() - ended_ms))]
+    async for snapshot in snapshots:
+        yield snapshot._replace(offset_ms=max(snapshot.offset_ms, offsets_ms[-1]))

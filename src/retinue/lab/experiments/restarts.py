@@ -1,0 +1,186 @@
+"""Evidence that `--restart` set the write quorum: some writes after each restart, and the verdict on them.
+
+Followers are read right after each acknowledgement. A slow machine can only raise the number of copies found, so too
+few copies refute a quorum, whereas too many prove nothing by themselves.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from itertools import pairwise
+from statistics import median
+
+import msgspec
+from scipy import stats
+
+from retinue.checking.diagnosis import counted
+from retinue.core.events import Outcome
+from retinue.lab.experiments.contract import Run, SampleT, choose_quorum
+from retinue.lab.loads import closed_loop, new_key_prefix
+from retinue.lab.options import ExperimentSettings
+from retinue.lab.results import NO, UNDECIDED, YES, QuorumProbe, Summary, Verdict, grouped, table
+from retinue.lab.targets.contract import Target
+
+WRITES = 20
+CONCURRENCY = 5
+MIN_WRITES = 10
+MIN_SHORT_WRITES = 2
+"""So many writes with too few copies refute a quorum."""
+SIGNIFICANCE = 0.001
+MIN_RISE_MS = 50.0
+READS_PER_RISE = 5
+"""A difference in latency counts from `MIN_RISE_MS`, and from this many read times, which show the machine's load."""
+
+_CHECK = "Check that the command stops the old server and that the new one reads its quorum."
+
+Probes = Sequence[QuorumProbe]
+
+
+async def switch_quorum(target: Target, settings: ExperimentSettings, quorum: int, run: Run[SampleT]) -> None:
+    """Set the write quorum. If a command of the user's does that, add evidence of its effect to `run`."""
+    await choose_quorum(target, quorum)
+    if target.settings is None or not settings.other_server:
+        return
+    prefix, failures = new_key_prefix(target), 0
+    probes = run.probes = run.probes or []
+
+    async def probe(number: int) -> None:
+        nonlocal failures
+        if failures >= MIN_WRITES:
+            return
+        key, value = f"{prefix}restart{number}", f"write {number}"
+        written = await target.write(key, value, quorum)
+        if written.outcome is not Outcome.COMMITTED:
+            failures += 1
+            return
+        reads = await asyncio.gather(*(target.read(node, key) for node in target.nodes))
+        read_ms = target.now_ms() - written.ended_ms
+        leader, *followers = (seen.cell is not None and seen.cell.value == value for seen in reads)
+        countable = leader and followers and all(seen.responded for seen in reads)
+        probes.append(QuorumProbe(quorum, written.latency_ms, read_ms, sum(followers) if countable else None))
+
+    await closed_loop(range(WRITES), CONCURRENCY, probe)
+
+
+def with_restarts(summary: Summary, settings: ExperimentSettings, probes: Probes) -> Summary:
+    """The summary with the verdict on the restarts, and its evidence."""
+    verdict = restart_verdict(settings, probes)
+    rows = [
+        {
+            "quorum": quorum,
+            "writes": len(here),
+            "fewest copies": min(_copies(here), default=None),
+            "most copies": max(_copies(here), default=None),
+            "p50 (ms)": _latency_ms(here),
+            "read p50 (ms)": _read_ms(here),
+        }
+        for quorum, here in grouped(probes, "quorum").items()
+    ]
+    note = "Copies: followers that had a write when they were read, right after its acknowledgement."
+    doubt = ["The quorums named here are those requested, not those in force."] if verdict.answer == NO else []
+    return msgspec.structs.replace(
+        summary,
+        tables=[*summary.tables, *([table("Writes after each restart", rows, note)] if rows else [])],
+        reading=[*doubt, *summary.reading],
+        verdicts={"restart_sets_quorum": verdict} | summary.verdicts,
+    )
+
+
+def restart_verdict(settings: ExperimentSettings, probes: Probes) -> Verdict:
+    """Whether each restart put the requested quorum in force."""
+    quorums: dict[int, list[QuorumProbe]] = grouped(probes, "quorum")
+    if refuted := _too_few_copies(quorums):
+        return Verdict(NO, refuted)
+    if not quorums or any(len(here) < MIN_WRITES for here in quorums.values()):
+        return Verdict(UNDECIDED, "Too few writes were acknowledged after a restart.")
+    if _copies_confirm(quorums):
+        fewest = ", ".join(f"{min(_copies(here))} at quorum {quorum}" for quorum, here in quorums.items())
+        return Verdict(YES, f"The fewest copies right after an acknowledgement were {fewest}.")
+    if len(quorums) == 1:
+        return Verdict(UNDECIDED, "One quorum has nothing to be compared with: give several with --quorums.")
+    low, high = min(quorums), max(quorums)
+    seen = (
+        f"write takes {_latency_ms(quorums[low]):,.0f} ms at quorum {low} and "
+        f"{_latency_ms(quorums[high]):,.0f} ms at {high}"
+    )
+    if all(_slower(*pair) for pair in pairwise(quorums.values())):
+        return Verdict(YES, f"Latency rises with every quorum: a {seen}.")
+    if _unchanged(settings, quorums):
+        return Verdict(NO, f"The restart had no effect: a {seen}, with as many copies. {_CHECK}")
+    copies = "copies do not tell every quorum from the next"
+    if not any(map(_copies, quorums.values())):
+        copies = "no copies could be counted (see --followers)"
+    return Verdict(
+        UNDECIDED,
+        f"A {seen}, and {copies}. The quorum may not have changed, or the server's delays vary too little to show it.",
+    )
+
+
+def _copies(probes: Probes) -> list[int]:
+    return [probe.copies for probe in probes if probe.copies is not None]
+
+
+def _latency_ms(probes: Probes) -> float:
+    return median(probe.latency_ms for probe in probes)
+
+
+def _read_ms(probes: Probes) -> float:
+    return median(probe.read_ms for probe in probes)
+
+
+def _noise_ms(one: Probes, other: Probes) -> float:
+    """The difference in latency that the load of the machine could explain."""
+    return max(MIN_RISE_MS, READS_PER_RISE * max(_read_ms(one), _read_ms(other)))
+
+
+def _too_few_copies(quorums: Mapping[int, Probes]) -> str:
+    """The evidence that writes were acknowledged below their quorum; empty if there is none."""
+    for quorum, here in reversed([*quorums.items()]):
+        short = [copies for copies in _copies(here) if copies < quorum]
+        if len(short) < MIN_SHORT_WRITES:
+            continue
+        seen = (
+            f"{len(short)} of {len(here)} writes at quorum {quorum} were acknowledged with fewer copies, some with "
+            f"{counted(min(short), 'copy', 'copies')}"
+        )
+        lowest = _copies(quorums[min(quorums)])
+        if quorum > min(quorums) and lowest and min(short) <= min(lowest) and min(short) < quorum - 1:
+            return f"The restart had no effect: {seen}, as at quorum {min(quorums)}. {_CHECK}"
+        return f"{seen}: the restart did not set that quorum, or the server waits for too few followers."
+    return ""
+
+
+def _copies_confirm(quorums: Mapping[int, Probes]) -> bool:
+    """Whether no write had too few copies, and each quorum is told from the next by writes with fewer than that."""
+    copies = {quorum: _copies(here) for quorum, here in quorums.items()}
+    if len(copies) == 1 or any(len(found) < MIN_WRITES or min(found) < quorum for quorum, found in copies.items()):
+        return False
+    for low, high in pairwise(copies):
+        fewer = sum(count < high for count in copies[low])
+        counts = [[fewer, len(copies[low]) - fewer], [0, len(copies[high])]]
+        if stats.fisher_exact(counts, alternative="greater").pvalue > SIGNIFICANCE:
+            return False
+    return True
+
+
+def _slower(low: Probes, high: Probes) -> bool:
+    """Whether writes at the higher quorum are slower than chance and load explain."""
+    latencies = ([probe.latency_ms for probe in probes] for probes in (low, high))
+    clear = _latency_ms(high) - _latency_ms(low) > _noise_ms(low, high)
+    return clear and bool(stats.mannwhitneyu(*latencies, alternative="less").pvalue < SIGNIFICANCE)
+
+
+def _unchanged(settings: ExperimentSettings, quorums: Mapping[int, Probes]) -> bool:
+    """Whether the lowest quorum behaves like the highest, although the stated delays would set them far apart."""
+    low, high = min(quorums), max(quorums)
+    first, last = quorums[low], quorums[high]
+    if not settings.has_spread or len(_copies(first)) < MIN_WRITES or min(_copies(first)) < high:
+        return False
+    low_ms, high_ms = (float(settings.latency_dist(quorum).mean()) for quorum in (low, high))
+    rise_ms = high_ms - low_ms
+    return (
+        rise_ms > _noise_ms(first, last)
+        and _latency_ms(first) > low_ms + rise_ms / 2
+        and abs(_latency_ms(last) - _latency_ms(first)) < rise_ms / 2
+    )
