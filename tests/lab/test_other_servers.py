@@ -25,6 +25,7 @@ from retinue.lab.experiments.staleness import Staleness
 from retinue.lab.experiments.throughput import Throughput
 from retinue.lab.measuring import Plan, effective_settings
 from retinue.lab.options import Delivery, ExperimentSettings
+from retinue.lab.reports.text import brief
 from retinue.lab.results import NO, UNDECIDED, YES, Summary, Verdict
 from retinue.lab.targets.contract import Seen, Target, Written
 from retinue.lab.targets.opening import Where
@@ -147,6 +148,12 @@ def restarted(target: Target, quorums: tuple[int, ...] = (1, 2, 3, 4, 5), max_de
 def test_restarts_are_judged_by_copies(fields: Any, quorums: tuple[int, ...], answer: str, words: str) -> None:
     verdict = restarted(Solution(**fields), quorums)
     assert (verdict.answer, words in verdict.why) == (answer, True), verdict
+
+
+def test_violations_do_not_hide_a_restart_without_effect() -> None:
+    summary = summary_of(Quorum(), Solution(fixed_quorum=1), writes=10)
+    lines = brief(msgspec.structs.replace(summary, violations=["Lost."] * 5), [])
+    assert "after --restart, not all of them were in force" in " ".join(lines)
 
 
 def test_without_followers_latency_confirms_a_restart() -> None:

@@ -78,11 +78,13 @@ def with_restarts(summary: Summary, settings: ExperimentSettings, probes: Probes
         for quorum, here in grouped(probes, "quorum").items()
     ]
     note = "Copies: followers that had a write when they were read, right after its acknowledgement."
-    doubt = ["The quorums named here are those requested, not those in force."] if verdict.answer == NO else []
+    conclusion = summary.conclusion
+    if verdict.answer == NO:  # Violations may crowd the verdict out of the short output.
+        conclusion = "The quorums named here are those requested: after --restart, not all of them were in force."
     return msgspec.structs.replace(
         summary,
         tables=[*summary.tables, *([table("Writes after each restart", rows, note)] if rows else [])],
-        reading=[*doubt, *summary.reading],
+        conclusion=conclusion,
         verdicts={"restart_sets_quorum": verdict} | summary.verdicts,
     )
 
