@@ -30,7 +30,7 @@ from tests.lab.serving import RouteResult, proxy, serving, store_routes
 QUICK = {
     "quorum": ["--quorums=1", "--writes=100", "--followers=5", "--max-delay-ms=1000"],
     "consistency": ["--quorums=1", "--rounds=1", "--moments=2", "--keys=3", "--max-delay-ms=100"],
-    "staleness": ["--quorums=1", "--writes=100", "--writes-per-s=100", "--at-ms=0,300"],
+    "staleness": ["--quorums=1", "--writes=100", "--writes-per-s=100", "--at-ms=0,300", "--max-delay-ms=1000"],
     "throughput": ["--quorums=1", "--clients=1", "--fractions=0.5", "--max-delay-ms=10", "--duration-s=0.2"],
     "faults": ["--schedules=1", "--duration-s=1", "--quiet-s=0.5"],
     "ordering": ["--rates=100", "--duration-s=1"],
