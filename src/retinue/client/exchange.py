@@ -115,7 +115,10 @@ class Response(msgspec.Struct, frozen=True):
 
     def json(self) -> Any:
         """Decode the body as JSON. Raises `ValueError` if it is not JSON."""
-        return msgspec.json.decode(self.body)
+        try:
+            return msgspec.json.decode(self.body)
+        except RecursionError:
+            raise ValueError("The JSON is nested too deeply.") from None
 
     @property
     def is_stream(self) -> bool:

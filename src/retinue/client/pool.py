@@ -48,10 +48,20 @@ UNREAD_BYTES = 1 << 20
 
 
 class ServerConnection(asyncio.Protocol):
-    """One connection to a server, opened on demand. `headers` are sent with every request."""
+    """One connection to a server, opened on demand. `headers` are sent with every request.
 
-    def __init__(self, address: Address, headers: Mapping[str, str] | None = None, trust: Trust | None = None) -> None:
+    `limit_bytes`: the largest response, with its headers.
+    """
+
+    def __init__(
+        self,
+        address: Address,
+        headers: Mapping[str, str] | None = None,
+        trust: Trust | None = None,
+        limit_bytes: int | None = None,
+    ) -> None:
         self.address = address
+        self._limit_bytes = limit_bytes or RESPONSE_LIMIT_BYTES
         self._trust = trust or Trust("")
         self.used_s = 0.0
         fixed = {"Host": address.authority, **(headers or {})}
@@ -155,6 +165,10 @@ class ServerConnection(asyncio.Protocol):
             self.close()  # a response without a request
             return
         self._begun = True
+        self._received_bytes += len(data)
+        if self._received_bytes > self._limit_bytes:
+            self._fail(f"the response is larger than {self._limit_bytes >> 20} MiB")
+            return
         try:
             self._parser.feed_data(data)
         except (httptools.HttpParserError, httptools.HttpParserUpgrade):
@@ -169,11 +183,8 @@ class ServerConnection(asyncio.Protocol):
         self._headers_complete = True
 
     def on_body(self, body: bytes) -> None:
-        """Collect a chunk of the body, up to the size limit."""
+        """Collect a chunk of the body."""
         self._body.append(body)
-        self._body_bytes += len(body)
-        if self._body_bytes > RESPONSE_LIMIT_BYTES:
-            self._fail(f"the response is larger than {RESPONSE_LIMIT_BYTES >> 20} MiB")
 
     def on_message_complete(self) -> None:
         """Complete the request, unless this is an interim (1xx) response."""
@@ -203,7 +214,7 @@ class ServerConnection(asyncio.Protocol):
     def _begin_message(self) -> None:
         self._headers: dict[str, str] = {}
         self._body: list[bytes] = []
-        self._body_bytes = 0
+        self._received_bytes = 0
         self._headers_complete = False
         self._begun = False
 
@@ -304,15 +315,26 @@ class AsyncEventStream:
 
 
 class Pool:
-    """The connections to one server: one for each request in flight. The most recently used is reused first."""
+    """The connections to one server: one for each request in flight. The most recently used is reused first.
 
-    def __init__(self, address: Address, headers: Mapping[str, str] | None = None, trust: Trust | None = None) -> None:
+    With the header `Connection: close`, none is reused. `limit_bytes`: the largest response.
+    """
+
+    def __init__(
+        self,
+        address: Address,
+        headers: Mapping[str, str] | None = None,
+        trust: Trust | None = None,
+        limit_bytes: int | None = None,
+    ) -> None:
         self.address = address
+        self._limit_bytes = limit_bytes
         self._trust = trust
         self._headers = dict(headers or {})
         self._idle: deque[ServerConnection] = deque()
         self._streams: WeakSet[_EventConnection] = WeakSet()
         self._closed = False
+        self._reuses = self._headers.get("Connection") != "close"
 
     @property
     def url(self) -> str:
@@ -351,9 +373,9 @@ class Pool:
         except ResponseLost as lost:
             if not reused or lost.begun or request.method != "GET":
                 raise
-            connection = ServerConnection(self.address, self._headers, self._trust)
+            connection = ServerConnection(self.address, self._headers, self._trust, self._limit_bytes)
             response = await connection.send(request)
-        if self._closed:
+        if self._closed or not self._reuses:
             connection.close()
         elif connection.connected:
             self._idle.append(connection)
@@ -382,7 +404,7 @@ class Pool:
             if connection.connected:
                 return connection
             connection.close()
-        return ServerConnection(self.address, self._headers, self._trust)
+        return ServerConnection(self.address, self._headers, self._trust, self._limit_bytes)
 
 
 class Pools:
