@@ -180,6 +180,8 @@ NAMES: dict[str, str] = {
     "lab.schedules.Deed": "lab.schedules.ActionRecord",
     "lab.settling.answers_on": "lab.settling.verdicts_on",
     "lab.targets.dialects.Form": "lab.targets.dialects.Route",
+    "lab.targets.dialects.cells_from": "lab.targets.retinue_responses.cells_from",
+    "lab.targets.dialects.written_from": "lab.targets.retinue_responses.written_from",
     "lab.targets.dialects.sentence_of": "lab.targets.dialects.error_message",
     "lab.targets.http.ask": "lab.targets.http.fetch",
     "lab.targets.http.follows": "lab.targets.http.is_follower",

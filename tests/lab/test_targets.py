@@ -316,8 +316,7 @@ async def test_a_server_that_fails_leaves_the_outcome_open() -> None:
             assert (written.outcome, written.detail) == (Outcome.UNKNOWN, "boom")
             seen = await target.read("leader", "k")
             assert (seen.responded, seen.detail) == (False, "boom")
-            with pytest.raises(ClusterError, match="leader returned no dump at /dump"):
-                await target.dump("leader")
+            assert await target.dump("leader") == {}, "no write was acknowledged"
 
 
 @in_loop
@@ -337,7 +336,7 @@ async def test_a_server_that_goes_away() -> None:
 @in_loop
 async def test_a_server_that_hangs_up_in_the_middle_of_a_write() -> None:
     not_found = b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n"
-    async with rude_server(*[not_found] * 40, None) as server, opened(server.url, dialect="set") as target:
+    async with rude_server(*[not_found] * 100, None) as server, opened(server.url, dialect="set") as target:
         while (written := await target.write("k", "v")).outcome is Outcome.NOT_WRITTEN:
             pass
     assert written.outcome is Outcome.UNKNOWN
@@ -401,8 +400,11 @@ def test_unresolvable_followers_need_explicit_addresses(tmp_path: Path) -> None:
 
 @in_loop
 async def test_a_read_uses_the_route_of_the_dialect() -> None:
-    with serving({"POST /fetch": lambda _, body: (200, {"value": f"of {body['key']}"})}) as url:
+    routes = store_routes("POST /put", "GET /hidden", "GET /all")
+    with serving(routes | {"POST /fetch": lambda _, body: routes["GET /hidden"](body, {})}) as url:
         async with opened(url, dialect="POST /put, POST /fetch, GET /all") as target:
+            assert "POST /fetch" in target.description
+            await target.write("k", "of k")
             assert (await target.read("leader", "k")).cell == Cell("of k", 0)
 
 

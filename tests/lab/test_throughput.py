@@ -122,7 +122,7 @@ def test_clients_whose_connection_breaks_are_counted() -> None:
         where = {"dialect": "set", "write_quorum": 1}
         async with (
             rude_server(response) as follower,
-            rude_server(*[response] * 150, None) as leader,
+            rude_server(*[response] * 250, None) as leader,
             open_target(Where(url=leader.url, followers=(follower.url,), **where), settings) as target,  # type: ignore[arg-type]
         ):
             return await measured(target, settings)

@@ -65,14 +65,33 @@ def test_a_history_that_proves_nothing_is_undecided(
 
 
 def test_an_unreadable_leader_is_not_a_violation_by_followers() -> None:
-    routes = store_routes("POST /set", "GET /get/{key}", "GET /all")
-    response: tuple[int, object] = (200, {"key": "value"})
-    with serving({**routes, "GET /all": lambda *_: response}) as leader, serving(routes) as follower:
+    routes, others = (store_routes("POST /set", "GET /get/{key}", "GET /all") for _ in range(2))
+    routes["POST /set"]({}, {"key": "key", "value": "value"})
+    dumps_left = 1000
+
+    def write(*request):
+        others["POST /set"](*request)
+        return routes["POST /set"](*request)
+
+    def dump(*request):
+        nonlocal dumps_left
+        dumps_left -= 1
+        return routes["GET /all"](*request) if dumps_left >= 0 else (500, {"error": "broken"})
+
+    with serving({**routes, "POST /set": write, "GET /all": dump}) as leader, serving(others) as follower:
         where = [f"--url={leader}", f"--followers={follower}", "--dialect=set"]
         words = ["verify", *where, "--timeout=0.3", "--quiet=0.2"]
         assert main(words) == EXIT_VIOLATION
-        response = (500, {"error": "broken"})
+        dumps_left = 1  # for the discovery
         assert main(words) == EXIT_FAILED
+
+
+def test_a_server_without_a_dump_needs_a_history(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    save_history(tmp_path / "history", [put(completed_ms=11)])
+    with serving(store_routes("POST /set", "GET /get/{key}", "GET /hidden")) as url:
+        assert main(["verify", f"--url={url}"]) == EXIT_USAGE
+        assert "has no dump" in capsys.readouterr().err
+        assert main(["verify", f"--url={url}", f"--history={tmp_path / 'history'}"]) == EXIT_VIOLATION
 
 
 def test_an_unresponsive_node_does_not_count_as_agreement(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:

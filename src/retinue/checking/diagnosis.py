@@ -48,8 +48,8 @@ _EXPLANATIONS = {
         "send deletes like writes until every follower acknowledges, with a version that outlives the key",
     ),
     LAST_ARRIVAL: (
-        "each follower keeps what arrives last, and simulated delays change the order",
-        "give every write a version at the leader, and let a follower ignore what is older than what it has",
+        "each node keeps what arrives last, or versions can tie, and the delays change the order",
+        "number every write at the leader while it stores it, and let a follower ignore what is older than what it has",
     ),
     STALE_FOR_GOOD: (
         "the newer write never arrived there, or an older one arrived after it and won",

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from itertools import pairwise
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
@@ -110,12 +109,12 @@ class KnownWrites(NamedTuple):
     """Keys for which a delete may have taken effect, so a follower without the key may have had it."""
     confirmed: Collection[str] = ()
     """Keys whose final state every follower acknowledged, so a follower with another state has regressed."""
-    issued: Mapping[str, Sequence[str]] = MappingProxyType({})
-    """The values of each key in the order in which the leader accepted them, as far as it is known."""
+    deleted_once: Collection[str] = ()
+    """Keys with one delete, so a follower that had such a key before and after an absence has resurrected it."""
 
 
 def known_from(history: Iterable[Operation], settled: Settled, quorum: int = 0) -> KnownWrites:
-    """Derive `KnownWrites`, without `issued`, from a history. `quorum` is the write quorum, 0 if unknown."""
+    """Derive `KnownWrites`, without `deleted_once`, from a history. `quorum` is the write quorum, 0 if unknown."""
     writes = by_key(op for op in history if op.may_have_effect)
     leader = settled.dumps.get(settled.leader)
     followers = len({*settled.dumps, *settled.silent} - {settled.leader})
@@ -170,24 +169,21 @@ def node_facts(
     undeleted = [each.key for each in differences if each.state is State.EXTRA]
     missing = [each.key for each in differences if each.state is State.MISSING and each.key not in had]
     outdated = [key for key in seen if key not in {*undeleted, *missing}]
+    had_final = {each.key for each in differences if each.leader and each.leader.value in seen[each.key][:-1]}
     return NodeFacts(
         node=node,
         missing=len(missing),
         missing_once=sum(key in known.once for key in missing),
         outdated=len(outdated),
-        went_back=sum(key in known.confirmed or _went_back(seen[key], known.issued.get(key, ())) for key in outdated),
+        went_back=sum(key in known.confirmed or key in had_final for key in outdated),
         undeleted=len(undeleted),
-        came_back=sum(key in known.confirmed or (key in known.issued and _came_back(seen[key])) for key in undeleted),
+        came_back=sum(
+            key in known.confirmed or (key in known.deleted_once and _came_back(seen[key])) for key in undeleted
+        ),
         missing_keys=", ".join(missing[:SHOWN_KEYS]),
         outdated_keys=", ".join(outdated[:SHOWN_KEYS]),
         undeleted_keys=", ".join(undeleted[:SHOWN_KEYS]),
     )
-
-
-def _went_back(seen: Sequence[str | None], issued: Sequence[str]) -> bool:
-    """Whether an older value followed a newer one."""
-    positions = [issued.index(value) for value in seen if value in issued]
-    return any(after < before for before, after in pairwise(positions))
 
 
 def _came_back(seen: Sequence[str | None]) -> bool:

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from retinue.checking.checks import CheckResult
 from retinue.checking.history import Operation
 from retinue.checking.replicas import Cell, Dump, Settled, compare
-from retinue.errors import RetinueError
+from retinue.errors import ClusterError, RetinueError
 from retinue.lab.results import NO, UNDECIDED, YES, answer_to
 from retinue.lab.targets.contract import Target
 from retinue.lab.tasks import tasks
@@ -65,7 +65,7 @@ async def _snapshot(target: Target, keys: Collection[str], ended_ms: float, offs
 
 
 class Watch:
-    """Polls all nodes and records every change of every key."""
+    """Polls all nodes and records every change of every key that begins with `prefix`."""
 
     def __init__(self, target: Target, prefix: str = "") -> None:
         self.dumps: dict[str, Dump] = {}
@@ -73,19 +73,21 @@ class Watch:
         self.changes: dict[str, dict[str, list[Cell | None]]] = {node: {} for node in target.nodes}
         """`changes[node][key]`: the successive cells on that node, `None` for an absent key."""
         self.changed_ms = target.now_ms()
+        self.keys: Collection[str] | None = None
+        """The keys that a poll reads, one by one; the others keep their last cell. `None`: a poll takes dumps."""
         self._target = target
         self._prefix = prefix
 
     async def poll(self) -> None:
-        """Dump every node once."""
+        """Read every node once."""
         changed = await asyncio.gather(*(self._poll_node(node) for node in self._target.nodes))
         if any(changed):
             self.changed_ms = self._target.now_ms()
 
     async def _poll_node(self, node: str) -> bool:
-        """Dump one node; return whether it changed."""
+        """Read one node; return whether it changed."""
         try:
-            everything = await self._target.dump(node)
+            everything = await (self._target.dump(node) if self.keys is None else self._read(node, [*self.keys]))
         except RetinueError as error:
             was_reachable = node not in self.silent
             self.silent[node] = error.detail
@@ -102,6 +104,17 @@ class Watch:
             if not seen or seen[-1] != dump.get(key):
                 seen.append(dump.get(key))
         return True
+
+    async def _read(self, node: str, keys: Sequence[str]) -> dict[str, Cell]:
+        cells = {key: cell for key, seen in self.changes[node].items() if (cell := seen[-1]) is not None}
+        for key in keys:
+            seen = await self._target.read(node, key)
+            if not seen.responded:
+                raise ClusterError(f"{node} did not return the key {key}: {seen.detail}")
+            cells.pop(key, None)
+            if seen.cell is not None:
+                cells[key] = seen.cell
+        return cells
 
     def settled(self, leader: str, waited_ms: float) -> Settled:
         """The latest dumps, compared with the leader's."""

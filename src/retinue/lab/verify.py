@@ -30,6 +30,7 @@ from retinue.lab.options import ExperimentSettings
 from retinue.lab.reports.text import print_lines, print_table
 from retinue.lab.results import UNDECIDED, YES, Table
 from retinue.lab.settling import EQUAL, KEPT, Watch, settle, verdicts_on
+from retinue.lab.targets.foreign import ForeignServer
 from retinue.lab.targets.opening import Where, open_target
 from retinue.lab.urls import http_urls
 from retinue.redaction import redact, redacted_errors
@@ -128,6 +129,17 @@ def _run(arguments: argparse.Namespace) -> int:
 async def verify(where: Where, history: Sequence[Operation], timeout_s: float, quiet_s: float) -> Findings:
     """Wait until all nodes agree, or nothing changes any more, and compare."""
     async with open_target(where, ExperimentSettings()) as target:
+        if target.unreadable or (isinstance(target, ForeignServer) and target.api.reader is None):
+            raise ClusterError(
+                target.unreadable or "The leader fails every write, so its API cannot be learned: see its log."
+            )
+        if isinstance(target, ForeignServer) and target.api.dumper is None:
+            if not history:
+                raise SettingsError(
+                    f"The server at {where.url} has no dump, so its keys are not known: name its dump in --dialect, "
+                    "give a --history, or let `retinue check --url` write keys and compare them."
+                )
+            target.known_keys |= {operation.key for operation in history}
         settled = await settle(
             target, Watch(target), timeout_ms=timeout_s * 1000, quiet_ms=min(quiet_s, timeout_s) * 1000
         )

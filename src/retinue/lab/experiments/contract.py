@@ -98,11 +98,19 @@ class Experiment(ABC, Generic[SettingsT, SampleT]):
 # --- preparing the target ---
 
 
+def require_reads(target: Target) -> None:
+    """Raise `Unsuitable`, before anything is measured, if some nodes cannot be read."""
+    if target.unreadable:
+        raise Unsuitable(target.unreadable)
+
+
 def check_target(target: Target, quorums: Sequence[int], option: str, *, compares: bool = True) -> None:
     """Raise `Unsuitable` or `SettingsError` if the target cannot be measured at these quorums.
 
     `compares`: the experiment reads from followers, so their addresses must be known.
     """
+    if compares:
+        require_reads(target)
     if len(target.nodes) > 1:
         check_quorums(quorums, option, len(target.nodes) - 1)
     elif compares:

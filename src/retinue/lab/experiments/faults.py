@@ -3,13 +3,8 @@
 Every schedule ends with the same checks: no acknowledged write is lost, the history is linearizable, and all replicas
 are equal. It also measures the time until writes succeeded again.
 
-No faults are injected into a cluster that was not started for the experiment. It gets the same checks after a workload
-that exposes incorrect replication:
-
-* Keys written once: a follower that permanently lacks one never received it.
-* Keys written twice, the second write while the first is in flight: without ordering, the last arrival wins.
-* Keys deleted while a put is in flight: without tombstones, the put resurrects the key.
-* Clients that read and write the same few keys, for the history.
+No faults are injected into a cluster that was not started for the experiment. It gets the same checks after the
+replication probe of `retinue check`, and after clients that read and write the same few keys.
 """
 
 from __future__ import annotations
@@ -19,21 +14,30 @@ import re
 import uuid
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Collection, Coroutine, Iterable, Iterator, Sequence
-from contextlib import closing, suppress
+from collections.abc import Collection, Iterable, Sequence
+from contextlib import suppress
 from itertools import pairwise
 from statistics import median
-from typing import Annotated, NamedTuple
+from typing import Annotated
 
 from msgspec import Meta
 
 from retinue.checking.checks import FIXED_LEADER, STRONG_ONLY, check_outcome
-from retinue.checking.history import Level, Operation, OperationOutcome, by_key, encode_history
-from retinue.checking.recording import Observation, OperationMix, RecordingClient, newer_session, run_workload
+from retinue.checking.history import Level, OperationOutcome, encode_history
+from retinue.checking.recording import run_workload
 from retinue.checking.replicas import NodeFacts, Settled, few_copies, known_from, node_facts
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError, NoQuorum, RetinueError, SettingsError
-from retinue.lab.experiments.contract import Experiment, Report, Run, check_target, choose_quorum, simulate_network
+from retinue.lab.exercise.replication import ReplicationProbe
+from retinue.lab.experiments.contract import (
+    Experiment,
+    Report,
+    Run,
+    check_target,
+    choose_quorum,
+    require_reads,
+    simulate_network,
+)
 from retinue.lab.experiments.faults_report import (
     BIN_MS,
     NO_FAULTS,
@@ -44,7 +48,9 @@ from retinue.lab.experiments.faults_report import (
     draw,
     summarize,
 )
+from retinue.lab.experiments.restarts import switch_quorum
 from retinue.lab.loads import closed_loop
+from retinue.lab.observed import Attempt, Observed
 from retinue.lab.options import Count, ExperimentSettings
 from retinue.lab.results import Attachment
 from retinue.lab.schedules import (
@@ -57,9 +63,8 @@ from retinue.lab.schedules import (
     draw_schedule,
     named_schedule,
 )
-from retinue.lab.settling import POLL_S, Watch, leader_of, settle, verdicts_on
+from retinue.lab.settling import Watch, leader_of, settle, verdicts_on
 from retinue.lab.targets.contract import Action, Target, Unsuitable
-from retinue.lab.tasks import tasks
 
 RETRY_MS = 3000.0
 """How long half of the clients retry an operation with an unknown outcome."""
@@ -75,16 +80,7 @@ PROMOTE_AFTER_MS = 3000.0
 OUTAGE_MS = 300.0
 """The shortest gap between committed writes that counts as an outage; shorter gaps occur by chance."""
 
-_OUTCOMES = {
-    Outcome.COMMITTED: OperationOutcome.OK,
-    Outcome.NOT_WRITTEN: OperationOutcome.FAILED,
-    Outcome.UNKNOWN: OperationOutcome.UNKNOWN,
-}
-
 PROBE_TIMEOUT_MS = 10_000.0
-PROBE_CONCURRENCY = 10
-GAP_S = 0.01
-"""The pause between two overlapping writes: long enough for them to arrive in order."""
 
 MAX_LISTED = 20
 """The maximum number of losses and violations listed. The counts include all of them."""
@@ -132,79 +128,6 @@ class FaultsSettings(ExperimentSettings, frozen=True, kw_only=True):
             raise SettingsError(
                 "--memory is not possible with faults: a killed node would lose what it has acknowledged; leave it out."
             )
-
-
-# --- clients ---
-
-
-class Attempt(NamedTuple):
-    """One write request; a retried operation has several."""
-
-    begun_ms: float
-    ended_ms: float
-    outcome: Outcome
-    detail: str = ""
-    """The error message of a failure."""
-
-
-class Observed:
-    """Adapts a target to `SystemUnderTest` for recording clients, and collects their history.
-
-    `timeout_ms`: the write timeout of each client.
-    """
-
-    def __init__(self, target: Target, leader: str, timeout_ms: float) -> None:
-        self.leader = leader
-        """The node that clients believe to be the leader."""
-        self.history: list[Operation] = []
-        self.attempts: list[Attempt] = []
-        self.newest_session = ""
-        """The most advanced session token."""
-        self.idempotent = target.idempotent
-        self._target = target
-        self._timeout_ms = timeout_ms
-
-    def client(self, name: str) -> RecordingClient:
-        """A client whose operations go into `history`."""
-        return RecordingClient(name, self, self.history, self._timeout_ms)
-
-    def mix(self, number: int, retry_ms: float) -> OperationMix:
-        """The operations of one client. Half of the clients retry for `retry_ms`; half read with session tokens."""
-        target = self._target
-        levels = (Level.STRONG, Level.COMMITTED) if target.sessions else (Level.COMMITTED,)
-        return OperationMix(
-            levels=(Level.SESSION,) if target.sessions and number // 2 % 2 else levels,
-            delete_share=0.1 if target.deletes else 0.0,
-            retry_ms=retry_ms if number % 2 else 0.0,
-        )
-
-    def now_ms(self) -> float:
-        """The clock of the target."""
-        return self._target.now_ms()
-
-    def leading(self) -> str:
-        """The node that clients believe to be the leader."""
-        return self.leader
-
-    async def write(
-        self, key: str, value: str | None, *, expected: int | None, timeout_ms: float, request_id: str
-    ) -> Observation:
-        """Put a value or delete the key. The only condition that targets support is that a deleted key existed."""
-        written = await self._target.write(key, value, None, timeout_ms, request_id)
-        self.attempts.append(Attempt(written.begun_ms, written.ended_ms, written.outcome, written.detail))
-        if written.session:
-            self.newest_session = newer_session(self.newest_session, written.session)
-        outcome = OperationOutcome.CONDITION_FAILED if written.absent else _OUTCOMES[written.outcome]
-        return Observation(outcome, written.version if outcome is OperationOutcome.OK else 0, session=written.session)
-
-    async def read(self, node: str, key: str, *, level: Level, session: str) -> Observation:
-        """Read at one node."""
-        read_level = level.value if level in (Level.COMMITTED, Level.STRONG) else ""
-        seen = await self._target.read(node, key, session=session, level=read_level)
-        if not seen.responded:
-            return Observation(OperationOutcome.FAILED)
-        value, version = (None, 0) if seen.cell is None else seen.cell
-        return Observation(OperationOutcome.OK, version, value, seen.session)
 
 
 # --- availability over time ---
@@ -255,6 +178,7 @@ class Faults(Experiment[FaultsSettings, TrialResult]):
 
     async def measure(self, target: Target, settings: FaultsSettings, run: Run[TrialResult]) -> None:
         """Run the schedules in turn. A schedule that fails or is interrupted is reported too."""
+        require_reads(target)
         if settings.quorum:
             check_target(target, (settings.quorum,), "--quorum")
         # Use new keys, because the history would not include earlier writes. The prefix also starts the client names,
@@ -506,83 +430,25 @@ class _ProbeTrial(_Trial):
 
     def __init__(self, target: Target, leader: str, prefix: str, settings: FaultsSettings) -> None:
         super().__init__(target, leader, prefix, settings, NO_FAULTS, settings.quorum)
-        self._watch = Watch(target, prefix)
-        self._watched = False
-        self._clients = 0
 
     async def play(self, run: Run[TrialResult]) -> None:
         """Write while polling all nodes, wait until they settle, and compare them."""
         target, settings, observed = self._target, self._settings, self.observed
-        async with tasks() as watcher:
-            watcher.create_task(self._keep_watching())
-            run.at(0.0, "keys that are written once")
-            await closed_loop(self._names("once"), PROBE_CONCURRENCY, lambda key: self._client().put(key))
-            run.at(0.2, "keys that are overwritten concurrently")
-            await closed_loop(self._names("twice"), PROBE_CONCURRENCY, self._overwrite)
-            if target.deletes:
-                run.at(0.4, "keys that are deleted concurrently")
-                await closed_loop(self._names("gone"), PROBE_CONCURRENCY, self._put_and_delete)
-            run.at(0.6, "random operations")
-            ends_ms = target.now_ms() + settings.duration_s * 1000
+        if settings.quorum and settings.other_server:
+            await switch_quorum(target, settings, settings.quorum, run)
+        probe = ReplicationProbe(target, observed, self._prefix, settings.probe_keys)
+        await probe.write(lambda share, what: run.at(0.6 * share, what))
+        run.at(0.6, "random operations")
+        ends_ms = target.now_ms() + settings.duration_s * 1000
 
-            async def client(number: int) -> None:
-                mix = observed.mix(number, 0)
-                await run_workload(self._client(), self._keys, target.nodes, mix, lambda: target.now_ms() >= ends_ms)
+        async def client(number: int) -> None:
+            mix = observed.mix(number, 0)
+            await run_workload(probe.client(), self._keys, target.nodes, mix, lambda: target.now_ms() >= ends_ms)
 
-            await closed_loop(range(settings.clients), settings.clients, client)
-            self._watched = True
+        await closed_loop(range(settings.clients), settings.clients, client)
         self._load_ended_ms = target.now_ms()
         run.at(0.8, "waiting for replicas to settle")
-        settled = await settle(
-            target, self._watch, timeout_ms=settings.settle_s * 1000, quiet_ms=settings.quiet_s * 1000
-        )
-        known = known_from(observed.history, settled, self._quorum)._replace(issued=self._issued(settled))
-        changes = self._watch.changes
-        nodes = [node_facts(node, found, known, changes[node]) for node, found in settled.differences.items()]
-        self._end(settled, FIXED_LEADER, nodes)
+        settled = await probe.settle(settings.settle_s * 1000, settings.quiet_s * 1000)
+        self._end(settled, FIXED_LEADER, probe.facts(settled, self._quorum))
         if settled.silent:
             raise ClusterError(f"Not all nodes could be compared: {next(iter(settled.silent.values()))}")
-
-    async def _keep_watching(self) -> None:
-        while not self._watched:
-            await self._watch.poll()
-            await asyncio.sleep(POLL_S)
-
-    def _names(self, kind: str) -> Iterator[str]:
-        return (f"{self._prefix}{kind}{number}" for number in range(self._settings.probe_keys))
-
-    def _client(self) -> RecordingClient:
-        self._clients += 1
-        return self.observed.client(f"{self._prefix}c{self._clients}")
-
-    async def _overwrite(self, key: str) -> None:
-        await _overlap(self._client().put(key), self._client().put(key))
-
-    async def _put_and_delete(self, key: str) -> None:
-        client = self._client()
-        await client.put(key)
-        await _overlap(client.put(key), self._client().delete(key))
-
-    def _issued(self, settled: Settled) -> dict[str, list[str]]:
-        """The values of the probed keys, in the order in which the leader applied them.
-
-        If the leader holds the second value, the second write came last; otherwise the order is unknown.
-        """
-        leader = settled.dumps.get(settled.leader, {})
-        history = sorted(self.observed.history, key=lambda op: op.invoked_ms)
-        probed = (f"{self._prefix}twice", f"{self._prefix}gone")
-        issued = {}
-        for key, operations in by_key(op for op in history if op.is_write and op.key.startswith(probed)).items():
-            cell = leader.get(key)
-            if operations[-1].value == (cell.value if cell else None):
-                issued[key] = [op.value for op in operations if op.value is not None]
-        return issued
-
-
-async def _overlap(first: Coroutine[None, None, object], second: Coroutine[None, None, object]) -> None:
-    """Start the second coroutine while the first is still in flight."""
-    with closing(second):  # After a cancellation it is never awaited, and Python would warn.
-        async with tasks() as group:
-            group.create_task(first)
-            await asyncio.sleep(GAP_S)
-            await second

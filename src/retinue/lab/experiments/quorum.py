@@ -497,7 +497,7 @@ class _Load:
 
     async def compare(self) -> None:
         """Compare the replicas now, and again when every entry must have arrived."""
-        if len(self._target.nodes) == 1:
+        if len(self._target.nodes) == 1 or self._target.unreadable:
             return
         offsets_ms = (0.0, self._settings.settled_ms)
         async for snapshot in snapshots_after(self._target, self._settings, {*self._keys}, self._writes, offsets_ms):

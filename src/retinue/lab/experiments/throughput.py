@@ -203,7 +203,7 @@ class Throughput(Experiment[ThroughputSettings, LoadSample]):
 
     async def measure(self, target: Target, settings: ThroughputSettings, run: Run[LoadSample]) -> None:
         """Measure writes at each quorum, reads, then writes at fixed rates."""
-        check_target(target, settings.chosen_quorums, "--quorums")
+        check_target(target, settings.chosen_quorums, "--quorums", compares=len(target.nodes) == 1)
         if RESP in settings.door and (target.redis is None or target.settings is None):
             raise Unsuitable("The Redis protocol cannot be measured here: leave out --door=resp.")
         await simulate_network(target, settings)

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 import msgspec
 
 from retinue.checking.replicas import Cell
+from retinue.client.exchange import Response
 from retinue.core.events import Outcome
 from retinue.errors import EXIT_USAGE, RetinueError
 from retinue.lab.options import Delivery, NetworkConditions
@@ -60,6 +61,8 @@ class Written(msgspec.Struct, frozen=True, kw_only=True):
     """The error message of a failure."""
     status: int = 0
     """The HTTP status of the response."""
+    response: Response | None = None
+    """The response itself, from a server other than retinue."""
 
     @property
     def latency_ms(self) -> float:
@@ -150,6 +153,8 @@ class Target(ABC):
     """A write retried with the same `request_id` takes effect only once."""
     hides_undecided = False
     """A follower exposes a write only after it learns that the write is committed."""
+    unreadable = ""
+    """Why some nodes cannot be read, if that is known beforehand."""
     settings: QuorumControl | None = None
     """Changes the write quorum, if this client may."""
     network: DelayControl | None = None

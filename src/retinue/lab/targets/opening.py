@@ -14,7 +14,9 @@ from retinue.client.pool import Pools
 from retinue.errors import ClusterError, SettingsError
 from retinue.lab.options import ENGINES, ExperimentSettings
 from retinue.lab.targets.contract import Target
-from retinue.lab.targets.http import HttpTarget, fetch, is_follower, recognise
+from retinue.lab.targets.dialects import DIALECTS, named_dialect
+from retinue.lab.targets.foreign import ForeignServer, Restarter, api_of
+from retinue.lab.targets.http import HttpTarget, fetch, is_follower
 from retinue.lab.targets.retinue import RunningCluster, find_cluster, is_retinue, local_cluster
 from retinue.lab.targets.simulated import SimulatedTarget
 
@@ -29,7 +31,7 @@ class Where:
     followers: tuple[str, ...] = ()
     """Their addresses, if the server does not report them or they differ from here."""
     dialect: str | None = None
-    """The server's API, if it has no OpenAPI description."""
+    """The server's API, if it cannot be discovered."""
     simulated: bool = False
     token: str | None = None
     """Sent only to `url`, `followers` and `named`; `None` reads `RETINUE_TOKEN`."""
@@ -94,14 +96,17 @@ def _check(where: Where) -> None:
 async def _connect(servers: Pools, where: Where, url: str, seed: int, token: str) -> HttpTarget:
     """Detect the kind and dialect of the server at `url`, and check that its followers respond."""
     leader = servers.at(url)
-    health = await fetch(leader, "/health")
-    dialect = await recognise(leader, where.dialect)
-    if is_retinue(health):
-        return RunningCluster(await find_cluster(servers, url, where.followers), dialect, seed, token)
+    named = None if where.dialect is None else named_dialect(where.dialect)
+    if is_retinue(await fetch(leader, "/health")):
+        found = await find_cluster(servers, url, where.followers)
+        return RunningCluster(found, named or DIALECTS["canonical"], seed, token)
     if await is_follower(leader):
         raise ClusterError(f"The server at {leader.url} reports that it is a follower: give the leader's address.")
     pools = {"leader": leader}
     pools |= {f"follower{number}": servers.at(follower) for number, follower in enumerate(where.followers, 1)}
     for pool in pools.values():
         await fetch(pool, "/health")
-    return HttpTarget(pools, dialect, where.write_quorum, where.restart)
+    target = ForeignServer(pools, await api_of(pools, named), where.write_quorum)
+    if where.restart:
+        target.quorums, target.settings = range(1, 100), Restarter(where.restart, pools)
+    return target

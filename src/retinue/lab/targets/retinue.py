@@ -15,6 +15,7 @@ from urllib.parse import quote
 
 import msgspec
 
+from retinue.checking.replicas import Cell
 from retinue.client.exchange import NotSent, Response, ResponseLost, parse_address
 from retinue.client.pool import Pool, Pools
 from retinue.client.trust import Trust
@@ -23,8 +24,9 @@ from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError, NoLeader, NotLeader, RetinueError, SettingsError, Unauthorized
 from retinue.lab.options import ExperimentSettings, NetworkConditions
 from retinue.lab.targets.contract import Action, Seen, Written
-from retinue.lab.targets.dialects import DIALECTS, MS, Dialect, error_message
+from retinue.lab.targets.dialects import DIALECTS, MS, Dialect, Route, error_message
 from retinue.lab.targets.http import HttpTarget, fetch
+from retinue.lab.targets.retinue_responses import cell_from, cells_from, written_from
 from retinue.links.network import Network, NetworkPatch
 from retinue.settings import DEFAULT_WRITE_QUORUM, TIMEOUT_LIMIT_MS, TIMEOUT_MIN_MS
 
@@ -41,6 +43,8 @@ DEADLINE_MS = 4000.0
 """The deadline of a write to a started cluster, beyond the largest simulated delay."""
 
 _REFUSED = (401, 403)
+_CANONICAL = DIALECTS["canonical"]
+_DUMP = Route("GET", "/dump")
 
 
 def _network_in(config: Mapping[str, object]) -> dict[str, object]:
@@ -199,7 +203,7 @@ class RunningCluster(HttpTarget):
     idempotent = True
 
     def __init__(self, found: DiscoveredCluster, dialect: Dialect, seed: int, token: str = "") -> None:
-        super().__init__(found.pools, dialect)
+        super().__init__(found.pools, dialect._replace(delete=dialect.delete or _CANONICAL.delete))
         how = ", the write quorum requested with each write (?w=) because this client may not change the cluster's"
         url = next(iter(found.pools.values())).url
         self.description = f"retinue cluster at {url}, leader and {self.followers}{'' if found.changes_quorum else how}"
@@ -302,6 +306,16 @@ class RunningCluster(HttpTarget):
         query += [f"read={quote(level)}"] if level else []
         return await self._read(node, key, "&".join(query), (self._found.write_timeout_ms + RESPONSE_MARGIN_MS) / MS)
 
+    async def dump(self, node: str) -> dict[str, Cell]:
+        """All keys of one node. Raises `ClusterError` if the dump fails."""
+        return await self._dump(node, _DUMP, cells_from)
+
+    def _written(self, response: Response, begun_ms: float, key: str, value: str | None, acks: int | None) -> Written:
+        return written_from(response, begun_ms, deleting=value is None, wanted_acks=acks)
+
+    def _cell(self, node: str, response: Response, key: str) -> Cell | None:
+        return cell_from(response)
+
     def _moved(self, response: Response) -> bool:
         """Whether a response names another leader. If so, later writes go there."""
         url = response.json_object.get("leader") if response.status == NotLeader.status else None
@@ -333,7 +347,7 @@ class LocalCluster(RunningCluster):
     actions = frozenset(Action)
 
     def __init__(self, cluster: Cluster, worker: ThreadPoolExecutor, found: DiscoveredCluster, seed: int) -> None:
-        super().__init__(found, DIALECTS["canonical"], seed)
+        super().__init__(found, _CANONICAL, seed)
         place = "in memory" if cluster.settings.get("memory") == "true" else "synced to disk"
         self.description = f"{len(self.nodes)} local processes (leader and {self.followers}), {place}"
         self.faults = self
