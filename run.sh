@@ -49,6 +49,7 @@ usage() {
   test PATH...              only the tests in these files; options of pytest work too: test tests/core -k quorum
   perf (or analyze) [OPTION...]
                             measure write latency at write quorum 1 to 5 and write a report (a minute or two)
+  check DIR...              find what is wrong with solutions of the exercise (needs Docker; about a minute each)
   retinue ARGUMENT...       the retinue command itself, such as: ./run.sh retinue get color
                             more experiments: ./run.sh retinue lab --help, ./run.sh retinue lab throughput --quick
   help                      this text
@@ -138,7 +139,7 @@ install() { # REQUIREMENTS PYTHON
 run_retinue() {
     ensure_installed requirements.txt
     case ${1:-} in
-    lab | verify | bench) ensure_installed requirements-lab.txt ;;
+    check | lab | verify | bench) ensure_installed requirements-lab.txt ;;
     esac
     case " $* " in
     ' lab advice '* | ' lab loss '* | ' lab '*' --on'[\ =]*) ensure_installed requirements-engines.txt ;;
@@ -185,6 +186,7 @@ shift || true
 case $subcommand in
 start | stop | restart | logs | backup | restore) run_for_cluster "$subcommand" "$@" ;;
 status) run_for_cluster nodes "$@" ;;
+check) run_retinue check "$@" ;;
 perf | analyze) run_retinue lab quorum --preset classic "$@" ;;
 retinue) run_retinue "$@" ;;
 test) run_tests "$@" ;;

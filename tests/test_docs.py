@@ -150,6 +150,7 @@ TESTED_ELSEWHERE = {
     "./run.sh test": "tests/test_run_sh.py",  # The whole suite would run itself.
     "./run.sh retinue up": "tests/cluster/test_up.py",
     "./run.sh retinue lab advice --url redis://HOST": "tests/lab/test_advice_redis.py",
+    "./run.sh check ../my-solution": "tests/containers/test_check.py",
     "docker compose up -d --build --wait": "tests/containers/test_compose.py",
 }
 

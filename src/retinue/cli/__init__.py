@@ -28,6 +28,7 @@ _OUTPUT_ERRNOS = (errno.EPIPE, errno.ENOSPC, errno.EDQUOT, errno.EFBIG, *([errno
 
 LABORATORY = {
     "simulate": ("retinue.simulator.command", "run whole clusters on virtual time and check every guarantee"),
+    "check": ("retinue.lab.check.command", "find what is wrong with a solution of the leader-and-followers exercise"),
     "verify": ("retinue.lab.verify", "compare every node of a running cluster with its leader"),
     "lab": ("retinue.lab.command", "experiments: what a write quorum costs, and what it saves"),
     "bench": ("retinue.cli.bench", "measure latency and throughput of a cluster; see also `lab throughput`"),

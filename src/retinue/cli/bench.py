@@ -176,9 +176,9 @@ def _with_running_cluster(grid: _Grid) -> _Grid:
 def _measure(grid: _Grid, keep: Callable[[Point], None]) -> None:
     from retinue.lab.experiments.contract import choose_quorum
     from retinue.lab.experiments.throughput import Meter
-    from retinue.lab.measuring import run_here
     from retinue.lab.options import ExperimentSettings
     from retinue.lab.targets.opening import Where, open_target
+    from retinue.lab.tasks import run_here
 
     async def measure(storage: str) -> None:
         settings = ExperimentSettings(followers=grid.followers, memory=storage == "memory")

@@ -35,6 +35,7 @@ from retinue.lab.options import (
 from retinue.lab.reports import folder as folders
 from retinue.lab.reports.text import brief, lines_of, print_lines, print_table, verdict_line
 from retinue.lab.results import Summary, Table
+from retinue.lab.tasks import run_here
 from retinue.lab.urls import http_url, http_urls, refusal
 from retinue.redaction import redacted_errors
 
@@ -332,7 +333,6 @@ def _advice(arguments: argparse.Namespace) -> int:
 
 def _loss(arguments: argparse.Namespace) -> int:
     from retinue.lab.loss import Fate, lesson_of, lose, table_of
-    from retinue.lab.measuring import run_here
 
     if not arguments.json:
         print("Starting two clusters and killing their primaries; this takes about 15 seconds ...", file=sys.stderr)

@@ -5,17 +5,15 @@ from __future__ import annotations
 import asyncio
 import signal
 import sys
-from collections.abc import Collection, Coroutine, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
-import uvloop
 from rich.console import Console
 from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, TimeRemainingColumn
 
-from retinue.cluster import processes
 from retinue.errors import RetinueError, SettingsError
 from retinue.lab.experiments.contract import Experiment, Run
 from retinue.lab.experiments.key_figures import key_figures
@@ -26,9 +24,8 @@ from retinue.lab.reports.folder import Record, describe_host, describe_versions,
 from retinue.lab.reports.page import write_report
 from retinue.lab.targets.contract import Target
 from retinue.lab.targets.opening import Where, open_target
+from retinue.lab.tasks import run_here
 from retinue.simulator.virtual_time import run_virtually
-
-T = TypeVar("T")
 
 NETWORK_FIELDS = ("distribution", "min_delay_ms", "max_delay_ms", "distances_ms", "delivery")
 
@@ -133,16 +130,6 @@ def _run(plan: Plan, progress: _RunState) -> None:
         run_virtually(_measure(plan, progress))
     else:
         run_here(_measure(plan, progress))
-
-
-def run_here(experiment: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine that starts nodes or servers. Ctrl-C, SIGTERM and SIGHUP cancel it, so that it stops them."""
-    processes.raise_open_file_limit()
-    for number in (signal.SIGTERM, signal.SIGHUP):
-        if signal.getsignal(number) is not signal.SIG_IGN:
-            signal.signal(number, lambda *_: signal.raise_signal(signal.SIGINT))
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        return runner.run(experiment)
 
 
 async def _measure(plan: Plan, progress: _RunState) -> None:

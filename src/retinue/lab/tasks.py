@@ -1,10 +1,28 @@
-"""A task group that cancels all its tasks when one fails. `asyncio.gather` would leave them running."""
+"""Running coroutines so that none is left behind by an error or a signal."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+import signal
+from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager
+from typing import Any, TypeVar
+
+from retinue.cluster import processes
+
+T = TypeVar("T")
+
+
+def run_here(experiment: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine that starts nodes or servers. Ctrl-C, SIGTERM and SIGHUP cancel it, so that it stops them."""
+    import uvloop  # Windows has none
+
+    processes.raise_open_file_limit()
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        if signal.getsignal(number) is not signal.SIG_IGN:
+            signal.signal(number, lambda *_: signal.raise_signal(signal.SIGINT))
+    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        return runner.run(experiment)
 
 
 @asynccontextmanager

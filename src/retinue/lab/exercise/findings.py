@@ -1,0 +1,65 @@
+"""The result of a probe, and the pictures of its evidence."""
+
+from __future__ import annotations
+
+import enum
+from typing import Literal
+
+import msgspec
+
+from retinue.lab.exercise.faults import FAULTS
+
+
+class Verdict(enum.StrEnum):
+    """How a probe ended."""
+
+    OK = "ok"
+    FOUND = "found"
+    UNDECIDED = "undecided"
+    """It ran, and the evidence is not enough."""
+    SKIPPED = "skipped"
+    """It does not apply, or cannot run here."""
+
+
+Tone = Literal["good", "bad", "neutral"]
+
+
+class Grid(msgspec.Struct):
+    """What each node holds: a row per node, a column per key."""
+
+    caption: str
+    columns: list[str]
+    rows: dict[str, list[tuple[str, Tone]]]
+
+
+class Mark(msgspec.Struct):
+    """An event on a timeline: a dot, or a bar for a response."""
+
+    at_ms: float
+    tone: Tone
+    is_response: bool = False
+
+
+class Timeline(msgspec.Struct):
+    """What happened when: a row per node or client."""
+
+    caption: str
+    rows: dict[str, list[Mark]]
+
+
+class Finding(msgspec.Struct):
+    """The result of the probe for one fault."""
+
+    fault: str
+    verdict: Verdict
+    evidence: str
+    picture: Grid | Timeline | None = None
+    reproduce: list[str] = []
+    """Shell lines that show the fault."""
+
+    @property
+    def label(self) -> str:
+        """`FAIL` or `NOTE` for a fault that was found, else the verdict."""
+        if self.verdict is not Verdict.FOUND:
+            return self.verdict.value
+        return "FAIL" if FAULTS[self.fault].is_demanded else "NOTE"

@@ -1,0 +1,315 @@
+"""The order of the probes: for a project whose nodes can be controlled, and for a server that is already running.
+
+A project is started without data each time: with a majority quorum and random delays, with the full quorum and one
+long delay, and, if there is time or a suspicion, with quorum 1.
+Probes that may leave the cluster in a strange state come last in each start.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from retinue.checking.diagnosis import counted
+from retinue.errors import ClusterError
+from retinue.lab.exercise import faults, queues
+from retinue.lab.exercise.delays import SingleWrites
+from retinue.lab.exercise.failures import ALONE_FAULTS, REFUSED_MS, WAITING_FAULTS, FailureProbes
+from retinue.lab.exercise.findings import Finding, Grid, Verdict
+from retinue.lab.exercise.nodes import Nodes
+from retinue.lab.exercise.replicas import REPLICA_FAULTS, judge_lasting_copies, probe_follower_writes, probe_replicas
+from retinue.lab.exercise.replication import Kind, ReplicationProbe
+from retinue.lab.exercise.restarting import probe_versions
+from retinue.lab.exercise.settings import Setup
+from retinue.lab.exercise.starting import Starter, Unhealthy, discover_patiently, judge_unhealthy, learn_words, warm_up
+from retinue.lab.exercise.subject import Subject
+from retinue.lab.targets.contract import Action
+from retinue.lab.targets.dialects import Dialect
+from retinue.lab.targets.discovery import Search
+
+ALONE_UNTIL_S = 58.0
+"""The wait for a write without followers ends this long after the first start, so that the rest fits into 90 s."""
+ALONE_LIMITS_S = (6.5, 16.0)
+OPTIONAL_UNTIL_S = 72.0
+THIRD_START_UNTIL_S = 56.0
+UNKNOWN_DELAY_MS = 2000.0
+"""Assumed as the largest delay where it is not known, unless a write took longer."""
+
+_TIMING_FAULTS = (faults.ONE_BY_ONE, *queues.QUEUE_FAULTS, faults.DELAY_NOT_RANDOM, faults.DELAY_IN_FOLLOWER)
+_READING_FAULTS = (*REPLICA_FAULTS, *_TIMING_FAULTS, faults.FOLLOWER_TAKES_WRITES, faults.VERSIONS_RESTART)
+_QUORUM_FAULTS = (*WAITING_FAULTS, faults.DEAD_FOLLOWER, faults.LEADER_COUNTED, faults.QUORUM_IGNORED)
+_UNREADABLE = "no route returned a value at a follower: name their read in --dialect, or add one"
+
+
+def _longest_ms(subject: Subject, writes: SingleWrites) -> float:
+    """The longest that a healthy send takes."""
+    if subject.max_delay_ms is None:
+        return max(UNKNOWN_DELAY_MS, 2 * writes.slowest_ms)
+    return max(subject.max_delay_ms, writes.slowest_ms)
+
+
+def _describe(subject: Subject, writes: SingleWrites) -> None:
+    api = subject.target.api
+    subject.about["nodes"] = f"{subject.leader} and {counted(len(subject.followers), 'follower')}"
+    subject.about["API"] = api.dialect.routes
+    if api.follower_reader and api.follower_reader.route != api.dialect.read:
+        subject.about["API"] += f"; at followers {api.follower_reader.route}"
+    learn_words(subject, [write.put for write in writes.writes if write.put is not None])
+    subject.conclude(Verdict.OK, "writes are acknowledged", faults.WRITES_FAIL)
+
+
+async def _probe_reading(subject: Subject, writes: SingleWrites) -> ReplicationProbe | None:
+    """The probes that only write and read."""
+    if not subject.followers or subject.target.api.follower_reader is None:
+        why = _UNREADABLE if subject.followers else "give the followers' addresses with --followers"
+        subject.conclude(Verdict.UNDECIDED, why, *_READING_FAULTS)
+        return None
+    await writes.run()
+    _describe(subject, writes)
+    writes.judge_waiting()
+    probe = await probe_replicas(subject, _longest_ms(subject, writes))
+    subject.progress("a write at a follower")
+    await probe_follower_writes(subject, _longest_ms(subject, writes))
+    return probe
+
+
+async def check_running(subject: Subject, urls: dict[str, str], named: Dialect | None, token: str) -> list[Finding]:
+    """Run the probes that need no control of the nodes. The subject has the quorum and delay that the user gave."""
+    subject.progress("discovering the API")
+    timeout_s = max(12.0, 6 * (subject.max_delay_ms or 0) / 1000)
+    try:
+        await discover_patiently(subject, urls, Search(named, (), False, timeout_s), token)
+    except Unhealthy as error:
+        error.raise_unless_evident()
+        judge_unhealthy(subject, error)
+        return subject.findings(Verdict.SKIPPED, "no write is acknowledged")
+    writes = SingleWrites(subject)
+    _describe(subject, writes)
+    subject.progress("single writes")
+    if (probe := await _probe_reading(subject, writes)) is not None:
+        judge_lasting_copies(subject, probe)
+        writes.judge_sequence()
+        if subject.max_delay_ms is None:
+            subject.conclude(Verdict.SKIPPED, "needs --max-delay-ms", faults.DELAY_NOT_RANDOM, faults.POOL)
+        elif not subject.has(faults.ONE_BY_ONE):
+            if writes.has_delays:
+                writes.judge_randomness()
+            subject.progress("concurrent writes")
+            await queues.probe_random_burst(subject, subject.max_delay_ms)
+    return subject.findings(Verdict.SKIPPED, "needs control of the nodes: give the project's folder")
+
+
+class ProjectCheck:
+    """All probes, on nodes that it starts. `quorum` is a majority of their followers."""
+
+    def __init__(self, subject: Subject, nodes: Nodes, named: Dialect | None, quorum: int) -> None:
+        self.starter = Starter(subject, nodes, named)
+        self._subject = subject
+        self._nodes = nodes
+        self._quorum = quorum
+        self._begun_s = time.monotonic()
+
+    async def run(self) -> list[Finding]:
+        """Run the probes. Raises `ClusterError` if the project does not start, or its API cannot be discovered."""
+        subject, nodes = self._subject, self._nodes
+        try:
+            writes = await self.starter.first_start(self._quorum)
+        except Unhealthy as error:
+            error.raise_unless_evident()
+            judge_unhealthy(subject, error, await nodes.log(self.starter.leader), nodes.caveat)
+            self._judge_containers()
+            return subject.findings(Verdict.SKIPPED, "no write is acknowledged")
+        setup = self.starter.setup
+        _describe(subject, writes)
+        self._judge_containers()
+        if nodes.caveat and not subject.target.api.is_replicated:
+            return subject.findings(Verdict.UNDECIDED, f"no write reached a follower; {nodes.caveat}")
+        probe = await _probe_reading(subject, writes)
+        longest_ms = _longest_ms(subject, writes)
+        failures = FailureProbes(subject, nodes, max(subject.max_delay_ms or UNKNOWN_DELAY_MS / 2, writes.slowest_ms))
+        await self._probe_failures(failures, writes, probe)
+        with self._undecided_on_error(*_TIMING_FAULTS, faults.QUORUM_IGNORED):
+            await self._probe_long_delay(failures, writes, can_read=probe is not None)
+        if probe is not None:
+            with self._undecided_on_error():
+                await self._probe_smallest_quorum(setup, longest_ms, probe)
+        self._explain_away()
+        variables = nodes.variables
+        named = [*variables.quorum, *variables.min_delay, *variables.max_delay]
+        subject.about["settings"] = (", ".join(named) or "none found") + (
+            f" in {setup.unit.name}" if setup.unit else ""
+        )
+        self.starter.setup = setup
+        return subject.findings(Verdict.SKIPPED, "an earlier finding leaves nothing to probe")
+
+    @property
+    def _elapsed_s(self) -> float:
+        return time.monotonic() - self._begun_s
+
+    @contextmanager
+    def _undecided_on_error(self, *probed: faults.Fault) -> Iterator[None]:
+        """A probe that cannot be carried out spoils only its own findings."""
+        try:
+            yield
+        except (ClusterError, Unhealthy) as error:
+            why = error.detail.rstrip(".") if isinstance(error, ClusterError) else f"a healthy write got {error}"
+            self._subject.conclude(Verdict.UNDECIDED, why, *(f for f in probed if self._subject.verdict(f) is None))
+
+    def _judge_containers(self) -> None:
+        shared, fault = self._nodes.shared_container, faults.SHARED_CONTAINER
+        if shared:
+            picture = Grid("The container of each follower.", [""], {node: [("the same", "bad")] for node in shared})
+            evidence = f"{len(shared)} followers listen in one container"
+            self._subject.found(fault, evidence, picture, "docker compose ps")
+        else:
+            self._subject.conclude(Verdict.OK, "each follower has its own container", fault)
+
+    # --- paused and dead followers ---
+
+    async def _probe_failures(
+        self, failures: FailureProbes, writes: SingleWrites, probe: ReplicationProbe | None
+    ) -> None:
+        subject, quorum = self._subject, self._subject.quorum
+        if quorum is None:
+            why = "no variable that sets the write quorum was found, or it cannot be changed: name it --quorum-variable"
+            subject.conclude(
+                Verdict.UNDECIDED, why, *(f for f in _QUORUM_FAULTS if subject.verdict(f) is not Verdict.OK)
+            )
+        elif self._nodes.shared_container or not 1 < quorum < len(subject.followers):
+            why = "needs at least three followers that can fail alone"
+            subject.conclude(Verdict.SKIPPED, why, *(f for f in _QUORUM_FAULTS if subject.verdict(f) is None))
+            quorum = None
+        if quorum is not None:
+            subject.progress("paused followers")
+            with self._undecided_on_error(*WAITING_FAULTS):
+                await failures.probe_waiting(quorum, responds_early=writes.responds_early)
+                await failures.probe_too_few_paused(quorum)
+        if probe is not None:
+            subject.progress("a restart of the leader")
+            with self._undecided_on_error(faults.VERSIONS_RESTART):
+                line = self._nodes.shell_line(Action.START, [subject.leader])
+                keys, longest_ms = probe.keys[Kind.RACED], _longest_ms(subject, writes)
+                await probe_versions(subject, keys, self.starter.restart_leader, line, longest_ms)
+        with self._undecided_on_error(faults.DEAD_FOLLOWER, faults.LEADER_COUNTED, *ALONE_FAULTS):
+            await self._probe_dead(failures, quorum)
+
+    async def _probe_dead(self, failures: FailureProbes, quorum: int | None) -> None:
+        subject = self._subject
+        is_fresh = not all([(await subject.put(timeout_ms=4000)).is_acknowledged for _ in range(2)])
+        if is_fresh:
+            await self._start_again()
+        subject.progress("dead followers")
+        if quorum is not None:
+            is_explained = subject.has(faults.WAITS_FOR_TOO_MANY) or subject.has(faults.WAITS_FOR_FIXED)
+            if is_explained:
+                subject.conclude(Verdict.SKIPPED, "it waits for the wrong followers", faults.DEAD_FOLLOWER)
+            elif await failures.probe_dead_followers(quorum) and not is_fresh:
+                with self._undecided_on_error(faults.DEAD_FOLLOWER):  # The earlier probes may have confused it.
+                    subject.withdraw(faults.DEAD_FOLLOWER, Verdict.UNDECIDED, "failed writes could not be repeated")
+                    await self._start_again()
+                    await failures.probe_dead_followers(quorum)
+            await failures.probe_too_few_alive(quorum)
+        shortest_s, longest_s = ALONE_LIMITS_S
+        await failures.probe_alone(1000 * min(max(ALONE_UNTIL_S - self._elapsed_s, shortest_s), longest_s))
+
+    async def _start_again(self) -> None:
+        await self.starter.start(self.starter.setup)
+        await warm_up(self._subject)
+
+    # --- the full quorum, and one long delay ---
+
+    async def _probe_long_delay(self, failures: FailureProbes, writes: SingleWrites, *, can_read: bool) -> None:
+        subject, starter, first = self._subject, self.starter, self.starter.setup
+        if first.unit is None:
+            why = "no variable that sets the delay was found, or it has no effect"
+            subject.conclude(Verdict.UNDECIDED, why, *(f for f in _TIMING_FAULTS if subject.verdict(f) is None))
+            if can_read:
+                writes.judge_sequence()
+        full = first._replace(quorum=first.quorum and len(subject.followers))
+        limit_ms = 0.0
+        if first.unit is not None and can_read:
+            # The followers get no delay, to show who sleeps.
+            long = full.with_delays(queues.DELAY_MS - queues.DELAY_RANGE_MS, queues.DELAY_MS)
+            await starter.start(long, followers=full.with_delays(1, 10))
+            if not await self._probe_single_write(long, writes):
+                return
+            limit_ms = queues.DELAY_MS + 1200
+        elif self._can_probe_quorum():
+            await starter.start(full)
+        if self._can_probe_quorum() and not subject.has(faults.ONE_BY_ONE):
+            subject.progress("paused followers at the full quorum")
+            await failures.probe_quorum_changed(self._quorum, limit_ms)
+        if limit_ms and subject.verdict(faults.POOL) is None:
+            subject.progress("concurrent writes")
+            await queues.probe_burst(subject, holds_lock=failures.holds_lock)
+
+    def _can_probe_quorum(self) -> bool:
+        subject, fault = self._subject, faults.QUORUM_IGNORED
+        is_suspect = any(map(subject.has, (faults.LEADER_COUNTED, faults.WAITS_FOR_TOO_MANY)))
+        if subject.verdict(fault) is None and self._elapsed_s > OPTIONAL_UNTIL_S and not is_suspect:
+            subject.conclude(Verdict.SKIPPED, "the other probes took too long", fault)
+        return subject.verdict(fault) is None
+
+    async def _probe_single_write(self, long: Setup, writes: SingleWrites) -> bool:
+        """Judge who sleeps, and whether the sends of one write are concurrent. Return whether it was delayed."""
+        subject = self._subject
+        subject.progress("one write with a long delay")
+        tracker = await queues.single_write(subject)
+        if (put := tracker.writes[0].put) and put.reports_failure and put.written.latency_ms < REFUSED_MS:
+            await asyncio.sleep(1)  # The leader may not have found its followers yet.
+            tracker = await queues.single_write(subject)
+        [write] = tracker.writes
+        if not any(copy.has_arrived for copy in write.copies):
+            why = f"under a delay of {queues.DELAY_MS / 1000:g} s no copy arrived: the leader may give up sooner"
+            subject.conclude(Verdict.UNDECIDED, why, *_TIMING_FAULTS)
+            writes.judge_randomness()
+            writes.judge_sequence()
+            return False
+        if queues.is_delayed(write):
+            subject.conclude(Verdict.OK, "the leader's delay holds the sends back", faults.DELAY_IN_FOLLOWER)
+        else:
+            await self.starter.start(long)
+            tracker = await queues.single_write(subject)
+            if not queues.is_delayed(tracker.writes[0]):
+                subject.conclude(Verdict.UNDECIDED, "the variables of the delay have no effect", *_TIMING_FAULTS)
+                return False
+            queues.found_delay_in_follower(subject, write, tracker.writes[0])
+        writes.judge_randomness()
+        queues.judge_single_write(subject, tracker)
+        return True
+
+    # --- quorum 1 ---
+
+    async def _probe_smallest_quorum(self, setup: Setup, longest_ms: float, first: ReplicationProbe) -> None:
+        """Compare the replicas once more.
+
+        A leader that counts itself may send nothing at quorum 1. One that takes the writes of a key in turn reorders
+        only the sends beyond the quorum, and those are most at quorum 1.
+        """
+        subject = self._subject
+        order = subject.verdict(faults.OLD_VALUE_WINS)
+        doubts_order = order is Verdict.UNDECIDED or (order is Verdict.OK and first.race_ms > 1.5 * setup.max_ms)
+        is_due = subject.has(faults.LEADER_COUNTED) or doubts_order or self._elapsed_s < THIRD_START_UNTIL_S
+        if is_due and (setup.quorum or 0) > 1 and self._nodes.variables.quorum and not subject.has(faults.LOST_SENDS):
+            await self.starter.start(setup._replace(quorum=1))
+            await warm_up(subject)
+            await probe_replicas(subject, longest_ms)
+
+    def _explain_away(self) -> None:
+        """Withdraw findings that are only the effect of another, or rest on a setting that may not be in force."""
+        subject, variables = self._subject, self._nodes.variables
+        if subject.verdict(faults.ONE_BY_ONE) in (Verdict.FOUND, Verdict.SKIPPED):
+            subject.withdraw(faults.WAITS_FOR_FIXED, Verdict.SKIPPED, "sends that queue wait for those before them")
+        if subject.has(faults.DELAY_IN_FOLLOWER):
+            for fault in queues.QUEUE_FAULTS:
+                subject.withdraw(fault, Verdict.UNDECIDED, "sends queue, but perhaps only because the followers sleep")
+        if subject.has(faults.QUORUM_IGNORED):
+            for fault in (faults.LEADER_COUNTED, faults.WAITS_FOR_TOO_MANY):
+                subject.withdraw(fault, Verdict.SKIPPED, "the quorum is ignored")
+        is_declared = any(name in variables.own for name in variables.quorum)
+        if not is_declared and subject.verdict(faults.QUORUM_IGNORED) is not Verdict.OK:
+            why = "the compose file sets no quorum, and none could be shown to be in force: give --quorum-variable"
+            for fault in _QUORUM_FAULTS:
+                subject.withdraw(fault, Verdict.UNDECIDED, why)

@@ -1,0 +1,50 @@
+"""The probe that restarts the leader, whose versions may then begin again."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+
+from retinue.lab.exercise import faults
+from retinue.lab.exercise.findings import Grid, Tone, Verdict
+from retinue.lab.exercise.subject import Subject
+
+MARGIN_MS = 1000.0
+POLL_S = 0.1
+
+
+async def probe_versions(
+    subject: Subject, keys: Sequence[str], restart: Callable[[], Awaitable[None]], restart_line: str, longest_ms: float
+) -> None:
+    """Restart the leader, and overwrite one of `keys`, which have been written several times."""
+    target, fault = subject.target, faults.VERSIONS_RESTART
+    holders = {key: [node for node in subject.followers if (await target.read(node, key)).cell] for key in keys[-1:]}
+    if not any(holders.values()):
+        return subject.conclude(Verdict.UNDECIDED, "no overwritten key is on a follower", fault)
+    [(key, followers)] = holders.items()
+    await restart()
+    put = await subject.put(key, timeout_ms=longest_ms + 2 * MARGIN_MS)
+    if not await subject.holds(subject.leader, key, put.value):
+        return subject.conclude(
+            Verdict.UNDECIDED, f"after its restart the leader took no write: {put.response_text}", fault
+        )
+    ends_ms = max(subject.target.now_ms(), put.written.begun_ms + longest_ms) + MARGIN_MS
+    while True:
+        is_last = subject.target.now_ms() > ends_ms
+        held = await asyncio.gather(*(subject.holds(node, key, put.value) for node in followers))
+        if any(held):
+            return subject.conclude(
+                Verdict.OK, "after a restart of the leader an overwrite reached the followers", fault
+            )
+        if is_last:
+            break
+        await asyncio.sleep(POLL_S)
+    if None in held or put.written.response is None:
+        return subject.conclude(Verdict.UNDECIDED, "after a restart of the leader a node did not respond", fault)
+    how = "acknowledged" if put.is_acknowledged else "stored"
+    evidence = f"after its restart the leader {how} an overwrite, and {len(followers)} followers kept the old value"
+    rows: dict[str, list[tuple[str, Tone]]] = {subject.leader: [("new", "neutral")]}
+    rows |= {node: [("old", "bad")] for node in followers}
+    before = f"for i in 1 2 3; do {subject.curl_write('a', 'old$i')}; done"
+    lines = [before, restart_line, "sleep 5", subject.curl_write("a", "new"), *subject.curl_read_all("a")]
+    return subject.found(fault, evidence, Grid("A key that was overwritten after the restart.", ["key"], rows), *lines)

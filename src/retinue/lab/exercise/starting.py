@@ -1,0 +1,207 @@
+"""The first start of a solution: find settings under which its writes work, its API, and the unit of its delays."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Sequence
+
+from retinue.core.events import Outcome
+from retinue.lab.exercise import faults
+from retinue.lab.exercise.delays import SingleWrites
+from retinue.lab.exercise.findings import Grid, Tone, Verdict
+from retinue.lab.exercise.nodes import NodeExited, Nodes
+from retinue.lab.exercise.settings import Setup
+from retinue.lab.exercise.subject import Put, Subject, curl, pools_at
+from retinue.lab.targets.candidates import is_usual_write
+from retinue.lab.targets.contract import Written
+from retinue.lab.targets.dialects import Dialect, Route
+from retinue.lab.targets.discovery import Api, Attempt, NotDiscovered, Search, discover
+from retinue.lab.targets.receipts import Receipts, words_of
+
+MIN_DELAY_MS, MAX_DELAY_MS = 100.0, 800.0
+FIRST_WRITE_TIMEOUT_S = 6.0
+WARM_UP_S = 6.0
+"""A leader may refuse writes for this long while it finds its followers."""
+
+
+class Unhealthy(Exception):
+    """No write is acknowledged."""
+
+    def __init__(self, route: Route, puts: Sequence[Put], doubt: NotDiscovered | None = None) -> None:
+        super().__init__(puts[-1].response_text)
+        self.route = route
+        self.puts = puts
+        self._doubt = doubt
+
+    def raise_unless_evident(self) -> None:
+        """Raise `NotDiscovered` if `route` may not be the write route at all."""
+        if self._doubt is not None:
+            raise self._doubt
+
+
+async def warm_up(subject: Subject, timeout_s: float = FIRST_WRITE_TIMEOUT_S) -> None:
+    """Write until two writes are acknowledged, and learn their words. Raises `Unhealthy`."""
+    puts: list[Put] = []
+    ends_s = time.monotonic() + WARM_UP_S
+    while sum(put.is_acknowledged for put in puts) < 2:
+        if time.monotonic() > ends_s:
+            if any(put.is_acknowledged for put in puts):
+                break
+            raise Unhealthy(subject.target.api.dialect.write, puts)
+        await asyncio.sleep(0.5 if puts else 0)
+        puts += await asyncio.gather(*(subject.put(timeout_ms=timeout_s * 1000) for _ in range(2)))
+    learn_words(subject, puts)
+
+
+def learn_words(subject: Subject, puts: Sequence[Put]) -> None:
+    """Add the acknowledged ones of these writes to the examples of healthy responses."""
+    for put in puts:
+        if put.is_acknowledged and put.written.response is not None:
+            subject.target.api.receipts.learn(words_of(put.written.response, put.key, put.value))
+
+
+async def discover_patiently(subject: Subject, urls: dict[str, str], search: Search, token: str = "") -> None:
+    """Discover the API and connect the subject. Raises `Unhealthy` if a write route fails, and `NotDiscovered`."""
+    pools = pools_at(urls, token)
+    leader, *followers = pools.values()
+    ends_s = time.monotonic() + WARM_UP_S
+    while True:
+        try:
+            api = await discover(leader, followers, search)
+        except NotDiscovered as error:
+            failing = [each for each in error.attempts if _has_failed(each)]
+            if not failing:
+                raise
+            evident = [each for each in failing if search.named or _is_write_route(each, error.attempts)]
+            if time.monotonic() > ends_s:
+                first = (evident or failing)[0]
+                raise Unhealthy(first.route, [_put_of(first)], None if evident else error) from None
+        else:
+            subject.connect(pools, api)
+            if api.receipts.has_examples:
+                return await warm_up(subject, search.write_timeout_s)
+            # Its writes have only just begun to work, if they do now: what was learned without them is incomplete.
+            await warm_up(subject, search.write_timeout_s)
+            if time.monotonic() > ends_s + WARM_UP_S:
+                return None
+        await asyncio.sleep(0.5)
+
+
+def _has_failed(attempt: Attempt) -> bool:
+    response = attempt.response
+    if attempt.is_rejected:
+        return False
+    return response is None or response.status >= 500 or (response.status < 300 and _put_of(attempt).reports_failure)
+
+
+def _is_write_route(attempt: Attempt, attempts: Sequence[Attempt]) -> bool:
+    """Whether a route is named like a write, or rejects as malformed what has key and value in another place."""
+    return is_usual_write(attempt.route) or any(
+        other.response is not None
+        and other.response.status in (400, 422)
+        and (other.route.method, other.route.bare_path) == (attempt.route.method, attempt.route.bare_path)
+        for other in attempts
+    )
+
+
+def _put_of(attempt: Attempt) -> Put:
+    response = attempt.response
+    if response is None:
+        return Put(
+            attempt.key, attempt.value, Written(outcome=Outcome.UNKNOWN, begun_ms=0, ended_ms=0, detail=attempt.error)
+        )
+    outcome = Receipts().outcome(response, attempt.key, attempt.value)
+    written = Written(outcome=outcome, begun_ms=0, ended_ms=0, status=response.status, response=response)
+    return Put(attempt.key, attempt.value, written)
+
+
+def judge_unhealthy(subject: Subject, error: Unhealthy, log: str = "", caveat: str = "") -> None:
+    """Report that writes fail, unless the failure may be the check's own."""
+    last = error.puts[-1]
+    evidence = f"with all nodes up, no write is acknowledged: {error.route.method} {error.route.path} got {error}"
+    if caveat or not (last.reports_failure or "no response within" in last.written.detail):
+        subject.conclude(
+            Verdict.UNDECIDED, f"{evidence}; {caveat or 'the response could not be read'}", faults.WRITES_FAIL
+        )
+        return
+    lines = [curl(error.route, "$LEADER", "a", "1", "-i"), *(f"# log: {line}" for line in log.splitlines())]
+    responses: list[tuple[str, Tone]] = [(str(put.written.status or "none"), "bad") for put in error.puts[-8:]]
+    picture = Grid(
+        "The status of each write.", [f"write {n}" for n in range(1, len(responses) + 1)], {"leader": responses}
+    )
+    subject.found(faults.WRITES_FAIL, evidence, picture, *lines)
+
+
+class Starter:
+    """Starts the nodes with a setup, and keeps the subject connected to them."""
+
+    def __init__(self, subject: Subject, nodes: Nodes, named: Dialect | None) -> None:
+        self.setup = Setup()
+        """That of the latest start."""
+        self._subject = subject
+        self._nodes = nodes
+        self._search = Search(named, ("/", *nodes.source_paths), False, FIRST_WRITE_TIMEOUT_S)
+        self._api: Api | None = None
+        self._urls: dict[str, str] = {}
+
+    @property
+    def leader(self) -> str:
+        """The leader's name."""
+        return next(iter(self._urls))
+
+    async def start(self, setup: Setup, followers: Setup | None = None) -> None:
+        """Start all nodes anew. `followers`: their setup, if it differs from the leader's."""
+        subject, variables = self._subject, self._nodes.variables
+        values = setup.values(variables)
+        subject.settings_line = " ".join(f"{name}={text}" for name, text in values.items())
+        subject.progress(f"starting with {subject.settings_line or 'its own settings'}")
+        self._urls = await self._nodes.start(values, (followers or setup).values(variables))
+        self.setup = setup
+        subject.quorum = setup.quorum if variables.quorum else None
+        subject.max_delay_ms = setup.max_ms if setup.unit else None
+        if self._api is not None:
+            subject.connect(pools_at(self._urls), self._api)
+
+    async def restart_leader(self) -> None:
+        """Restart the leader alone."""
+        assert self._api is not None
+        self._urls[self._subject.leader] = await self._nodes.restart(self._subject.leader)
+        self._subject.connect(pools_at(self._urls), self._api)
+
+    async def first_start(self, quorum: int) -> SingleWrites:
+        """Start with this quorum and random delays, in one unit after another. Return the first tracked writes.
+
+        Where that fails, the project's own delays and then its own quorum are used. Raises `Unhealthy` if writes fail
+        with its own settings too, and `ClusterError`.
+        """
+        setups = [Setup(quorum, unit).with_delays(MIN_DELAY_MS, MAX_DELAY_MS) for unit in self._nodes.variables.units()]
+        works = False
+        for setup in (*setups, Setup(quorum)):
+            try:
+                writes = await self._try(setup)
+            except (NodeExited, Unhealthy) as error:
+                # A wrong unit makes writes hang, or nodes exit. After any other failure, see first if it works at all.
+                is_explicit = isinstance(error, Unhealthy) and error.puts[-1].reports_failure
+                if not works and (is_explicit or setup not in setups[:1]):
+                    await self._try(Setup())
+                    works = True
+                continue
+            if setup.unit is None or not writes.is_too_fast:
+                return writes
+            works = True
+        return await self._try(Setup())
+
+    async def _try(self, setup: Setup) -> SingleWrites:
+        subject = self._subject
+        await self.start(setup)
+        if self._api is None:
+            subject.progress("discovering the API")
+            await discover_patiently(subject, self._urls, self._search)
+            self._api = subject.target.api
+        else:
+            await warm_up(subject)
+        writes = SingleWrites(subject, setup.min_ms)
+        subject.progress("single writes")
+        await writes.run(2)
+        return writes

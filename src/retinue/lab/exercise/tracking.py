@@ -1,0 +1,170 @@
+"""Tracked writes: polling the followers bounds the time at which each copy arrived.
+
+A read that lacks a value began before its arrival, and one that has it ended after. A busy machine widens these
+bounds, but cannot make them wrong.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+
+from retinue.lab.exercise.findings import Mark, Timeline
+from retinue.lab.exercise.subject import Put, Subject
+from retinue.lab.loads import closed_loop
+
+POLL_S = 0.02
+LEADER_POLL_S = 0.1
+READS_PER_NODE = 3
+WRITE_TIMEOUT_S = 20.0
+
+
+@dataclass
+class Copy:
+    """The bounds of a copy's arrival at a follower, on the target's clock."""
+
+    node: str
+    absent_ms: float
+    present_ms: float = math.inf
+
+    @property
+    def has_arrived(self) -> bool:
+        """Whether a read has returned it."""
+        return self.present_ms < math.inf
+
+
+@dataclass
+class Tracked:
+    """A write and its copies."""
+
+    key: str
+    value: str
+    begun_ms: float
+    copies: list[Copy]
+    put: Put | None = None
+    """`None` while there is no response."""
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether it has its response and all its copies."""
+        return self.put is not None and all(copy.has_arrived for copy in self.copies)
+
+    @property
+    def acknowledged_ms(self) -> float:
+        """When it was acknowledged; infinite if it was not."""
+        return self.put.written.ended_ms if self.put and self.put.is_acknowledged else math.inf
+
+
+@dataclass
+class Tracker:
+    """Sends writes, and polls each follower for those that it lacks."""
+
+    subject: Subject
+    writes: list[Tracked] = field(default_factory=list)
+    follower_reads_ms: list[float] = field(default_factory=list)
+    """When reads at the followers ended, and in the next field at the leader: the nodes ran at those times."""
+    leader_reads_ms: list[float] = field(default_factory=list)
+    _polled: Sequence[Tracked] = ()
+    _tasks: list[asyncio.Task[None]] = field(default_factory=list)
+
+    @property
+    def copies(self) -> list[Copy]:
+        """The copies of all writes."""
+        return [copy for write in self.writes for copy in write.copies]
+
+    def write(self) -> Tracked:
+        """Begin a write to a new key."""
+        subject = self.subject
+        now_ms = subject.target.now_ms()
+        copies = [Copy(node, now_ms) for node in subject.followers]
+        write = Tracked(subject.new_name(), subject.new_name(), now_ms, copies)
+
+        async def send() -> None:
+            written = await subject.target.write_at(subject.leader, write.key, write.value, WRITE_TIMEOUT_S)
+            write.put = Put(write.key, write.value, written)
+
+        self.writes.append(write)
+        self._tasks.append(asyncio.create_task(send()))
+        return write
+
+    def poll(self, writes: Sequence[Tracked]) -> None:
+        """Begin to poll for these writes, and stop polling for earlier ones."""
+        is_first, self._polled = not self._polled, writes
+        if is_first:
+            self._tasks += [asyncio.create_task(self._poll(index)) for index in range(len(self.subject.followers))]
+            self._tasks.append(asyncio.create_task(self._poll_leader()))
+
+    async def wait(self, condition: Callable[[], bool], until_ms: float) -> bool:
+        """Wait for a condition, at most until a time. Return whether it holds."""
+        while not condition() and self.subject.target.now_ms() < until_ms:  # noqa: ASYNC110 - it depends on the time too
+            await asyncio.sleep(POLL_S)
+        return condition()
+
+    async def _poll(self, index: int) -> None:
+        async def read(write: Tracked) -> None:
+            copy = write.copies[index]
+            seen = await self.subject.target.read(copy.node, write.key)
+            if seen.cell is not None and seen.cell.value == write.value:
+                copy.present_ms = seen.ended_ms
+            elif seen.responded:
+                copy.absent_ms = seen.begun_ms
+                self.follower_reads_ms.append(seen.ended_ms)
+
+        while True:
+            lacking = [write for write in self._polled if not write.copies[index].has_arrived]
+            await closed_loop(lacking, min(len(lacking), READS_PER_NODE), read)
+            await asyncio.sleep(POLL_S * max(1, len(lacking) / READS_PER_NODE))
+
+    async def _poll_leader(self) -> None:
+        key = self.subject.new_name()
+        while True:
+            seen = await self.subject.target.read(self.subject.leader, key)
+            if seen.responded:
+                self.leader_reads_ms.append(seen.ended_ms)
+            await asyncio.sleep(LEADER_POLL_S)
+
+    async def close(self) -> None:
+        """Stop polling, and abandon the writes in flight."""
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+
+@asynccontextmanager
+async def tracking(subject: Subject) -> AsyncIterator[Tracker]:
+    """A tracker for the block."""
+    tracker = Tracker(subject)
+    try:
+        yield tracker
+    finally:
+        await tracker.close()
+
+
+def ran_between(reads_ms: Iterable[float], begun_ms: float, ended_ms: float) -> bool:
+    """Whether reads ended in at least three quarters of a span, so that its silence is not a stalled machine's."""
+    quarter_ms = (ended_ms - begun_ms) / 4
+    return len({int((ms - begun_ms) / quarter_ms) for ms in reads_ms if begun_ms <= ms < ended_ms}) >= 3
+
+
+def by_follower(writes: Sequence[Tracked], caption: str) -> Timeline:
+    """The arrivals at each follower, from the beginning of the first write."""
+    begun_ms = writes[0].begun_ms
+    rows: dict[str, list[Mark]] = {"writes sent": [Mark(write.begun_ms - begun_ms, "neutral") for write in writes]}
+    for write in writes:
+        for copy in write.copies:
+            rows.setdefault(copy.node, []).extend([Mark(copy.present_ms - begun_ms, "good")] * copy.has_arrived)
+    return Timeline(f"{caption} Each blue dot is a copy.", rows)
+
+
+def by_write(writes: Sequence[Tracked], caption: str) -> Timeline:
+    """The arrivals and the response of each write, from its beginning."""
+    rows = {}
+    for number, write in enumerate(writes, 1):
+        marks = [Mark(copy.present_ms - write.begun_ms, "good") for copy in write.copies if copy.has_arrived]
+        if write.acknowledged_ms < math.inf:
+            marks.append(Mark(write.acknowledged_ms - write.begun_ms, "bad", is_response=True))
+        rows[f"write {number}"] = marks
+    return Timeline(f"{caption} Each dot is a copy, and a bar is the response.", rows)

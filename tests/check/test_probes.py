@@ -1,0 +1,57 @@
+"""The probes on real processes: each switch of the test server gives its finding and no other."""
+
+import pytest
+
+from tests.check.processes import check_all, found
+from tests.check.variants import FAULTS, HOSTILE, PERL_FAULTS, draw
+
+ONLY_IN_DOCKER = "followers share a container"
+SWITCHES = [None, *(name for name in FAULTS if name != ONLY_IN_DOCKER)]
+RUNS = 20
+
+
+def mismatches(variants, at_once):
+    wrong = []
+    for variant, findings in zip(variants, check_all(variants, at_once), strict=True):
+        differing = found(findings) ^ {name for name, _ in variant.faults}
+        wrong += [
+            (variant.faults, each.label, each.fault, each.evidence) for each in findings if each.fault in differing
+        ]
+    return wrong
+
+
+def with_faults(variant, *names):
+    for name in names:
+        variant = variant.with_fault(name)
+    return variant
+
+
+@pytest.mark.timeout(300)
+def test_a_correct_solution_passes_and_faults_are_told_apart():
+    variants = [
+        draw(1),
+        with_faults(draw(2), "lost sends", "old value wins", "leader counted", "failure only in the body"),
+        with_faults(draw(3), "waits for all", "delete comes back", "follower takes writes", "versions restart"),
+        with_faults(draw(4), "sends queue in a pool", "delete not sent", "success without quorum"),
+    ]
+    assert mismatches(variants, len(variants)) == []
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("switch", SWITCHES)
+def test_each_switch_gives_its_finding_and_no_other(switch):
+    first = RUNS * SWITCHES.index(switch)
+    variants = [draw(seed) for seed in range(first, first + RUNS)]
+    if switch:
+        forms = FAULTS[switch]
+        variants = [variant.with_fault(switch, forms[number % len(forms)]) for number, variant in enumerate(variants)]
+    assert mismatches(variants, RUNS) == []
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_another_language_and_hostile_responses():
+    variants = [draw(0, language="perl"), *(draw(1, name, "perl") for name in PERL_FAULTS if name != ONLY_IN_DOCKER)]
+    variants += [draw(seed).with_hostility(form) for seed, form in enumerate(HOSTILE)]
+    assert mismatches(variants, len(variants)) == []
