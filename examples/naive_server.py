@@ -1,4 +1,4 @@
-"""A naive replicated key-value store, wrong on purpose: `retinue lab faults` finds its bugs."""
+"""A naive replicated key-value store, wrong on purpose: `retinue check` finds its bugs."""
 
 import json
 import os
