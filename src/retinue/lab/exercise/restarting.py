@@ -10,6 +10,8 @@ from retinue.lab.exercise.findings import Grid, Tone, Verdict
 from retinue.lab.exercise.subject import Subject
 
 MARGIN_MS = 1000.0
+READY_MS = 5000.0
+"""A restarted leader may refuse writes for this long."""
 POLL_S = 0.1
 
 
@@ -23,11 +25,14 @@ async def probe_versions(
         return subject.conclude(Verdict.UNDECIDED, "no overwritten key is on a follower", fault)
     [(key, followers)] = holders.items()
     await restart()
+    ready_ms = subject.target.now_ms() + READY_MS
     put = await subject.put(key, timeout_ms=longest_ms + 2 * MARGIN_MS)
-    if not await subject.holds(subject.leader, key, put.value):
-        return subject.conclude(
-            Verdict.UNDECIDED, f"after its restart the leader took no write: {put.response_text}", fault
-        )
+    while not await subject.holds(subject.leader, key, put.value):
+        if subject.target.now_ms() > ready_ms:
+            why = f"after its restart the leader took no write: {put.response_text}"
+            return subject.conclude(Verdict.UNDECIDED, why, fault)
+        await asyncio.sleep(0.5)
+        put = await subject.put(key, timeout_ms=longest_ms + 2 * MARGIN_MS)
     ends_ms = max(subject.target.now_ms(), put.written.begun_ms + longest_ms) + MARGIN_MS
     while True:
         is_last = subject.target.now_ms() > ends_ms

@@ -268,7 +268,7 @@ class _Trial:
         assert api.reader is not None
         own = [] if isinstance(api.reader.schema, DumpSchema) else [api.reader.route]
         dumps = [*dict.fromkeys([*([api.dumper.route] if api.dumper else []), *self._dumps])]
-        everything = ([*dict.fromkeys([*own, *self._reads])], dumps)
+        reads = [*dict.fromkeys([*own, *self._reads])]
 
         async def reached(reads: Sequence[Route], dumps: Sequence[Route]) -> tuple[Pool, Attempt] | None:
             async def has(pool: Pool, mark: Attempt) -> bool:
@@ -278,14 +278,18 @@ class _Trial:
             return next(itertools.compress(places, await asyncio.gather(*(has(*place) for place in places))), None)
 
         deadline_s = time.monotonic() + REPLICATION_WAIT_S
-        found = await reached(own, ()) or await reached(*everything)
+        if (found := await reached(own, ())) is None:
+            if operations := await _operations(self._followers[0]):
+                theirs = Candidates(operations)
+                reads, dumps = [*dict.fromkeys([*theirs.reads(), *reads])], [*dict.fromkeys([*theirs.dumps(), *dumps])]
+            found = await reached(reads, dumps)
         while found is None and time.monotonic() < deadline_s:
             await asyncio.sleep(0.2)
             found = await reached(own, ())
-        if (found := found or await reached(*everything)) is not None:
+        if (found := found or await reached(reads, dumps)) is not None:
             pool, mark = found
             other = second if mark is first else first
-            api.follower_reader, api.follower_dumper = await self._learn(pool, mark, other, *everything)
+            api.follower_reader, api.follower_dumper = await self._learn(pool, mark, other, reads, dumps)
             api.is_replicated = True
         elif await self._has_route(self._followers[0], api.reader):
             api.follower_reader, api.follower_dumper = api.reader, api.dumper
