@@ -12,8 +12,8 @@ from pathlib import Path
 
 import uvloop
 
+from retinue.lab.compose.containers import speaks_http
 from retinue.lab.compose.source import read_hints
-from retinue.lab.compose.stack import speaks_http
 from retinue.lab.exercise.nodes import NodeExited
 from retinue.lab.exercise.procedure import ProjectCheck
 from retinue.lab.exercise.settings import Variables

@@ -40,6 +40,15 @@ def services_of(**services):
             ["n1", "n2"],
             [],
         ),
+        (
+            {
+                "web": node({"ROLE": "leader"}),
+                "b": {"image": "python", "command": ["run"], "volumes": [{"type": "bind"}]},
+            },
+            "web",
+            ["b"],
+            [],
+        ),
         ({"leader": node(), "f": node(deploy={"replicas": 2})}, "leader", ["f-1", "f-2"], []),
         (
             {
@@ -99,9 +108,10 @@ def test_settings_are_recognised_by_name(own, values):
 
 
 def test_settings_are_changed_where_they_occur():
-    service = node({"QUORUM": "1"}, command=["sh", "-c", "run --max-delay=5", "--quorum", "2"])
+    service = node({"QUORUM": "1"}, command=["sh", "-c", "QUORUM=1 run --max-delay=5", "--quorum", "2"])
     changed = with_settings(service, {"QUORUM": "3", "--quorum": "3", "--max-delay": "9", "A": "1", "B": "1"}, ["B"])
-    assert settings_of(changed) == {"QUORUM": "3", "B": "1", "--quorum": "3", "--max-delay": "9", "-c": "run"}
+    assert settings_of(changed) == {"QUORUM": "3", "B": "1", "--quorum": "3", "--max-delay": "9", "-c": "QUORUM"}
+    assert changed["command"][2] == "QUORUM=3 run --max-delay=9"
 
 
 @pytest.mark.parametrize(
@@ -139,7 +149,9 @@ def test_the_compose_file_is_found(tmp_path):
 
 def project_of(root, service, env_files=(), **top):
     services = {"leader": node(build={"context": str(root)}) | service, "follower": node(build={"context": str(root)})}
-    return Project(root, root / "compose.yaml", {"name": "lab", "services": services, **top}, list(env_files))
+    return Project(
+        root, root / "compose.yaml", {"name": "lab", "services": services, **top}, {"leader": list(env_files)}
+    )
 
 
 def bind(source, target="/data"):
@@ -182,7 +194,24 @@ def test_a_link_does_not_lead_out_of_the_folder(tmp_path):
     assert unsafe_requests(project_of(root, usual), ["leader", "follower"]) == []
 
 
+def test_an_escaped_path_and_other_compose_files(tmp_path):
+    root = tmp_path / "x$y"
+    root.mkdir()
+    (root / "a$b").symlink_to(tmp_path)
+    escaped = str(root).replace("$", "$$")
+    project = project_of(root, {"build": {"context": escaped}, "volumes": [bind(f"{escaped}/a$$b")]})
+    assert unsafe_requests(project, ["leader"]) == [f"leader mounts {escaped}/a$$b"]
+    for text, count in (("env_file: a\nextends: base", 0), ("include:\n- a.yml", 1), ("extends: {file: a.yml}", 1)):
+        project.file.write_text(text)
+        assert len(unsafe_requests(project, [])) == count
+
+
 # --- the copy ---
+
+
+@pytest.mark.parametrize("image", ["kv:latest", "lab-leader"])
+def test_an_image_that_the_project_builds_is_never_taken_from_the_engine(image):
+    assert services_of(leader=node(image="kv"), follower={"image": image})["follower"]["build"] == node()["build"]
 
 
 def test_the_copy_shares_nothing_with_the_original(tmp_path):
@@ -207,4 +236,4 @@ def test_the_copy_shares_nothing_with_the_original(tmp_path):
     assert rewritten["ports"] == [{"target": 8000, "host_ip": "127.0.0.1"}]
     assert rewritten["container_name"] == "own-leader"
     assert {"kv", "lab-leader-1"} <= {*rewritten["networks"]["default"]["aliases"]}
-    assert (list(copy.builds), [seed.source for seed in copy.seeds]) == (["own-1"], [tmp_path])
+    assert (list(copy.builds), list(copy.folders)) == (["own-1"], [tmp_path])

@@ -4,6 +4,7 @@ import json
 import signal
 import subprocess
 import sys
+import time
 
 import pytest
 
@@ -87,6 +88,8 @@ def test_an_interrupted_check_cleans_up(tmp_path, stage, number):
     write_project(tmp_path, draw(104))
     with subprocess.Popen([*COMMAND, "."], cwd=tmp_path, stderr=subprocess.PIPE, text=True) as process:
         for line in process.stderr:
-            if stage in line or "cleaning up" in line:  # The second signal comes during the cleanup.
+            if stage in line or "cleaning up" in line:
+                process.send_signal(number)
+                time.sleep(0.15)
                 process.send_signal(number)
     assert process.returncode == 130

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+import traceback
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -46,6 +47,10 @@ def _recorded(checked: Checked, subject: Subject) -> Iterator[None]:
         checked.error_code = EXIT_FAILED
     except OSError as error:
         checked.error, checked.error_code = f"The project cannot be read or copied: {error}.", EXIT_FAILED
+    except Exception as error:  # One project must not cost a grader the others.
+        frame = traceback.extract_tb(error.__traceback__)[-1]
+        checked.error = f"This is a bug in {frame.filename}, line {frame.lineno}: {error!r}. Please report it."
+        checked.error_code = EXIT_FAILED
     checked.about = subject.about
     if not checked.findings and subject.about:
         checked.findings = subject.findings(Verdict.UNDECIDED, "the check ended early")

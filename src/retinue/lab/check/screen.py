@@ -14,7 +14,7 @@ from rich.text import Text
 
 from retinue.checking.diagnosis import counted
 from retinue.lab.check.result import Checked
-from retinue.lab.exercise.faults import FAULTS
+from retinue.lab.exercise.faults import FAULTS, LOST_SENDS
 from retinue.lab.exercise.findings import Finding
 from retinue.lab.exercise.subject import Progress
 from retinue.lab.reports.text import lines_of, safe
@@ -77,7 +77,10 @@ def table_of(results: Sequence[Checked]) -> list[str]:
     """A row for each solution."""
     rows: list[list[TableCell]] = []
     for checked in results:
-        verdict = "FAIL" if checked.labelled("FAIL") else "error" if checked.error else "pass"
+        is_compared = any(each.fault == LOST_SENDS.name for each in checked.labelled("ok"))
+        verdict = (
+            "FAIL" if checked.labelled("FAIL") else "error" if checked.error else "pass" if is_compared else "undecided"
+        )
         error = textwrap.shorten(checked.error, SHOWN_ERROR_CHARS, placeholder=" ...")
         what = "; ".join([*(finding.fault for finding in checked.labelled("FAIL")), *filter(None, [error])])
         counts = [len(checked.labelled(label)) if checked.findings else None for label in ("NOTE", "undecided")]

@@ -6,10 +6,10 @@ import asyncio
 import os
 import shutil
 import signal
-from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import IO
+from urllib.parse import urlsplit
 
 from retinue.errors import ClusterError, SettingsError
 
@@ -53,7 +53,6 @@ async def docker(
     timeout_s: float = TIMEOUT_S,
     stdin: IO[bytes] | None = None,
     with_stderr: bool = False,
-    variables: Mapping[str, str] | None = None,
 ) -> str:
     """Run a command and return the end of its output. Raises `DockerError`.
 
@@ -65,7 +64,7 @@ async def docker(
         "docker",
         *arguments,
         cwd=cwd,
-        env=environment() | dict(variables or {}),
+        env=environment() | ({"PWD": str(cwd)} if cwd else {}),
         stdin=stdin or asyncio.subprocess.DEVNULL,
         stdout=pipe,
         stderr=asyncio.subprocess.STDOUT if with_stderr else pipe,
@@ -95,9 +94,14 @@ async def require_engine() -> None:
     try:
         await docker("compose", "version")
     except DockerError:
-        raise SettingsError(f"`docker compose` is missing: install Compose 2.20 or newer, {instead}.") from None
+        raise SettingsError(f"`docker compose` is missing: install Compose 2, {instead}.") from None
     try:
         await docker("version", "--format", "{{.Server.Version}}", timeout_s=30)
     except DockerError as error:
         reason = error.detail.splitlines()[-1]
         raise SettingsError(f"The Docker engine does not respond ({reason}): start it, {instead}.") from None
+    host = urlsplit((await docker("context", "inspect", "--format", "{{.Endpoints.docker.Host}}")).strip()).hostname
+    if host not in (None, "localhost", "127.0.0.1", "::1"):
+        raise SettingsError(
+            f"The Docker engine is on {host}, whose loopback ports are out of reach: run the check there."
+        )

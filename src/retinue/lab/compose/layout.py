@@ -17,7 +17,7 @@ _LEADER = re.compile(r"(?i)leader|master|primary")
 _FOLLOWER = re.compile(r"(?i)follower|replica(?!t)|slave|secondary|standby|backup")
 _TOOL = re.compile(r"(?i)test|client|bench|perf|analy|plot|dashboard|monitor|runner|(?<![a-z])(ui|web|front|load)")
 _ROLE = re.compile(r"(?i)(.*_)?(role|type|mode)")
-_OPTION = re.compile(r"(?<![\w-])(--?[a-z][\w-]*)[= ]([\w.]+)")
+_OPTION = re.compile(r"(?<![\w-])(--?[a-z][\w-]*(?=[= ])|[A-Z][A-Z0-9_]*(?==)).([\w.]+)")
 
 
 class Layout(NamedTuple):
@@ -35,7 +35,7 @@ class Layout(NamedTuple):
 
 
 def settings_of(service: Config) -> dict[str, str]:
-    """A service's environment, and the options of its command."""
+    """A service's environment, and the options and assignments in its command."""
     command = " ".join([*(service.get("entrypoint") or ()), *(service.get("command") or ())])
     variables = {name: str(text) for name, text in (service.get("environment") or {}).items() if text is not None}
     return dict(_OPTION.findall(command)) | variables
@@ -76,15 +76,10 @@ def _program_of(service: Config) -> object:
     )
 
 
-def _is_stock(service: Config, services: Iterable[Config]) -> bool:
-    """Whether a service runs an image that the project neither builds nor mounts code into."""
-    is_built = any("build" in other and other.get("image") == service.get("image") for other in services)
-    return (
-        "build" not in service
-        and not is_built
-        and not _has_role(service, _LEADER)
-        and not _has_role(service, _FOLLOWER)
-    )
+def _is_stock(service: Config) -> bool:
+    """Whether a service has no role, and runs an image as it is: not built, nor with a command on mounted code."""
+    runs_mounted = service.get("command") and any(mount["type"] == "bind" for mount in service.get("volumes") or ())
+    return not ("build" in service or runs_mounted or _has_role(service, _LEADER) or _has_role(service, _FOLLOWER))
 
 
 def find_layout(services: Mapping[str, Config], leader: str = "") -> Layout:
@@ -92,15 +87,20 @@ def find_layout(services: Mapping[str, Config], leader: str = "") -> Layout:
     listed = ", ".join(services) or "none"
     if leader and leader not in services:
         raise SettingsError(f"--leader={leader} is no service of this project: choose one of {listed}.")
-    candidates = {name: service for name, service in services.items() if not _TOOL.search(name)} or services
-    own = {name: service for name, service in candidates.items() if not _is_stock(service, services.values())}
+    candidates = {
+        name: service
+        for name, service in services.items()
+        if not _TOOL.search(name) or (_has_role(service, _LEADER) and "test" not in name.lower())
+    } or services
+    own = {name: service for name, service in candidates.items() if not _is_stock(service)}
     leader = leader or _find_leader(own) or _find_leader(candidates)
     if not leader:
         raise SettingsError(
             f"No service is evidently the leader. Tried names, role variables and quorum variables of: {listed}. Name "
             "it with --leader SERVICE."
         )
-    others = {name: service for name, service in (own if leader in own else candidates).items() if name != leader}
+    others = {name: service for name, service in candidates.items() if name != leader}
+    others = {name: service for name, service in others.items() if name in own} or others
     text = _text_of(services[leader])
     followers = (
         [name for name, service in others.items() if _has_role(service, _FOLLOWER) or _FOLLOWER.search(name)]
@@ -132,7 +132,7 @@ def _supports(services: Mapping[str, Config], nodes: list[str]) -> list[str]:
     needed = list(nodes)
     for name in needed:  # It grows, so that dependencies of dependencies are found.
         for other, service in services.items():
-            is_named = _is_stock(service, services.values()) and _mentions(_text_of(services[name]), other, service)
+            is_named = _is_stock(service) and _mentions(_text_of(services[name]), other, service)
             if other not in needed and (is_named or other in (services[name].get("depends_on") or ())):
                 needed.append(other)
     return needed[len(nodes) :]
@@ -158,7 +158,8 @@ def candidate_ports(
 
     dialled = [port for node in layout.nodes for port in dialled_ports(services, node, name)]
     ports = [*own(services[name])[:1], *dialled, *own(services[name])]
-    if not ports:
+    if not dialled and not services[name].get("ports"):
         siblings = [port for node in reversed(layout.nodes) for port in own(services[node])[:1]]
-        ports = [*exposed, *siblings, *USUAL_PORTS]
+        named = [port for node in layout.nodes for port in own(services[node])]
+        ports += [*exposed, *siblings, *named, *USUAL_PORTS]
     return [port for port in dict.fromkeys([*ports, *exposed]) if 0 < port < 65536][:MAX_PORTS]

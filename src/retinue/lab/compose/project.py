@@ -17,6 +17,7 @@ Config = dict[str, Any]
 """A compose file or a part of it, as `docker compose config` prints it."""
 
 MAX_DEPTH = 3
+UNKNOWN_FILE = "an env_file whose path cannot be checked"
 _USUAL = re.compile(r"(docker-)?compose\.ya?ml")
 _OTHER = re.compile(r"(?i).*compose.*\.ya?ml")
 
@@ -28,8 +29,23 @@ class Project(NamedTuple):
     """The folder that the user gave. The project may use nothing outside it."""
     file: Path
     config: Config
-    env_files: list[str]
-    """The files whose variables `config` includes."""
+    env_files: dict[str, list[str]]
+    """The files whose variables `config` includes, by service."""
+    overrides: tuple[Path, ...] = ()
+
+
+def head_of(file: Path) -> bytes:
+    """The first megabyte of a file; nothing if it cannot be read."""
+    with suppress(OSError):
+        if file.is_file():
+            with file.open("rb") as opened:
+                return opened.read(1 << 20)
+    return b""
+
+
+def unescaped(path: str) -> Path:
+    """A path as Compose prints it, where `$$` stands for `$`."""
+    return Path(path.replace("$$", "$"))
 
 
 def find_file(given: Path) -> tuple[Path, Path]:
@@ -49,11 +65,7 @@ def find_file(given: Path) -> tuple[Path, Path]:
         raise SettingsError(f"{given} has no compose file: name the folder with the docker-compose.yml, or the file.")
 
     def rank(file: Path) -> tuple[bool, bool, int]:
-        text = b""
-        with suppress(OSError):
-            if file.is_file():
-                with file.open("rb") as opened:
-                    text = opened.read(1 << 20)
+        text = head_of(file)
         return not re.search(rb"(?i)leader|quorum|follower", text), not _USUAL.fullmatch(file.name), len(file.parts)
 
     best, *others = sorted(files, key=rank)
@@ -66,10 +78,10 @@ def find_file(given: Path) -> tuple[Path, Path]:
 async def load(given: Path) -> Project:
     """Resolve the project in a folder, as `docker compose up` there would. Raises `SettingsError`."""
     root, file = find_file(given)
-    name = re.sub(r"[^a-z0-9_-]", "", file.parent.name.lower()).lstrip("_-")
-    # Without --file, Compose adds the override file. It needs a project name only if it can derive none.
-    options = [] if _USUAL.fullmatch(file.name) and given.name != file.name else ["--file", file.name]
-    options += [] if name else ["--project-name", "project"]
+    overrides = _overrides(file) if _USUAL.fullmatch(file.name) and given.name != file.name else ()
+    options = [word for each in (file, *overrides) for word in ("--file", each.name)]
+    if not re.search(r"[a-z0-9]", file.parent.name.lower()):  # Compose can derive no project name.
+        options += ["--project-name", "project"]
 
     async def config(*flags: str) -> Config:
         text = await docker("compose", *options, "config", "--format", "json", *flags, cwd=file.parent)
@@ -78,19 +90,29 @@ async def load(given: Path) -> Project:
 
     try:
         resolved = await config()
+        if len(resolved.get("services") or ()) < 2:
+            options += ["--profile", "*"]
+            resolved = await config()
     except (DockerError, ValueError) as error:
         reason = error.detail.splitlines()[-1] if isinstance(error, DockerError) else "its output is too large"
         raise SettingsError(f"Compose cannot read {file.relative_to(root)}: {reason}") from None
-    env_files = []
+    uses_files = any(b"env_file" in head_of(each) for each in (file, *overrides))
+    env_files = dict.fromkeys(resolved.get("services") or (), [UNKNOWN_FILE] if uses_files else [])
     for flag in ("--no-env-resolution", "--no-interpolate"):  # The first is newer; the second fails on some files.
         with suppress(DockerError, ValueError):
-            env_files = [str(file.parent / path) for path in _env_files(await config(flag))]
+            services = (await config(flag)).get("services") or {}
+            env_files = {name: [*_env_files(service, file.parent)] for name, service in services.items()}
             break
-    return Project(root, file, resolved, env_files)
+    return Project(root, file, resolved, env_files, overrides)
 
 
-def _env_files(config: Config) -> Iterator[str]:
-    for service in config.get("services", {}).values():
-        listed = service.get("env_file") or []
-        for entry in [listed] if isinstance(listed, str) else listed:
-            yield entry["path"] if isinstance(entry, dict) else entry
+def _overrides(file: Path) -> tuple[Path, ...]:
+    names = (f"{prefix}compose.override.{suffix}" for prefix in ("", "docker-") for suffix in ("yml", "yaml"))
+    return tuple(file.parent / name for name in names if (file.parent / name).exists())[:1]
+
+
+def _env_files(service: Config, folder: Path) -> Iterator[str]:
+    listed = service.get("env_file") or []
+    for entry in [listed] if isinstance(listed, str) else listed:
+        path = entry["path"] if isinstance(entry, dict) else entry
+        yield UNKNOWN_FILE if "${" in path else str(folder / path)

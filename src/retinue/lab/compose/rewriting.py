@@ -7,10 +7,9 @@ import json
 import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import NamedTuple
 
 from retinue.lab.compose.layout import MAX_FOLLOWERS, Layout
-from retinue.lab.compose.project import Config, Project
+from retinue.lab.compose.project import Config, Project, unescaped
 from retinue.lab.compose.safety import DROPPED, is_inside
 
 LABEL = "retinue.check"
@@ -26,18 +25,21 @@ _LIMITS = {
 _QUICK_DNS = {"dns_opt": ["attempts:1", "timeout:1", "ndots:0"], "dns_search": ["."]}
 
 
-class Seed(NamedTuple):
-    """A folder of the project, to be copied into the volume that stands in for it."""
-
-    source: Path
-    service: str
-    target: str
-
-
 def with_replicas_expanded(config: Config) -> dict[str, Config]:
-    """The services, with one for each replica. They keep the names that Compose gives their containers."""
-    services = {}
-    for name, service in copy.deepcopy(config.get("services") or {}).items():
+    """The services, with one for each replica. They keep the names that Compose gives their containers.
+
+    One that runs the image of another gets that one's build: the engine may have a stale image of that name.
+    """
+    services, originals = {}, copy.deepcopy(config.get("services") or {})
+    builds = {
+        image.removesuffix(":latest"): service["build"]
+        for name, service in originals.items()
+        if "build" in service
+        for image in (service.get("image", ""), f"{config['name']}-{name}", f"{config['name']}_{name}")
+    }
+    for name, service in originals.items():
+        if build := builds.get(service.get("image", "?").removesuffix(":latest")):
+            service.setdefault("build", build)
         count = service.get("scale", (service.get("deploy") or {}).get("replicas", 1))
         for number in range(1, min(count, MAX_FOLLOWERS + 1) + 1):
             each = copy.deepcopy(service)
@@ -61,12 +63,12 @@ def with_settings(service: Config, values: Mapping[str, str], added: Sequence[st
     changed = copy.deepcopy(service)
     environment = changed["environment"] = changed.get("environment") or {}
     for name, text in values.items():
-        if not name.startswith("-"):
-            environment |= {name: text} if name in environment or name in added else {}
-            continue
+        if not name.startswith("-") and (name in environment or name in added):
+            environment[name] = text
+        separator = "[= \0]" if name.startswith("-") else "="  # as in sh -c "QUORUM=2 ./server"
         for field in ("entrypoint", "command"):
             if changed.get(field):
-                option = rf"((?<![\w-]){re.escape(name)}[= \0])[\w.]+"
+                option = rf"((?<![\w-]){re.escape(name)}{separator})[\w.]+"
                 changed[field] = re.sub(option, rf"\g<1>{text}", "\0".join(changed[field])).split("\0")
     return changed
 
@@ -80,14 +82,14 @@ class Copy:
         self.name = name
         self.builds: dict[str, Config] = {}
         """Each distinct build, by the image that it makes."""
-        self.seeds: list[Seed] = []
+        self.folders: dict[Path, str] = {}
+        """Folders that are mounted, with the volume that stands in for each."""
         self.files: dict[Path, Path] = {}
         """Files that are mounted, by the place of their copy."""
         self._project = project
         self._layout = layout
         self._scratch = scratch
         self._volumes: dict[str, Config] = {}
-        self._builders = {each["image"]: each for each in services.values() if "build" in each and "image" in each}
         self.services = {each: self._rewrite(each, services[each]) for each in (*layout.nodes, *layout.supports)}
 
     def _rewrite(self, name: str, service: Config) -> Config:
@@ -96,9 +98,8 @@ class Copy:
         kept |= _LIMITS | {"labels": {LABEL: self.name}, "container_name": f"{self.name}-{name}"}
         if "network_mode" not in kept:
             kept = _QUICK_DNS | kept
-        if (builder := service if "build" in service else self._builders.get(service.get("image", ""))) is not None:
-            kept.pop("build", None)
-            kept |= {"image": self._image_for(builder), "pull_policy": "never"}
+        if kept.pop("build", None):
+            kept |= {"image": self._image_for(service), "pull_policy": "never"}
         elif kept.get("pull_policy") != "never":
             kept["pull_policy"] = "missing"
         # The nodes are started in order by their own readiness; a health check may poll only twice a minute.
@@ -107,11 +108,11 @@ class Copy:
             kept["healthcheck"] = {"disable": True}
         else:
             kept["depends_on"] = {other: how for other, how in needs.items() if other in self._layout.supports}
-        kept["volumes"] = [self._mount(name, mount) for mount in kept.get("volumes", ())]
+        kept["volumes"] = [self._mount(mount) for mount in kept.get("volumes", ())]
         return kept
 
     def _image_for(self, service: Config) -> str:
-        build = {field: value for field, value in service["build"].items() if field != "tags"}
+        build = {field: value for field, value in service["build"].items() if field not in ("tags", "cache_from")}
         spec = {"build": build | {"labels": {LABEL: self.name}}} | {
             f: service[f] for f in ("platform",) if f in service
         }
@@ -121,25 +122,23 @@ class Copy:
         self.builds[image] = spec
         return image
 
-    def _mount(self, service: str, mount: Config) -> Config:
+    def _mount(self, mount: Config) -> Config:
         source, target = mount.get("source", ""), mount["target"]
         if mount["type"] == "volume" and source:
             known = (self._project.config.get("volumes") or {}).get(source) or {}
             self._volumes[source] = {field: known[field] for field in ("driver", "driver_opts") if field in known}
-        if mount["type"] != "bind" or not is_inside(source, self._project.root):
+        if mount["type"] != "bind" or not is_inside(unescaped(source), self._project.root):
             return mount
-        path = Path(source.replace("$$", "$")).resolve()
+        path = unescaped(source).resolve()
         if path.exists() and not path.is_dir():
             place = next(
                 (at for at, file in self.files.items() if file == path), self._scratch / f"file{len(self.files)}"
             )
             self.files[place] = path
             return {"type": "bind", "source": str(place), "target": target}
-        known_seed = next((number for number, seed in enumerate(self.seeds) if seed.source == path), len(self.seeds))
-        if known_seed == len(self.seeds):
-            self.seeds.append(Seed(path, service, target))
-        self._volumes[f"folder-{known_seed}"] = {}
-        return {"type": "volume", "source": f"folder-{known_seed}", "target": target, "volume": {"nocopy": True}}
+        volume = self.folders.setdefault(path, f"{self.name}-folder{len(self.folders)}")
+        self._volumes[volume] = {"name": volume}
+        return {"type": "volume", "source": volume, "target": target, "volume": {"nocopy": True}}
 
     def build_file(self) -> str:
         """A compose file that only builds the images."""

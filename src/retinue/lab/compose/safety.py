@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from retinue.lab.compose.project import Config, Project
+from retinue.lab.compose.project import Config, Project, head_of, unescaped
 
 KEPT = frozenset(
     {
@@ -29,23 +30,31 @@ DROPPED = frozenset(
 """Fields that the copy drops or replaces. Every other field is unsafe, including those of future Compose versions."""
 
 _BUILD_FIELDS = {"context", "dockerfile", "dockerfile_inline", "args", "target", "labels", "tags", "no_cache", "pull"}
+_BUILD_FIELDS |= {"cache_from", "platforms", "shm_size", "extra_hosts", "ulimits"}
+_OTHER_FILES = ((rb"(?m)(^|[{,])\W{0,4}include['\"]? *:",), (rb"\bextends['\"]? *:", rb"\bfile['\"]? *:"))
+"""Compose merges such files without a trace in its output."""
 _CAPABILITIES = {"NET_ADMIN", "NET_RAW", "NET_BIND_SERVICE", "CHOWN", "SETUID", "SETGID", "DAC_OVERRIDE", "FOWNER"}
 
 
-def is_inside(path: str, root: Path) -> bool:
+def is_inside(path: Path, root: Path) -> bool:
     """Whether a path is in the project's folder, after following symbolic links."""
     try:
-        return Path(path).is_absolute() and Path(path).resolve().is_relative_to(root)
+        return path.is_absolute() and path.resolve().is_relative_to(root)
     except (OSError, RuntimeError, ValueError):
         return False
 
 
 def unsafe_requests(project: Project, names: Iterable[str]) -> list[str]:
     """What these services ask for that is unsafe, a phrase each."""
-    found = [f"{name} {what}" for name in names for what in _of_service(project, project.config["services"][name])]
-    found += [f"it reads {file}" for file in project.env_files if "$" in file or not is_inside(file, project.root)]
-    for file in (project.file, project.file.parent / ".env"):
-        found += [] if is_inside(str(file), project.root) else [f"{file.name} is a link to a file outside the folder"]
+    found = []
+    for name in names:
+        found += [f"{name} {what}" for what in _of_service(project, project.config["services"][name])]
+        found += [f"{name} reads {f}" for f in project.env_files.get(name, ()) if not is_inside(Path(f), project.root)]
+    for file in (project.file, *project.overrides, project.file.parent / ".env"):
+        if not is_inside(file, project.root):
+            found.append(f"{file.name} is a link to a file outside the folder")
+        elif file.name != ".env" and any(all(re.search(p, head_of(file)) for p in each) for each in _OTHER_FILES):
+            found.append(f"{file.name} includes or extends other files, whose paths cannot be checked")
     return [*dict.fromkeys(found)]
 
 
@@ -73,8 +82,8 @@ def _of_build(project: Project, build: Config) -> Iterator[str]:
     if build:
         context = build.get("context", "")
         for path in (context, str(Path(context, build.get("dockerfile", "Dockerfile")))):
-            if not is_inside(path, project.root):
-                yield f"builds from {path}"
+            if not is_inside(unescaped(path), project.root):
+                yield f"builds from {path} (if that is the project, name that folder)"
                 return
 
 
@@ -82,7 +91,7 @@ def _of_files(project: Project, service: Config) -> Iterator[str]:
     for mount in service.get("volumes") or ():
         kind, source = mount.get("type"), mount.get("source", "")
         volume = (project.config.get("volumes") or {}).get(source) or {}
-        if kind == "bind" and not is_inside(source, project.root):
+        if kind == "bind" and not is_inside(unescaped(source), project.root):
             yield f"mounts {source}"
         elif kind == "volume" and (volume.get("driver", "local") != "local" or volume.get("driver_opts")):
             yield f"mounts the volume {source}, which has driver options"
@@ -91,5 +100,5 @@ def _of_files(project: Project, service: Config) -> Iterator[str]:
     for kind in ("configs", "secrets"):
         for used in service.get(kind) or ():
             file = ((project.config.get(kind) or {}).get(used["source"]) or {}).get("file")
-            if file is not None and not is_inside(file, project.root):
+            if file is not None and not is_inside(unescaped(file), project.root):
                 yield f"mounts {file}"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -51,32 +51,34 @@ def folders_below(folder: Path) -> Iterator[tuple[Path, list[str]]]:
         yield Path(place), sorted(files)
 
 
-def _texts(folder: Path) -> list[tuple[bool, str]]:
+def _texts(folders: Collection[Path]) -> list[tuple[bool, str]]:
     """The source files, the servers first, and whether each is likely a server."""
     files = [
-        place / name
+        (folder, place / name)
+        for folder in folders
+        if not any(other in folder.parents for other in folders)
         for place, names in folders_below(folder)
         for name in names
         if Path(name).suffix in _CODE.split() or "Dockerfile" in name or name.lower() == "readme.md"
     ]
 
-    def is_server(file: Path) -> bool:
+    def is_server(folder: Path, file: Path) -> bool:
         return not re.search(r"(?i)test|readme|analy|perf|bench|plot|client", str(file.relative_to(folder)))
 
     texts = []
-    for file in sorted(files, key=lambda file: not is_server(file))[:MAX_FILES]:
+    for folder, file in sorted(files, key=lambda each: not is_server(*each))[:MAX_FILES]:
         try:
             if file.is_file() and not file.is_symlink():
                 with file.open("rb") as opened:
-                    texts.append((is_server(file), opened.read(MAX_FILE_BYTES).decode("utf-8", "replace")))
+                    texts.append((is_server(folder, file), opened.read(MAX_FILE_BYTES).decode("utf-8", "replace")))
         except OSError:
             continue
     return texts
 
 
-def read_hints(folder: Path) -> Hints:
-    """Search a project's source."""
-    texts = _texts(folder)
+def read_hints(*folders: Path) -> Hints:
+    """Search the source in these folders."""
+    texts = _texts(dict.fromkeys(folders))
     paths: list[str] = []
     prefixes: list[str] = []
     for _, text in texts:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import math
 from collections.abc import Callable, Iterable, Sequence
+from statistics import median
 
 from retinue.lab.exercise import faults
 from retinue.lab.exercise.findings import Verdict
@@ -20,7 +21,7 @@ TIGHT_SHARE = 0.35
 MARGIN_MS = 60.0
 SHORTEST_DELAY_MS = 65.0
 SHORTEST_RANGE_MS = 300.0
-LIMIT_MS = 9000.0
+LIMIT_MS = 10_000.0
 
 
 class SingleWrites:
@@ -35,11 +36,12 @@ class SingleWrites:
         self._range_ms = self._max_ms - min_ms
 
     async def run(self, count: int = MOST_WRITES) -> None:
-        """Write until the delays are evidently random and the response evidently early, or there are `count`."""
+        """Write until the delays are evidently random and the response evidently early, or timing is hopeless."""
         target = self._subject.target
         ends_ms = target.now_ms() + LIMIT_MS
         async with tracking(self._subject) as tracker:
             while len(self.writes) < count and not self._is_conclusive() and target.now_ms() < ends_ms:
+                count += bool(self.writes and self.writes[-1].stall_ms and count > FEWEST_WRITES)  # That one is void.
                 self.writes.append(await self._track(tracker))
 
     async def _track(self, tracker: Tracker) -> Tracked:
@@ -53,7 +55,9 @@ class SingleWrites:
         return write
 
     def _is_conclusive(self) -> bool:
-        return len(self.writes) >= FEWEST_WRITES and self._is_random() and self.responds_early
+        if len(self.writes) < FEWEST_WRITES:
+            return False
+        return not self._unstalled or (self._is_random() and self.responds_early)
 
     @property
     def slowest_ms(self) -> float:
@@ -81,6 +85,21 @@ class SingleWrites:
         )
 
     @property
+    def stall_ms(self) -> float:
+        """For how long a write usually keeps the leader from serving reads."""
+        return median(write.stall_ms for write in self.writes)
+
+    @property
+    def losses(self) -> int:
+        """The acknowledged writes with a copy that did not arrive."""
+        return sum(write.acknowledged_ms < math.inf and not write.is_complete for write in self.writes)
+
+    @property
+    def _unstalled(self) -> list[Tracked]:
+        """The writes whose timing is their delays': a leader that stalls sends in bunches, and responds late."""
+        return [write for write in self.writes if not write.stall_ms]
+
+    @property
     def responds_early(self) -> bool:
         """Whether a follower lacked a write after its acknowledgement."""
         return any(copy.absent_ms > write.acknowledged_ms for write in self.writes for copy in write.copies)
@@ -104,15 +123,20 @@ class SingleWrites:
     def judge_randomness(self) -> None:
         """Judge the delays, which must be known to be in force."""
         subject, tight_ms = self._subject, self._range_ms * TIGHT_SHARE
-        together = sum(_most_spread(write.copies) < tight_ms for write in self.writes)
+        together = sum(_most_spread(write.copies) < tight_ms for write in self._unstalled)
         constant = sum(_most_spread(copies, outliers=1) < tight_ms for copies in self._by_follower())
         delays = f"delays {self._min_ms:g} to {self._max_ms:g} ms"
         can_tell = self._range_ms >= SHORTEST_RANGE_MS and len(subject.followers) >= 4
-        if can_tell and together >= max(TIGHT_WRITES, len(self.writes) - 2):
+        if can_tell and together >= max(TIGHT_WRITES, len(self._unstalled) - 2):
             evidence = (
                 f"{delays}: in {together} of {len(self.writes)} writes all copies arrived within {tight_ms:.0f} ms"
             )
-        elif can_tell and len(self.writes) > TIGHT_WRITES and constant == len(subject.followers):
+        elif (
+            can_tell
+            and len(self._unstalled) >= TIGHT_WRITES
+            and len(self.writes) > TIGHT_WRITES
+            and constant == len(subject.followers)
+        ):
             evidence = f"{delays}: in {len(self.writes)} writes each follower's copy always took the same time"
         elif self._is_random():
             return subject.conclude(
@@ -137,7 +161,7 @@ class SingleWrites:
         if quorum is None or quorum >= len(subject.followers):
             why = "needs a known write quorum below the number of followers"
             return subject.conclude(Verdict.SKIPPED, why, faults.WAITS_FOR_ALL)
-        late = [write for write in self.writes if _waited_ms(write, quorum) > 2 * MARGIN_MS]
+        late = [write for write in self._unstalled if _waited_ms(write, quorum) > 2 * MARGIN_MS]
         if len(late) < TIGHT_WRITES - 1:
             why = "no write was acknowledged before its last copy, but the copies arrived close together"
             return subject.conclude(Verdict.UNDECIDED, why, faults.WAITS_FOR_ALL)

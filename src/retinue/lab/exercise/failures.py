@@ -16,8 +16,8 @@ from retinue.lab.targets.contract import Action
 
 MARGIN_MS = 1100.0
 """A write that takes this much longer than the slowest healthy one is waiting for something."""
-REFUSED_MS = 400.0
-"""A write that fails sooner was refused, and has not waited."""
+LATE_MS = 300.0
+"""A write that ends no more than this after the slowest healthy one has not waited."""
 DEGRADED_ROUNDS = 3
 DEGRADED_TIMEOUT_MS = 8000.0
 
@@ -33,6 +33,7 @@ class FailureProbes:
         """While one write waited for its quorum, another was not sent."""
         self._subject = subject
         self._nodes = nodes
+        self._slowest_ms = slowest_ms
         self._limit_ms = slowest_ms + MARGIN_MS
         self._degraded_ms = 0.0
         self._too_few: list[tuple[Put, Sequence[str], Action]] = []
@@ -57,7 +58,7 @@ class FailureProbes:
         """Whether two writes in a row wait for these followers, although writes succeed with them."""
         for _ in range(2):
             put = await self._put_while_paused(paused)
-            if put.is_acknowledged or put.written.latency_ms < REFUSED_MS:
+            if put.is_acknowledged or put.written.latency_ms < self._slowest_ms + LATE_MS:
                 return False
             if not (await self._subject.put(timeout_ms=self._limit_ms)).is_acknowledged:
                 raise ClusterError("writes are as slow without paused followers")
@@ -69,7 +70,8 @@ class FailureProbes:
         spare = len(followers) - quorum
         first, last = followers[:spare], followers[quorum:]
         if subject.has(faults.WAITS_FOR_ALL):
-            if not await self._waits_for(last[-1:]) and self._limit_ms > 3 * MARGIN_MS:
+            put = await self._put_while_paused(last[-1:])
+            if put.is_acknowledged and put.written.latency_ms < self._slowest_ms:
                 subject.withdraw(faults.WAITS_FOR_ALL, Verdict.UNDECIDED, "a paused follower did not delay a write")
             return subject.conclude(Verdict.SKIPPED, "it waits for all", *WAITING_FAULTS)
         blocking = [paused for paused in (last, first) if await self._waits_for(paused)]
@@ -117,13 +119,17 @@ class FailureProbes:
             if sum(put.written.latency_ms for put in puts) > DEGRADED_TIMEOUT_MS:
                 break
         self._degraded_ms = max((put.written.latency_ms for put in puts if put.is_acknowledged), default=0.0)
-        failed = [put for put in puts if put.reports_failure]
         good = sum(put.is_acknowledged for put in puts)
+        # Without any success, no response is a failure too: the leader hangs or has crashed.
+        counts_silence = not good and not subject.has(faults.WAITS_FOR_ALL)
+        failed = [put for put in puts if put.reports_failure or (counts_silence and put.written.response is None)]
         evidence = f"quorum {quorum}, {quorum} followers alive: {good} of {len(puts)} writes acknowledged"
         if len(failed) >= 2:
             lines = [self._nodes.shell_line(Action.KILL, dead), subject.curl_write("a", "1")]
             picture = self._picture(dead, Action.KILL, "fails", "bad")
-            subject.found(faults.DEAD_FOLLOWER, f"{evidence}; others got {failed[0].response_text}", picture, *lines)
+            subject.found(
+                faults.DEAD_FOLLOWER, f"{evidence}; one failed with: {failed[0].response_text}", picture, *lines
+            )
             return True
         subject.withdraw(faults.DEAD_FOLLOWER, Verdict.UNDECIDED, evidence)
         subject.conclude(Verdict.OK if good == len(puts) else Verdict.UNDECIDED, evidence, faults.DEAD_FOLLOWER)
@@ -187,7 +193,7 @@ class FailureProbes:
 
     # --- another quorum ---
 
-    async def probe_quorum_changed(self, earlier: int, limit_ms: float) -> None:
+    async def probe_quorum_changed(self, earlier: int, limit_ms: float = 0.0) -> None:
         """At a higher quorum, leave only as many followers running as the `earlier` quorum needed."""
         subject = self._subject
         paused = subject.followers[earlier:]

@@ -16,15 +16,22 @@ from retinue.checking.diagnosis import counted
 from retinue.errors import ClusterError
 from retinue.lab.exercise import faults, queues
 from retinue.lab.exercise.delays import SingleWrites
-from retinue.lab.exercise.failures import ALONE_FAULTS, REFUSED_MS, WAITING_FAULTS, FailureProbes
+from retinue.lab.exercise.failures import ALONE_FAULTS, MARGIN_MS, WAITING_FAULTS, FailureProbes
 from retinue.lab.exercise.findings import Finding, Grid, Verdict
 from retinue.lab.exercise.nodes import Nodes
-from retinue.lab.exercise.replicas import REPLICA_FAULTS, judge_lasting_copies, probe_follower_writes, probe_replicas
+from retinue.lab.exercise.replicas import (
+    REPLICA_FAULTS,
+    doubt_losses_under_load,
+    judge_lasting_copies,
+    probe_follower_writes,
+    probe_replicas,
+)
 from retinue.lab.exercise.replication import Kind, ReplicationProbe
 from retinue.lab.exercise.restarting import probe_versions
 from retinue.lab.exercise.settings import Setup
 from retinue.lab.exercise.starting import Starter, Unhealthy, discover_patiently, judge_unhealthy, learn_words, warm_up
 from retinue.lab.exercise.subject import Subject
+from retinue.lab.exercise.tracking import Tracked
 from retinue.lab.targets.contract import Action
 from retinue.lab.targets.dialects import Dialect
 from retinue.lab.targets.discovery import Search
@@ -34,6 +41,10 @@ ALONE_UNTIL_S = 58.0
 ALONE_LIMITS_S = (6.5, 16.0)
 OPTIONAL_UNTIL_S = 72.0
 THIRD_START_UNTIL_S = 56.0
+THIRD_START_IN_DOUBT_UNTIL_S = 100.0
+REFUSED_MS = 400.0
+SHORT_DELAYS_MS = (20.0, 250.0)
+"""For a repetition that must not run into a short timeout of the server."""
 UNKNOWN_DELAY_MS = 2000.0
 """Assumed as the largest delay where it is not known, unless a write took longer."""
 
@@ -69,7 +80,7 @@ async def _probe_reading(subject: Subject, writes: SingleWrites) -> ReplicationP
     await writes.run()
     _describe(subject, writes)
     writes.judge_waiting()
-    probe = await probe_replicas(subject, _longest_ms(subject, writes))
+    probe = await probe_replicas(subject, _longest_ms(subject, writes), writes.stall_ms)
     subject.progress("a write at a follower")
     await probe_follower_writes(subject, _longest_ms(subject, writes))
     return probe
@@ -82,14 +93,12 @@ async def check_running(subject: Subject, urls: dict[str, str], named: Dialect |
     try:
         await discover_patiently(subject, urls, Search(named, (), False, timeout_s), token)
     except Unhealthy as error:
-        error.raise_unless_evident()
         judge_unhealthy(subject, error)
         return subject.findings(Verdict.SKIPPED, "no write is acknowledged")
     writes = SingleWrites(subject)
     _describe(subject, writes)
     subject.progress("single writes")
     if (probe := await _probe_reading(subject, writes)) is not None:
-        judge_lasting_copies(subject, probe)
         writes.judge_sequence()
         if subject.max_delay_ms is None:
             subject.conclude(Verdict.SKIPPED, "needs --max-delay-ms", faults.DELAY_NOT_RANDOM, faults.POOL)
@@ -98,6 +107,8 @@ async def check_running(subject: Subject, urls: dict[str, str], named: Dialect |
                 writes.judge_randomness()
             subject.progress("concurrent writes")
             await queues.probe_random_burst(subject, subject.max_delay_ms)
+        doubt_losses_under_load(subject, probe, writes.losses, _longest_ms(subject, writes))
+        judge_lasting_copies(subject, probe)
     return subject.findings(Verdict.SKIPPED, "needs control of the nodes: give the project's folder")
 
 
@@ -117,7 +128,6 @@ class ProjectCheck:
         try:
             writes = await self.starter.first_start(self._quorum)
         except Unhealthy as error:
-            error.raise_unless_evident()
             judge_unhealthy(subject, error, await nodes.log(self.starter.leader), nodes.caveat)
             self._judge_containers()
             return subject.findings(Verdict.SKIPPED, "no write is acknowledged")
@@ -130,9 +140,14 @@ class ProjectCheck:
         longest_ms = _longest_ms(subject, writes)
         failures = FailureProbes(subject, nodes, max(subject.max_delay_ms or UNKNOWN_DELAY_MS / 2, writes.slowest_ms))
         await self._probe_failures(failures, writes, probe)
-        with self._undecided_on_error(*_TIMING_FAULTS, faults.QUORUM_IGNORED):
-            await self._probe_long_delay(failures, writes, can_read=probe is not None)
+        with self._undecided_on_error(*_TIMING_FAULTS):
+            await self._probe_long_delay(setup, failures, writes, can_read=probe is not None)
+        with self._undecided_on_error(faults.QUORUM_IGNORED):
+            if self._can_probe_quorum():  # The long delay was beyond its timeout.
+                await self.starter.start(setup._replace(quorum=len(subject.followers)).with_delays(*SHORT_DELAYS_MS))
+                await failures.probe_quorum_changed(self._quorum)
         if probe is not None:
+            doubt_losses_under_load(subject, probe, writes.losses, longest_ms)
             with self._undecided_on_error():
                 await self._probe_smallest_quorum(setup, longest_ms, probe)
         self._explain_away()
@@ -173,7 +188,7 @@ class ProjectCheck:
     ) -> None:
         subject, quorum = self._subject, self._subject.quorum
         if quorum is None:
-            why = "no variable that sets the write quorum was found, or it cannot be changed: name it --quorum-variable"
+            why = "no variable that sets the write quorum was found, or it cannot be changed: give --quorum-variable"
             subject.conclude(
                 Verdict.UNDECIDED, why, *(f for f in _QUORUM_FAULTS if subject.verdict(f) is not Verdict.OK)
             )
@@ -197,51 +212,48 @@ class ProjectCheck:
 
     async def _probe_dead(self, failures: FailureProbes, quorum: int | None) -> None:
         subject = self._subject
-        is_fresh = not all([(await subject.put(timeout_ms=4000)).is_acknowledged for _ in range(2)])
-        if is_fresh:
-            await self._start_again()
+        if not any(put.is_acknowledged for put in await asyncio.gather(subject.put(), subject.put())):
+            await self._start_again(self.starter.setup)
         subject.progress("dead followers")
         if quorum is not None:
             is_explained = subject.has(faults.WAITS_FOR_TOO_MANY) or subject.has(faults.WAITS_FOR_FIXED)
             if is_explained:
                 subject.conclude(Verdict.SKIPPED, "it waits for the wrong followers", faults.DEAD_FOLLOWER)
-            elif await failures.probe_dead_followers(quorum) and not is_fresh:
-                with self._undecided_on_error(faults.DEAD_FOLLOWER):  # The earlier probes may have confused it.
+            elif await failures.probe_dead_followers(quorum):
+                with self._undecided_on_error():  # The earlier probes may have confused it.
                     subject.withdraw(faults.DEAD_FOLLOWER, Verdict.UNDECIDED, "failed writes could not be repeated")
-                    await self._start_again()
+                    await self._start_again(self.starter.setup.with_delays(*SHORT_DELAYS_MS))
                     await failures.probe_dead_followers(quorum)
             await failures.probe_too_few_alive(quorum)
         shortest_s, longest_s = ALONE_LIMITS_S
         await failures.probe_alone(1000 * min(max(ALONE_UNTIL_S - self._elapsed_s, shortest_s), longest_s))
 
-    async def _start_again(self) -> None:
-        await self.starter.start(self.starter.setup)
+    async def _start_again(self, setup: Setup) -> None:
+        await self.starter.start(setup)
         await warm_up(self._subject)
 
     # --- the full quorum, and one long delay ---
 
-    async def _probe_long_delay(self, failures: FailureProbes, writes: SingleWrites, *, can_read: bool) -> None:
-        subject, starter, first = self._subject, self.starter, self.starter.setup
+    async def _probe_long_delay(
+        self, first: Setup, failures: FailureProbes, writes: SingleWrites, *, can_read: bool
+    ) -> None:
+        subject = self._subject
+        if not can_read:
+            return
         if first.unit is None:
             why = "no variable that sets the delay was found, or it has no effect"
-            subject.conclude(Verdict.UNDECIDED, why, *(f for f in _TIMING_FAULTS if subject.verdict(f) is None))
-            if can_read:
-                writes.judge_sequence()
+            subject.conclude(Verdict.UNDECIDED, why, *_TIMING_FAULTS)
+            writes.judge_sequence()
+            return
         full = first._replace(quorum=first.quorum and len(subject.followers))
-        limit_ms = 0.0
-        if first.unit is not None and can_read:
-            # The followers get no delay, to show who sleeps.
-            long = full.with_delays(queues.DELAY_MS - queues.DELAY_RANGE_MS, queues.DELAY_MS)
-            await starter.start(long, followers=full.with_delays(1, 10))
-            if not await self._probe_single_write(long, writes):
-                return
-            limit_ms = queues.DELAY_MS + 1200
-        elif self._can_probe_quorum():
-            await starter.start(full)
-        if self._can_probe_quorum() and not subject.has(faults.ONE_BY_ONE):
+        long = full.with_delays(queues.DELAY_MS - queues.DELAY_RANGE_MS, queues.DELAY_MS)
+        await self.starter.start(long, followers=full.with_delays(1, 10))  # That shows who sleeps.
+        if (write := await self._probe_single_write(long, writes)) is None:
+            return
+        if write.put is not None and write.put.is_acknowledged and self._can_probe_quorum():
             subject.progress("paused followers at the full quorum")
-            await failures.probe_quorum_changed(self._quorum, limit_ms)
-        if limit_ms and subject.verdict(faults.POOL) is None:
+            await failures.probe_quorum_changed(self._quorum, write.put.written.latency_ms + MARGIN_MS)
+        if subject.verdict(faults.POOL) is None:
             subject.progress("concurrent writes")
             await queues.probe_burst(subject, holds_lock=failures.holds_lock)
 
@@ -249,11 +261,11 @@ class ProjectCheck:
         subject, fault = self._subject, faults.QUORUM_IGNORED
         is_suspect = any(map(subject.has, (faults.LEADER_COUNTED, faults.WAITS_FOR_TOO_MANY)))
         if subject.verdict(fault) is None and self._elapsed_s > OPTIONAL_UNTIL_S and not is_suspect:
-            subject.conclude(Verdict.SKIPPED, "the other probes took too long", fault)
+            subject.conclude(Verdict.UNDECIDED, "the other probes left no time for this one", fault)
         return subject.verdict(fault) is None
 
-    async def _probe_single_write(self, long: Setup, writes: SingleWrites) -> bool:
-        """Judge who sleeps, and whether the sends of one write are concurrent. Return whether it was delayed."""
+    async def _probe_single_write(self, long: Setup, writes: SingleWrites) -> Tracked | None:
+        """Judge who sleeps, and whether the sends of one write are concurrent. Return it, if it was delayed."""
         subject = self._subject
         subject.progress("one write with a long delay")
         tracker = await queues.single_write(subject)
@@ -266,19 +278,19 @@ class ProjectCheck:
             subject.conclude(Verdict.UNDECIDED, why, *_TIMING_FAULTS)
             writes.judge_randomness()
             writes.judge_sequence()
-            return False
-        if queues.is_delayed(write):
+            return None
+        if queues.delayed_share(write) > 1 / 3:
             subject.conclude(Verdict.OK, "the leader's delay holds the sends back", faults.DELAY_IN_FOLLOWER)
         else:
             await self.starter.start(long)
             tracker = await queues.single_write(subject)
-            if not queues.is_delayed(tracker.writes[0]):
+            if queues.delayed_share(tracker.writes[0]) < 0.8:
                 subject.conclude(Verdict.UNDECIDED, "the variables of the delay have no effect", *_TIMING_FAULTS)
-                return False
+                return None
             queues.found_delay_in_follower(subject, write, tracker.writes[0])
         writes.judge_randomness()
         queues.judge_single_write(subject, tracker)
-        return True
+        return tracker.writes[0]
 
     # --- quorum 1 ---
 
@@ -291,11 +303,18 @@ class ProjectCheck:
         subject = self._subject
         order = subject.verdict(faults.OLD_VALUE_WINS)
         doubts_order = order is Verdict.UNDECIDED or (order is Verdict.OK and first.race_ms > 1.5 * setup.max_ms)
-        is_due = subject.has(faults.LEADER_COUNTED) or doubts_order or self._elapsed_s < THIRD_START_UNTIL_S
+        is_in_doubt = (
+            doubts_order
+            or subject.has(faults.LEADER_COUNTED)
+            or subject.verdict(faults.LOST_SENDS) is Verdict.UNDECIDED
+        )
+        is_due = self._elapsed_s < (THIRD_START_IN_DOUBT_UNTIL_S if is_in_doubt else THIRD_START_UNTIL_S)
         if is_due and (setup.quorum or 0) > 1 and self._nodes.variables.quorum and not subject.has(faults.LOST_SENDS):
-            await self.starter.start(setup._replace(quorum=1))
-            await warm_up(subject)
-            await probe_replicas(subject, longest_ms)
+            await self._start_again(setup._replace(quorum=1))
+            writes = SingleWrites(subject, setup.min_ms)
+            await writes.run(2)
+            probe = await probe_replicas(subject, longest_ms, writes.stall_ms)
+            doubt_losses_under_load(subject, probe, writes.losses, longest_ms)
 
     def _explain_away(self) -> None:
         """Withdraw findings that are only the effect of another, or rest on a setting that may not be in force."""

@@ -95,9 +95,9 @@ async def single_write(subject: Subject) -> Tracker:
     return tracker
 
 
-def is_delayed(write: Tracked) -> bool:
-    """Whether a copy arrived, and took a good part of the fixed delay."""
-    return any(copy.has_arrived and copy.absent_ms - write.begun_ms > DELAY_MS / 3 for copy in write.copies)
+def delayed_share(write: Tracked) -> float:
+    """A lower bound of the longest delay of a copy that arrived, as a share of the fixed delay."""
+    return max((copy.absent_ms - write.begun_ms for copy in write.copies if copy.has_arrived), default=0.0) / DELAY_MS
 
 
 def found_delay_in_follower(subject: Subject, undelayed: Tracked, delayed: Tracked) -> None:
@@ -131,10 +131,18 @@ def judge_single_write(subject: Subject, tracker: Tracker) -> None:
         subject.conclude(Verdict.UNDECIDED, evidence, faults.ONE_BY_ONE)
 
 
-async def _burst(tracker: Tracker) -> None:
+async def _burst(tracker: Tracker) -> list[asyncio.Task[bool | None]]:
+    """Begin the writes, and after each a read at the leader: those that return show how many requests it takes."""
+    subject, reads = tracker.subject, []
     for _ in range(WRITES):
-        tracker.write()
+        write = tracker.write()
         await asyncio.sleep(STAGGER_S)
+        reads.append(tracker.run(subject.holds(subject.leader, write.key, write.value)))
+    return reads
+
+
+def _burst_line(subject: Subject) -> str:
+    return f"time (for i in $(seq {WRITES}); do {subject.curl_write('a$i', '1')} & done; wait)"
 
 
 async def _keys_at_leader(subject: Subject, writes: Sequence[Tracked], until_ms: float) -> int | None:
@@ -152,17 +160,19 @@ async def probe_burst(subject: Subject, *, holds_lock: bool) -> None:
     `holds_lock`: a write that waits is known to hold up others. Else the keys on the leader show how many it has begun.
     """
     async with tracking(subject) as tracker:
-        await _burst(tracker)
+        reads = await _burst(tracker)
         begun_ms = tracker.writes[0].begun_ms
         await asyncio.sleep(0.5)
         at_leader = await _keys_at_leader(subject, tracker.writes, begun_ms + 0.95 * DELAY_MS)
+        if at_leader is None:  # Its threads are all busy: with as many writes as it served reads, and one more.
+            at_leader = 1 + sum(read.done() for read in reads)
         await tracker.wait(lambda: False, begun_ms + DELAY_MS + 200)
         tracker.poll(tracker.writes)
         await _await_second_wave(tracker)
     copies, waves = tracker.copies, _waves(tracker)
     setting = f"{subject.at_quorum}every delay {DELAY_MS / 1000:g} s, {WRITES} writes at once"
     if waves is not None and len(waves.rest) >= FEWEST_LATE:
-        return _judge_waves(subject, tracker, waves, at_leader or (1 if holds_lock else at_leader), setting)
+        return _judge_waves(subject, tracker, waves, at_leader or int(holds_lock), setting)
     in_time = sum(
         _arrival_ms(write, copy) < _second_wave_ms(tracker) for write in tracker.writes for copy in write.copies
     )
@@ -171,24 +181,24 @@ async def probe_burst(subject: Subject, *, holds_lock: bool) -> None:
     return subject.conclude(Verdict.OK if is_one_wave else Verdict.UNDECIDED, evidence, *QUEUE_FAULTS)
 
 
-def _judge_waves(subject: Subject, tracker: Tracker, waves: Waves, at_leader: int | None, setting: str) -> None:
+def _judge_waves(subject: Subject, tracker: Tracker, waves: Waves, at_leader: int, setting: str) -> None:
     followers, size = len(subject.followers), len(waves.first)
     silent_s = (waves.silence_ms[1] - waves.silence_ms[0]) / 1000
     evidence = f"{setting}: the copies stood still at {size} of {len(tracker.copies)} for {silent_s:.1f} s"
     handled = math.ceil(size / followers)
     is_batched = sum(copy.has_arrived for copy in waves.rest) > 3 * size
     picture = by_follower(tracker.writes, "When the copies of concurrent writes arrived. Later waves are not shown.")
-    lines = f"time (for i in $(seq {WRITES}); do {subject.curl_write('a$i', '1')} & done; wait)"
+    lines = _burst_line(subject)
     if is_batched:
         subject.conclude(Verdict.OK, f"{evidence}; the others followed together, as in a batch", *QUEUE_FAULTS)
-    elif size % followers == 0 and at_leader in (None, handled):
+    elif size % followers == 0 and at_leader and abs(at_leader - handled) <= (handled > 2):
         evidence += f"; the leader handled {counted(handled, 'write')} at a time"
         if handled < EXERCISE_CONCURRENCY:
             subject.found(faults.REQUESTS_QUEUE, evidence, picture, lines)
         subject.conclude(Verdict.OK, evidence, *QUEUE_FAULTS)
-    elif ran_between(tracker.leader_reads_ms, *waves.silence_ms):
+    elif handled < at_leader < WRITES or ran_between(tracker.leader_reads_ms, *waves.silence_ms):
         subject.found(faults.POOL, evidence, picture, lines)
-        subject.conclude(Verdict.OK, "the leader served reads meanwhile", faults.REQUESTS_QUEUE)
+        subject.conclude(Verdict.OK, "the leader took more writes than it sent", faults.REQUESTS_QUEUE)
     else:
         subject.conclude(Verdict.UNDECIDED, f"{evidence}, but the leader stood still too", *QUEUE_FAULTS)
 
@@ -207,11 +217,10 @@ async def probe_random_burst(subject: Subject, longest_ms: float) -> None:
         f"largest delay {longest_ms:g} ms, {WRITES} writes at once: {len(late)} of {len(tracker.copies)} copies "
         f"took more than {late_ms / 1000:.1f} s"
     )
-    prompt_reads = len(tracker.leader_reads_ms) > (subject.target.now_ms() - begun_ms - longest_ms) / 200
+    prompt_reads = len(tracker.leader_reads_ms) > (subject.target.now_ms() - begun_ms - longest_ms) / 120
     if len(late) >= FEWEST_LATE and prompt_reads:
         picture = by_follower(tracker.writes, "When the copies of concurrent writes arrived.")
-        lines = f"time (for i in $(seq {WRITES}); do {subject.curl_write('a$i', '1')} & done; wait)"
-        subject.found(faults.POOL, evidence, picture, lines)
+        subject.found(faults.POOL, evidence, picture, _burst_line(subject))
     elif late:
         subject.conclude(Verdict.UNDECIDED, f"{evidence}, which a busy machine may explain", faults.POOL)
     else:

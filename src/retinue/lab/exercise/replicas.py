@@ -9,7 +9,7 @@ from retinue.checking.diagnosis import counted
 from retinue.checking.replicas import Settled
 from retinue.lab.exercise import faults
 from retinue.lab.exercise.findings import Grid, Tone, Verdict
-from retinue.lab.exercise.replication import RACERS, Kind, ReplicationProbe, copies
+from retinue.lab.exercise.replication import CONCURRENCY, FEWEST_KEYS, Kind, ReplicationProbe, copies
 from retinue.lab.exercise.subject import WRITE_TIMEOUT_MS, Put, Subject
 from retinue.lab.observed import Observed
 
@@ -18,17 +18,21 @@ PHASE_MS = 2500.0
 QUIET_MS = 5000.0
 """Replicas that still differ this long after the largest delay and the last change differ for good."""
 SETTLE_LIMIT_MS = 25_000.0
-FEWEST_KEYS = 3
-"""A fault needs this many keys as evidence: a single send may be lost to a timeout on a busy machine."""
+STALL_LIMIT_MS = 1500.0
+"""The load is chosen so that it keeps the leader from serving requests for at most this long."""
 SHOWN_KEYS = 12
 
 REPLICA_FAULTS = (faults.LOST_SENDS, faults.OLD_VALUE_WINS, faults.DELETE_NOT_SENT, faults.DELETE_COMES_BACK)
 
 
-async def probe_replicas(subject: Subject, longest_ms: float) -> ReplicationProbe:
-    """Run the replication probe and judge it. `longest_ms`: the longest that a send is expected to take."""
+async def probe_replicas(subject: Subject, longest_ms: float, stall_ms: float) -> ReplicationProbe:
+    """Run the replication probe and judge it.
+
+    `longest_ms`: the longest that a send is expected to take. `stall_ms`: for how long one write occupies the leader.
+    """
+    concurrency = min(int(STALL_LIMIT_MS / max(stall_ms, 1)), CONCURRENCY)
     observed = Observed(subject.target, subject.leader, WRITE_TIMEOUT_MS)
-    probe = ReplicationProbe(subject.target, observed, subject.new_name(), KEYS, PHASE_MS)
+    probe = ReplicationProbe(subject.target, observed, subject.new_name(), KEYS, PHASE_MS, concurrency)
     await probe.write(lambda _, what: subject.progress(what))
     subject.progress("waiting for the replicas to settle")
     quiet_ms = longest_ms + QUIET_MS
@@ -54,7 +58,7 @@ def _judge_sends(subject: Subject, probe: ReplicationProbe, settled: Settled) ->
         f"{subject.at_quorum}{len(keys)} keys written once: {missing} of {followers * len(keys)} copies never arrived"
     )
     # Followers that join late miss only the first keys.
-    if len(short) >= max(FEWEST_KEYS, len(keys) / 4) and {*short} & {*keys[-KEYS:]}:
+    if len(short) >= max(FEWEST_KEYS, len(keys) / 4) and {*short} & {*keys[len(keys) // 2 :]}:
         caption = f"Keys that were written once, {settled.quiet_ms / 1000:.0f} s after the last change."
         lines = [subject.curl_write("a", "1"), "sleep 5", *subject.curl_read_all("a")]
         subject.found(faults.LOST_SENDS, evidence, _grid(settled, keys, caption), *lines)
@@ -69,12 +73,12 @@ def _judge_order(subject: Subject, probe: ReplicationProbe, settled: Settled) ->
     facts = probe.facts(settled, subject.quorum or 0, differences)
     differing, proven = sum(map(len, differences.values())), sum(node.went_back for node in facts)
     evidence = (
-        f"{subject.at_quorum}{RACERS} writes at once on each of {len(keys)} keys: {differing} of "
+        f"{subject.at_quorum}{probe.racers} writes at once on each of {len(keys)} keys: {differing} of "
         f"{len(keys) * len(subject.followers)} copies differ from the leader for good"
     )
     if proven >= 2:
         evidence += "" if proven == differing else f", at least {proven} of them not for a lost send"
-        caption = "Each key got four writes at once. A letter stands for one value."
+        caption = "Each key got several writes at once. A letter stands for one value."
         race = f"for i in 1 2 3 4; do {subject.curl_write('a', 'v$i')} & done; wait; sleep 2"
         subject.found(faults.OLD_VALUE_WINS, evidence, _grid(settled, keys, caption), race, *subject.curl_read_all("a"))
     elif differing and subject.has(faults.LOST_SENDS):
@@ -90,9 +94,9 @@ def _judge_deletes(subject: Subject, probe: ReplicationProbe, settled: Settled) 
     both = (faults.DELETE_NOT_SENT, faults.DELETE_COMES_BACK)
     if not subject.target.deletes:
         return subject.conclude(Verdict.SKIPPED, "the server has no delete", *both)
-    keys = [key for key in probe.acknowledged(Kind.CALM) if key not in settled.dumps[settled.leader]]
+    keys = [key for key in probe.acknowledged(Kind.LATE_DELETE) if key not in settled.dumps[settled.leader]]
     had = sum(any(probe.watch.changes[node].get(key, ())) for node in subject.followers for key in keys)
-    left = sum(each.key in keys for found in probe.differences(settled, Kind.CALM).values() for each in found)
+    left = sum(each.key in keys for found in probe.differences(settled, Kind.LATE_DELETE).values() for each in found)
     evidence = f"{subject.at_quorum}{len(keys)} deletes that race with nothing: {left} of {had} copies are still there"
     if len(keys) < FEWEST_KEYS or not had:
         return subject.conclude(Verdict.UNDECIDED, "too few deletes of replicated keys were acknowledged", *both)
@@ -107,8 +111,8 @@ def _judge_deletes(subject: Subject, probe: ReplicationProbe, settled: Settled) 
 
 
 def _judge_resurrection(subject: Subject, probe: ReplicationProbe, settled: Settled) -> None:
-    keys = [key for key in probe.acknowledged(Kind.GONE) if key not in settled.dumps[settled.leader]]
-    facts = probe.facts(settled, subject.quorum or 0, probe.differences(settled, Kind.GONE))
+    keys = [key for key in probe.acknowledged(Kind.RACED_DELETE) if key not in settled.dumps[settled.leader]]
+    facts = probe.facts(settled, subject.quorum or 0, probe.differences(settled, Kind.RACED_DELETE))
     left, proven = sum(node.undeleted for node in facts), sum(node.came_back for node in facts)
     evidence = (
         f"{subject.at_quorum}{len(keys)} keys deleted right after a write: {left} of "
@@ -139,6 +143,16 @@ def _grid(settled: Settled, keys: Sequence[str], caption: str) -> Grid:
             row.append((text, "neutral" if node == settled.leader else tone))
         rows[node] = row
     return Grid(caption, [f"key {number}" for number in range(1, len(keys) + 1)], rows)
+
+
+def doubt_losses_under_load(subject: Subject, probe: ReplicationProbe, single_losses: int, longest_ms: float) -> None:
+    """Withdraw lost sends that single writes do not show: an overloaded leader loses them to its timeouts.
+
+    A pool explains both the slow writes and the losses, since only sends that queue can be cancelled.
+    """
+    if single_losses < 2 and probe.slowest_once_ms > 2 * longest_ms and not subject.has(faults.POOL):
+        why = "copies were lost only under a load that slowed the writes down, so timeouts may have lost them"
+        subject.withdraw(faults.LOST_SENDS, Verdict.UNDECIDED, why)
 
 
 async def probe_follower_writes(subject: Subject, longest_ms: float) -> None:

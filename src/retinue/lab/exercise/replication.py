@@ -27,7 +27,11 @@ from retinue.lab.tasks import tasks
 
 CONCURRENCY = 12
 """The writes in flight. Keys that are written once get the full load, so that sends lost under load show there."""
+FEWEST_IN_FLIGHT = 2
 RACERS = 4
+LATE_DELETES = 4
+FEWEST_KEYS = 3
+"""A fault needs this many keys as evidence: a single send may be lost to a timeout on a busy machine."""
 GAP_S = 0.01
 """The pause between a put and the delete that overlaps it: long enough for them to arrive in order."""
 
@@ -37,16 +41,27 @@ class Kind(enum.StrEnum):
 
     ONCE = "once"
     RACED = "raced"
-    GONE = "gone"
+    RACED_DELETE = "gone"
     """Deleted while a put is in flight."""
-    CALM = "calm"
+    LATE_DELETE = "late"
     """Deleted when nothing is in flight."""
 
 
 class ReplicationProbe:
-    """Writes `keys` keys of each kind. A phase begins no further key after `phase_ms`."""
+    """Writes `keys` keys of each kind, with `concurrency` writes in flight.
 
-    def __init__(self, target: Target, observed: Observed, prefix: str, keys: int, phase_ms: float = math.inf) -> None:
+    With a `phase_ms`, a phase begins no further key after that time, and fewer writes are in flight after slow ones.
+    """
+
+    def __init__(
+        self,
+        target: Target,
+        observed: Observed,
+        prefix: str,
+        keys: int,
+        phase_ms: float = math.inf,
+        concurrency: int = CONCURRENCY,
+    ) -> None:
         self.keys: dict[Kind, list[str]] = {kind: [] for kind in Kind}
         self.watch = Watch(target, prefix)
         self._target = target
@@ -54,8 +69,10 @@ class ReplicationProbe:
         self._prefix = prefix
         self._count = keys
         self._phase_ms = phase_ms
+        self._concurrency = max(concurrency, FEWEST_IN_FLIGHT)
         self._clients = itertools.count(1)
         self._is_writing = False
+        self.racers = min(RACERS, self._concurrency)
 
     def client(self) -> RecordingClient:
         """A new client, whose values are unique."""
@@ -65,40 +82,44 @@ class ReplicationProbe:
 
     async def write(self, progress: Callable[[float, str], None]) -> None:
         """Run the phases, while polling the keys that were raced last."""
-        deletes, half = self._target.deletes, max(self._count // 2, 1)
+        deletes = self._target.deletes
         self.watch.keys, self._is_writing = [], True
         async with tasks() as watcher:
             watcher.create_task(self._keep_watching())
             progress(0.0, "keys that are written once")
             if deletes:
-                await self._phase(Kind.CALM, min(half, 4), CONCURRENCY, self._put)
-            await self._phase(Kind.ONCE, self._count, CONCURRENCY, self._put)
+                await self._phase(Kind.LATE_DELETE, min(self._count, LATE_DELETES), self._put)
+            await self._phase(Kind.ONCE, self._count, self._put)
             progress(0.3, "keys that are overwritten concurrently")
-            await self._phase(Kind.RACED, self._count, CONCURRENCY // RACERS, self._race)
+            await self._phase(Kind.RACED, self._count, self._race, self.racers)
             if deletes:
                 progress(0.6, "keys that are deleted concurrently")
-                await self._phase(Kind.GONE, self._count, CONCURRENCY, self._put_and_delete)
-                self.watch.keys = self.keys[Kind.CALM]
+                await self._phase(Kind.RACED_DELETE, self._count, self._put_and_delete)
+                keys = self.watch.keys = self.keys[Kind.LATE_DELETE]
                 await self.watch.poll()
-                await closed_loop(self.keys[Kind.CALM], CONCURRENCY, lambda key: self.client().delete(key))
+                await closed_loop(keys, self._concurrency, lambda key: self.client().delete(key))
             progress(0.9, "more keys that are written once")
-            await self._phase(Kind.ONCE, min(self._count, CONCURRENCY), CONCURRENCY, self._put)
+            await self._phase(Kind.ONCE, min(self._count, CONCURRENCY), self._put)
             self._is_writing = False
 
-    async def _phase(self, kind: Kind, count: int, clients: int, write: Callable[[str], Awaitable[object]]) -> None:
-        ends_ms = self._target.now_ms() + self._phase_ms
+    async def _phase(self, kind: Kind, count: int, write: Callable[[str], Awaitable[object]], width: int = 1) -> None:
+        """`width`: the writes in flight for each key."""
+        keys, clients = self.keys[kind], max(self._concurrency // width, 1)
+        ends_ms, attempts = self._target.now_ms() + self._phase_ms, len(self._observed.attempts)
 
         def names() -> Iterator[str]:
             for number in range(count):
-                if number >= clients and self._target.now_ms() > ends_ms:
+                if number >= max(clients, FEWEST_KEYS) and self._target.now_ms() > ends_ms:
                     return
                 keys.append(f"{self._prefix}{kind}{len(keys)}")
-                if kind in (Kind.RACED, Kind.GONE):
+                if kind in (Kind.RACED, Kind.RACED_DELETE):
                     self.watch.keys = keys[-max(clients, 2 * CONCURRENCY // RACERS) :]
                 yield keys[-1]
 
-        keys = self.keys[kind]
         await closed_loop(names(), clients, write)
+        slowest_ms = max(each.ended_ms - each.begun_ms for each in self._observed.attempts[attempts:])
+        if kind is Kind.ONCE and slowest_ms > self._phase_ms:
+            self._concurrency = max(int(self._concurrency * self._phase_ms / slowest_ms), FEWEST_IN_FLIGHT)
 
     async def _keep_watching(self) -> None:
         while self._is_writing:
@@ -109,7 +130,7 @@ class ReplicationProbe:
         await self.client().put(key)
 
     async def _race(self, key: str) -> None:
-        await closed_loop([key] * RACERS, RACERS, self._put)
+        await closed_loop([key] * self.racers, self.racers, self._put)
 
     async def _put_and_delete(self, key: str) -> None:
         await self._put(key)
@@ -124,6 +145,12 @@ class ReplicationProbe:
         return await settle(self._target, self.watch, timeout_ms=timeout_ms, quiet_ms=quiet_ms)
 
     # --- the evidence ---
+
+    @property
+    def slowest_once_ms(self) -> float:
+        """The longest that the write of a key took which was written once."""
+        writes = (op for op in self._observed.history if op.key in self.keys[Kind.ONCE])
+        return max((op.completed_ms or math.inf) - op.invoked_ms for op in writes)
 
     @property
     def race_ms(self) -> float:
@@ -175,10 +202,12 @@ class ReplicationProbe:
             # One less than the fewest copies of any write, because sends in flight at the quorum add to those.
             fewest = min(*once, quorum or min(once)) - 1
             confirmed |= {key for key in raced if copies(settled, key) < fewest}
-        if self.acknowledged(Kind.CALM) and not _keys_of(self.differences(settled, Kind.CALM)):
-            undeleted = _keys_of(self.differences(settled, Kind.GONE)) - settled.dumps.get(settled.leader, {}).keys()
+        if self.acknowledged(Kind.LATE_DELETE) and not _keys_of(self.differences(settled, Kind.LATE_DELETE)):
+            undeleted = (
+                _keys_of(self.differences(settled, Kind.RACED_DELETE)) - settled.dumps.get(settled.leader, {}).keys()
+            )
             confirmed |= undeleted if once and min(once) == len(settled.differences) else set()
-        return known._replace(confirmed=confirmed, deleted_once=self.keys[Kind.GONE])
+        return known._replace(confirmed=confirmed, deleted_once=self.keys[Kind.RACED_DELETE])
 
 
 def copies(settled: Settled, key: str) -> int:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from collections.abc import Sequence
 
@@ -24,20 +25,23 @@ FIRST_WRITE_TIMEOUT_S = 6.0
 WARM_UP_S = 6.0
 """A leader may refuse writes for this long while it finds its followers."""
 
+_BAD_INPUT = re.compile(r"(?i)KeyError|ValueError|invalid literal|FormatException|JSONDecodeError|validation")
+"""Signs that a server wants other fields or types, and has no better way to say so."""
+
 
 class Unhealthy(Exception):
     """No write is acknowledged."""
 
-    def __init__(self, route: Route, puts: Sequence[Put], doubt: NotDiscovered | None = None) -> None:
+    def __init__(
+        self, route: Route, puts: Sequence[Put], undiscovered: NotDiscovered | None = None, *, is_evident: bool = True
+    ) -> None:
         super().__init__(puts[-1].response_text)
         self.route = route
         self.puts = puts
-        self._doubt = doubt
-
-    def raise_unless_evident(self) -> None:
-        """Raise `NotDiscovered` if `route` may not be the write route at all."""
-        if self._doubt is not None:
-            raise self._doubt
+        self.undiscovered = undiscovered
+        """The failed discovery, if not even a value was stored."""
+        self.is_evident = is_evident
+        """`route` is evidently the write route."""
 
 
 async def warm_up(subject: Subject, timeout_s: float = FIRST_WRITE_TIMEOUT_S) -> None:
@@ -71,12 +75,12 @@ async def discover_patiently(subject: Subject, urls: dict[str, str], search: Sea
             api = await discover(leader, followers, search)
         except NotDiscovered as error:
             failing = [each for each in error.attempts if _has_failed(each)]
-            if not failing:
+            if not failing or any(_put_of(each).is_acknowledged for each in error.attempts):
                 raise
             evident = [each for each in failing if search.named or _is_write_route(each, error.attempts)]
             if time.monotonic() > ends_s:
                 first = (evident or failing)[0]
-                raise Unhealthy(first.route, [_put_of(first)], None if evident else error) from None
+                raise Unhealthy(first.route, [_put_of(first)], error, is_evident=bool(evident)) from None
         else:
             subject.connect(pools, api)
             if api.receipts.has_examples:
@@ -117,8 +121,10 @@ def _put_of(attempt: Attempt) -> Put:
 
 
 def judge_unhealthy(subject: Subject, error: Unhealthy, log: str = "", caveat: str = "") -> None:
-    """Report that writes fail, unless the failure may be the check's own."""
+    """Report that writes fail, unless the check may be to blame. Raises `NotDiscovered` if its request may be wrong."""
     last = error.puts[-1]
+    if error.undiscovered and (not error.is_evident or _BAD_INPUT.search(f"{last.response_text} {log}")):
+        raise error.undiscovered
     evidence = f"with all nodes up, no write is acknowledged: {error.route.method} {error.route.path} got {error}"
     if caveat or not (last.reports_failure or "no response within" in last.written.detail):
         subject.conclude(

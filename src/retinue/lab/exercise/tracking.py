@@ -8,16 +8,21 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
+from typing import Any, TypeVar
 
 from retinue.lab.exercise.findings import Mark, Timeline
 from retinue.lab.exercise.subject import Put, Subject
 from retinue.lab.loads import closed_loop
 
+T = TypeVar("T")
+
 POLL_S = 0.02
-LEADER_POLL_S = 0.1
+LEADER_POLL_S = 0.05
+STALL_MS = 120.0
+"""A read at the leader that takes longer has found it blocked, or the machine busy."""
 READS_PER_NODE = 3
 WRITE_TIMEOUT_S = 20.0
 
@@ -46,6 +51,8 @@ class Tracked:
     copies: list[Copy]
     put: Put | None = None
     """`None` while there is no response."""
+    stall_ms: float = 0.0
+    """For how long the leader served no reads while this was the latest write."""
 
     @property
     def is_complete(self) -> bool:
@@ -68,7 +75,7 @@ class Tracker:
     """When reads at the followers ended, and in the next field at the leader: the nodes ran at those times."""
     leader_reads_ms: list[float] = field(default_factory=list)
     _polled: Sequence[Tracked] = ()
-    _tasks: list[asyncio.Task[None]] = field(default_factory=list)
+    _tasks: list[asyncio.Task[Any]] = field(default_factory=list)
 
     @property
     def copies(self) -> list[Copy]:
@@ -87,15 +94,21 @@ class Tracker:
             write.put = Put(write.key, write.value, written)
 
         self.writes.append(write)
-        self._tasks.append(asyncio.create_task(send()))
+        self.run(send())
         return write
+
+    def run(self, coroutine: Coroutine[None, None, T]) -> asyncio.Task[T]:
+        """Run a coroutine until the tracker is closed."""
+        self._tasks.append(task := asyncio.create_task(coroutine))
+        return task
 
     def poll(self, writes: Sequence[Tracked]) -> None:
         """Begin to poll for these writes, and stop polling for earlier ones."""
         is_first, self._polled = not self._polled, writes
         if is_first:
-            self._tasks += [asyncio.create_task(self._poll(index)) for index in range(len(self.subject.followers))]
-            self._tasks.append(asyncio.create_task(self._poll_leader()))
+            for index in range(len(self.subject.followers)):
+                self.run(self._poll(index))
+            self.run(self._poll_leader())
 
     async def wait(self, condition: Callable[[], bool], until_ms: float) -> bool:
         """Wait for a condition, at most until a time. Return whether it holds."""
@@ -124,6 +137,8 @@ class Tracker:
             seen = await self.subject.target.read(self.subject.leader, key)
             if seen.responded:
                 self.leader_reads_ms.append(seen.ended_ms)
+            if (took_ms := seen.ended_ms - seen.begun_ms) > STALL_MS:
+                self.writes[-1].stall_ms += took_ms
             await asyncio.sleep(LEADER_POLL_S)
 
     async def close(self) -> None:

@@ -162,6 +162,7 @@ def _write_forms(path: str) -> Iterator[Route]:
         query = "value={value}" if "{key}" in path else "key={key}&value={value}"
         yield from (Route(method, f"{path}?{query}") for method in methods)
         if "{key}" in path:
-            yield from (Route(method, path, '{"key": "{key}", "value": "{value}"}') for method in methods)
+            for template in ('{"key": "{key}", "value": "{value}"}', '"{value}"'):
+                yield from (Route(method, path, template) for method in methods)
         else:
             yield from (Route(method, f"{path}?key={{key}}") for method in methods)

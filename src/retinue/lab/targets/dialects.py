@@ -14,7 +14,7 @@ MS = 1000.0
 EXCERPT_CHARS = 300
 
 _PLACEHOLDER = re.compile(r"\{(key|value)\}")
-_ROUTE = re.compile(r"([A-Z]+) +(/[!-~]*)(?: +(\{.*\}))?")
+_ROUTE = re.compile(r'([A-Z]+) +(/[!-~]*)(?: +(\{.*\}|".*"))?')
 
 
 class Route(NamedTuple):

@@ -1,6 +1,6 @@
 """API discovery by trial: a write and a read belong together if a value that went in comes out, and no other key's.
 
-The values are unique marks, which can be found in a response of any schema. Their keys begin with `PROBE_PREFIX`.
+The values are unique, so they can be found in a response of any schema. Their keys begin with `PROBE_PREFIX`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ PROBE_PREFIX = "retinueprobe"
 READ_TIMEOUT_S = 3.0
 DEADLINE_S = 40.0
 REPLICATION_WAIT_S = 2.5
-"""How long a mark may take to reach any follower."""
+"""How long a value may take to reach any follower."""
 CONCURRENCY = 6
 NAMED_ATTEMPTS = 3
 SHOWN_ATTEMPTS = 3
@@ -47,7 +47,7 @@ class Api:
     """`None` if no route is known to read at a follower."""
     follower_dumper: Dumper | None = None
     is_replicated: bool = False
-    """A mark reached a follower."""
+    """A value reached a follower."""
     unreadable: str = ""
     """Why there is no `reader`, unless it is that every write fails."""
 
@@ -96,7 +96,8 @@ async def discover(leader: Pool, followers: Sequence[Pool], search: Search) -> A
     trial = _Trial(leader, followers, Candidates(operations, search.source_paths), search)
     if (api := await trial.run()) is not None:
         return api
-    if any(each.response and each.response.status == 401 for each in trial.attempts):
+    statuses = {each.response.status for each in trial.attempts if each.response}
+    if 401 in statuses or (statuses == {403} and search.named is None):
         raise Unauthorized(f"The server at {leader.url} needs a token: put it into RETINUE_TOKEN.")
     error = NotDiscovered(_explanation(trial.attempts, operations, search))
     error.attempts = trial.attempts
@@ -264,15 +265,15 @@ class _Trial:
         return reader or (Reader(dumper.route, dumper.schema) if dumper else None), dumper
 
     async def _read_followers(self, api: Api, first: Attempt, second: Attempt) -> None:
-        """Learn to read at the followers, from one that a mark has reached. The leader's route is tried first."""
+        """Learn to read at the followers, from one that a value has reached. The leader's route is tried first."""
         assert api.reader is not None
         own = [] if isinstance(api.reader.schema, DumpSchema) else [api.reader.route]
         dumps = [*dict.fromkeys([*([api.dumper.route] if api.dumper else []), *self._dumps])]
         reads = [*dict.fromkeys([*own, *self._reads])]
 
         async def reached(reads: Sequence[Route], dumps: Sequence[Route]) -> tuple[Pool, Attempt] | None:
-            async def has(pool: Pool, mark: Attempt) -> bool:
-                return bool(await self._find_read(pool, mark, reads) or await self._find_dump(pool, mark, dumps))
+            async def has(pool: Pool, wanted: Attempt) -> bool:
+                return bool(await self._find_read(pool, wanted, reads) or await self._find_dump(pool, wanted, dumps))
 
             places = [*itertools.product(self._followers, (first, second))]
             return next(itertools.compress(places, await asyncio.gather(*(has(*place) for place in places))), None)
@@ -287,9 +288,9 @@ class _Trial:
             await asyncio.sleep(0.2)
             found = await reached(own, ())
         if (found := found or await reached(reads, dumps)) is not None:
-            pool, mark = found
-            other = second if mark is first else first
-            api.follower_reader, api.follower_dumper = await self._learn(pool, mark, other, reads, dumps)
+            pool, wanted = found
+            other = second if wanted is first else first
+            api.follower_reader, api.follower_dumper = await self._learn(pool, wanted, other, reads, dumps)
             api.is_replicated = True
         elif await self._has_route(self._followers[0], api.reader):
             api.follower_reader, api.follower_dumper = api.reader, api.dumper

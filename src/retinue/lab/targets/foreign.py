@@ -52,10 +52,6 @@ class ForeignServer(HttpTarget):
             self.unreadable = self._cannot_read(self.nodes[1])
         self._has_acknowledged = False
 
-    def url(self, node: str) -> str:
-        """The address of a node."""
-        return self._pools[node].url
-
     async def leader(self) -> str | None:
         """The node at the leader's address, if it responds."""
         try:

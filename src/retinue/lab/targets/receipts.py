@@ -20,7 +20,7 @@ _VERDICT_FIELD = re.compile(
     r"|quorum_?(met|reached|achieved|ok))"
 )
 _FAILURE = re.compile(r"(?i)fail|error|time[d_ -]*out|insufficient|rejected|(?<![a-z])not?(?![a-z])")
-_DOUBT = re.compile(rf"{_FAILURE.pattern}|partial|degraded|\bonly\b|unable|warn|missed")
+_WARNING = re.compile(rf"{_FAILURE.pattern}|partial|degraded|\bonly\b|unable|warn|missed")
 
 
 def words_of(response: Response, key: str, value: str | None) -> Words:
@@ -52,7 +52,7 @@ class Receipts:
 
     def __init__(self) -> None:
         self._common: dict[str, str | bool] | None = None
-        self._usual_doubts: set[str] = set()
+        self._usual_warnings: set[str] = set()
 
     @property
     def has_examples(self) -> bool:
@@ -63,12 +63,12 @@ class Receipts:
         """Add the response to a write that was acknowledged by a healthy cluster."""
         known = words if self._common is None else self._common
         self._common = {name: word for name, word in known.items() if words.get(name) == word}
-        self._usual_doubts |= _doubts(words)
+        self._usual_warnings |= _warnings(words)
 
     def is_usual(self, words: Words) -> bool:
-        """Whether a response has all the words that healthy ones share, and no new doubt."""
+        """Whether a response has all the words that healthy ones share, and no new warning."""
         same = all(words.get(name) == word for name, word in (self._common or {}).items())
-        return same and not reports_failure(words) and not _doubts(words) - self._usual_doubts
+        return same and not reports_failure(words) and not _warnings(words) - self._usual_warnings
 
     def outcome(self, response: Response, key: str, value: str | None) -> Outcome:
         """The outcome of a put, or of a delete (`None`)."""
@@ -79,9 +79,9 @@ class Receipts:
             return Outcome.UNKNOWN
         words = words_of(response, key, value)
         verdicts = {name: word for name, word in words.items() if _VERDICT_FIELD.fullmatch(name)}
-        doubted = self._common is not None and _doubts(verdicts or words) - self._usual_doubts
-        return Outcome.UNKNOWN if reports_failure(words) or doubted else Outcome.COMMITTED
+        warns = self._common is not None and _warnings(verdicts or words) - self._usual_warnings
+        return Outcome.UNKNOWN if reports_failure(words) or warns else Outcome.COMMITTED
 
 
-def _doubts(words: Words) -> set[str]:
-    return {doubt.lower() for word in words.values() if isinstance(word, str) for doubt in _DOUBT.findall(word)}
+def _warnings(words: Words) -> set[str]:
+    return {found.lower() for word in words.values() if isinstance(word, str) for found in _WARNING.findall(word)}

@@ -145,7 +145,7 @@ class Reader(NamedTuple):
     def value_in(self, response: Response, key: str) -> str | None:
         """The value in a response; `None` for an absent key. Raises `ValueError` if the read failed."""
         if not 200 <= response.status < 300:
-            if response.status in (404, self.absent_status):
+            if response.status in (404, 410, self.absent_status):
                 return None
             raise ValueError(error_message(response))
         document = document_of(response)
