@@ -159,10 +159,11 @@ class FailureProbes:
             picture = self._picture(followers, Action.KILL, str(put.written.status), "bad")
             subject.found(faults.FAILURE_IN_BODY, evidence, picture, *lines)
         if put.written.response is None:
-            evidence = f"{subject.at_quorum}no follower alive: {put.response_text}"
+            evidence = f"{subject.at_quorum}no follower alive: {put.response_text.removeprefix(f'{subject.leader} did not respond: ')}"
         verdict = Verdict.UNDECIDED if put.written.response is None else Verdict.OK
         subject.conclude(verdict, evidence, faults.SUCCESS_WITHOUT_QUORUM, faults.FAILURE_IN_BODY)
         self._judge_too_few()
+        self._too_few.clear()
         return await self._probe_visible(put, lines)
 
     def _judge_too_few(self) -> None:

@@ -29,19 +29,30 @@ from retinue.lab.exercise.replicas import (
 from retinue.lab.exercise.replication import Kind, ReplicationProbe
 from retinue.lab.exercise.restarting import probe_versions
 from retinue.lab.exercise.settings import Setup
-from retinue.lab.exercise.starting import Starter, Unhealthy, discover_patiently, judge_unhealthy, learn_words, warm_up
+from retinue.lab.exercise.starting import (
+    Starter,
+    Unhealthy,
+    discover_with_retries,
+    judge_unhealthy,
+    learn_words,
+    warm_up,
+)
 from retinue.lab.exercise.subject import Subject
 from retinue.lab.exercise.tracking import Tracked
 from retinue.lab.targets.contract import Action
 from retinue.lab.targets.dialects import Dialect
 from retinue.lab.targets.discovery import Search
 
-ALONE_UNTIL_S = 58.0
-"""The wait for a write without followers ends this long after the first start, so that the rest fits into 90 s."""
-ALONE_LIMITS_S = (6.5, 16.0)
+ALONE_TIMEOUT_S = 6.5
+"""For a write without followers: just above the usual timeout of a server."""
+LONG_TIMEOUTS_S = (11.5, 32.0)
+"""If that gets no response, another waits for as long as time is left, within these limits."""
+# These times count from the first start, and are chosen so that a check ends within 90 s.
+LAST_WAIT_UNTIL_S = 82.0
 OPTIONAL_UNTIL_S = 72.0
 THIRD_START_UNTIL_S = 56.0
 THIRD_START_IN_DOUBT_UNTIL_S = 100.0
+"""An open question is worth the overrun."""
 REFUSED_MS = 400.0
 SHORT_DELAYS_MS = (20.0, 250.0)
 """For a repetition that must not run into a short timeout of the server."""
@@ -80,7 +91,7 @@ async def _probe_reading(subject: Subject, writes: SingleWrites) -> ReplicationP
     await writes.run()
     _describe(subject, writes)
     writes.judge_waiting()
-    probe = await probe_replicas(subject, _longest_ms(subject, writes), writes.stall_ms)
+    probe = await probe_replicas(subject, writes, _longest_ms(subject, writes))
     subject.progress("a write at a follower")
     await probe_follower_writes(subject, _longest_ms(subject, writes))
     return probe
@@ -91,7 +102,7 @@ async def check_running(subject: Subject, urls: dict[str, str], named: Dialect |
     subject.progress("discovering the API")
     timeout_s = max(12.0, 6 * (subject.max_delay_ms or 0) / 1000)
     try:
-        await discover_patiently(subject, urls, Search(named, (), False, timeout_s), token)
+        await discover_with_retries(subject, urls, Search(named, (), False, timeout_s), token)
     except Unhealthy as error:
         judge_unhealthy(subject, error)
         return subject.findings(Verdict.SKIPPED, "no write is acknowledged")
@@ -146,6 +157,8 @@ class ProjectCheck:
             if self._can_probe_quorum():  # The long delay was beyond its timeout.
                 await self.starter.start(setup._replace(quorum=len(subject.followers)).with_delays(*SHORT_DELAYS_MS))
                 await failures.probe_quorum_changed(self._quorum)
+        with self._undecided_on_error():
+            await self._probe_alone_again(failures)
         if probe is not None:
             doubt_losses_under_load(subject, probe, writes.losses, longest_ms)
             with self._undecided_on_error():
@@ -225,8 +238,14 @@ class ProjectCheck:
                     await self._start_again(self.starter.setup.with_delays(*SHORT_DELAYS_MS))
                     await failures.probe_dead_followers(quorum)
             await failures.probe_too_few_alive(quorum)
-        shortest_s, longest_s = ALONE_LIMITS_S
-        await failures.probe_alone(1000 * min(max(ALONE_UNTIL_S - self._elapsed_s, shortest_s), longest_s))
+        await failures.probe_alone(1000 * ALONE_TIMEOUT_S)
+
+    async def _probe_alone_again(self, failures: FailureProbes) -> None:
+        """The leader has a long timeout, or none. It may yet respond to a write without followers."""
+        if self._subject.verdict(faults.FAILURE_IN_BODY) is Verdict.UNDECIDED:
+            self._subject.progress("a long wait without followers")
+            shortest_s, longest_s = LONG_TIMEOUTS_S
+            await failures.probe_alone(1000 * min(max(int(LAST_WAIT_UNTIL_S - self._elapsed_s), shortest_s), longest_s))
 
     async def _start_again(self, setup: Setup) -> None:
         await self.starter.start(setup)
@@ -313,7 +332,7 @@ class ProjectCheck:
             await self._start_again(setup._replace(quorum=1))
             writes = SingleWrites(subject, setup.min_ms)
             await writes.run(2)
-            probe = await probe_replicas(subject, longest_ms, writes.stall_ms)
+            probe = await probe_replicas(subject, writes, longest_ms)
             doubt_losses_under_load(subject, probe, writes.losses, longest_ms)
 
     def _explain_away(self) -> None:

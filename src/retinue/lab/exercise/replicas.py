@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from retinue.checking.diagnosis import counted
 from retinue.checking.replicas import Settled
 from retinue.lab.exercise import faults
+from retinue.lab.exercise.delays import SingleWrites
 from retinue.lab.exercise.findings import Grid, Tone, Verdict
 from retinue.lab.exercise.replication import CONCURRENCY, FEWEST_KEYS, Kind, ReplicationProbe, copies
 from retinue.lab.exercise.subject import WRITE_TIMEOUT_MS, Put, Subject
@@ -25,15 +26,12 @@ SHOWN_KEYS = 12
 REPLICA_FAULTS = (faults.LOST_SENDS, faults.OLD_VALUE_WINS, faults.DELETE_NOT_SENT, faults.DELETE_COMES_BACK)
 
 
-async def probe_replicas(subject: Subject, longest_ms: float, stall_ms: float) -> ReplicationProbe:
-    """Run the replication probe and judge it.
-
-    `longest_ms`: the longest that a send is expected to take. `stall_ms`: for how long one write occupies the leader.
-    """
-    concurrency = min(int(STALL_LIMIT_MS / max(stall_ms, 1)), CONCURRENCY)
+async def probe_replicas(subject: Subject, writes: SingleWrites, longest_ms: float) -> ReplicationProbe:
+    """Run the replication probe after these single writes, and judge it. A send takes at most `longest_ms`."""
+    concurrency = min(int(STALL_LIMIT_MS / max(writes.stall_ms, 1)), CONCURRENCY)
     observed = Observed(subject.target, subject.leader, WRITE_TIMEOUT_MS)
     probe = ReplicationProbe(subject.target, observed, subject.new_name(), KEYS, PHASE_MS, concurrency)
-    await probe.write(lambda _, what: subject.progress(what))
+    await probe.write(lambda _, what: subject.progress(what), may_lose=bool(writes.losses or writes.stall_ms))
     subject.progress("waiting for the replicas to settle")
     quiet_ms = longest_ms + QUIET_MS
     settled = await probe.settle(SETTLE_LIMIT_MS + longest_ms, quiet_ms)

@@ -80,12 +80,16 @@ class ReplicationProbe:
 
     # --- the workload ---
 
-    async def write(self, progress: Callable[[float, str], None]) -> None:
-        """Run the phases, while polling the keys that were raced last."""
+    async def write(self, progress: Callable[[float, str], None], *, may_lose: bool = True) -> None:
+        """Run the phases.
+
+        Where sends may be lost or writes fail, only a value that is seen to be replaced proves a wrong order. So the
+        keys that were raced last are then polled meanwhile.
+        """
         deletes = self._target.deletes
         self.watch.keys, self._is_writing = [], True
         async with tasks() as watcher:
-            watcher.create_task(self._keep_watching())
+            watcher.create_task(self._keep_watching(may_lose))
             progress(0.0, "keys that are written once")
             if deletes:
                 await self._phase(Kind.LATE_DELETE, min(self._count, LATE_DELETES), self._put)
@@ -121,9 +125,10 @@ class ReplicationProbe:
         if kind is Kind.ONCE and slowest_ms > self._phase_ms:
             self._concurrency = max(int(self._concurrency * self._phase_ms / slowest_ms), FEWEST_IN_FLIGHT)
 
-    async def _keep_watching(self) -> None:
+    async def _keep_watching(self, may_lose: bool) -> None:
         while self._is_writing:
-            await self.watch.poll()
+            if may_lose or self.slowest_once_ms > self._phase_ms or not all(op.ok for op in self._observed.history):
+                await self.watch.poll()
             await asyncio.sleep(POLL_S)
 
     async def _put(self, key: str) -> None:
@@ -150,7 +155,7 @@ class ReplicationProbe:
     def slowest_once_ms(self) -> float:
         """The longest that the write of a key took which was written once."""
         writes = (op for op in self._observed.history if op.key in self.keys[Kind.ONCE])
-        return max((op.completed_ms or math.inf) - op.invoked_ms for op in writes)
+        return max(((op.completed_ms or math.inf) - op.invoked_ms for op in writes), default=0.0)
 
     @property
     def race_ms(self) -> float:

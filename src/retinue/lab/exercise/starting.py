@@ -65,7 +65,7 @@ def learn_words(subject: Subject, puts: Sequence[Put]) -> None:
             subject.target.api.receipts.learn(words_of(put.written.response, put.key, put.value))
 
 
-async def discover_patiently(subject: Subject, urls: dict[str, str], search: Search, token: str = "") -> None:
+async def discover_with_retries(subject: Subject, urls: dict[str, str], search: Search, token: str = "") -> None:
     """Discover the API and connect the subject. Raises `Unhealthy` if a write route fails, and `NotDiscovered`."""
     pools = pools_at(urls, token)
     leader, *followers = pools.values()
@@ -203,7 +203,7 @@ class Starter:
         await self.start(setup)
         if self._api is None:
             subject.progress("discovering the API")
-            await discover_patiently(subject, self._urls, self._search)
+            await discover_with_retries(subject, self._urls, self._search)
             self._api = subject.target.api
         else:
             await warm_up(subject)

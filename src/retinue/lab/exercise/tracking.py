@@ -19,8 +19,10 @@ from retinue.lab.loads import closed_loop
 
 T = TypeVar("T")
 
-POLL_S = 0.02
-LEADER_POLL_S = 0.05
+POLL_S = 0.03
+POLL_SHARE = 0.04
+"""The pause between polls grows to this share of a write's age, which spares the nodes."""
+LEADER_POLL_S = 0.07
 STALL_MS = 120.0
 """A read at the leader that takes longer has found it blocked, or the machine busy."""
 READS_PER_NODE = 3
@@ -129,7 +131,8 @@ class Tracker:
         while True:
             lacking = [write for write in self._polled if not write.copies[index].has_arrived]
             await closed_loop(lacking, min(len(lacking), READS_PER_NODE), read)
-            await asyncio.sleep(POLL_S * max(1, len(lacking) / READS_PER_NODE))
+            age_s = (self.subject.target.now_ms() - self._polled[0].begun_ms) / 1000
+            await asyncio.sleep(max(POLL_S, POLL_SHARE * age_s) * (2 if lacking[READS_PER_NODE:] else 1))
 
     async def _poll_leader(self) -> None:
         key = self.subject.new_name()
