@@ -159,7 +159,7 @@ class FailureProbes:
             picture = self._picture(followers, Action.KILL, str(put.written.status), "bad")
             subject.found(faults.FAILURE_IN_BODY, evidence, picture, *lines)
         if put.written.response is None:
-            evidence = f"{subject.at_quorum}no follower alive: {put.response_text.removeprefix(f'{subject.leader} did not respond: ')}"
+            evidence = f"{subject.at_quorum}no follower alive, and {put.response_text}"
         verdict = Verdict.UNDECIDED if put.written.response is None else Verdict.OK
         subject.conclude(verdict, evidence, faults.SUCCESS_WITHOUT_QUORUM, faults.FAILURE_IN_BODY)
         self._judge_too_few()

@@ -178,7 +178,10 @@ async def probe_burst(subject: Subject, *, holds_lock: bool) -> None:
     )
     evidence = f"{setting}: {in_time} of {len(copies)} copies arrived before a second delay could end"
     is_one_wave = in_time > len(copies) - FEWEST_LATE
-    return subject.conclude(Verdict.OK if is_one_wave else Verdict.UNDECIDED, evidence, *QUEUE_FAULTS)
+    if is_one_wave:
+        return subject.conclude(Verdict.OK, evidence, *QUEUE_FAULTS)
+    why = "but not in waves: the leader or the machine is too slow to tell"
+    return subject.conclude(Verdict.UNDECIDED, f"{evidence}, {why}", *QUEUE_FAULTS)
 
 
 def _judge_waves(subject: Subject, tracker: Tracker, waves: Waves, at_leader: int, setting: str) -> None:
