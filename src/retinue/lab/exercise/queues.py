@@ -35,7 +35,7 @@ QUEUE_FAULTS = (faults.POOL, faults.REQUESTS_QUEUE)
 
 
 class Waves(NamedTuple):
-    """The copies before and after a silence."""
+    """The copies that arrived before a silence, and those that are known to have arrived after it."""
 
     first: list[Copy]
     rest: list[Copy]
@@ -166,7 +166,7 @@ async def probe_burst(subject: Subject, *, holds_lock: bool) -> None:
         at_leader = await _keys_at_leader(subject, tracker.writes, begun_ms + 0.95 * DELAY_MS)
         if at_leader is None:  # Its threads are all busy: with as many writes as it served reads, and one more.
             at_leader = 1 + sum(read.done() for read in reads)
-        await tracker.wait(lambda: False, begun_ms + DELAY_MS + 200)
+        await tracker.wait(lambda: False, begun_ms + DELAY_MS + 1000 * WRITES * STAGGER_S)
         tracker.poll(tracker.writes)
         await _await_second_wave(tracker)
     copies, waves = tracker.copies, _waves(tracker)
@@ -189,7 +189,7 @@ def _judge_waves(subject: Subject, tracker: Tracker, waves: Waves, at_leader: in
     silent_s = (waves.silence_ms[1] - waves.silence_ms[0]) / 1000
     evidence = f"{setting}: the copies stood still at {size} of {len(tracker.copies)} for {silent_s:.1f} s"
     handled = math.ceil(size / followers)
-    is_batched = sum(copy.has_arrived for copy in waves.rest) > 3 * size
+    is_batched = sum(copy.has_arrived for copy in tracker.copies) > 4 * size
     picture = by_follower(tracker.writes, "When the copies of concurrent writes arrived. Later waves are not shown.")
     lines = _burst_line(subject)
     if is_batched:

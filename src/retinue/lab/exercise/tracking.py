@@ -15,7 +15,6 @@ from typing import Any, TypeVar
 
 from retinue.lab.exercise.findings import Mark, Timeline
 from retinue.lab.exercise.subject import Put, Subject
-from retinue.lab.loads import closed_loop
 
 T = TypeVar("T")
 
@@ -25,7 +24,6 @@ POLL_SHARE = 0.04
 LEADER_POLL_S = 0.07
 STALL_MS = 120.0
 """A read at the leader that takes longer has found it blocked, or the machine busy."""
-READS_PER_NODE = 3
 WRITE_TIMEOUT_S = 20.0
 
 
@@ -130,9 +128,12 @@ class Tracker:
 
         while True:
             lacking = [write for write in self._polled if not write.copies[index].has_arrived]
-            await closed_loop(lacking, min(len(lacking), READS_PER_NODE), read)
-            age_s = (self.subject.target.now_ms() - self._polled[0].begun_ms) / 1000
-            await asyncio.sleep(max(POLL_S, POLL_SHARE * age_s) * (2 if lacking[READS_PER_NODE:] else 1))
+            # Reading them all would slow a small server down. Queues are served in order, so these show a change.
+            chosen = [*lacking[:2], *lacking[2:][-1:]]
+            await asyncio.gather(*map(read, chosen))
+            if not any(write.copies[index].has_arrived for write in chosen):
+                age_s = (self.subject.target.now_ms() - self._polled[0].begun_ms) / 1000
+                await asyncio.sleep(max(POLL_S, POLL_SHARE * age_s))
 
     async def _poll_leader(self) -> None:
         key = self.subject.new_name()
