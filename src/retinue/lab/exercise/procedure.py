@@ -8,13 +8,13 @@ Probes that may leave the cluster in a strange state come last in each start.
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 from retinue.checking.diagnosis import counted
 from retinue.errors import ClusterError
 from retinue.lab.exercise import faults, queues
+from retinue.lab.exercise.budget import Budget
 from retinue.lab.exercise.delays import SingleWrites
 from retinue.lab.exercise.failures import ALONE_FAULTS, MARGIN_MS, WAITING_FAULTS, FailureProbes
 from retinue.lab.exercise.findings import Finding, Grid, Verdict
@@ -47,12 +47,10 @@ ALONE_TIMEOUT_S = 6.5
 """For a write without followers: just above the usual timeout of a server."""
 LONG_TIMEOUTS_S = (11.5, 32.0)
 """If that gets no response, another waits for as long as time is left, within these limits."""
-# These times count from the first start, and are chosen so that a check ends within 90 s.
-LAST_WAIT_UNTIL_S = 82.0
-OPTIONAL_UNTIL_S = 72.0
-THIRD_START_UNTIL_S = 56.0
-THIRD_START_IN_DOUBT_UNTIL_S = 100.0
-"""An open question is worth the overrun."""
+QUORUM_PROBE_S = 5.0
+BURST_S = 8.0
+THIRD_PROBE_S = 17.0
+"""These three are what the probes take at most, without a start."""
 REFUSED_MS = 400.0
 SHORT_DELAYS_MS = (20.0, 250.0)
 """For a repetition that must not run into a short timeout of the server."""
@@ -131,7 +129,7 @@ class ProjectCheck:
         self._subject = subject
         self._nodes = nodes
         self._quorum = quorum
-        self._begun_s = time.monotonic()
+        self._budget = Budget()
 
     async def run(self) -> list[Finding]:
         """Run the probes. Raises `ClusterError` if the project does not start, or its API cannot be discovered."""
@@ -154,7 +152,7 @@ class ProjectCheck:
         with self._undecided_on_error(*_TIMING_FAULTS):
             await self._probe_long_delay(setup, failures, writes, can_read=probe is not None)
         with self._undecided_on_error(faults.QUORUM_IGNORED):
-            if self._can_probe_quorum():  # The long delay was beyond its timeout.
+            if self._can_probe_quorum(self.starter.start_s + QUORUM_PROBE_S):  # Writes failed under the long delay.
                 await self.starter.start(setup._replace(quorum=len(subject.followers)).with_delays(*SHORT_DELAYS_MS))
                 await failures.probe_quorum_changed(self._quorum)
         with self._undecided_on_error():
@@ -171,10 +169,6 @@ class ProjectCheck:
         )
         self.starter.setup = setup
         return subject.findings(Verdict.SKIPPED, "an earlier finding leaves nothing to probe")
-
-    @property
-    def _elapsed_s(self) -> float:
-        return time.monotonic() - self._begun_s
 
     @contextmanager
     def _undecided_on_error(self, *probed: faults.Fault) -> Iterator[None]:
@@ -242,10 +236,10 @@ class ProjectCheck:
 
     async def _probe_alone_again(self, failures: FailureProbes) -> None:
         """The leader has a long timeout, or none. It may yet respond to a write without followers."""
-        if self._subject.verdict(faults.FAILURE_IN_BODY) is Verdict.UNDECIDED:
+        shortest_s, longest_s = LONG_TIMEOUTS_S
+        if self._subject.verdict(faults.FAILURE_IN_BODY) is Verdict.UNDECIDED and self._budget.allows(shortest_s):
             self._subject.progress("a long wait without followers")
-            shortest_s, longest_s = LONG_TIMEOUTS_S
-            await failures.probe_alone(1000 * min(max(int(LAST_WAIT_UNTIL_S - self._elapsed_s), shortest_s), longest_s))
+            await failures.probe_alone(1000 * min(max(int(self._budget.left_s) - 2, shortest_s), longest_s))
 
     async def _start_again(self, setup: Setup) -> None:
         await self.starter.start(setup)
@@ -269,17 +263,17 @@ class ProjectCheck:
         await self.starter.start(long, followers=full.with_delays(1, 10))  # That shows who sleeps.
         if (write := await self._probe_single_write(long, writes)) is None:
             return
-        if write.put is not None and write.put.is_acknowledged and self._can_probe_quorum():
+        if write.put is not None and write.put.is_acknowledged and self._can_probe_quorum(QUORUM_PROBE_S + BURST_S):
             subject.progress("paused followers at the full quorum")
             await failures.probe_quorum_changed(self._quorum, write.put.written.latency_ms + MARGIN_MS)
         if subject.verdict(faults.POOL) is None:
             subject.progress("concurrent writes")
             await queues.probe_burst(subject, holds_lock=failures.holds_lock)
 
-    def _can_probe_quorum(self) -> bool:
+    def _can_probe_quorum(self, cost_s: float) -> bool:
         subject, fault = self._subject, faults.QUORUM_IGNORED
         is_suspect = any(map(subject.has, (faults.LEADER_COUNTED, faults.WAITS_FOR_TOO_MANY)))
-        if subject.verdict(fault) is None and self._elapsed_s > OPTIONAL_UNTIL_S and not is_suspect:
+        if subject.verdict(fault) is None and not is_suspect and not self._budget.allows(cost_s):
             subject.conclude(Verdict.UNDECIDED, "the other probes left no time for this one", fault)
         return subject.verdict(fault) is None
 
@@ -321,18 +315,19 @@ class ProjectCheck:
         """
         subject = self._subject
         order = subject.verdict(faults.OLD_VALUE_WINS)
-        doubts_order = order is Verdict.UNDECIDED or (order is Verdict.OK and first.race_ms > 1.5 * setup.max_ms)
+        takes_turns = first.race_ms > 1.5 * setup.max_ms and not any(map(subject.has, queues.QUEUE_FAULTS))
         is_in_doubt = (
-            doubts_order
-            or subject.has(faults.LEADER_COUNTED)
-            or subject.verdict(faults.LOST_SENDS) is Verdict.UNDECIDED
+            subject.has(faults.LEADER_COUNTED)
+            or Verdict.UNDECIDED in (order, subject.verdict(faults.LOST_SENDS))
+            or (order is Verdict.OK and takes_turns)
         )
-        is_due = self._elapsed_s < (THIRD_START_IN_DOUBT_UNTIL_S if is_in_doubt else THIRD_START_UNTIL_S)
+        cost_s = self.starter.start_s + THIRD_PROBE_S
+        is_due = self._budget.allows(cost_s) if is_in_doubt else cost_s < self._budget.left_s
         if is_due and (setup.quorum or 0) > 1 and self._nodes.variables.quorum and not subject.has(faults.LOST_SENDS):
             await self._start_again(setup._replace(quorum=1))
             writes = SingleWrites(subject, setup.min_ms)
             await writes.run(2)
-            probe = await probe_replicas(subject, writes, longest_ms)
+            probe = await probe_replicas(subject, writes, longest_ms, with_deletes=False)
             doubt_losses_under_load(subject, probe, writes.losses, longest_ms)
 
     def _explain_away(self) -> None:

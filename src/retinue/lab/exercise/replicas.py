@@ -26,12 +26,18 @@ SHOWN_KEYS = 12
 REPLICA_FAULTS = (faults.LOST_SENDS, faults.OLD_VALUE_WINS, faults.DELETE_NOT_SENT, faults.DELETE_COMES_BACK)
 
 
-async def probe_replicas(subject: Subject, writes: SingleWrites, longest_ms: float) -> ReplicationProbe:
+async def probe_replicas(
+    subject: Subject, writes: SingleWrites, longest_ms: float, *, with_deletes: bool = True
+) -> ReplicationProbe:
     """Run the replication probe after these single writes, and judge it. A send takes at most `longest_ms`."""
     concurrency = min(int(STALL_LIMIT_MS / max(writes.stall_ms, 1)), CONCURRENCY)
     observed = Observed(subject.target, subject.leader, WRITE_TIMEOUT_MS)
     probe = ReplicationProbe(subject.target, observed, subject.new_name(), KEYS, PHASE_MS, concurrency)
-    await probe.write(lambda _, what: subject.progress(what), may_lose=bool(writes.losses or writes.stall_ms))
+    await probe.write(
+        lambda _, what: subject.progress(what),
+        may_lose=bool(writes.losses or writes.stall_ms),
+        with_deletes=with_deletes,
+    )
     subject.progress("waiting for the replicas to settle")
     quiet_ms = longest_ms + QUIET_MS
     settled = await probe.settle(SETTLE_LIMIT_MS + longest_ms, quiet_ms)
@@ -43,7 +49,8 @@ async def probe_replicas(subject: Subject, writes: SingleWrites, longest_ms: flo
     else:
         _judge_sends(subject, probe, settled)
         _judge_order(subject, probe, settled)
-        _judge_deletes(subject, probe, settled)
+        if with_deletes:
+            _judge_deletes(subject, probe, settled)
     return probe
 
 

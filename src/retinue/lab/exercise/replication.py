@@ -80,13 +80,15 @@ class ReplicationProbe:
 
     # --- the workload ---
 
-    async def write(self, progress: Callable[[float, str], None], *, may_lose: bool = True) -> None:
+    async def write(
+        self, progress: Callable[[float, str], None], *, may_lose: bool = True, with_deletes: bool = True
+    ) -> None:
         """Run the phases.
 
         Where sends may be lost or writes fail, only a value that is seen to be replaced proves a wrong order. So the
         keys that were raced last are then polled meanwhile.
         """
-        deletes = self._target.deletes
+        deletes = with_deletes and self._target.deletes
         self.watch.keys, self._is_writing = [], True
         async with tasks() as watcher:
             watcher.create_task(self._keep_watching(may_lose))

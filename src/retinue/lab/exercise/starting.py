@@ -144,7 +144,8 @@ class Starter:
 
     def __init__(self, subject: Subject, nodes: Nodes, named: Dialect | None) -> None:
         self.setup = Setup()
-        """That of the latest start."""
+        """That of the latest start, and in the next field the time that it took."""
+        self.start_s = 0.0
         self._subject = subject
         self._nodes = nodes
         self._search = Search(named, ("/", *nodes.source_paths), False, FIRST_WRITE_TIMEOUT_S)
@@ -162,8 +163,9 @@ class Starter:
         values = setup.values(variables)
         subject.settings_line = " ".join(f"{name}={text}" for name, text in values.items())
         subject.progress(f"starting with {subject.settings_line or 'its own settings'}")
+        begun_s = time.monotonic()
         self._urls = await self._nodes.start(values, (followers or setup).values(variables))
-        self.setup = setup
+        self.setup, self.start_s = setup, time.monotonic() - begun_s
         subject.quorum = setup.quorum if variables.quorum else None
         subject.max_delay_ms = setup.max_ms if setup.unit else None
         if self._api is not None:
