@@ -164,15 +164,15 @@ async def probe_burst(subject: Subject, *, holds_lock: bool) -> None:
         begun_ms = tracker.writes[0].begun_ms
         await asyncio.sleep(0.5)
         at_leader = await _keys_at_leader(subject, tracker.writes, begun_ms + 0.95 * DELAY_MS)
-        if at_leader is None:  # Its threads are all busy: with as many writes as it served reads, and one more.
-            at_leader = 1 + sum(read.done() for read in reads)
+        if at_leader is None:  # Its threads are all busy: with about as many writes as it served reads.
+            at_leader = max(sum(read.done() for read in reads), 1)
         await tracker.wait(lambda: False, begun_ms + DELAY_MS + 1000 * WRITES * STAGGER_S)
         tracker.poll(tracker.writes)
         await _await_second_wave(tracker)
     copies, waves = tracker.copies, _waves(tracker)
     setting = f"{subject.at_quorum}every delay {DELAY_MS / 1000:g} s, {WRITES} writes at once"
     if waves is not None and len(waves.rest) >= FEWEST_LATE:
-        return _judge_waves(subject, tracker, waves, at_leader or int(holds_lock), setting)
+        return _judge_waves(subject, tracker, waves, 1 if holds_lock else at_leader, setting)
     in_time = sum(
         _arrival_ms(write, copy) < _second_wave_ms(tracker) for write in tracker.writes for copy in write.copies
     )
@@ -194,7 +194,7 @@ def _judge_waves(subject: Subject, tracker: Tracker, waves: Waves, at_leader: in
     lines = _burst_line(subject)
     if is_batched:
         subject.conclude(Verdict.OK, f"{evidence}; the others followed together, as in a batch", *QUEUE_FAULTS)
-    elif size % followers == 0 and at_leader and abs(at_leader - handled) <= (handled > 2):
+    elif size % followers == 0 and 0 < at_leader < WRITES and abs(at_leader - handled) <= min(handled // 2, 2):
         evidence += f"; the leader handled {counted(handled, 'write')} at a time"
         if handled < EXERCISE_CONCURRENCY:
             subject.found(faults.REQUESTS_QUEUE, evidence, picture, lines)
