@@ -72,6 +72,7 @@ def settings(variant):
         "FOLLOWER_WRITES": api.follower_writes,
         "FAULTS": dict(variant.faults),
         "HOSTILE": variant.hostile,
+        "QUIRK": variant.quirk,
     }
 
 

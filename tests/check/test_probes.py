@@ -1,9 +1,11 @@
 """The probes on real processes: each switch of the test server gives its finding and no other."""
 
+from dataclasses import replace
+
 import pytest
 
 from tests.check.processes import check_all, found
-from tests.check.variants import FAULTS, HOSTILE, PERL_FAULTS, draw
+from tests.check.variants import FAULTS, HOSTILE, PERL_FAULTS, QUIRKS, draw
 
 ONLY_IN_DOCKER = "followers share a container"
 SWITCHES = [None, *(name for name in FAULTS if name != ONLY_IN_DOCKER)]
@@ -54,4 +56,11 @@ def test_each_switch_gives_its_finding_and_no_other(switch):
 def test_another_language_and_hostile_responses():
     variants = [draw(0, language="perl"), *(draw(1, name, "perl") for name in PERL_FAULTS if name != ONLY_IN_DOCKER)]
     variants += [draw(seed).with_hostility(form) for seed, form in enumerate(HOSTILE)]
+    assert mismatches(variants, len(variants)) == []
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_a_slow_leader_and_a_short_timeout_are_no_faults():
+    variants = [replace(draw(seed), quirk=quirk) for quirk in QUIRKS for seed in range(5)]
     assert mismatches(variants, len(variants)) == []

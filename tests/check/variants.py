@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from tests.check.compose_files import Layout, draw_layout
 from tests.check.projects import node_commands, write_project
 
-__all__ = ["FAULTS", "HOSTILE", "NOTES", "PERL_FAULTS", "Variant", "draw", "node_commands", "write_project"]
+__all__ = ["FAULTS", "HOSTILE", "NOTES", "PERL_FAULTS", "QUIRKS", "Variant", "draw", "node_commands", "write_project"]
 
 FAULTS = {
     "writes fail": ("before storing", "after storing"),
@@ -43,6 +43,7 @@ PERL_FAULTS = {
     for name in ("lost sends", "leader counted", "failure only in the body", "followers share a container")
 } | {"old value wins": ("no versions",)}
 HOSTILE = ("endless stream", "huge body", "endless headers", "deep nesting", "markup")
+QUIRKS = ("costly sends", "short timeout")  # No faults, but they can look like some.
 
 # The key and the value go in a JSON body unless the route names them.
 COMMON_ROUTES = {
@@ -103,6 +104,7 @@ class Variant:
     delays_ms: tuple[int, int]
     faults: tuple[tuple[str, str], ...] = ()  # name and form
     hostile: str | None = None
+    quirk: str | None = None
 
     @property
     def units_per_second(self):

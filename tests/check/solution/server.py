@@ -31,6 +31,7 @@ SETTINGS = load("settings.py")
 ROUTES = load("routes.py")["ROUTES"]
 FAULTS = SETTINGS["FAULTS"]
 HOSTILE = SETTINGS["HOSTILE"]
+QUIRK = SETTINGS["QUIRK"]
 SCHEMA = SETTINGS["SCHEMA"]
 
 IS_LEADER = os.environ["ROLE"] == "leader"
@@ -249,7 +250,7 @@ class Replication:
             for index, delay in enumerate(draw_delays()):
                 spawn(self.send, index, delay)
         with self.changed:
-            self.changed.wait_for(lambda: self.verdict() is not None)
+            self.changed.wait_for(lambda: self.verdict() is not None, 0.6 if QUIRK == "short timeout" else None)
             succeeded = self.verdict() or "success without quorum" in FAULTS
             self.cancelled = succeeded and "lost sends" in FAULTS and self.update["value"] is not None
             return succeeded, self.outcomes.count(True)
@@ -264,6 +265,9 @@ class Replication:
             time.sleep(delay)
         if self.cancelled:
             return
+        if QUIRK == "costly sends":  # as where an event loop builds a new HTTP client for each
+            with EVENT_LOOP:
+                time.sleep(0.2)
         confirmed = FOLLOWERS[index].send(self.update)
         with self.changed:
             self.outcomes[index] = confirmed
@@ -524,6 +528,8 @@ def serve(connection):
     with connection, connection.makefile("rb") as stream, suppress(OSError, ValueError):
         while True:
             first, headers, body = read_message(stream)
+            with EVENT_LOOP:
+                pass
             with WORKERS:
                 response = handle(first[0], first[1], body)
             if response is None:
@@ -542,6 +548,7 @@ def request_workers():
 threading.stack_size(512 * 1024)
 STORE = Store()
 LOCKS = {}
+EVENT_LOOP = threading.Lock()
 OWN_ROUTES = own_routes()
 WORKERS = request_workers()
 FOLLOWERS = connect_followers() if IS_LEADER else []
