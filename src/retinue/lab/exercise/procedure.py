@@ -51,6 +51,9 @@ QUORUM_PROBE_S = 5.0
 BURST_S = 8.0
 THIRD_PROBE_S = 17.0
 """These three are what the probes take at most, without a start."""
+BURST_RETRIES = 2
+SLOW_LEADER_MS = 400.0
+"""A busy machine may hide the waves of one burst. A leader that each write occupies for so long hides them all."""
 REFUSED_MS = 400.0
 SHORT_DELAYS_MS = (20.0, 250.0)
 """For a repetition that must not run into a short timeout of the server."""
@@ -260,7 +263,8 @@ class ProjectCheck:
             return
         full = first._replace(quorum=first.quorum and len(subject.followers))
         long = full.with_delays(queues.DELAY_MS - queues.DELAY_RANGE_MS, queues.DELAY_MS)
-        await self.starter.start(long, followers=full.with_delays(1, 10))  # That shows who sleeps.
+        undelayed = full.with_delays(1, 10)
+        await self.starter.start(long, followers=undelayed)  # That shows who sleeps.
         if (write := await self._probe_single_write(long, writes)) is None:
             return
         if write.put is not None and write.put.is_acknowledged and self._can_probe_quorum(QUORUM_PROBE_S + BURST_S):
@@ -269,6 +273,13 @@ class ProjectCheck:
         if subject.verdict(faults.POOL) is None:
             subject.progress("concurrent writes")
             await queues.probe_burst(subject, holds_lock=failures.holds_lock)
+            for _ in range(
+                BURST_RETRIES if writes.stall_ms < SLOW_LEADER_MS and not subject.has(faults.DELAY_IN_FOLLOWER) else 0
+            ):
+                is_open = subject.verdict(faults.POOL) is Verdict.UNDECIDED
+                if is_open and self._budget.allows(self.starter.start_s + BURST_S):
+                    await self.starter.start(long, followers=undelayed)
+                    await queues.probe_burst(subject, holds_lock=failures.holds_lock)
 
     def _can_probe_quorum(self, cost_s: float) -> bool:
         subject, fault = self._subject, faults.QUORUM_IGNORED
