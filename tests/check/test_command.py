@@ -71,7 +71,9 @@ def test_the_probes_that_need_no_control(fault, tmp_path, capsys):
     with running(variant, 3, 800) as where:
         stated = ["--write-quorum=3", "--max-delay-ms=800", f"--dialect={variant.dialect}"]
         main(["check", *where, *stated, "--json", f"--out={tmp_path}"])
-    assert json.loads(capsys.readouterr().out)["projects"][0]["faults"] == ([fault] if fault else [])
+    [project] = json.loads(capsys.readouterr().out)["projects"]
+    evidence = [probe["evidence"] for probe in project["probes"] if probe["fault"] in (fault, *project["faults"])]
+    assert project["faults"] == ([fault] if fault else []), evidence
 
 
 def test_a_server_without_the_api_is_not_accused(capsys):

@@ -16,7 +16,7 @@ from retinue.lab.options import ExperimentSettings
 from retinue.lab.targets.discovery import Search, discover
 from retinue.lab.targets.opening import Where, open_target
 from retinue.lab.targets.receipts import Receipts, words_of
-from tests.lab.serving import serving, store_routes
+from tests.lab.serving import responding, serving, store_routes
 from tests.waiting import in_loop
 
 
@@ -89,6 +89,14 @@ def test_nothing_is_compared_in_a_dialect_whose_values_do_not_come_back(command,
     with serving({"POST /put": lambda *_: (200, {}), "GET /x/{key}": lambda *_: (200, {"value": "same"})}) as url:
         assert main([*command, f"--url={url}", f"--followers={url}", "--dialect=POST /put, GET /x/{key}"]) in (1, 2)
     assert "does not come back from GET /x/{key}" in capsys.readouterr().err
+
+
+def test_a_failed_discovery_with_and_without_responses():
+    def handle(request, _):
+        return None if request.path == "/set" else (500 if request.path == "/write" else 404, {}, b"")
+
+    with responding(handle) as url, pytest.raises(ClusterError, match="POST /write: 500"):
+        api_at(url)
 
 
 def test_a_token_is_needed():

@@ -220,7 +220,7 @@ async def probe_random_burst(subject: Subject, longest_ms: float) -> None:
         f"largest delay {longest_ms:g} ms, {WRITES} writes at once: {len(late)} of {len(tracker.copies)} copies "
         f"took more than {late_ms / 1000:.1f} s"
     )
-    prompt_reads = len(tracker.leader_reads_ms) > (subject.target.now_ms() - begun_ms - longest_ms) / 150
+    prompt_reads = tracker.writes[-1].stall_ms < (subject.target.now_ms() - begun_ms - longest_ms) / 4
     if len(late) >= FEWEST_LATE and prompt_reads:
         picture = by_follower(tracker.writes, "When the copies of concurrent writes arrived.")
         subject.found(faults.POOL, evidence, picture, _burst_line(subject))

@@ -75,12 +75,16 @@ async def discover_with_retries(subject: Subject, urls: dict[str, str], search: 
             api = await discover(leader, followers, search)
         except NotDiscovered as error:
             failing = [each for each in error.attempts if _has_failed(each)]
-            if not failing or any(_put_of(each).is_acknowledged for each in error.attempts):
+            # After an acknowledgement the read may be missing; but under a wrong unit the true write may hang.
+            has_success = any(_put_of(each).is_acknowledged for each in error.attempts)
+            if not failing or (has_success and all(each.response for each in failing)):
                 raise
             evident = [each for each in failing if search.named or _is_write_route(each, error.attempts)]
             if time.monotonic() > ends_s:
                 first = (evident or failing)[0]
-                raise Unhealthy(first.route, [_put_of(first)], error, is_evident=bool(evident)) from None
+                raise Unhealthy(
+                    first.route, [_put_of(first)], error, is_evident=bool(evident) and not has_success
+                ) from None
         else:
             subject.connect(pools, api)
             if api.receipts.has_examples:

@@ -114,7 +114,9 @@ def _explanation(attempts: Sequence[Attempt], operations: Sequence[Operation], s
     origins = [f"the {len(operations)} operations of its OpenAPI description"] if operations else []
     origins += [f"{len(source_paths)} paths in its source"] if source_paths else []
     paths = [*dict.fromkeys(attempt.route.bare_path for attempt in attempts)]
-    nearest = sorted(attempts, key=lambda each: (each.is_rejected, each.response and each.response.status == 404))
+    nearest = sorted(
+        attempts, key=lambda each: (each.is_rejected, each.response is not None and each.response.status == 404)
+    )
     return (
         f"No write stored a value that a read returned. Tried {len(attempts)} writes from "
         f"{', '.join([*origins, 'the usual routes'])}, at {', '.join(paths[:12])}{', ...' if paths[12:] else ''}. "
