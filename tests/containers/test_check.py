@@ -92,4 +92,4 @@ def test_an_interrupted_check_cleans_up(tmp_path, stage, number):
                 process.send_signal(number)
                 time.sleep(0.15)
                 process.send_signal(number)
-    assert process.returncode == 130
+    assert process.returncode in (130, -number), "the last signal may come while Python exits"
