@@ -104,6 +104,12 @@ class SingleWrites:
         """Whether a follower lacked a write after its acknowledgement."""
         return any(copy.absent_ms > write.acknowledged_ms for write in self.writes for copy in write.copies)
 
+    @property
+    def responds_first(self) -> bool:
+        """Whether most writes were acknowledged before any follower had them."""
+        early = [write for write in self.writes if all(c.absent_ms > write.acknowledged_ms for c in write.copies)]
+        return 2 * len(early) > len(self.writes)
+
     # --- randomness ---
 
     def _by_follower(self) -> list[list[Copy]]:

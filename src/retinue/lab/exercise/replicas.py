@@ -15,6 +15,8 @@ from retinue.lab.exercise.subject import WRITE_TIMEOUT_MS, Put, Subject
 from retinue.lab.observed import Observed
 
 KEYS = 12
+UNTHROTTLED_KEYS = 5
+"""A leader that does not wait for its followers takes any load at once, and its sends may queue for long."""
 PHASE_MS = 2500.0
 QUIET_MS = 5000.0
 """Replicas that still differ this long after the largest delay and the last change differ for good."""
@@ -31,8 +33,9 @@ async def probe_replicas(
 ) -> ReplicationProbe:
     """Run the replication probe after these single writes, and judge it. A send takes at most `longest_ms`."""
     concurrency = min(int(STALL_LIMIT_MS / max(writes.stall_ms, 1)), CONCURRENCY)
+    keys = UNTHROTTLED_KEYS if writes.responds_first else KEYS
     observed = Observed(subject.target, subject.leader, WRITE_TIMEOUT_MS)
-    probe = ReplicationProbe(subject.target, observed, subject.new_name(), KEYS, PHASE_MS, concurrency)
+    probe = ReplicationProbe(subject.target, observed, subject.new_name(), keys, PHASE_MS, concurrency)
     await probe.write(
         lambda _, what: subject.progress(what),
         may_lose=bool(writes.losses or writes.stall_ms),
