@@ -64,3 +64,12 @@ def test_another_language_and_hostile_responses():
 def test_a_slow_leader_and_a_short_timeout_are_no_faults():
     variants = [replace(draw(seed), quirk=quirk) for quirk in QUIRKS for seed in range(5)]
     assert mismatches(variants, len(variants)) == []
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_a_leader_that_does_not_wait_gets_the_right_unit():
+    """It cannot hang under a delay that is too long, so its sends would look lost."""
+    faults = ("sends queue in a pool", "delete not sent", "success without quorum")
+    variants = [with_faults(replace(draw(seed), delay_unit="seconds"), *faults) for seed in range(4, 10)]
+    assert mismatches(variants, len(variants)) == []

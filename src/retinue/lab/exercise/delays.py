@@ -67,11 +67,11 @@ class SingleWrites:
         return max((ms - write.begun_ms for write, ms in ends if ms < math.inf), default=0.0)
 
     @property
-    def is_too_fast(self) -> bool:
-        """Whether copies arrive, or else responses, and none is known to have been delayed."""
+    def has_wrong_unit(self) -> bool:
+        """Whether the copies came without a delay, or not at all, as under a delay that is far too long."""
         if not any(write.copies for write in self.writes):
             return 0 < self.slowest_ms < SHORTEST_DELAY_MS
-        return any(copy.has_arrived for write in self.writes for copy in write.copies) and not self._delayed(any)
+        return not self._delayed(any)
 
     @property
     def has_delays(self) -> bool:

@@ -199,9 +199,11 @@ class Starter:
                     await self._try(Setup())
                     works = True
                 continue
-            if setup.unit is None or not writes.is_too_fast:
+            if setup.unit is None or not writes.has_wrong_unit:
                 return writes
             works = True
+            if not self._subject.target.api.is_replicated:  # The followers could not show how they are read.
+                self._api = None
         return await self._try(Setup())
 
     async def _try(self, setup: Setup) -> SingleWrites:
