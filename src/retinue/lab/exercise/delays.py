@@ -70,7 +70,7 @@ class SingleWrites:
     def has_wrong_unit(self) -> bool:
         """Whether the copies came without a delay, or not at all, as under a delay that is far too long."""
         if not any(write.copies for write in self.writes):
-            return 0 < self.slowest_ms < SHORTEST_DELAY_MS
+            return any(write.acknowledged_ms - write.begun_ms < self._min_ms for write in self.writes)
         return not self._delayed(any)
 
     @property
