@@ -16,6 +16,7 @@ import json
 import os
 import re
 import sys
+import time
 
 import redis
 
@@ -179,8 +180,17 @@ def routes(port):
             yield from (f"request {route} {name}" for name in schema_fields(body.get("schema", {}), document))
 
 
+def wait_for_commit(port):
+    """A follower has a write before it learns of the commit, and until then its reads have no session token."""
+    deadline = time.monotonic() + 10
+    while not request(port, "GET", READS[0])[0].getheader("retinue-session") and time.monotonic() < deadline:
+        time.sleep(0.01)
+
+
 def responses(port):
     for node, method, path, body, headers in REQUESTS:
+        if (node, method, path) == (1, "GET", READS[0]):
+            wait_for_commit(port + node)
         response, content = request(port + node, method, path, body, headers)
         asked = f"{('leader', 'follower')[node]} {method} {path} {response.status}"
         yield from (f"response {asked} {name}" for name in fields(json.loads(content)))
