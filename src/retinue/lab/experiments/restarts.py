@@ -154,7 +154,7 @@ def _too_few_copies(quorums: Mapping[int, Probes]) -> str:
 
 
 def _copies_confirm(quorums: Mapping[int, Probes]) -> bool:
-    """Whether no write had too few copies, and each quorum is told from the next by writes with fewer than that."""
+    """Whether no write had too few copies, and each quorum had writes with fewer copies than the next one needs."""
     copies = {quorum: _copies(here) for quorum, here in quorums.items()}
     if len(copies) == 1 or any(len(found) < MIN_WRITES or min(found) < quorum for quorum, found in copies.items()):
         return False
