@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import uuid
+
 import msgspec
 import pytest
 
 from retinue.core.entries import Configuration, Row, Slice
 from retinue.core.events import Install, SaveState
 from retinue.core.messages import Snapshot
-from retinue.core.origin import restored_cluster_id
+from retinue.core.origin import base_version, restored_cluster_id, successor_id, supersedes
 from retinue.core.progress import Progress
 from retinue.core.replica import Limits
 from retinue.storage.memory import MemoryStore
@@ -54,3 +56,18 @@ def test_the_step_to_the_base_version_does_not_visit_each_version() -> None:
     progress = Progress(F1)
     assert progress.acknowledge([BASE + 2], BASE, decided=BASE) == [BASE + 2]
     MemoryStore().install(Install(BASE, []))
+
+
+def test_a_recovered_cluster_supersedes_its_predecessors_and_no_other_cluster():
+    first = uuid.uuid4().hex
+    second = successor_id(first, 5000, uuid.uuid4().hex)
+    third = successor_id(second, 9000, uuid.uuid4().hex)
+    restored = restored_cluster_id(20_000, uuid.uuid4().hex)
+    ids = ["", first, second, third, restored]
+
+    assert {(new, old) for new in ids for old in ids if supersedes(new, old)} == {
+        (second, first),
+        (third, first),
+        (third, second),
+    }
+    assert (base_version(second), base_version(third)) == (5000, 9000)
