@@ -10,18 +10,7 @@ from functools import partial
 
 import msgspec
 
-from retinue.core.events import (
-    ConfigureRequested,
-    Event,
-    Injected,
-    Outcome,
-    PromoteRequested,
-    ReadResult,
-    Reason,
-    Result,
-    SessionRead,
-    StrongRead,
-)
+from retinue.core.events import Event, Outcome, ReadResult, Reason, Result
 
 log = logging.getLogger("retinue.node.driver")
 
@@ -98,13 +87,17 @@ class Requests:
 
     def refuse(self, event: Event) -> bool:
         """Refuse the request in an event that cannot reach the core because the disk is full. False if it has none."""
-        if isinstance(event, StrongRead | SessionRead):
-            self.complete(event.call_id, ReadResult(Reason.DISK_LOW))
-        elif isinstance(event, PromoteRequested | ConfigureRequested | Injected):
-            self.complete(event.call_id, Result(Outcome.NOT_WRITTEN, Reason.DISK_LOW))
-        else:
-            return False
-        return True
+        call_id = getattr(event, "call_id", None)
+        if call_id in self._waiting:
+            is_read = isinstance(self._waiting[call_id].timeout_result, ReadResult)
+            result = ReadResult(Reason.DISK_LOW) if is_read else Result(Outcome.NOT_WRITTEN, Reason.DISK_LOW)
+            self.complete(call_id, result)
+        return call_id is not None
+
+    def release_unbounded(self) -> None:
+        """End the requests that only the core would time out. They have reached it, and a full disk stalls it."""
+        for call_id in [call_id for call_id, waiting in self._waiting.items() if waiting.deadline == math.inf]:
+            self.complete(call_id, Result(Outcome.UNKNOWN, Reason.DISK_LOW))
 
     def expire(self, now_ms: float) -> None:
         """Enforce the request timeout while the core is stalled: fail the requests whose deadline has passed."""

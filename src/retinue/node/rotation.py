@@ -62,6 +62,12 @@ class Rotator:
         self._keyring = Keyring(node.driver)
         self._running = asyncio.Lock()
 
+    @property
+    def step(self) -> str | None:
+        """This node's step in an unfinished rotation: `trusting` the new secret, or `signing` with it."""
+        rotation = self._keyring.rotation
+        return None if rotation is None else "signing" if self._node.credentials.secret == rotation.new else "trusting"
+
     async def begin(self) -> None:
         """Have all members trust a new secret. A repeat keeps it, unless a machine that got it is no longer one."""
         async with self._running:
