@@ -51,6 +51,8 @@ class Ping(msgspec.Struct, frozen=True, array_like=True, tag="ping"):
     """The Redis ports of the members that the sender reaches, itself included."""
     delays: NetworkPatch | None = None
     """The delays that the sender simulates."""
+    common_protocol: int = 0
+    """The version of the peer protocol that all members speak; 0 if the sender does not know."""
 
 
 class Pong(msgspec.Struct, frozen=True, array_like=True, tag="pong"):

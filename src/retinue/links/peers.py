@@ -210,7 +210,10 @@ class Peers:
         self._members: dict[str, Member] = {}
         self._peers: dict[str, Peer] = {}
         self._links: set[Link] = set()
-        self._spoken: dict[str, int] = {}  # the protocol version of the last link to each member
+        self.spoken: dict[str, int] = {}  # the protocol version of the last link to each member
+        self.common_protocol = 0  # sent with pings; `node/features.py` sets this and the next two
+        self.on_protocols: Callable[[], None] = lambda: None  # `spoken` or the members have changed
+        self.on_common_protocol: Callable[[str, int], None] = lambda sender, version: None
         self._unauthenticated: dict[Link, None] = {}  # an ordered set, oldest first
         self._last_refusal = ""
         self._dirty: list[Link] = []
@@ -265,6 +268,7 @@ class Peers:
         for address in addresses.values():
             split_address(address)
         self._members, self._has_roster = {member.name: member for member in members}, has_roster
+        self.on_protocols()
         before, self._addresses = self._addresses, addresses
         for name, address in before.items():
             if addresses.get(name) != address:
@@ -392,6 +396,10 @@ class Peers:
     def serve_redis(self, port: int) -> None:
         """Advertise this node's Redis port to the other nodes; 0 for none."""
         self.redis_port = port
+        self.ping_all()
+
+    def ping_all(self) -> None:
+        """Ping the dialed nodes now, because something that pings carry has changed."""
         for link in self._links:
             if link.is_open and link.dialed:
                 link.ping()
@@ -486,15 +494,8 @@ class Peers:
 
     def _note_protocol(self, link: Link) -> None:
         if link.protocol is not None:
-            self._spoken[link.peer] = link.protocol
-
-    def all_speak(self, protocol: int, peers: int) -> bool | None:
-        """Whether the last links to all `peers` members had this version; `None` if it is true of fewer."""
-        if self.protocols.oldest >= protocol:
-            return True
-        if min(self._spoken.values(), default=self.protocols.newest) < protocol:
-            return False
-        return len(self._spoken) >= peers or None
+            self.spoken[link.peer] = link.protocol
+            self.on_protocols()
 
     def hello(self, challenge: Challenge, your_name: str, secret: bytes) -> Hello:
         """Build this node's hello for the member `your_name`."""

@@ -62,6 +62,7 @@ from retinue.node.conflicts import ClusterConflicts
 from retinue.node.directory import Directory
 from retinue.node.executor import Executor
 from retinue.node.expiry import Expiry
+from retinue.node.features import Features
 from retinue.node.jobs import Jobs
 from retinue.node.leaders import Leaders
 from retinue.node.loading import load_snapshot
@@ -119,6 +120,7 @@ class Driver:
         )
         self.peers.is_offered = self.is_offered
         self.directory: Directory = Directory(self, self.members)
+        self.features = Features(self)
         self.conflicts = ClusterConflicts(self)
         self.waiting = Requests()
         self.executor = Executor(self, self.replica, self.waiting, settings.write_timeout_ms)
@@ -370,8 +372,8 @@ class Driver:
         return self._commits.is_slow
 
     def members_speak(self, protocol: int) -> bool | None:
-        """Whether all members speak this peer protocol, judged by the last link to each; `None` if one had none."""
-        return self.peers.all_speak(protocol, len(self.members) - 1)
+        """Whether all members speak this peer protocol, also those that are down; `None` if that is unknown."""
+        return self.features.is_open(protocol)
 
     def call_later(self, delay_s: float, callback: Callable[[], None]) -> asyncio.TimerHandle:
         """Set a timer."""
@@ -505,6 +507,7 @@ class Driver:
         """Refuse the requests that have not reached the core: it is stalled while the disk is full."""
         self.executor.refuse(Reason.DISK_LOW, math.inf)
         self._inbox = [event for event in self._inbox if not self.waiting.refuse(event)]
+        self.waiting.release_unbounded()
 
     def pace(self) -> None:
         """Update the core's retransmission timeout for the simulated network."""

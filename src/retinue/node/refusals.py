@@ -88,6 +88,8 @@ def write_error(result: Result, key: str, leader: str | None) -> RetinueError:
 def _after_assignment(result: Result, fields: dict[str, object]) -> RetinueError:
     """The error for a write that has, or may have, a version: it may be committed now or later."""
     fields["version"] = result.version or None
+    if result.reason is Reason.DISK_LOW:
+        return stalled_by_disk(**fields)
     if not result.version:
         return QuorumTimeout(
             "The write may or may not be committed: this node could not finish it in time. Repeat the request with the "
@@ -111,6 +113,13 @@ def _after_assignment(result: Result, fields: dict[str, object]) -> RetinueError
         f"Version {result.version} may or may not be committed: {why}. Check its state and idempotency key with GET "
         f"/writes/{result.version}, or repeat the request with the same Idempotency-Key.",
         **fields,
+    )
+
+
+def stalled_by_disk(**fields: object) -> QuorumTimeout:
+    """The error for an operator's request that was in progress when the disk became full."""
+    return QuorumTimeout(
+        "The node's disk is full, so the change may or may not take effect: free some space, and repeat it.", **fields
     )
 
 
@@ -156,12 +165,22 @@ def read_error(reason: Reason, leader: str | None) -> RetinueError:
         )
     if reason is Reason.RECOVERING:
         return NotServing("This node is taking over the leadership and cannot serve committed values yet: try again.")
+    if reason is Reason.DISK_LOW:
+        return NotServing("This node's disk is full: free some space on it, or use another node.")
     return NotServing("This node did not reach the required version in time: try again, or read from the leader.")
+
+
+def _full_disk(result: Result) -> RetinueError:
+    if result.outcome is Outcome.UNKNOWN:
+        return stalled_by_disk()
+    return DiskLowError("This node's disk is full, so nothing was changed: free some space on it.")
 
 
 def replicate_error(result: Result, key: str) -> RetinueError:
     """The error for an entry that came through `/replicate` and was refused."""
     fields = {"key": key, "version": result.version}
+    if result.reason is Reason.DISK_LOW:
+        return _full_disk(result)
     if result.reason is Reason.NOT_FOLLOWER:
         return NotFollower(
             "This node is the leader and accepts no replicated entries: write with PUT /kv/{key}.", **fields
@@ -174,6 +193,8 @@ def replicate_error(result: Result, key: str) -> RetinueError:
 
 def takeover_error(result: Result, name: str) -> RetinueError:
     """The error for a failed promotion."""
+    if result.reason is Reason.DISK_LOW:
+        return _full_disk(result)
     if result.reason is Reason.TOO_FEW_NODES:
         return NoQuorum(
             f"Node {name} was not promoted: {result.required} nodes must take part to be sure that no acknowledged "

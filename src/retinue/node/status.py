@@ -189,6 +189,7 @@ def cluster_status(node: Node) -> dict[str, object]:
         "storage": node.driver.store.opened.summary,
         "why_not_serving": why_not_serving(node),
         "writable": _is_writable(node),
+        "rotation": node.rotator.step,
         "removed": replica.membership.is_removed(node.name),
         **_machine(node),
     }

@@ -95,8 +95,8 @@ OUT_OF_MEMORY = (
     "on every node."
 )
 OLD_MEMBER = (
-    "ERR a member runs an earlier release, which cannot flush. Nothing was deleted: upgrade all members, or use SCAN "
-    "and DEL."
+    "ERR a member runs an earlier release, which cannot flush, or was never reached. Nothing was deleted: start and "
+    "upgrade all members, or use SCAN and DEL."
 )
 INTERNAL_ERROR = "ERR internal error, see the log of the node"
 UNBLOCKED = "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"
