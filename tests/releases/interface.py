@@ -26,7 +26,7 @@ EXPERIMENTS = ("quorum", "consistency", "staleness", "throughput", "faults", "or
 
 # Module, and the names of it that are public; None: all that it defines.
 PYTHON = {
-    "retinue": ("__version__", "Client", "AsyncClient"),
+    "retinue": ("__version__", "Client", "AsyncClient", "Lock", "AsyncLock"),
     "retinue.errors": None,
     "retinue.client.blocking": ("Client", "call"),
     "retinue.client.asynchronous": ("AsyncClient", "Servers"),

@@ -5,6 +5,10 @@ It runs the code of that commit, and writes the folder `tests/releases/COMMIT`:
 - `cluster.tar.xz`: the data of a leader and two followers that stopped at different versions, and `expected.json`
 - `results.tar.xz`: results of the laboratory, without their pictures
 - `interface.txt`: see `interface.py`
+- `home.tar.xz`, if the release has homes: the home that `init` made, a backup of it, and `expected.json`
+- `check.json`, if the release has `retinue check`: its output for the naive server of the examples
+
+Then raise `__version__`: pip does not replace an installed package by another one of the same version.
 """
 
 from __future__ import annotations
@@ -23,7 +27,8 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 
-from tests.releases.workload import consecutive_ports, last_writes, observe, replay, request, write_history
+from retinue import Client
+from tests.releases.workload import batch, consecutive_ports, last_writes, observe, replay, request, write_history
 from tests.waiting import wait_until
 
 HERE = Path(__file__).parent
@@ -57,6 +62,9 @@ class Release:
         if (scratch / "src/retinue/core/compaction.py").exists():
             (scratch / "src/sitecustomize.py").write_text(EARLY_CHECKPOINTS)
         self.environment = {"PATH": os.environ["PATH"], "HOME": str(scratch), "PYTHONPATH": str(scratch / "src")}
+
+    def has(self, package: str) -> bool:
+        return (self.scratch / "src/retinue" / package).is_dir()
 
     def python(self, *words: str, check: bool = True, **variables: str) -> str:
         command, environment = [sys.executable, "-P", *words], self.environment | variables
@@ -101,32 +109,62 @@ def record_cluster(release: Release) -> Path:
     assert trusted[0] > trusted[1] > trusted[2], f"follower1 was killed too late ({trusted}): record again"
     assert all(stored_state(folder / name)["floor"] for name in NODES), "nothing was compacted"
     (folder / "expected.json").write_text(json.dumps(expected))
-    for lock in folder.glob("*/lock"):
-        lock.write_text(re.sub(r"[0-9a-f-]{36}", "0" * 36, lock.read_text()))  # the boot id of this machine
+    remove_boot_ids(folder)
     del release.environment["DATA_DIR"]
     return folder
 
 
+def remove_boot_ids(folder: Path) -> None:
+    for lock in folder.rglob("lock"):
+        lock.write_text(re.sub(r"[0-9a-f-]{36}", "0" * 36, lock.read_text()))
+
+
+def record_home(release: Release) -> Path:
+    """A cluster of one machine, with an application's token."""
+    folder, port = release.scratch / "machine", consecutive_ports(1)
+    home = {"RETINUE_HOME": str(folder / "home")}
+    release.retinue(f"init --name a --address 127.0.0.1 --port {port} --background", **home)
+    try:
+        url = re.search(r"RETINUE_URL=(\S+)", release.retinue("token create --role write --name shop", **home))[1]
+        with Client(url) as client:
+            client.request("POST", "/batch", batch("old"))
+            client.put("ttl", "expires", ttl=50 * 365 * 86_400)
+            client.delete("old/1")
+            items = client.request("GET", "/kv")["items"]
+        release.retinue(f"backup {folder / 'backup.jsonl.gz'}", **home)
+    finally:
+        release.retinue("stop", **home)
+    (folder / "expected.json").write_text(json.dumps({"url": url, "items": items}))
+    remove_boot_ids(folder)
+    return folder
+
+
 @contextmanager
-def runs_with_violations(release: Release) -> Iterator[dict[str, str]]:
-    """Experiments on the naive server of the examples, which runs meanwhile."""
+def naive_server(release: Release) -> Iterator[str]:
+    """Run the naive server of the examples, and yield the options that describe it."""
     port = consecutive_ports(6)
     urls = [f"http://127.0.0.1:{port + number}" for number in range(6)]
-    where = f"--url {urls[0]} --followers {','.join(urls[1:])} --dialect set --write-quorum 3 --seed 1"
+    where = f"--url {urls[0]} --followers {','.join(urls[1:])} --dialect set --write-quorum 3"
     command = [sys.executable, release.scratch / "examples" / "naive_server.py"]
     with subprocess.Popen(command, env={"PORT": str(port), "MAX_DELAY_MS": "50"}, stdout=subprocess.PIPE) as server:
         try:
             server.stdout.readline()
-            yield {
-                "faults-naive": f"faults {where} --duration-s 1 --quiet-s 0.5 --probe-keys 5",
-                "quorum-naive": f"quorum {where} --writes 20 --max-delay-ms 50",
-            }
+            yield where
         finally:
             server.kill()
 
 
-def record_results(release: Release, more_runs: dict[str, str]) -> Path:
+def record_check(release: Release, naive: str) -> str:
+    document = json.loads(release.retinue(f"check {naive} --max-delay-ms 50 --json", check=False))
+    return json.dumps(document, indent=2).replace(f"{release.scratch}/", "") + "\n"
+
+
+def record_results(release: Release, naive: str) -> Path:
     folder = release.scratch / "recorded"
+    more_runs = {
+        "faults-naive": f"faults {naive} --seed 1 --duration-s 1 --quiet-s 0.5 --probe-keys 5",
+        "quorum-naive": f"quorum {naive} --seed 1 --writes 20 --max-delay-ms 50",
+    }
     for name, words in (RUNS | OPTIONAL_RUNS | more_runs).items():
         printed = release.retinue(f"lab {words} --json", check=name in RUNS)
         if printed or name not in OPTIONAL_RUNS:
@@ -154,8 +192,12 @@ def main(commit: str) -> None:
     with tempfile.TemporaryDirectory() as scratch:
         release = Release(commit, Path(scratch))
         pack(record_cluster(release), HERE / commit / "cluster.tar.xz")
-        with runs_with_violations(release) as runs:
-            pack(record_results(release, runs), HERE / commit / "results.tar.xz")
+        if release.has("home"):
+            pack(record_home(release), HERE / commit / "home.tar.xz")
+        with naive_server(release) as naive:
+            pack(record_results(release, naive), HERE / commit / "results.tar.xz")
+            if release.has("lab/check"):
+                (HERE / commit / "check.json").write_text(record_check(release, naive))
         interface = release.python(str(HERE / "interface.py"), str(consecutive_ports(2)))
         (HERE / commit / "interface.txt").write_text(interface)
 

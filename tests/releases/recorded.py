@@ -2,19 +2,37 @@
 
 from __future__ import annotations
 
+import shutil
+import subprocess
 import tarfile
 from pathlib import Path
+
+import pytest
 
 HERE = Path(__file__).parent
 RELEASES = sorted(file.parent.name for file in HERE.glob("*/interface.txt"))
 FORMAT_3 = "2234b9b"
 
 
+def releases_with(file: str) -> list[str]:
+    return [release for release in RELEASES if (HERE / release / file).exists()]
+
+
+def source_of(release: str, folder: Path) -> Path:
+    """Put the code of a release into a folder, and return the path for PYTHONPATH."""
+    command = ["git", "-C", HERE.parents[1], "archive", release, "src"]
+    if shutil.which("git") is None or (archive := subprocess.run(command, capture_output=True, check=False)).returncode:
+        pytest.skip(f"needs the commit {release} in the history of this checkout")
+    subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
+    return folder / "src"
+
+
 def unpack(release: str, name: str, folder: Path) -> Path:
-    """Put the files of the archive `cluster` or `results` into a folder."""
+    """Put the files of the archive `cluster`, `home` or `results` into a folder."""
     with tarfile.open(HERE / release / f"{name}.tar.xz") as archive:
         for member in archive:
             file = folder / member.name
             file.parent.mkdir(parents=True, exist_ok=True)
             file.write_bytes(archive.extractfile(member).read())
+            file.chmod(member.mode)
     return folder

@@ -1,0 +1,29 @@
+"""Graders read `retinue check --json`: the same findings give the document that each release printed."""
+
+import json
+
+import pytest
+
+from retinue.lab.check.graders import as_json
+from retinue.lab.check.result import Checked
+from retinue.lab.exercise.findings import Finding, Verdict
+from tests.releases.interface import fields
+from tests.releases.recorded import HERE, releases_with
+
+
+@pytest.mark.parametrize("release", releases_with("check.json"))
+def test_fields_faults_and_severities_stay(release: str) -> None:
+    recorded = json.loads((HERE / release / "check.json").read_text())
+    [old] = recorded["projects"]
+    findings = [
+        Finding(probe["fault"], Verdict(probe["verdict"]), probe["evidence"], reproduce=probe["reproduce"])
+        for probe in old["probes"]
+    ]
+    today = json.loads(as_json([Checked(name=old["name"], about=old["about"], findings=findings)]))
+    [new] = today["projects"]
+    assert today["format"] == recorded["format"]
+    assert set(fields(today)) >= set(fields(recorded))
+    assert old["faults"]
+    for name in ("exit_code", "faults", "notes"):
+        assert new[name] == old[name]
+    assert [probe["severity"] for probe in new["probes"]] == [probe["severity"] for probe in old["probes"]]
