@@ -9,7 +9,7 @@ import pytest
 from retinue.cli.local import MAX_FOLLOWERS
 from retinue.core.replica import Limits
 from retinue.core.table import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
-from retinue.http import admin, connection, schemas, values
+from retinue.http import admin, connection, forwarding, schemas, values
 from retinue.live import feed
 from retinue.node.commands import LISTED_KEYS
 from retinue.resp import commands, keys, parser, psync, replies, scripts, sentinel, server
@@ -60,6 +60,8 @@ def test_the_other_values_are_those_of_the_source():
         "reply": replies.REPLY_LIMIT_BYTES,
         "unread replies": server.BUFFER_LIMIT_BYTES,
         "watchers": DEFAULTS.max_connections // 2,
+        "[forwarded writes]": DEFAULTS.max_connections // 2,
+        "wait for the leader's": forwarding.GRACE_S,
         "clients of": feed.VIEWERS,
         "subscriptions": sentinel.SUBSCRIPTIONS_LIMIT,
         "full syncs": psync.MAX_FULL_SYNCS,

@@ -291,6 +291,11 @@ class Settings:
     leader_returns: bool = _setting(
         switch, "after a start, the node with `role=leader` takes leadership back from an elected one", default=True
     )
+    forward_writes: bool = _setting(
+        switch,
+        "a follower forwards HTTP writes to the leader instead of refusing them; `retinue init` turns it on",
+        default=False,
+    )
     heartbeat_ms: float = _setting(milliseconds(1, MS_MAX), "heartbeat interval on a link", 100.0, unit="ms")
     value_limit_bytes: int = _setting(size(1, 64 * MIB), "maximum size of a value", MIB, unit="bytes")
     batch_limit: int = _setting(integer(1, 1_000_000), "maximum writes in a batch, up to 1024", 1000, ceiling=1024)

@@ -18,6 +18,7 @@ from retinue.errors import MethodNotAllowed, NotFound, Overloaded, RetinueError
 from retinue.http.access import Guard
 from retinue.http.connection import ConnectionLimits, HttpConnection
 from retinue.http.fast_path import explained
+from retinue.http.forwarding import Forwarder
 from retinue.http.metrics import RequestMetrics, node_registry
 from retinue.http.requests import NodeRequest
 from retinue.http.responses import problem
@@ -40,7 +41,7 @@ DISCARD_LIMIT_BYTES = 64 << 20
 UNROUTED = ("unrouted", "unrouted")
 
 # Looking up an enum member on every request is slow.
-_PUBLIC = Role.PUBLIC
+_PUBLIC, _WRITE = Role.PUBLIC, Role.WRITE
 
 
 class HttpApp:
@@ -57,6 +58,7 @@ class HttpApp:
         self.feed = LiveFeed(node)
         self.guard = Guard(settings, node.credentials)
         self.limits = ConnectionLimits(settings)
+        self.forwarder = Forwarder(node) if settings.forward_writes else None
         self.held_bytes = 0
         """Memory that all requests buffer; limited by `max_pending_bytes`."""
         self._cluster_header: tuple[tuple[bytes, bytes], ...] = ()
@@ -120,7 +122,11 @@ class HttpApp:
                 return Response(status_code=204)
             if b"retinue-cluster" in request.headers and route.role is not _PUBLIC:
                 check_cluster(replica, request.headers[b"retinue-cluster"].decode("latin-1").strip())
-            response = await route.handler(request)
+            forwarder = self.forwarder if replica.leadership is None and route.role is _WRITE else None
+            if forwarder is not None and forwarder.takes(request):
+                response = await forwarder.forward(request, route)
+            else:
+                response = await route.handler(request)
         except RetinueError as error:
             response = _error_response(request, error)
         except Exception as error:

@@ -30,6 +30,7 @@ _ABOUT = f"""A key-value store that one leader replicates to its followers.
 Keys are 1 to {KEY_LIMIT_BYTES} bytes of UTF-8, percent-decoded once and otherwise opaque. Values are any JSON value
 up to {DEPTH_LIMIT} levels deep, or bytes.
 Only the leader accepts writes; a follower returns 403 with the leader's URL in the field `leader`.
+With the setting `forward_writes` it forwards them instead, unless the request has the header `Retinue-Forward: no`.
 This document has the cluster members and limits of the node that serves it, as far as the caller may read them.
 Every write accepts `If-Match: "<version>"`, `If-None-Match: *` (412 with the current version if the condition fails)
 and `Idempotency-Key` (a retry returns the first result; a different request with the same key is 422).

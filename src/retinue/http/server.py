@@ -148,6 +148,8 @@ class HttpServer:
             await self._serving
         for connection in list(self.app.limits.open):
             connection.transport.abort()
+        if self.app.forwarder is not None:
+            await self.app.forwarder.close()
 
 
 def _protocol_factory(credentials: Credentials) -> Callable[..., asyncio.Protocol]:
