@@ -83,6 +83,12 @@ class Reader:
                 yield record.key, Row(version, 0, *record.stored(), record.expires_ms)
             raise EOFError
 
+    def verify(self, progress: OnProgress | None = None) -> Summary:
+        """Read to the end. Raises `BackupError`."""
+        for _ in self.rows(progress=progress):
+            pass
+        return Summary(self.header, self.keys)
+
     def _read_header(self) -> Header:
         line = b""
         while not line:
@@ -147,6 +153,8 @@ def open_backup(file: Path, name: str = "") -> Iterator[Reader]:
     with ExitStack() as stack:
         try:
             is_file = file != STDIN
+            if not is_file and sys.stdin.isatty():
+                raise BackupError("Standard input is a terminal: pipe a backup into this command, or give a file.")
             raw = stack.enter_context(open(file if is_file else sys.stdin.fileno(), "rb", closefd=is_file))
             size = os.fstat(raw.fileno()).st_size if raw.seekable() else 0
             text = _as_text(raw, name)
@@ -175,6 +183,4 @@ def _unreadable(name: str, error: OSError) -> BackupError:
 def check(file: Path, progress: OnProgress | None = None, name: str = "") -> Summary:
     """Read a whole backup and verify it. Raises `BackupError`."""
     with open_backup(file, name) as reader:
-        for _ in reader.rows(progress=progress):
-            pass
-        return Summary(reader.header, reader.keys)
+        return reader.verify(progress)

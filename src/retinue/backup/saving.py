@@ -1,22 +1,27 @@
-"""Saving a backup from a running cluster. The file gets its name only once it is complete, synced and verified."""
+"""Saving a backup from a running cluster. A file gets its name only once it is complete, synced and verified."""
 
 from __future__ import annotations
 
 import gzip
+import io
+import itertools
 import os
 import tempfile
-from collections.abc import Iterable
-from contextlib import closing, nullcontext, suppress
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing, contextmanager, nullcontext, suppress
+from datetime import UTC, datetime
 from pathlib import Path
-from typing import IO
+from typing import IO, Any
 
-from retinue.backup.format import BackupError
-from retinue.backup.reading import STDIN, OnProgress, Summary, check
+from retinue.backup.format import BackupError, Header
+from retinue.backup.reading import STDIN, OnProgress, Reader, Summary, check, open_backup
 from retinue.client.blocking import Client, download
 from retinue.errors import NotFound
-from retinue.platforms import sync_path
+from retinue.platforms import IS_WINDOWS, sync_path
 
 GZIP_LEVEL = 3
+_PARTIAL = (".retinue-backup.", ".partial")
+"""How the name of an unfinished file begins and ends."""
 
 
 def save(
@@ -26,40 +31,134 @@ def save(
     stale: bool = False,
     on_received: OnProgress | None = None,
     on_verified: OnProgress | None = None,
+    on_kept: Callable[[Path], None] | None = None,
 ) -> Summary:
     """Save the leader's state, or if `stale` that of the first node that responds. A failure leaves `file` as it was.
 
-    Raises `BackupError`, and the errors of a read.
+    If `file` is a backup of another cluster, it is renamed, and `on_kept` gets its new path. Raises `BackupError`, and
+    the errors of a read.
     """
     try:
         target = _target(file)
-        handle, name = tempfile.mkstemp(".partial", f".{target.name[:40]}.", target.parent)
-        partial = Path(name)
-        try:
-            path = "/backup?read=local" if stale else "/backup"
-            with os.fdopen(handle, "wb") as opened, closing(download(client, path, at_leader=not stale)) as chunks:
+        with _partial_file(target.parent) as partial:
+            with partial.open("wb") as opened, _download(client, stale=stale) as chunks:
                 _write(chunks, opened, on_received, compress=file.suffix.lower() == ".gz")
             sync_path(partial)
             summary = _verified(partial, file, on_verified)
+            if (kept := _keep_foreign(target, summary.header)) is not None and on_kept is not None:
+                on_kept(kept)
             partial.replace(target)
             sync_path(target.parent)
-        finally:
-            with suppress(OSError):
-                partial.unlink()
     except OSError as error:
         raise BackupError(f"{file} cannot be written ({error.strerror}): choose another place.") from None
+    return summary
+
+
+def stream(client: Client, sink: IO[bytes], *, stale: bool = False, progress: OnProgress | None = None) -> Summary:
+    """Write a backup to a pipe, and verify it on the way. Raises as `save` does; `sink` then has no valid backup."""
+    with _download(client, stale=stale) as chunks:
+        tee = _Tee(chunks, sink)
+        try:
+            text = io.TextIOWrapper(io.BufferedReader(tee), encoding="utf-8")
+            return Reader("what arrived", text, lambda: None).verify(progress)
+        except BackupError as error:
+            if tee.failure is not None:
+                raise BackupError(f"The backup is incomplete: writing it failed ({tee.failure.strerror}).") from None
+            raise _not_verified("The backup is incomplete", error) from None
+
+
+class _Tee(io.RawIOBase):
+    """Reads chunks, and writes each to `sink` as well."""
+
+    def __init__(self, chunks: Iterator[bytes], sink: IO[bytes]) -> None:
+        self._chunks, self._sink, self._rest = chunks, sink, memoryview(b"")
+        self.failure: OSError | None = None
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        if not self._rest:
+            self._rest = memoryview(next(self._chunks, b""))
+            try:
+                self._sink.write(self._rest)
+                self._sink.flush()
+            except OSError as error:
+                self.failure = error
+                raise
+        size = min(len(buffer), len(self._rest))
+        buffer[:size], self._rest = self._rest[:size], self._rest[size:]
+        return size
+
+
+@contextmanager
+def _download(client: Client, *, stale: bool) -> Iterator[Iterator[bytes]]:
+    try:
+        with closing(download(client, "/backup?read=local" if stale else "/backup", at_leader=not stale)) as chunks:
+            yield chunks
     except NotFound:
         raise BackupError("The node runs a release that has no backups: upgrade it first.") from None
-    return summary
 
 
 def _target(file: Path) -> Path:
     """The file to replace: a symbolic link is followed, and a device, pipe or directory is refused."""
     if file == STDIN or (file.exists() and not file.is_file()):
         raise BackupError(
-            f"{file} is not a regular file, so it cannot be read back: give a name such as data.jsonl.gz."
+            f"{file} is not a regular file, so it cannot be read back: give a name such as data.jsonl.gz, or - for "
+            "standard output."
         )
     return Path(os.path.realpath(file))
+
+
+@contextmanager
+def _partial_file(directory: Path) -> Iterator[Path]:
+    """A new private file for the block. It is locked, which tells it from those that killed backups have left."""
+    prefix, suffix = _PARTIAL
+    for stray in () if IS_WINDOWS else directory.glob(f"{prefix}*{suffix}"):
+        with suppress(OSError), _locked(stray, wait=False):
+            stray.unlink()
+    while True:
+        handle, name = tempfile.mkstemp(suffix, prefix, directory)
+        partial = Path(name)
+        try:
+            os.close(handle)
+            with nullcontext() if IS_WINDOWS else _locked(partial, wait=True):
+                if partial.exists():  # Else another backup has just taken it for a stray one.
+                    yield partial
+                    return
+        finally:
+            with suppress(OSError):
+                partial.unlink()
+
+
+@contextmanager
+def _locked(file: Path, *, wait: bool) -> Iterator[None]:
+    import fcntl  # not at the top: Windows lacks it
+
+    descriptor = os.open(file, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+    try:
+        # Where the file system has no locks, the backup goes on and no stray file is deleted.
+        with suppress(OSError) if wait else nullcontext():
+            fcntl.flock(descriptor, fcntl.LOCK_EX | (0 if wait else fcntl.LOCK_NB))
+        yield
+    finally:
+        os.close(descriptor)
+
+
+def _keep_foreign(target: Path, new: Header) -> Path | None:
+    """If `target` is a backup of another cluster, put the time when it was taken into its name, and return that."""
+    try:
+        with open_backup(target) as reader:
+            old = reader.header
+    except BackupError:
+        return None
+    if old.cluster_id == new.cluster_id:
+        return None
+    taken = f"{datetime.fromtimestamp(min(old.taken_ms, new.taken_ms) // 1000, UTC):%Y%m%dT%H%M%SZ}"
+    stem, dot, suffixes = target.name.partition(".")
+    marks = itertools.chain([taken], (f"{taken}-{number}" for number in itertools.count(2)))
+    names = (target.with_name(f"{stem}.{mark}{dot}{suffixes}") for mark in marks)
+    return target.rename(next(name for name in names if not name.exists()))
 
 
 def _write(chunks: Iterable[bytes], opened: IO[bytes], progress: OnProgress | None, *, compress: bool) -> None:
@@ -76,5 +175,8 @@ def _verified(partial: Path, file: Path, progress: OnProgress | None) -> Summary
     try:
         return check(partial, progress, "what arrived")
     except BackupError as error:
-        problem = error.detail.rpartition(": ")[0]
-        raise BackupError(f"{file} was not written, because {problem}: see the node's log, and try again.") from None
+        raise _not_verified(f"{file} was not written", error) from None
+
+
+def _not_verified(result: str, error: BackupError) -> BackupError:
+    return BackupError(f"{result}, because {error.detail.rpartition(': ')[0]}: see the node's log, and try again.")

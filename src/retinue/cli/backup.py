@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import argparse
 import os
+import shlex
+import sys
+from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -17,6 +20,7 @@ from retinue.cli.options import Subparsers, add_home_option, add_subcommand, add
 from retinue.cli.progress import key_progress, spinner
 from retinue.client.blocking import Client
 from retinue.cluster.local import START_TIMEOUT_S, Cluster, addresses
+from retinue.cluster.processes import interruptible
 from retinue.errors import (
     BadRequest,
     ClusterError,
@@ -28,7 +32,7 @@ from retinue.errors import (
     Unreachable,
 )
 from retinue.home.addresses import new_identity
-from retinue.home.files import named_home
+from retinue.home.files import default_home, named_home
 
 if TYPE_CHECKING:
     from retinue.backup.restoring import Restored
@@ -40,7 +44,9 @@ START_KEYS_PER_S = 5000
 def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     """Add these subcommands."""
     backup = add_subcommand(subcommands, "backup", _backup, "save all keys to a file, and verify it")
-    backup.add_argument("file", metavar="FILE", help="JSON lines; compressed if the name ends in .gz")
+    backup.add_argument(
+        "file", metavar="FILE", help="JSON lines; compressed if the name ends in .gz; - is standard output"
+    )
     mode = backup.add_mutually_exclusive_group()
     mode.add_argument("--check", action="store_true", help="only verify an existing backup; - is standard input")
     mode.add_argument(
@@ -65,14 +71,21 @@ def _file(parsed: argparse.Namespace) -> Path:
 
 def _backup(parsed: argparse.Namespace) -> int:
     file = _file(parsed)
-    summary = _check(file) if parsed.check else _save(parsed, file)
+    is_piped = file == reading.STDIN and not parsed.check
+    if is_piped and (parsed.json or sys.stdout.isatty()):
+        raise BadRequest("With -, standard output is the backup: send it to a pipe or file, and leave out --json.")
+    kept: list[Path] = []
+    summary = _check(file) if parsed.check else _save(parsed, file, kept.append)
     header = summary.header
     document = {"file": str(file), "keys": summary.keys, **_header_fields(header)}
-    verdict = "The file is intact." if parsed.check else "Read back and verified."
+    if kept:
+        output.warn(f"{file} was a backup of another cluster, and is kept as {kept[0]}.")
+        document["kept"] = str(kept[0])
+    verdict = "The file is intact." if parsed.check else "Verified." if is_piped else "Read back and verified."
     message = (
         f"{_keys(summary.keys)} at version {header.version}, from {header.node}, as of {_taken(header)}. {verdict}"
     )
-    return output.result(parsed, document, lambda: output.print_line(message))
+    return output.result(parsed, document, lambda: (output.note if is_piped else output.print_line)(message))
 
 
 def _check(file: Path) -> reading.Summary:
@@ -80,12 +93,19 @@ def _check(file: Path) -> reading.Summary:
         return reading.check(file, stage("verifying"))
 
 
-def _save(parsed: argparse.Namespace, file: Path) -> reading.Summary:
-    nodes = addresses(parsed.url, os.environ)
-    with Client(nodes, token=tokens.from_environment()) as client, key_progress() as stage:
+def _save(parsed: argparse.Namespace, file: Path, on_kept: Callable[[Path], None]) -> reading.Summary:
+    nodes, sink = addresses(parsed.url, os.environ), sys.stdout.buffer  # The progress bar replaces sys.stdout.
+    with Client(nodes, token=tokens.from_environment()) as client, key_progress() as stage, interruptible():
         try:
+            if file == reading.STDIN:
+                return saving.stream(client, sink, stale=parsed.stale, progress=stage("sending"))
             return saving.save(
-                client, file, stale=parsed.stale, on_received=stage("receiving"), on_verified=stage("verifying")
+                client,
+                file,
+                stale=parsed.stale,
+                on_received=stage("receiving"),
+                on_verified=stage("verifying"),
+                on_kept=on_kept,
             )
         except (NoLeader, NoQuorum, NotLeader, NotServing, Unreachable) as error:
             if parsed.stale:
@@ -100,8 +120,11 @@ def _restore(parsed: argparse.Namespace) -> int:
         return _restore_home(parsed)
     options = local.read_options(parsed, os.environ)
     cluster = options.cluster()
-    with key_progress() as stage:
+    with key_progress() as stage, interruptible():
         restored = cluster.restore(_file(parsed), stage("restoring"))
+    if default_home().exists():
+        place = shlex.quote(str(cluster.data_dir))
+        output.note(f"This is a local cluster beside this machine's node: `retinue stop --data-dir {place}` ends it.")
     document = _announce(parsed, restored)
     with spinner(f"starting {len(cluster.names)} nodes"):
         started = _start(cluster, restored.version, START_TIMEOUT_S + restored.keys / START_KEYS_PER_S)
@@ -129,9 +152,11 @@ def _restore_home(parsed: argparse.Namespace) -> int:
         with reading.open_backup(file) as reader:
             if _origin(reader.header) != target.identity().backup:
                 raise SettingsError(
-                    f"{target.path} has a node, which a restore never overwrites: stop it and move that directory "
-                    "away, or choose another --home."
+                    f"{target.path} has a node, which a restore never overwrites: run `retinue leave` first, or "
+                    "choose another --home."
                 )
+            if file == reading.STDIN:
+                reader.verify()  # The other end of the pipe must not fail.
         output.note("This backup was restored here before. The data stays as it is now.")
         return home.start(parsed, target, lambda: home.started(target))
     with key_progress() as stage:

@@ -1,7 +1,7 @@
 """Detached processes: spawn them, find them again, signal them and clean up after them.
 
 A process is identified by its pid and start time, so one that reuses the pid is never signalled. The command
-imports this module on Windows too, where only `restore_signals` is called.
+imports this module on Windows too, where only the functions for signals are called.
 """
 
 from __future__ import annotations
@@ -12,9 +12,10 @@ import shutil
 import signal
 import subprocess
 import sys
+import threading
 import time
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import psutil
@@ -144,6 +145,20 @@ def restore_signals() -> None:
     for number in _signals("SIGINT", "SIGTERM", "SIGCHLD"):
         if signal.getsignal(number) is signal.SIG_IGN:
             signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
+
+
+@contextmanager
+def interruptible() -> Iterator[None]:
+    """For the block, let SIGTERM and SIGHUP raise `KeyboardInterrupt` as Ctrl-C does, so that it cleans up."""
+    is_main = threading.current_thread() is threading.main_thread()
+    fatal = [number for number in TERMINATION_SIGNALS if is_main and signal.getsignal(number) is signal.SIG_DFL]
+    for number in fatal:
+        signal.signal(number, signal.default_int_handler)
+    try:
+        yield
+    finally:
+        for number in fatal:
+            signal.signal(number, signal.SIG_DFL)
 
 
 def raise_open_file_limit(wanted: int = OPEN_FILES) -> int:
