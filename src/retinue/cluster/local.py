@@ -67,6 +67,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
 
     name: str
     role: str
+    """`leader` or `follower`; `none` if it is not running, `unknown` if it does not respond."""
     url: str
     pid: int | None
     """`None` if its process is not running."""
@@ -218,7 +219,7 @@ class Cluster:
             ):
                 raise SettingsError(
                     f"{self.data_dir} has a cluster, which a restore never overwrites: stop it and move that directory "
-                    "away, or choose another DATA_DIR."
+                    "away, or choose another DATA_DIR. If an interrupted restore has made it, continue with `start`."
                 )
             for name in self.names:
                 self._check_ports_free(name)
@@ -576,24 +577,23 @@ class Cluster:
         return self._why_no_leader(leader, None) if name in (leader, *holders) else "it has not received the data yet."
 
     def _node_status(self, name: str) -> NodeStatus:
-        process, role = self._process(name), "leader" if name == "leader" else "follower"
+        process = self._process(name)
         place = (self.url(name), process.pid if process else None, str(self.node_dir(name)))
         if process is None:
             # A node that exited by itself logs the reason in its last line; a killed node does not.
             last_line = self.last_words(name)
             reason = last_line.removeprefix("retinue: ")
-            return NodeStatus(name, role, *place, False, "stopped" if reason == last_line else f"stopped: {reason}")
+            return NodeStatus(name, "none", *place, False, "stopped" if reason == last_line else f"stopped: {reason}")
         try:
             health = self.request(name, "GET", "/health")
             status = self.request(name, "GET", "/status").json_object
         except RetinueError:
-            return NodeStatus(name, role, *place, False, "does not answer")
+            return NodeStatus(name, "unknown", *place, False, "does not answer")
         healthy = health.status == 200
         state = "healthy" if healthy else str(health.json_object.get("detail", "not healthy"))
         lag = (status.get("lag") or {}).get("versions")
-        return NodeStatus(
-            name, health.json_object.get("role", role), *place, healthy, state, status.get("trusted"), lag
-        )
+        role = health.json_object.get("role") or status.get("node_type", "unknown")
+        return NodeStatus(name, role, *place, healthy, state, status.get("trusted"), lag)
 
     def _write_state(self, changed: Mapping[str, psutil.Process | None], *, stopped: bool) -> None:
         """Record these processes (`None`: stopped) in the state file, and keep the other records."""
