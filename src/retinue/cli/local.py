@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import os
 import shlex
+import subprocess
 import sys
 import time
 from collections.abc import Mapping
@@ -16,7 +17,7 @@ from retinue import tokens
 from retinue.cli import output
 from retinue.cli.home import start as start_home
 from retinue.cli.home import started as home_started
-from retinue.cli.home_choice import chosen_home
+from retinue.cli.home_choice import chosen_home, note_passed_over
 from retinue.cli.options import (
     Subparsers,
     add_home_option,
@@ -66,7 +67,7 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     restart = add_subcommand(subcommands, "restart", _restart, "stop and start with the same data and settings")
     stop = add_subcommand(subcommands, "stop", _stop, "stop the local cluster, or this machine's node")
     nodes = add_subcommand(subcommands, "nodes", _nodes, "show the nodes of the local cluster")
-    logs = add_subcommand(subcommands, "logs", _logs, "print the logs of the local cluster", with_json=False)
+    logs = add_subcommand(subcommands, "logs", _logs, "print the logs of the local cluster or node", with_json=False)
     for parser in (start, restart, stop, logs):
         parser.add_argument("node", metavar="NODE", nargs="?", help="only this node")
         add_home_option(parser)
@@ -75,7 +76,9 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     )
     logs.add_argument("--follow", action="store_true", help="keep printing until Ctrl-C")
     for parser in (start, restart):
-        parser.add_argument("--background", action="store_true", help="run a home's node without systemd")
+        mode = parser.add_mutually_exclusive_group()
+        mode.add_argument("--background", action="store_true", help="from now on, run a home's node without systemd")
+        mode.add_argument("--systemd", action="store_true", help="from now on, run a home's node as a systemd unit")
         add_cluster_options(parser)
     for parser in (stop, nodes, logs):
         parser.add_argument(
@@ -201,7 +204,10 @@ def _home(parsed: argparse.Namespace) -> Home | None:
     for_cluster = [*given_settings(parsed), *(name for name in ("node", "follower_count") if vars(parsed).get(name))]
     if parsed.home and for_cluster:
         raise SettingsError(f"{for_cluster[0]} is for the local cluster: with --home, edit retinue.toml there.")
-    if for_cluster or (not parsed.home and hasattr(parsed, "follower_count") and _environment_has_settings()):
+    if for_cluster:
+        return None
+    if not parsed.home and hasattr(parsed, "follower_count") and _environment_has_settings():
+        note_passed_over(f"{next(iter(collect({}, os.environ)[1].values()), 'FOLLOWER_COUNT')} is set")
         return None
     has_local_cluster = (_directory(data_dir_from(os.environ)) / STATE_FILE).exists()
     if (home := chosen_home(parsed, has_local_cluster=has_local_cluster)) is not None:
@@ -269,9 +275,7 @@ def _check_size(before: Cluster | None, cluster: Cluster) -> None:
 
 def _restart(parsed: argparse.Namespace) -> int:
     if (home := _home(parsed)) is not None:
-        home.settings(home.identity())  # An invalid setting leaves the node running.
-        process.stop(home)
-        return _start(parsed)
+        return _restart_home(parsed, home)
     options = read_options(parsed, os.environ)
     before = Cluster.load(options.data_dir)
     cluster = options.cluster(before)
@@ -286,9 +290,24 @@ def _restart(parsed: argparse.Namespace) -> int:
     return show_started(parsed, cluster, started)
 
 
+def _restart_home(parsed: argparse.Namespace, home: Home) -> int:
+    process.check_startable(home, background=parsed.background, as_unit=parsed.systemd)
+    if process.supervisor(home) == "other" and not (parsed.background or parsed.systemd):
+        raise ClusterError(
+            f"{home.identity().name} runs in a terminal or under another supervisor: restart it there, or take it over "
+            "with --systemd or --background."
+        )
+    process.stop(home)
+    return start_home(parsed, home, lambda: home_started(home))
+
+
 def _stop(parsed: argparse.Namespace) -> int:
     if (home := _home(parsed)) is not None:
-        return _show_stopped(parsed, [home.identity().name] if process.stop(home) else [])
+        process.check_owner(home)
+        stopped = [home.identity().name] if process.stop(home) else []
+        if systemd.is_installed(home):
+            output.note(f"Its unit starts it again at boot. `{process.command_for(home, 'leave')}` ends it for good.")
+        return _show_stopped(parsed, stopped)
     cluster = _existing(parsed)
     with spinner("stopping"):
         page = cluster is not None and parsed.node is None and dashboard.stop(cluster.data_dir)
@@ -327,10 +346,17 @@ def _node_fields(node: NodeStatus) -> dict[str, object]:
     return {name: getattr(node, name) for name in ("name", "role", "url", "pid", "data_dir", "healthy")}
 
 
-def _log_files(parsed: argparse.Namespace) -> dict[str, Path]:
-    if (home := _home(parsed)) is not None:
-        if command := systemd.log_command(home):
-            output.note(f"Under systemd, the log is in the journal: {command}")
+def _show_journal(parsed: argparse.Namespace, home: Home) -> int:
+    options = ["--no-pager", f"--lines={max(parsed.lines, 0)}", *(["--follow"] if parsed.follow else [])]
+    try:
+        done = subprocess.run([*systemd.journal_command(home), *options], check=False)
+    except OSError as error:
+        raise ClusterError(f"The log is in the journal, but journalctl cannot be run: {error.strerror}.") from None
+    return EXIT_FAILED if done.returncode else EXIT_DONE
+
+
+def _log_files(parsed: argparse.Namespace, home: Home | None) -> dict[str, Path]:
+    if home is not None:
         return {home.identity().name: home.log_file}
     cluster = _existing(parsed)
     if cluster is None:
@@ -339,7 +365,9 @@ def _log_files(parsed: argparse.Namespace) -> dict[str, Path]:
 
 
 def _logs(parsed: argparse.Namespace) -> int:
-    files = _log_files(parsed)
+    if (home := _home(parsed)) is not None and systemd.is_installed(home):
+        return _show_journal(parsed, home)
+    files = _log_files(parsed, home)
     read_bytes = dict.fromkeys(files, 0)
     while True:
         for name, file in files.items():

@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from retinue.errors import EXIT_DONE, RetinueError
+from retinue.errors import EXIT_DONE, RetinueError, SettingsError
 
 if TYPE_CHECKING:
     from rich.table import Table
@@ -95,6 +95,17 @@ def note(message: str) -> None:
 def warn(message: str) -> None:
     """Print a warning or error on standard error, prefixed with the program name."""
     note(f"retinue: {message}")
+
+
+def confirm(question: str, *, yes: bool) -> None:
+    """Ask the operator, unless `--yes` was given. Raises without consent, or without a terminal to ask at."""
+    if yes:
+        return
+    if not sys.stdin.isatty():
+        raise SettingsError(f"{question} There is no terminal to ask at, so nothing was changed: confirm with --yes.")
+    print(f"{safe(question)} [y/N] ", end="", file=sys.stderr, flush=True)
+    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+        raise RetinueError("Nothing was changed.")
 
 
 def discard_stdout() -> None:

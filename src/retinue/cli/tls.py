@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 from retinue import tokens
 from retinue.cli import output
-from retinue.cli.home_choice import chosen_home
+from retinue.cli.home_choice import check_no_hidden_home, chosen_home
 from retinue.cli.options import Subparsers, add_subcommand, add_url_option
 from retinue.client.blocking import call
 from retinue.client.cluster_url import is_cluster_url, parse_cluster_url
@@ -77,7 +77,19 @@ def resolved_cluster(parsed: argparse.Namespace) -> Iterator[None]:
     names only its members.
     """
     is_offline = parsed.subcommand == "backup" and parsed.check
-    variables = _resolve(parsed) if hasattr(parsed, "url") and not is_offline else {}
+    with _environment(_resolve(parsed) if hasattr(parsed, "url") and not is_offline else {}):
+        yield
+
+
+@contextmanager
+def as_operator_of(home: Home) -> Iterator[None]:
+    """For the block, give subcommands the CA and the operator's token of a home."""
+    with _environment({"RETINUE_CA": str(home.ca_file), "RETINUE_TOKEN": home.operator_token()}):
+        yield
+
+
+@contextmanager
+def _environment(variables: dict[str, str]) -> Iterator[None]:
     before = {name: os.environ.get(name) for name in variables}
     os.environ.update(variables)
     try:
@@ -98,6 +110,8 @@ def _resolve(parsed: argparse.Namespace) -> dict[str, str]:
         cluster = running_cluster(os.environ)
         if (home := chosen_home(parsed, has_local_cluster=cluster is not None)) is not None:
             return {"RETINUE_URL": ",".join(home.member_urls()), **_credentials(home)}
+        if cluster is None and not (parsed.subcommand == "token" and getattr(parsed, "file", None)):
+            check_no_hidden_home()
         return {"RETINUE_CA": str(cluster.ca_file)} if cluster is not None and cluster.ca_file else {}
     if not is_cluster_url(text):
         home = chosen_home(parsed, has_local_cluster=False)
@@ -111,5 +125,5 @@ def _resolve(parsed: argparse.Namespace) -> dict[str, str]:
 
 def _credentials(home: Home) -> dict[str, str]:
     """The CA of a home, and its operator's token unless another is given."""
-    token = tokens.from_environment() or tokens.operator_token(tokens.read_secret(home.secret_file))
+    token = tokens.from_environment() or home.operator_token()
     return {"RETINUE_CA": str(home.ca_file), "RETINUE_TOKEN": token}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import re
 import socket
 from collections.abc import Callable
@@ -86,6 +87,26 @@ def _listening_host(address: str) -> str:
     return "::" if ":" in address else "0.0.0.0"  # noqa: S104 - other machines must reach the node
 
 
+def is_address_gone(identity: Identity) -> bool:
+    """Whether the node listens only on its own IP address, and this machine no longer has that."""
+    try:
+        listen(identity.host, 0).close()
+    except OSError as error:
+        return error.errno == errno.EADDRNOTAVAIL and identity.host == identity.address
+    return False
+
+
+def check_address(identity: Identity) -> None:
+    """Raise `SettingsError` if the node's address is gone."""
+    if is_address_gone(identity):
+        now = _routed_from(_BEYOND_DEFAULT_ROUTE)
+        cure = f"`retinue move`, which takes {now}" if now else "`retinue move ADDRESS` with the new one"
+        raise SettingsError(
+            f"This machine no longer has {identity.name}'s address {identity.address}. If it has changed for good, "
+            f"run {cure}. On a clone of that machine, run `retinue leave`."
+        )
+
+
 def listen(host: str, port: int) -> socket.socket:
     """A listening socket. Raises `OSError`."""
     return socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
@@ -93,6 +114,7 @@ def listen(host: str, port: int) -> socket.socket:
 
 def check_ports(identity: Identity, *, with_redis: bool = True) -> None:
     """Raise `SettingsError` unless the node can listen on its HTTP port, its peer port and its default Redis port."""
+    check_address(identity)
     redis = [("Redis", -RESP_PORT_OFFSET)] if with_redis else []
     for purpose, offset in (("HTTP", 0), ("peer", PEER_PORT_OFFSET), *redis):
         try:

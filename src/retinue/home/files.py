@@ -11,8 +11,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import msgspec
+import psutil
 
+from retinue import tokens
+from retinue.cluster.processes import interruptible
 from retinue.errors import DataDirError, SettingsError
+from retinue.home import aside
 from retinue.parsing import cleaned, join_address, path
 from retinue.platforms import IS_WINDOWS, sync_path
 from retinue.settings import Settings, collect, load
@@ -25,7 +29,8 @@ NEW_SETTINGS = {"tls": True, "require_token": True, "resp": True, "write_quorum"
 
 _UNFINISHED = ".retinue-unfinished"
 """Marks a directory whose other entries an interrupted `creating` has left. No user's file may have this name."""
-_OF_FILE_SYSTEM = "lost+found"
+_NEW = ".new"
+_PID_DIGITS = 7
 
 
 class Identity(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -93,6 +98,14 @@ class Home:
         """Whether this is a complete home that this user can read."""
         return os.access(self.identity_file, os.R_OK)
 
+    def is_unfinished(self) -> bool:
+        """Whether a command is creating this home, or was killed while it did."""
+        return os.access(self.path / _UNFINISHED, os.F_OK) and not self.exists()
+
+    def operator_token(self) -> str:
+        """The token that the peer secret yields. Raises `SettingsError`."""
+        return tokens.operator_token(tokens.read_secret(self.secret_file))
+
     def identity(self) -> Identity:
         """Read the node's identity. Raises `SettingsError`."""
         try:
@@ -143,7 +156,7 @@ class Home:
 
     def write(self, file: Path, content: str | bytes) -> None:
         """Replace a file atomically and durably, with mode 0600. Raises `DataDirError`."""
-        new = file.with_name(f"{file.name}.{os.getpid()}.new")
+        new = file.with_name(f"{file.name}.{os.getpid()}{_NEW}")
         try:
             new.touch(0o600)
             new.write_bytes(content.encode() if isinstance(content, str) else content)
@@ -152,6 +165,18 @@ class Home:
             sync_path(self.path)
         except OSError as error:
             raise DataDirError(f"{file} cannot be written ({error.strerror}): check its disk.") from None
+        finally:
+            with suppress(OSError):
+                new.unlink()
+
+    def remove_strays(self) -> None:
+        """Delete what commands that were killed have left in a complete home."""
+        with suppress(OSError):
+            (self.path / _UNFINISHED).unlink(missing_ok=True)
+            for file in self.path.glob(f"*.*{_NEW}"):
+                pid = file.suffixes[-2][1:]
+                if pid.isdecimal() and len(pid) <= _PID_DIGITS and not psutil.pid_exists(int(pid)):
+                    file.unlink()
 
     @contextmanager
     def creating(self) -> Iterator[None]:
@@ -162,7 +187,7 @@ class Home:
             descriptor = os.open(self.path, os.O_RDONLY)
         except OSError as error:
             raise DataDirError(f"{self.path} cannot be created ({error.strerror}): choose another --home.") from None
-        with locked(descriptor, f"Another command is creating {self.path}: wait for it to end."):
+        with locked(descriptor, f"Another command is creating {self.path}: wait for it to end."), interruptible():
             self._claim()
             try:
                 yield
@@ -172,15 +197,14 @@ class Home:
                     for directory in made:
                         directory.rmdir()
                 raise
-            (self.path / _UNFINISHED).unlink()
-
-    def _entries(self) -> list[Path]:
-        return [entry for entry in self.path.iterdir() if entry.name != _OF_FILE_SYSTEM]
+            (self.path / _UNFINISHED).unlink(missing_ok=True)
 
     def _claim(self) -> None:
         marker = self.path / _UNFINISHED
         try:
-            if self._entries() and (self.exists() or not marker.exists()):
+            if aside.is_interrupted(self.path):
+                raise DataDirError(f"{self.path} is only partly set aside: run `retinue leave` again.")
+            if aside.contents(self.path) and (self.exists() or not marker.exists()):
                 raise DataDirError(f"{self.path} is not empty: move it away, or choose another --home.")
             self._empty()
             self.path.chmod(0o700)
@@ -189,7 +213,8 @@ class Home:
             raise DataDirError(f"{self.path} cannot be written ({error.strerror}): choose another --home.") from None
 
     def _empty(self) -> None:
-        for entry in sorted(self._entries(), key=lambda entry: entry.name == _UNFINISHED):
+        self.identity_file.unlink(missing_ok=True)  # first, so that no part of a home passes for a whole one
+        for entry in sorted(aside.contents(self.path), key=lambda entry: entry.name == _UNFINISHED):
             if entry.is_dir():
                 shutil.rmtree(entry)
             else:
@@ -201,16 +226,21 @@ def default_home() -> Home:
     if not IS_WINDOWS and os.geteuid() == 0:
         return Home(ROOT_HOME)
     state = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")  # noqa: PTH111 - never raises
-    return Home(Path(state).absolute() / "retinue")
+    return Home(_normalized(Path(state)) / "retinue")
 
 
 def named_home(given: str | None = None) -> Home | None:
     """The home that `--home` or else `RETINUE_HOME` names. Raises `SettingsError`."""
     source, text = ("--home", given) if given else (HOME_VARIABLE, os.environ.get(HOME_VARIABLE, ""))
     try:
-        return Home(Path(path(text)).absolute()) if cleaned(text) else None
+        return Home(_normalized(Path(path(text)))) if cleaned(text) else None
     except ValueError as error:
         raise SettingsError(f"{source}={text} is not allowed: {error}.") from None
+
+
+def _normalized(directory: Path) -> Path:
+    """An absolute path without `..`, which systemd refuses."""
+    return Path(os.path.realpath(directory)) if ".." in directory.parts else directory.absolute()
 
 
 @contextmanager

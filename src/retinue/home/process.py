@@ -8,14 +8,16 @@ import signal
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Literal
 
 import psutil
 
 from retinue.client.blocking import call
 from retinue.cluster import processes
 from retinue.cluster.local import read_end
-from retinue.errors import ClusterError, DataDirError, Unreachable
-from retinue.home import systemd
+from retinue.errors import ClusterError, DataDirError, SettingsError, Unreachable
+from retinue.home import addresses, systemd
 from retinue.home.files import Home, default_home, locked
 from retinue.parsing import join_address
 
@@ -25,15 +27,28 @@ _PROBE_TIMEOUT_S = 2.0
 _PID_FILE = "pid"
 
 
+Supervisor = Literal["systemd", "background", "other"]
+"""What runs a node: its unit, nothing, or whatever has called `serve`, such as a terminal or a container."""
+
+
 @contextmanager
-def registered(home: Home) -> Iterator[None]:
-    """Record this process as the home's node for the block. Raises `DataDirError` if it has one."""
+def kept_stopped(home: Home) -> Iterator[int]:
+    """Keep any node from starting for the block, by a lock on the yielded pid file. Raises `DataDirError`."""
     try:
         descriptor = os.open(home.path / _PID_FILE, os.O_RDWR | os.O_CREAT, 0o600)
     except OSError as error:
         raise DataDirError(f"{home.path} cannot be written ({error.strerror}): run this as its owner.") from None
-    with locked(descriptor, f"The node in {home.path} is already running: `retinue stop` ends it."):
-        os.pwrite(descriptor, f"{os.getpid()} {processes.started_s(psutil.Process())}".ljust(63).encode() + b"\n", 0)
+    taken = f"The node in {home.path} is already running: `retinue stop` ends it."
+    with locked(descriptor, taken if running(home) else f"Another command is using {home.path}: wait for it to end."):
+        yield descriptor
+
+
+@contextmanager
+def registered(home: Home) -> Iterator[None]:
+    """Record this process as the home's node for the block. Raises `DataDirError` if it has one."""
+    with kept_stopped(home) as descriptor:
+        record = f"{os.getpid()} {processes.started_s(psutil.Process())}"
+        os.pwrite(descriptor, record.ljust(63).encode() + b"\n", 0)
         yield
 
 
@@ -42,8 +57,30 @@ def running(home: Home) -> psutil.Process | None:
     with suppress(OSError, ValueError):
         pid, started = (home.path / _PID_FILE).read_text(encoding="ascii").split()
         found = processes.find(int(pid), float(started))
-        return found if found is not None and processes.alive(found) else None
+        return found if found is not None and processes.alive(found) and not _is_of_original(found, home) else None
     return None
+
+
+def _open_files(process: psutil.Process) -> list[str]:
+    with suppress(psutil.Error):
+        return [file.path for file in process.open_files()]
+    return []
+
+
+def _is_of_original(process: psutil.Process, home: Home) -> bool:
+    """Whether this home is a copy, whose pid file names the process of the home that it was copied from."""
+    held = [file for file in map(Path, _open_files(process)) if file.name == _PID_FILE and file.exists()]
+    return bool(held) and not any(file.samefile(home.path / _PID_FILE) for file in held)
+
+
+def supervisor(home: Home) -> Supervisor | None:
+    """What runs the node, or ran it last; `None` if that is not known."""
+    if systemd.is_installed(home):
+        return "systemd"
+    if (process := running(home)) is not None:
+        logs = [file for file in _open_files(process) if Path(file).name.startswith(home.log_file.name)]
+        return "background" if logs else "other"
+    return "background" if home.log_file.exists() else None
 
 
 def own_url(home: Home) -> str:
@@ -53,24 +90,57 @@ def own_url(home: Home) -> str:
     return f"https://{join_address(loopback if settings.listens_everywhere else settings.host, settings.port)}"
 
 
-def start(home: Home, *, background: bool) -> str:
-    """Start the node unless it runs, and wait until it listens. Returns a sentence on how it runs."""
+def check_owner(home: Home) -> None:
+    """Raise `SettingsError` if the node is another user's, whose unit and files this user must not take over."""
+    with suppress(FileNotFoundError, NotADirectoryError):
+        try:
+            if home.identity_file.stat().st_uid == os.geteuid():
+                return
+        except PermissionError:
+            pass
+        raise SettingsError(f"The node in {home.path} belongs to another user: run this as its owner, with sudo -u.")
+
+
+def check_startable(home: Home, *, background: bool = False, as_unit: bool = False) -> None:
+    """Raise what would keep `start` from working, so that a running node is not stopped in vain."""
+    identity = home.identity()
+    check_owner(home)
+    if home.settings(identity).host == identity.host:
+        addresses.check_address(identity)
+    if (as_unit or (not background and systemd.is_installed(home))) and not systemd.is_available():
+        raise ClusterError(
+            f"systemd takes no commands from this user, so it cannot run {identity.name}: log in as this user, or run "
+            "`sudo loginctl enable-linger $USER`. With --background, nothing restarts the node after a crash."
+        )
+
+
+def start(home: Home, *, background: bool = False, as_unit: bool = False) -> str:
+    """Start the node unless it runs, and wait until it listens. Returns a sentence on how it runs.
+
+    It keeps its supervisor, unless `background` or `as_unit` chooses one. A new node gets a unit if that is possible.
+    """
     url = own_url(home)  # An invalid setting is reported here, not in a log.
     if (process := running(home)) is not None:
         how = f"It was already running (pid {process.pid})."
-    elif not background and systemd.is_available():
-        return systemd.start(home)
     else:
+        check_startable(home, background=background, as_unit=as_unit)
+        if as_unit or (not background and supervisor(home) != "background" and systemd.is_available()):
+            return systemd.start(home)
+        systemd.uninstall(home)
         command = [*processes.RETINUE, "serve", "--home", str(home.path)]
         process = processes.spawn(command, os.environ, home.log_file)
-        option = "" if home == default_home() else f" --home {shlex.quote(str(home.path))}"
-        how = f"It runs in the background (pid {process.pid}); after a reboot, run `retinue start{option}`."
+        how = f"It runs in the background (pid {process.pid}); after a reboot, run `{command_for(home, 'start')}`."
     while not (home.ca_file.exists() and _listens(home, url)):
         if not processes.alive(process):
             last = read_end(home.log_file, 1)[0] if home.log_file.exists() else []
             raise ClusterError(f"The node did not start; see {home.log_file}. {' '.join(last)}".rstrip())
         time.sleep(_POLL_S)
     return how
+
+
+def command_for(home: Home, subcommand: str) -> str:
+    """The command line that applies a subcommand to this home."""
+    return f"retinue {subcommand}" + ("" if home == default_home() else f" --home {shlex.quote(str(home.path))}")
 
 
 def _listens(home: Home, url: str) -> bool:
@@ -86,6 +156,7 @@ def stop(home: Home) -> bool:
     if process is None:
         return False
     processes.send([process], signal.SIGTERM)
+    processes.send([process], signal.SIGCONT)
     if processes.wait([process], STOP_TIMEOUT_S):
         processes.send([process], signal.SIGKILL)
         processes.wait([process], STOP_TIMEOUT_S)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from retinue import server
 from retinue.errors import DataDirError
-from retinue.home import process, systemd
+from retinue.home import addresses, process, systemd
 from retinue.home.files import Home
 from retinue.node.node import Node
 
@@ -22,6 +22,8 @@ def serve(home: Home, flags: Mapping[str, object], on_listening: Callable[[], No
     """Run the node until a signal, and return the exit code."""
     identity = home.identity()
     settings = home.settings(identity, flags)
+    if settings.host == identity.host:
+        addresses.check_address(identity)
 
     async def accompany(node: Node) -> None:
         node.driver.directory.own_label = identity.name
@@ -37,6 +39,7 @@ def serve(home: Home, flags: Mapping[str, object], on_listening: Callable[[], No
             _write_members(home, node, written)
 
     with process.registered(home):
+        home.remove_strays()
         return server.run(settings, accompany)
 
 

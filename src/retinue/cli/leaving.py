@@ -1,0 +1,194 @@
+"""Subcommands that set this machine's data aside: `leave` for good, `resync` to fetch it again."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import time
+from contextlib import redirect_stdout
+from pathlib import Path
+
+from retinue.cli import members, output, tls
+from retinue.cli.options import Subparsers, add_home_option, add_subcommand
+from retinue.client.blocking import call
+from retinue.errors import ClusterError, Conflict, NoLeader, NotFound, RetinueError, Unreachable
+from retinue.home import addresses, aside, process, systemd
+from retinue.home.files import Home, default_home, named_home
+from retinue.home.standing import Standing, survey
+
+SETTLE_S = 10.0
+"""How long to wait for an election, or for a node that has just started."""
+RESYNC_S = 60.0
+"""How long a node may fetch nothing before `resync` stops waiting for it."""
+_POLL_S = 0.2
+_NOTE_S = 5.0
+
+
+def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
+    """Add these subcommands."""
+    leave = add_subcommand(subcommands, "leave", _leave, "remove this machine from its cluster; set its home aside")
+    leave.add_argument("--force", action="store_true", help="only clean up this machine, without asking the cluster")
+    leave.add_argument("--write-quorum", metavar="K", help="from then on: a number, majority or all")
+    resync = add_subcommand(subcommands, "resync", _resync, "set this machine's data aside, and fetch it again")
+    for parser in leave, resync:
+        parser.set_defaults(needs_posix=True)
+        parser.add_argument("--yes", action="store_true", help="do not ask")
+        add_home_option(parser)
+
+
+def _settled(home: Home) -> Standing:
+    deadline, has_waited = time.monotonic() + SETTLE_S, False
+    while not (standing := survey(home)).is_settled and time.monotonic() < deadline:
+        if not has_waited:
+            output.note("Waiting for a leader.")
+        has_waited = True
+        time.sleep(_POLL_S)
+    return standing
+
+
+def _leave(parsed: argparse.Namespace) -> int:
+    home = named_home(parsed.home) or default_home()
+    process.check_owner(home)
+    was_removed, sentences = False, []
+    if home.exists():
+        was_removed, sentence = _leave_cluster(parsed, home)
+        sentences.append(sentence)
+    elif not (home.is_unfinished() or aside.is_interrupted(home.path)):
+        systemd.uninstall(home)
+        nothing = f"{home.path} has no node: nothing to leave."
+        return output.result(parsed, {"removed": False, "aside": None}, lambda: output.print_line(nothing))
+    process.stop(home)
+    systemd.uninstall(home)
+    with process.kept_stopped(home):
+        place = aside.set_aside(home.path, home.identity_file.name)
+    sentences.append(f"The node's files, with the data and the secret, are now in {place}. `retinue join` works again.")
+    document = {"removed": was_removed, "aside": str(place)}
+    return output.result(parsed, document, lambda: output.print_line(" ".join(sentences)))
+
+
+def _leave_cluster(parsed: argparse.Namespace, home: Home) -> tuple[bool, str]:
+    """Get consent, and remove the member if this machine is it. Returns whether it did, and a sentence."""
+    clean_up = f"Stop the node, and set {home.path} aside?"
+    if parsed.force:
+        output.confirm(f"The cluster is not told. {clean_up}", yes=parsed.yes)
+        return False, "The cluster was not told: if it still lists this node, run `retinue member remove` on a member."
+    name = home.identity().name
+    if home.identity().is_joining and not home.data_dir.exists():
+        output.confirm(f"{name} has not finished joining. {clean_up}", yes=parsed.yes)
+        return False, f"{name} has not finished joining, so no member was removed."
+    standing = _settled(home)
+    if reason := standing.why_not_member or _why_in_doubt(standing):
+        output.confirm(f"{name} {reason}. {clean_up}", yes=parsed.yes)
+        if not standing.identity.is_joining or standing.member or not process.stop(home):
+            return False, f"{name} {reason}, so no member was removed."
+        standing = _settled(home)  # It may have been admitted just before it stopped.
+        if not standing.member:
+            return False, f"{name} {reason}, so no member was removed."
+    else:
+        _check_may_leave(standing)
+        output.confirm(f"This removes {name} from the cluster. {clean_up}", yes=parsed.yes)
+    _remove(parsed, home, standing)
+    return True, f"{name} has left the cluster."
+
+
+def _why_in_doubt(standing: Standing) -> str:
+    """Why the member that the leader lists may be another machine."""
+    if standing.leader and not standing.is_settled:
+        return "has no contact with the leader, while another machine responds as that member"
+    if standing.leader and addresses.is_address_gone(standing.identity):
+        return (
+            f"no longer has the address {standing.identity.address} and may be a clone (if that member is gone, "
+            f"run `retinue member remove {standing.identity.name}` on another)"
+        )
+    return ""
+
+
+def _check_may_leave(standing: Standing) -> None:
+    name = standing.identity.name
+    if len((standing.leader or standing.own).get("members") or standing.urls) == 1:
+        raise Conflict(
+            f"{name} is the last member, so the cluster would end. Take a backup, then run `retinue leave --force`."
+        )
+    if not standing.leader:
+        raise NoLeader(
+            f"No leader responds at {', '.join(standing.urls)}, so {name} cannot be removed. Nothing was changed. "
+            "Start the other members, or clean up only this machine with `retinue leave --force`."
+        )
+
+
+def _remove(parsed: argparse.Namespace, home: Home, standing: Standing) -> None:
+    urls = ",".join(dict.fromkeys([standing.leader["leader_url"], *standing.urls]))
+    removal = argparse.Namespace(url=urls, member=standing.member, write_quorum=parsed.write_quorum, json=False)
+    try:
+        with tls.as_operator_of(home), redirect_stdout(sys.stderr):
+            members._remove(removal)
+    except NotFound:
+        pass  # Another command was faster.
+    except RetinueError as error:
+        raise type(error)(f"{error.detail} This machine is unchanged: run this again.", **error.fields) from None
+
+
+def _resync(parsed: argparse.Namespace) -> int:
+    home = named_home(parsed.home) or default_home()
+    name = home.identity().name
+    process.check_startable(home)
+    _check_may_resync(_settled(home))
+    output.confirm(f"Stop {name}, set {home.data_dir} aside, and fetch the data from the leader?", yes=parsed.yes)
+    is_ours = process.supervisor(home) != "other"
+    process.stop(home)
+    try:
+        _check_may_resync(_settled(home))  # The question may have been open for long.
+        with process.kept_stopped(home):
+            place = _set_data_aside(home)
+        if place is not None:
+            output.note(f"The old data is now in {place}: delete it when you no longer need it.")
+    finally:
+        output.note(process.start(home) if is_ours else "Start the node again with its supervisor.")
+    if is_ours:
+        _await_data(home)
+    document = {"name": name, "aside": place and str(place), "caught_up": is_ours}
+    return output.result(parsed, document, lambda: output.print_line(f"{name} has caught up.") if is_ours else None)
+
+
+def _set_data_aside(home: Home) -> Path | None:
+    from retinue.storage.directory import DATABASE_NAME  # not at the top: Windows has no store
+
+    return aside.set_aside(home.data_dir, DATABASE_NAME)
+
+
+def _check_may_resync(standing: Standing) -> None:
+    name = standing.identity.name
+    if reason := standing.why_not_member:
+        cure = "`retinue start`" if standing.identity.is_joining else "`retinue leave`, and join anew"
+        raise Conflict(f"{name} {reason}, so it would get no data: run {cure}.")
+    if not standing.leader or standing.leader["node"] == standing.member:
+        state = f"{name} leads" if standing.leader else "No other member leads"
+        raise NoLeader(
+            f"{state}, so this data may be the only replica, and it stays. Run `retinue promote` on another member; "
+            "if none is left, restore a backup."
+        )
+
+
+def _await_data(home: Home) -> None:
+    """Wait until the node is ready for reads, for as long as the leader is sending it data."""
+    noted_s = fetching_s = time.monotonic()
+    while True:
+        try:
+            ready = call(process.own_url(home), "GET", "/readyz", ca=home.ca_file)
+            why = "" if ready.status == 200 else str(ready.json_object.get("detail"))
+        except Unreachable as error:
+            why = error.detail
+        if not why:
+            return
+        if (now_s := time.monotonic()) > noted_s + _NOTE_S:
+            noted_s = now_s
+            output.note(why)
+            standing = survey(home)
+            if any(
+                each["name"] == standing.member and each["state"] in ("snapshot", "catching_up")
+                for each in standing.leader.get("followers", ())
+            ):
+                fetching_s = now_s
+        if now_s > fetching_s + RESYNC_S:
+            raise ClusterError(f"The node has not caught up, and goes on trying: run `retinue doctor`. {why}")
+        time.sleep(_POLL_S)

@@ -1,0 +1,59 @@
+"""Setting a directory aside: its contents get a new name, and nothing is deleted."""
+
+from __future__ import annotations
+
+import itertools
+import os
+from contextlib import suppress
+from datetime import UTC, datetime
+from pathlib import Path
+
+from retinue.errors import DataDirError
+from retinue.platforms import sync_path
+
+_INSIDE = "retinue.aside-"
+_UNFINISHED = ".retinue-aside"
+_OF_FILE_SYSTEM = "lost+found"
+
+
+def contents(directory: Path) -> list[Path]:
+    """The entries of a directory, except those of the file system and what was set aside within it."""
+    return [each for each in directory.iterdir() if each.name != _OF_FILE_SYSTEM and not each.name.startswith(_INSIDE)]
+
+
+def is_interrupted(directory: Path) -> bool:
+    """Whether `set_aside` has begun to empty this directory, and must be called again."""
+    return os.path.isdir(directory / _UNFINISHED)  # noqa: PTH112 - never raises
+
+
+def set_aside(directory: Path, first: str) -> Path | None:
+    """Rename a directory, and return its new path; `None` if it is missing or empty. Raises `DataDirError`.
+
+    A mount point, a symbolic link, and a directory whose parent is not writable stay in place. Their entries move into
+    a subdirectory instead, beginning with `first`, without which the others must mean nothing.
+    """
+    try:
+        if not (directory.is_dir() and contents(directory)):
+            return None
+        if not (directory.is_symlink() or is_interrupted(directory)):
+            with suppress(OSError):
+                return _renamed(directory, f"{directory.name}.aside-")
+        unfinished = directory / _UNFINISHED
+        unfinished.mkdir(0o700, exist_ok=True)
+        for entry in sorted({*contents(directory)} - {unfinished}, key=lambda entry: entry.name != first):
+            entry.rename(unfinished / entry.name)
+        sync_path(unfinished)
+        return _renamed(unfinished, _INSIDE)
+    except OSError as error:
+        raise DataDirError(
+            f"{error.filename or directory} cannot be set aside ({error.strerror}): correct that, and run this again."
+        ) from None
+
+
+def _renamed(directory: Path, prefix: str) -> Path:
+    name = f"{prefix}{datetime.now(UTC):%Y%m%dT%H%M%SZ}"
+    names = itertools.chain([name], (f"{name}-{number}" for number in itertools.count(2)))
+    target = directory.rename(next(each for each in map(directory.with_name, names) if not each.exists()))
+    with suppress(OSError):  # The parent may not be readable.
+        sync_path(target.parent)
+    return target
