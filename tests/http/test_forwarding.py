@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from retinue import tokens
+from retinue import AsyncClient, Client, tokens
 from retinue.cluster.ports import free_ports
 from retinue.settings import MIB, Settings
 from tests.serving import PEER_SECRET, Cluster, Host, lone_leader
@@ -146,6 +146,24 @@ def test_a_caller_that_disconnects_writes_all_or_nothing(nodes):
     wait_until(lambda: nodes.leader("GET", "/kv/whole").status == 200)
     wait_until(lambda: follower.http.app.held_bytes == 0)
     assert nodes.leader("GET", "/kv/half").status == 404
+
+
+def test_the_python_clients_go_to_the_leader_themselves(nodes):
+    follower = nodes.followers[1]
+
+    def accepted():
+        lines = follower("GET", "/metrics").body.decode().splitlines()
+        return [line for line in lines if 'method="PUT"' in line and '"200"' in line]
+
+    async def put():
+        async with AsyncClient(follower.http.url) as client:
+            return await client.put("direct", 2)
+
+    assert follower("PUT", "/kv/direct", b"0").status == 200
+    before = accepted()
+    with Client(follower.http.url) as client:
+        assert client.put("direct", 1).version < asyncio.run(put()).version
+    assert accepted() == before != []
 
 
 def test_connections_are_reused_and_closed_ones_replaced(nodes):

@@ -238,6 +238,7 @@ class Router:
         """Write one key, or a batch if `key` is `None`."""
         timeout_ms = arguments.milliseconds(timeout_ms)
         headers["Idempotency-Key"] = arguments.idempotency_key(request_id) or secrets.token_urlsafe(16)
+        headers["Retinue-Forward"] = "no"  # A refusal names the leader, which saves all later writes a hop.
         path = "/batch" if key is None else f"/kv/{quoted(key)}"
         path += query_of({"w": w, "timeout_ms": timeout_ms, **(query or {})})
         send = partial(
