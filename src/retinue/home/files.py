@@ -24,7 +24,14 @@ from retinue.settings import Settings, collect, load
 HOME_VARIABLE = "RETINUE_HOME"
 ROOT_HOME = Path("/var/lib/retinue")
 
-NEW_SETTINGS = {"tls": True, "require_token": True, "resp": True, "write_quorum": "majority", "leader_returns": False}
+NEW_SETTINGS = {
+    "tls": True,
+    "require_token": True,
+    "resp": True,
+    "write_quorum": "majority",
+    "leader_returns": False,
+    "forward_writes": True,
+}
 """The settings of a new cluster."""
 
 _UNFINISHED = ".retinue-unfinished"

@@ -20,7 +20,7 @@ from retinue.errors import SettingsError, Unauthorized, Unreachable
 from retinue.home.addresses import check_ports, listen
 from retinue.home.files import Home, Identity
 from retinue.parsing import unquoted
-from retinue.settings import PEER_PORT_OFFSET, PORT_MAX
+from retinue.settings import PEER_PORT_OFFSET, PORT_MAX, named
 from retinue.tls.identity import ca_hash, split_certificates
 
 CONNECT_TIMEOUT_S = 5.0
@@ -76,7 +76,8 @@ def create_home(home: Home, identity: Identity, ticket: Ticket) -> None:
         home.write(home.secret_file, base64.b64decode(granted["secret"]) + b"\n")
         home.write(home.ca_file, granted["ca"])
         home.write(home.members_file, "".join(f"{url}\n" for url in granted["members"]))
-        home.write_settings(granted["settings"])
+        optional = {name: value for name, value in granted.get("optional_settings", {}).items() if named(name)}
+        home.write_settings(granted["settings"] | optional)
         home.settings(identity)  # A setting that this release lacks leaves no home behind.
         home.write_identity(msgspec.structs.replace(identity, is_joining=True, replaces=granted["replaces"]))
 

@@ -28,6 +28,8 @@ _OF_ONE_MACHINE = frozenset(
     {"role", "host", "port", "peer_port", "resp_port", "followers", "follower_id", "advertise_url", "peer_host"}
     | {"memory", "distances_ms", "insecure", "max_data_bytes"}
 )
+_OPTIONAL = frozenset({"forward_writes"})
+"""Settings that a node can do without. They are sent apart, because an older release refuses one that it lacks."""
 
 
 class NewTicket(msgspec.Struct, forbid_unknown_fields=True):
@@ -64,11 +66,13 @@ async def join(request: NodeRequest) -> Response:
     """Exchange a ticket for the peer secret and the settings. The new node is then added like any other."""
     node, body = request.node, validate(await read_document(request), JoinRequest)
     invitation = await tickets.redeem(node, body.ticket, checked_url(body.url), checked_label(body.label), body.nonce)
+    shared = _shared(node.settings)
     return JsonResponse(
         {
             "secret": base64.b64encode(node.credentials.secret).decode(),
             "ca": node.credentials.ca_pem,
-            "settings": _shared(node.settings),
+            "settings": {name: value for name, value in shared.items() if name not in _OPTIONAL},
+            "optional_settings": {name: value for name, value in shared.items() if name in _OPTIONAL},
             "members": [member.http_url for member in node.members],
             "replaces": invitation.replaces,
         }
