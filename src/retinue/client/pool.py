@@ -36,7 +36,7 @@ from retinue.client.exchange import (
     parse_address,
     reason_of,
 )
-from retinue.client.trust import Trust
+from retinue.client.trust import Trust, dialed_host
 from retinue.client.watching import SILENCE_S
 from retinue.tokens import checked
 
@@ -142,7 +142,7 @@ class ServerConnection(asyncio.Protocol):
             context = await asyncio.to_thread(get_context) if trust.must_fetch else get_context()
             name = trust.server_name(address)
         await asyncio.get_running_loop().create_connection(
-            lambda: self, address.host, address.port, ssl=context, server_hostname=name
+            lambda: self, dialed_host(address), address.port, ssl=context, server_hostname=name
         )
 
     def _fail(self, reason: str) -> None:

@@ -20,6 +20,9 @@ CA_LIMIT_BYTES = 65_536
 Ca = str | os.PathLike[str] | None
 """A PEM file, PEM text, or comma-separated SHA-256 fingerprints."""
 
+CONNECT_TO: dict[tuple[str, int], str] = {}
+"""For a host and port, the host that this process connects to instead, like curl's `--connect-to`."""
+
 _NAME_MISMATCH = (62, 64)  # OpenSSL's codes for a wrong host name and a wrong address
 _OUTSIDE_VALIDITY = (9, 10)
 _NOT_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "UNKNOWN_PROTOCOL", "PACKET_LENGTH_TOO_LONG")
@@ -112,6 +115,11 @@ class Trust:
         raise SettingsError(f"{shown} holds no valid certificate: give the PEM text that `retinue ca` prints.")
 
 
+def dialed_host(address: Address) -> str:
+    """The host to connect to for this server."""
+    return CONNECT_TO.get((address.host, address.port), address.host)
+
+
 def connect(address: Address, trust: Trust, timeout_s: float) -> http.client.HTTPConnection:
     """Open a blocking connection; with TLS, to a verified server. Raises `NotSent`."""
     try:
@@ -150,8 +158,9 @@ def _matching(offered: dict[str, str], hashes: Sequence[str]) -> dict[str, str]:
 
 
 def _open(address: Address, timeout_s: float, context: ssl.SSLContext | None, name: str) -> http.client.HTTPConnection:
-    connection = http.client.HTTPConnection(address.host, address.port, timeout=timeout_s)
+    connection = http.client.HTTPConnection(dialed_host(address), address.port, timeout=timeout_s)
     connection.connect()
+    connection.host = address.host  # for the Host header
     if context is not None:
         connection.auto_open = 0  # It would reconnect without TLS.
         connection.default_port = http.client.HTTPS_PORT
