@@ -436,6 +436,12 @@ class Settings:
         return is_ip_address(self.host) and ipaddress.ip_address(self.host).is_unspecified
 
     @property
+    def listening_hosts(self) -> tuple[str, ...]:
+        """What to bind. `::` alone has only IPv6, but a node that is known by a name may be dialed over either."""
+        is_named = "peer_host" in self.explicit and not is_ip_address(self.peer_host)
+        return ("::", "0.0.0.0") if self.host == "::" and is_named else (self.host,)  # noqa: S104
+
+    @property
     def scheme(self) -> str:
         """The scheme of the nodes' URLs."""
         return "https" if self.tls else "http"

@@ -97,7 +97,7 @@ class HttpServer:
     def __init__(self, node: Node, settings: Settings, routes: tuple[HttpRoute, ...] = ROUTES) -> None:
         self.app = HttpApp(node, settings, routes)
         self.registry = self.app.registry
-        self._host, self._scheme = settings.host, settings.scheme
+        self._host, self._hosts, self._scheme = settings.host, settings.listening_hosts, settings.scheme
         self._serving: asyncio.Task[None] | None = None
         self._server = _Server(
             uvicorn.Config(
@@ -136,7 +136,7 @@ class HttpServer:
 
     async def start(self) -> None:
         """Listen. Raises `SettingsError` if the port is taken or the address belongs to another machine."""
-        listeners = _listen(self._host, self.port)
+        listeners = _listen(self._hosts, self.port)
         self.app.port = listeners[0].getsockname()[1]
         self._serving = asyncio.create_task(self._server.serve(listeners))
 
@@ -164,10 +164,12 @@ def _protocol_factory(credentials: Credentials) -> Callable[..., asyncio.Protoco
     return encrypted
 
 
-def _listen(host: str, port: int) -> list[socket.socket]:
-    """Open a listening socket for each local address that `host` resolves to, all on the same port."""
+def _listen(hosts: tuple[str, ...], port: int) -> list[socket.socket]:
+    """Open a listening socket for each local address that `hosts` resolve to, all on the same port."""
+    host, found = hosts[0], []
     try:
-        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+        for each in hosts:
+            found += socket.getaddrinfo(each, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     except OSError as error:
         raise SettingsError(f"host={host} is not an address: {error.strerror}. Choose another one.") from None
     listeners: list[socket.socket] = []

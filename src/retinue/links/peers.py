@@ -182,7 +182,7 @@ class Peers:
         on_received: Callable[[list[Received]], None],
         on_members: Callable[[str, str, tuple[Member, ...]], str],
         on_delays: Callable[[str, NetworkPatch], None],
-        host: str,
+        host: str | tuple[str, ...],
         port: int,
         members: tuple[Member, ...] = (),
         peer_timeout_ms: float = 10_000,

@@ -105,7 +105,7 @@ class Driver:
         self.leaders = Leaders(self.replica)
         self.peers = Peers(
             network=self.network,
-            host=settings.host,
+            host=settings.listening_hosts,
             port=settings.peer_port,
             members=self.members,
             credentials=Credentials(secret, settings),

@@ -113,9 +113,9 @@ class RespServer(Collector):
     async def start(self) -> bool:
         """Listen; false if the default port is taken. Raises `SettingsError`."""
         self.loop = asyncio.get_running_loop()
-        host, port = self.settings.host, self.settings.resp_port
+        host, hosts, port = self.settings.host, self.settings.listening_hosts, self.settings.resp_port
         try:
-            self._server = await self.loop.create_server(self._connection, host, port, backlog=BACKLOG)
+            self._server = await self.loop.create_server(self._connection, hosts, port, backlog=BACKLOG)
         except OSError as failed:
             message = f"resp_port={port} on {host} cannot be used: {failed.strerror}"
             if "resp_port" in self.settings.explicit or "resp" in self.settings.explicit:
