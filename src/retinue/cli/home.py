@@ -125,7 +125,8 @@ def start(parsed: argparse.Namespace, home: Home, then: Callable[[], Report]) ->
 
     if getattr(parsed, "foreground", False):
         return _serve(home, lambda: report("Ctrl-C stops it."))
-    report(process.start(home, background=getattr(parsed, "background", False)))
+    background, as_unit = getattr(parsed, "background", False), getattr(parsed, "systemd", False)
+    report(process.start(home, background=background, as_unit=as_unit))
     return EXIT_DONE
 
 

@@ -88,8 +88,8 @@ def _verified_ca(ticket: Ticket) -> str:
         offered = download_cas(parse_address(ticket.url), CONNECT_TIMEOUT_S)
     except NotSent as failure:
         raise Unreachable(
-            f"The ticket's node {ticket.url} does not respond ({failure.args[0]}): open that port, or put the address "
-            "of another member into the ticket."
+            f"The ticket's node {ticket.url} does not respond ({failure.args[0]}): if it is stopped, run "
+            "`retinue start` there; else open that port. Or put the address of another member into the ticket."
         ) from None
     if ticket.ca_hash not in offered:
         raise Unauthorized(

@@ -26,7 +26,7 @@ Hex128 = Annotated[str, Meta(pattern=r"^[0-9a-f]{32}$(?!\n)")]
 
 _OF_ONE_MACHINE = frozenset(
     {"role", "host", "port", "peer_port", "resp_port", "followers", "follower_id", "advertise_url", "peer_host"}
-    | {"memory", "distances_ms", "insecure", "max_data_bytes"}
+    | {"memory", "distances_ms", "insecure"}
 )
 _OPTIONAL = frozenset({"forward_writes"})
 """Settings that a node can do without. They are sent apart, because an older release refuses one that it lacks."""
