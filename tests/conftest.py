@@ -11,16 +11,20 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import hypothesis
 import pytest
 
-from retinue.cluster.processes import restore_signals
+from tests.inherited import UMASK, reset_environment, reset_signals
 from tests.serving import Host, Served, StartLeader, lone_leader
 
-# Some images set this. Every test node would then recompile the program, which takes longer than starting it.
-os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+reset_environment()
+reset_signals()
 
-# Tests send signals to themselves too, and the run may have been started by a script that ignores them.
-restore_signals()
+# Property tests have no time limits, and draw the same examples in every run; long runs draw new ones.
+hypothesis.settings.register_profile(
+    "retinue", hypothesis.settings.get_profile("ci"), derandomize=not os.environ.get("RETINUE_LONG")
+)
+hypothesis.settings.load_profile("retinue")
 
 SKIPS_IN_CI = ("takes minutes", "only root may mount", "in the history of this checkout")
 
@@ -34,6 +38,11 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if item.get_closest_marker("long"):
             item.add_marker(skipped)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup() -> None:
+    os.umask(UMASK)  # for each test, because `retinue serve` changes it in this process
 
 
 @pytest.hookimpl(wrapper=True)

@@ -27,6 +27,7 @@ from retinue.dashboard.load import MAX_IN_FLIGHT
 from retinue.errors import ClusterError
 from tests.dashboard.conftest import Live
 from tests.dashboard.watching import Watching
+from tests.inherited import default_sighup
 from tests.serving import Client
 from tests.waiting import wait_until
 
@@ -193,7 +194,7 @@ def test_a_temporary_cluster_stops_on_sighup_or_a_signal_during_startup(
 ) -> None:
     command = [sys.executable, "-m", "retinue", "dashboard"]
     environment = os.environ | {"TMPDIR": str(tmp_path)}
-    with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE) as running:
+    with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, preexec_fn=default_sighup) as running:
         assert running.stdout is not None
         if listens:
             running.stdout.readline()
