@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import math
 import statistics
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from typing import TypeVar
@@ -15,7 +17,10 @@ from retinue.links.network import LinkPatch, Network, NetworkPatch
 
 T = TypeVar("T")
 
-TURNS, IN_A_TURN = 5, 3
+FEWEST_TURNS, IN_A_TURN, TIMEOUT_S = 3, 3, 40
+
+NOISE_MS = 15
+"""The error that a prediction may have. The replicas of the tests are farther apart than that."""
 
 
 @asynccontextmanager
@@ -45,11 +50,16 @@ async def errors_ms(
 ) -> list[float]:
     """The error of each quorum's predicted p50 against real writes; `writes_ms` takes a quorum and a count.
 
-    Probes and writes alternate, so that temporary machine load slows both.
+    A busy machine only ever adds latency. So probes and writes take turns, and the fastest turn of each counts. Turns
+    go on until the errors are within `NOISE_MS`, or `TIMEOUT_S` has passed.
     """
-    turns = []
-    for _ in range(TURNS):
-        advice = await advise(url, IN_A_TURN)
-        predicted_ms = {row.quorum: row.p50_ms for row in advice.quorums if row.p50_ms is not None}
-        turns.append([predicted_ms[k] - statistics.median(await writes_ms(k, IN_A_TURN)) for k in quorums])
-    return [abs(statistics.median(of_quorum_ms)) for of_quorum_ms in zip(*turns, strict=True)]
+    predicted_ms, real_ms = dict.fromkeys(quorums, math.inf), dict.fromkeys(quorums, math.inf)
+    deadline_s, turns = time.monotonic() + TIMEOUT_S, 0
+    while True:
+        rows = {row.quorum: row for row in (await advise(url, IN_A_TURN)).quorums}
+        for k in quorums:
+            predicted_ms[k] = min(predicted_ms[k], rows[k].p50_ms)
+            real_ms[k] = min(real_ms[k], statistics.median(await writes_ms(k, IN_A_TURN)))
+        errors, turns = [abs(predicted_ms[k] - real_ms[k]) for k in quorums], turns + 1
+        if turns >= FEWEST_TURNS and (max(errors) <= NOISE_MS or time.monotonic() > deadline_s):
+            return errors

@@ -18,14 +18,11 @@ from retinue.lab.advice import advise, table_of
 from retinue.lab.targets import etcd
 from retinue.lab.targets.etcd import EtcdServers, Gateway, in_base64
 from retinue.lab.targets.programs import program
-from tests.lab.engines import at_distances, errors_ms, started
+from tests.lab.engines import NOISE_MS, at_distances, errors_ms, started
 from tests.waiting import in_loop, until
 
 DISTANCES_MS = [(80, 90), (0, 2), (90, 95), (40, 50)]
 """The majority of five is complete with the second nearest follower."""
-
-NOISE_MS = 15
-"""Latency that a busy machine may add. The followers are farther apart than that."""
 
 
 async def writes_ms(leader: Gateway, writes: int) -> list[float]:

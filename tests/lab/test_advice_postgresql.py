@@ -13,13 +13,10 @@ import pytest
 from retinue.errors import ClusterError
 from retinue.lab.advice import advise
 from retinue.lab.targets.postgres import PostgresServers, connect, execute
-from tests.lab.engines import at_distances, errors_ms, started
+from tests.lab.engines import NOISE_MS, at_distances, errors_ms, started
 from tests.waiting import in_loop, until
 
 DISTANCES_MS = [(80, 90), (30, 35)]
-
-NOISE_MS = 15
-"""Latency that a busy machine may add. The quorums are farther apart than that."""
 
 SETTINGS = "SELECT name, setting FROM pg_settings WHERE name <> 'application_name' ORDER BY name"
 OTHERS = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()"

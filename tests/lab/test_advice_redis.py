@@ -18,14 +18,11 @@ from retinue.lab.targets.programs import program
 from retinue.lab.targets.redis import RedisConnection
 from retinue.lab.targets.redis import info as read_info
 from retinue.lab.targets.valkey import ValkeyServers
-from tests.lab.engines import at_distances, errors_ms, started
+from tests.lab.engines import NOISE_MS, at_distances, errors_ms, started
 from tests.waiting import in_loop, until
 
 DISTANCES_MS = [(70, 80), (0, 2), (30, 40)]
 """The nearest replica is not the first, so that a mix-up of names and times would show."""
-
-NOISE_MS = 15
-"""Latency that a busy machine may add. The quorums are farther apart than that."""
 
 KEPT = ("connected_clients", "pubsub_channels", "rdb_changes_since_last_save", "number_of_cached_scripts")
 
