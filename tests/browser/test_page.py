@@ -33,7 +33,13 @@ def test_texts_of_a_cluster_cannot_become_elements() -> None:
 
 
 @pytest.mark.parametrize(
-    ("width", "height"), [(390, 844), (768, 1024), (1024, 768), (1100, 800), (1280, 720), (1920, 1080)]
+    ("width", "height"),
+    [
+        (390, 844),
+        (1024, 768),
+        (1280, 720),
+        *(pytest.param(*size, marks=pytest.mark.long) for size in ((768, 1024), (1100, 800), (1920, 1080))),
+    ],
 )
 def test_fits_every_screen(files: str, open_page: OpenPage, width: int, height: int) -> None:
     reader = open_page(files, width=width, height=height)

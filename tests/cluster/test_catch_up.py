@@ -87,11 +87,11 @@ def check_absent_follower(cluster: Cluster, writes: int, value_bytes: int, max_m
     """Partition a follower, write a lot, and heal: the leader's memory stays bounded, and the follower catches up."""
     write_many(cluster, 2000, value_bytes)
     before_mib = resident_mib(cluster, "leader")
-    cluster.cut_off("leader", ["follower5"])
+    cluster.cut_off("leader", cluster.names[-1:])
     missing = status(cluster, "leader")["trusted"]
     write_many(cluster, writes, value_bytes)
     grown_mib = resident_mib(cluster, "leader") - before_mib
-    print(f"{writes} writes without follower5: the leader grew by {grown_mib:.1f} MiB from {before_mib:.0f} MiB")
+    print(f"{writes} writes without a follower: the leader grew by {grown_mib:.1f} MiB from {before_mib:.0f} MiB")
     assert grown_mib <= max_mib
     wait_until(lambda: status(cluster, "leader")["floor"] > missing, "a snapshot is needed")
     cluster.heal("leader")
@@ -99,7 +99,8 @@ def check_absent_follower(cluster: Cluster, writes: int, value_bytes: int, max_m
 
 
 def test_memory_is_bounded_while_a_follower_is_cut_off_and_it_gets_a_snapshot(start_cluster: StartCluster) -> None:
-    check_absent_follower(start_cluster(log_retention=1000, peer_timeout_ms=2000), 6000, 20_000, 64)
+    cluster = start_cluster(followers=2, write_quorum=1, log_retention=1000, peer_timeout_ms=2000)
+    check_absent_follower(cluster, 6000, 20_000, 64)
 
 
 @pytest.mark.long
