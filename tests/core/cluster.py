@@ -31,6 +31,7 @@ from retinue.core.events import (
     Received,
     Replicate,
     Reply,
+    ResetLinks,
     Result,
     Save,
     Send,
@@ -252,6 +253,10 @@ class Cluster:
                     self._link(name, peer)
         elif isinstance(effect, CloseLinks):
             self._close_links(name)
+        elif isinstance(effect, ResetLinks):
+            for dialer in sorted(self._dialers - {name}):
+                self.step(dialer, LinkDown(name))
+                self._link(dialer, name)
 
     def run(self) -> None:
         """Deliver all messages in flight, and those that they cause."""

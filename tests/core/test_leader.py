@@ -148,7 +148,9 @@ def test_with_a_quorum_of_zero_the_leader_alone_commits(followers: int) -> None:
 def test_acknowledgements_of_a_disk_that_is_gone_are_forgotten() -> None:
     cluster = silent()
     cluster.propose(write(1))
-    cluster.ack((F1, F2), 1)
+    cluster.step(F1, Received(L, cluster.held[0][2]))
+    cluster.run()
+    cluster.ack(F2, 1)
     cluster.relink(L, F1)  # the same disk: it counts on, and once
     cluster.replace(F2)
     cluster.ack((F1, F3), 1)

@@ -21,6 +21,7 @@ from retinue.core.messages import (
     PreVoteResponse,
     Promise,
     Rejected,
+    RolledBack,
     RosterSeal,
     Seal,
     Snapshot,
@@ -95,6 +96,7 @@ FRAMES = [
     RotationReply(
         problem="s2", proof=b"b3", node_id="s4", signing=b"b5", new=b"b6", recipients={"s7": "s8"}, public_key=b"b9"
     ),
+    RolledBack(epoch=2, node_id="s3", last=4),
 ]
 
 

@@ -203,7 +203,8 @@ class Election:
         """Whether this node is eligible to lead."""
         replica = self.replica
         is_member = replica.cluster_id != "" and replica.membership.is_member and not self.stands_back
-        return is_member and replica.may_vote and not (replica.disk_low or replica.succession.stopping)
+        is_hindered = replica.disk_low or replica.succession.stopping or replica.is_shut_out
+        return is_member and replica.may_vote and not is_hindered
 
     @property
     def is_due(self) -> bool:
@@ -277,6 +278,11 @@ class Election:
         links, self.links = self.links, {}
         self.pre_vote_ms = None
         return links
+
+    def withdraw(self) -> None:
+        """Stop campaigning, and give up the precedence of the last leader."""
+        self.led_last = False
+        self._cancel_pre_vote()
 
     def _cancel_pre_vote(self) -> None:
         """Cancel the pre-vote, if one is in progress."""

@@ -155,10 +155,12 @@ class Started(msgspec.Struct, frozen=True):
 
 
 class Joined(msgspec.Struct, frozen=True):
-    """This node learned its name and the names of the founders."""
+    """This node learned its name and the names of the founders, or with a roster those of the present members."""
 
     name: str
     members: tuple[str, ...]
+    caller: str = ""
+    """The node that has listed them."""
 
 
 class Proposed(msgspec.Struct, frozen=True):
@@ -320,6 +322,18 @@ class ForeignMembers(msgspec.Struct, frozen=True):
     names: tuple[str, ...]
 
 
+class ShutOut(msgspec.Struct, frozen=True):
+    """This node is not the member that it took itself for, and must not lead (`standing.py`); or it is again."""
+
+    is_out: bool
+
+
+class Renounced(msgspec.Struct, frozen=True):
+    """This disk lacks what was promised or acknowledged under its id. It goes on as a learner, under `node_id`."""
+
+    node_id: str
+
+
 class Paced(msgspec.Struct, frozen=True):
     """A new retransmission timeout. It depends on the simulated delays."""
 
@@ -349,6 +363,8 @@ Event = (
     | Injected
     | DiskLow
     | ForeignMembers
+    | ShutOut
+    | Renounced
     | Paced
 )
 
@@ -469,6 +485,10 @@ class CloseLinks(msgspec.Struct, frozen=True):
     """Close the links that this node opened: it no longer leads."""
 
 
+class ResetLinks(msgspec.Struct, frozen=True):
+    """Close the links that others have opened, so that they learn this node's new id from the next handshake."""
+
+
 Save = SaveEntries | SaveEpoch | SaveState | SaveSlice | DropLog | Install
 Effect = (
     SaveEntries
@@ -485,4 +505,5 @@ Effect = (
     | Reply
     | OpenLinks
     | CloseLinks
+    | ResetLinks
 )

@@ -76,7 +76,8 @@ class Follower:
             if replica.cluster_id not in ("", message.cluster_id):
                 replica.out.append(Send(sender, Rejected(message.epoch, replica.promised, foreign=True)))
                 return
-            self._join_cluster(message)
+            self._join_cluster(sender, message)
+            self._correct_founders(sender, message)
         if not replica.cluster_id or owner_of(message.epoch, replica.nodes) != number_of(sender):
             return
         if self.is_stale(message.epoch):
@@ -93,7 +94,7 @@ class Follower:
         """Whether this node has promised to reject this epoch."""
         return epoch < self.replica.promised
 
-    def _join_cluster(self, seal: Seal) -> None:
+    def _join_cluster(self, sender: str, seal: Seal) -> None:
         """A blank node joins the cluster that seals it: as a voter if the seal names its node id, else as a learner."""
         replica = self.replica
         if not replica.cluster_id:
@@ -103,7 +104,19 @@ class Follower:
             if isinstance(seal, RosterSeal):
                 replica.members, replica.log.configuration = founder_names(seal.founders), seal.roster
             else:
+                # Its sender knows no roster, so it has listed the founders. Another caller may have listed others.
+                replica.members = replica.listed_by.get(sender, replica.members)
                 replica.log.configuration = Configuration(seal.write_quorum)
+            replica.save_state()
+
+    def _correct_founders(self, sender: str, seal: Seal) -> None:
+        """Take the number of founders from a leader whose epoch this node would otherwise not accept as its own.
+
+        Earlier releases could store a wrong number. A leader's is right: `P` nodes have agreed that it owns its epoch.
+        """
+        replica = self.replica
+        if isinstance(seal, RosterSeal) and not seal.tail and owner_of(seal.epoch, replica.nodes) != number_of(sender):
+            replica.members, replica.healed = founder_names(seal.founders), "founders"
             replica.save_state()
 
     def _dispatch(self, sender: str, message: Request) -> None:

@@ -19,6 +19,11 @@ if TYPE_CHECKING:
     from retinue.core.replica import Replica
 
 
+def lacks(configuration: Configuration, name: str) -> bool:
+    """Whether a configuration shows that this member was removed."""
+    return is_member_name(name) and number_of(name) < configuration.next_number and name not in configuration.roster
+
+
 class Membership:
     """One node's view of the members."""
 
@@ -56,8 +61,7 @@ class Membership:
 
     def is_removed(self, name: str) -> bool:
         """Whether the trusted configuration shows that this member was removed."""
-        trusted = self.replica.trusted_configuration
-        return is_member_name(name) and number_of(name) < trusted.next_number and name not in trusted.roster
+        return lacks(self.replica.trusted_configuration, name)
 
     def listens_to(self, sender: str) -> bool:
         """Whether to handle messages of a node that is no founder. It may lead before this node has heard of it."""

@@ -33,6 +33,8 @@ class Progress:
     """A learner may be admitted once `contiguous` reaches this version; `None` if it is not a learner."""
     diverged: bool
     """Its history differs from the leader's, so it is not counted and gets no entries. Only a new disk clears this."""
+    rolled_back: bool
+    """Its disk has lost entries that it had acknowledged, so it is a learner until it is admitted again."""
     silent: bool
     """It has not responded for `failover_ms`, and is not `streaming`. Never set while elections are disabled."""
 
@@ -46,7 +48,7 @@ class Progress:
 
     # Positions in the log.
     contiguous: int
-    """Every version up to this one is durable there (in Raft: the match index). Only a new disk lowers it."""
+    """Every version up to this one is durable there (in Raft: the match index). Only `forget` lowers it."""
     acked: set[int]
     """The versions above `contiguous` that are durable there too."""
     trusted: int
@@ -76,7 +78,7 @@ class Progress:
         self.linked = False
         self.promised = False
         self.voter = False
-        self.diverged = False
+        self.diverged = self.rolled_back = False
         self.live = False
         self.snapshot = False
         self.streaming = False
@@ -139,13 +141,17 @@ class Progress:
         self.sent = max(self.sent, self.contiguous)
         return newly_acked
 
+    def forget(self) -> None:
+        """Forget what the follower has acknowledged."""
+        self.contiguous, self.trusted = 0, 0
+        self.acked = set()
+
     def restart(self, node_id: str) -> None:
         """Reset for a new link. A new node id means a new disk: what the old one had acknowledged is lost."""
         if node_id != self.node_id:
             self.node_id = node_id
-            self.contiguous, self.trusted = 0, 0
-            self.acked = set()
-            self.diverged = False
+            self.forget()
+            self.diverged = self.rolled_back = False
             self.admit_at = None
         self.linked = True
         self.silent = False

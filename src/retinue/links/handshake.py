@@ -40,7 +40,7 @@ class Protocols(NamedTuple):
         return version if version >= max(self.oldest, other.oldest) else None
 
 
-PROTOCOLS = Protocols(6, 7)
+PROTOCOLS = Protocols(6, 8)
 """A new kind of message or entry, or a field that must not be dropped, raises `newest`. A message may use it only on a
 link of that version, and an entry only when the links to all members have it. Raising `oldest` ends rolling upgrades
 from the releases below it."""
@@ -53,6 +53,9 @@ OFFER_PROTOCOL = 7
 
 ROTATION_PROTOCOL = 7
 """The version from which a node understands a `RotationRequest`."""
+
+INQUIRY_PROTOCOL = 8
+"""The version from which a node understands an `Inquiry` and `RolledBack`."""
 
 NONCE_BYTES = 32
 
@@ -148,7 +151,24 @@ class Refusal(msgspec.Struct, frozen=True, array_like=True, tag="refusal"):
     reason: str
 
 
-HandshakeFrame = Challenge | Hello | Offer | RosterOffer | Welcome | Refusal
+class Inquiry(msgspec.Struct, frozen=True, array_like=True, tag="inquiry"):
+    """The dialer's first frame if it wants no link, only the acceptor's standing; see `inquiry.py`."""
+
+    your_name: str
+    standing: bytes
+    """The MessagePack of a `Standing`, kept as bytes so that the proof covers fields of later releases."""
+    nonce: bytes
+    proof: bytes = b""
+
+
+class Report(msgspec.Struct, frozen=True, array_like=True, tag="report"):
+    """The response to an `Inquiry`."""
+
+    standing: bytes
+    proof: bytes = b""
+
+
+HandshakeFrame = Challenge | Hello | Offer | RosterOffer | Welcome | Refusal | Inquiry | Report
 
 _decoder: msgspec.msgpack.Decoder[HandshakeFrame] = msgspec.msgpack.Decoder(HandshakeFrame)
 _encoder = msgspec.msgpack.Encoder()
@@ -276,7 +296,13 @@ def renewal_proof(secret: bytes, challenge: Challenge, hello: Hello, *, of_diale
     return _proof(secret, side, challenge.nonce, hello.nonce, hello)
 
 
-def _proof(secret: bytes, side: bytes, challenge: bytes, nonce: bytes, frame: Hello | Welcome) -> bytes:
+def inquiry_proof(secret: bytes, challenge: Challenge, nonce: bytes, frame: Inquiry | Report) -> bytes:
+    """The proof of an inquiry with this nonce, or of its report."""
+    side = b"inquirer" if isinstance(frame, Inquiry) else b"reporter"
+    return _proof(secret, side, challenge.nonce, nonce, msgspec.structs.replace(frame, proof=b""))
+
+
+def _proof(secret: bytes, side: bytes, challenge: bytes, nonce: bytes, frame: msgspec.Struct) -> bytes:
     content = b"".join((b"retinue peer link, ", side, b"\0", challenge, nonce, _encoder.encode(frame)))
     return hmac.digest(secret, content, "sha256")
 

@@ -43,6 +43,7 @@ from retinue.links.handshake import (
     Challenge,
     Hello,
     Refusal,
+    Report,
     decode_handshake,
     printable,
     renewal_proof,
@@ -128,7 +129,11 @@ class Link(asyncio.Protocol):
 
     def refuse(self, reason: str) -> None:
         """Send a refusal, and close once it is written."""
-        self.send_now(encode_frame(Refusal(reason)))
+        self.close_with(Refusal(reason))
+
+    def close_with(self, frame: Refusal | Report) -> None:
+        """Send the last frame of a connection that does not become a link, and close once it is written."""
+        self.send_now(encode_frame(frame))
         if self._transport is not None:
             self._transport.close()
 

@@ -33,19 +33,23 @@ from retinue.core.messages import (
     PreVoteResponse,
     Promise,
     Rejected,
+    RolledBack,
     Snapshot,
     TransferReady,
 )
+from retinue.core.origin import supersedes
 from retinue.links.delays import DelayedEntries, DrawnDelays
 from retinue.links.encryption import LinkEncryption
 from retinue.links.frames import RotationRequest, encode_frame, snapshot_frames
 from retinue.links.handshake import (
     HANDSHAKE_TIMEOUT_S,
+    INQUIRY_PROTOCOL,
     PROTOCOLS,
     Challenge,
     HandshakeFrame,
     Hello,
     Identity,
+    Inquiry,
     Member,
     Offer,
     Protocols,
@@ -63,6 +67,7 @@ from retinue.links.handshake import (
     refuse_welcome,
     split_address,
 )
+from retinue.links.inquiry import Inquiries
 from retinue.links.link import Link
 from retinue.links.network import Network, NetworkPatch
 from retinue.tls.credentials import Credentials
@@ -164,8 +169,11 @@ class Peers:
     * `on_roster` replaces `on_members` for a dialer whose members have changed.
     * `is_leader(name)` tells whether that member leads now. Another disk of its name must not displace its link.
     * `on_rotation(link, request)` must respond with `link.reply`.
+    * `on_hello(hello)` sees every authenticated dialer first, also one of another cluster. It returns a refusal, or "".
     """
 
+    inquiries: Inquiries | None = None
+    on_hello: Callable[[Hello], str] | None = None
     on_rotation: Callable[[Link, RotationRequest], None] | None = None
     on_roster: Callable[[str, str, tuple[Member, ...]], str] | None = None
     is_leader: Callable[[str], bool] | None = None
@@ -293,6 +301,16 @@ class Peers:
             if link.secret not in self.credentials.trusted:
                 link.abort("it used the old peer secret" if link.is_open else "")
 
+    def reset_links(self) -> None:
+        """Close the links that other nodes have dialed."""
+        for peer in self._peers.values():
+            if peer.accepted is not None:
+                peer.accepted.abort()
+
+    def is_dialed_by(self, name: str) -> bool:
+        """Whether a link that this member has dialed is open."""
+        return name in self._peers and self._peers[name].accepted is not None
+
     def dialed_link(self, name: str) -> Link | None:
         """The open link that this node dialed to a member."""
         return self._peers[name].dialed if name in self._peers else None
@@ -374,6 +392,8 @@ class Peers:
             return None
         if type(message) in _RESPONSES or (type(message) is Snapshot and message.start == 0):
             return peer.accepted
+        if type(message) is RolledBack and peer.dialed is not None and (peer.dialed.protocol or 0) < INQUIRY_PROTOCOL:
+            return None
         return peer.dialed
 
     def flush(self) -> None:
@@ -438,7 +458,9 @@ class Peers:
 
     def handle_handshake(self, link: Link, frame: HandshakeFrame) -> None:
         """Handle the next handshake frame of a link."""
-        if not link.dialed:
+        if not link.dialed and isinstance(frame, Inquiry):
+            self._handle_inquiry(link, frame)
+        elif not link.dialed:
             self._handle_hello(link, frame)
         elif (dialer := self._peer(link.peer).dialer) is not None:
             dialer.handle_handshake(link, frame)
@@ -505,6 +527,14 @@ class Peers:
 
     # --- inbound connections ---
 
+    def _handle_inquiry(self, link: Link, inquiry: Inquiry) -> None:
+        challenge, link.challenge = link.challenge, None  # A challenge is good for one frame.
+        report = self.inquiries.respond(challenge, inquiry) if self.inquiries and challenge else None
+        if report is None:
+            link.abort()
+        else:
+            link.close_with(report)
+
     def _handle_hello(self, link: Link, frame: HandshakeFrame) -> None:
         """Authenticate a dialer. Its hello is the only frame allowed, and must come within the handshake timeout."""
         if not isinstance(frame, Hello) or link.hello is not None or link.challenge is None:
@@ -516,14 +546,18 @@ class Peers:
             return
         secret = next((s for s in self.credentials.trusted if is_signed_with(frame, link.challenge, s)), link.secret)
         on_members = (self.on_roster if isinstance(frame, RosterOffer) else None) or self._on_members
+        is_genuine = is_signed_with(frame, link.challenge, secret)
         reason = (
-            refuse_hello(frame, link.challenge, self.identity(), secret)
+            (self.on_hello(frame) if is_genuine and self.on_hello is not None else "")
+            or refuse_hello(frame, link.challenge, self.identity(), secret)
             or self._refuse_second_disk(frame)
             or on_members(frame.name, frame.your_name, frame.members)
             or refuse_name(frame, self.identity())
         )
         if reason:
-            self._refuse_inbound(link, frame.name, reason)
+            # A node of a superseded cluster says nothing about the member that has its name now.
+            is_former = supersedes(self.identity().cluster_id, frame.cluster_id)
+            self._refuse_inbound(link, "" if is_former else frame.name, reason)
             return
         self._last_refusal = ""
         del self._unauthenticated[link]

@@ -11,6 +11,7 @@ import re
 from typing import TYPE_CHECKING
 
 from retinue.core.events import ForeignMembers
+from retinue.core.origin import supersedes
 
 if TYPE_CHECKING:
     from retinue.node.driver import Driver
@@ -36,7 +37,10 @@ class ClusterConflicts:
             match = _CLUSTER_IDS.search(refusal)
             is_peer = name != driver.name and name in driver.replica.membership.names
             if match and is_peer and driver.replica.cluster_id in match.groups():
-                foreign[name] = match[2] if match[1] == driver.replica.cluster_id else match[1]
+                own = driver.replica.cluster_id
+                other = match[2] if match[1] == own else match[1]
+                if not (supersedes(own, other) or supersedes(other, own)):  # That is decided: see `exclusion.py`.
+                    foreign[name] = other
         if foreign != self.foreign:
             self.foreign = foreign
             driver.post(ForeignMembers(tuple(foreign)))
@@ -52,14 +56,14 @@ class ClusterConflicts:
         """The conflict and how to resolve it; `None` if there is none."""
         if not self.foreign:
             return None
-        replica = self._driver.replica
-        others = ", ".join(f"{name} to cluster {cluster_id}" for name, cluster_id in sorted(self.foreign.items()))
+        replica, named = self._driver.replica, self._driver.directory.display_name
+        others = ", ".join(f"{named(name)} to cluster {other}" for name, other in sorted(self.foreign.items()))
         fenced = (
             " This node bootstrapped its cluster without that member, so it may be a second cluster beside the one "
             "with your data: it refuses writes and strong reads."
         )
         return (
-            f"Two clusters: {replica.name} belongs to cluster {replica.cluster_id}, {others}."
+            f"Two clusters: {named(replica.name)} belongs to cluster {replica.cluster_id}, {others}."
             f"{fenced if replica.disputed else ''} Check the addresses, and compare the data (GET /kv on each node). "
             "Then stop the nodes of the wrong cluster, move their data directories away and start them again. If "
             "there is no leader after that, promote a node that has the data."

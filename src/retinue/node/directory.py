@@ -73,6 +73,16 @@ class Directory:
             return self.own_label if name == self._driver.name else ""
         return location.label
 
+    def display_name(self, name: str) -> str:
+        """What messages call a member: its label, if it has one."""
+        return self.label_of(name) or name
+
+    @property
+    def is_in_home(self) -> bool:
+        """Whether `retinue init` or `join` has set up this node, so that the subcommands for a home apply."""
+        settings = self._driver.settings
+        return not settings.memory and (settings.data_dir.parent / "node.json").exists()
+
     def sync(self) -> None:
         """Follow the core. Called at each tick, and after each step that may have changed a roster."""
         driver, replica = self._driver, self._driver.replica
@@ -111,7 +121,7 @@ class Directory:
         refusal = self._refuse_removed(caller) or refuse_members(
             driver.settings, driver.replica.hard_state(), caller, name, members
         )
-        return refusal or self._adopt(name, members)
+        return refusal or self._adopt(caller, name, members)
 
     def on_roster(self, caller: str, name: str, members: tuple[Member, ...]) -> str:
         """Accept a caller whose members have changed. Only a blank node needs its list; others have the log."""
@@ -119,17 +129,18 @@ class Directory:
         refusal = self._refuse_removed(caller) or refuse_roster(
             driver.settings, driver.replica.hard_state(), caller, name, members
         )
-        return refusal or ("" if driver.replica.cluster_id else self._adopt(name, members))
+        return refusal or ("" if driver.replica.cluster_id else self._adopt(caller, name, members))
 
     def _refuse_removed(self, caller: str) -> str:
         if self._driver.replica.membership.is_removed(caller):
             return f"{caller} was removed from this cluster: stop it. To add its machine again, empty its data."
         return ""
 
-    def _adopt(self, name: str, members: tuple[Member, ...]) -> str:
+    def _adopt(self, caller: str, name: str, members: tuple[Member, ...]) -> str:
         driver = self._driver
         members = with_own_url(driver.settings, name, members)
-        if (name, members) != (driver.name, self.given):
+        is_new = (name, members) != (driver.name, self.given)
+        if is_new:
             try:
                 driver.store.set_meta("members", msgspec.json.encode(members).decode())
             except StorageError as error:
@@ -138,5 +149,6 @@ class Directory:
                 return error.detail
             driver.name, self.given = name, members
             self.sync()
-            driver.post(Joined(name, tuple(member.name for member in members)))
+        if is_new or not driver.replica.cluster_id:
+            driver.post(Joined(name, tuple(member.name for member in members), caller))
         return ""

@@ -43,6 +43,7 @@ from retinue.core.events import (
     Received,
     Replicate,
     Reply,
+    ResetLinks,
     Save,
     Send,
     SendRange,
@@ -60,6 +61,7 @@ from retinue.links.peers import Peers
 from retinue.node.commits import GroupCommit
 from retinue.node.conflicts import ClusterConflicts
 from retinue.node.directory import Directory
+from retinue.node.exclusion import Exclusion
 from retinue.node.executor import Executor
 from retinue.node.expiry import Expiry
 from retinue.node.features import Features
@@ -103,25 +105,12 @@ class Driver:
         self.replica = Replica(name, names, image, write_quorum=settings.write_quorum, limits=_limits(settings))
         self.network = _network(settings)
         self.leaders = Leaders(self.replica)
-        self.peers = Peers(
-            network=self.network,
-            host=settings.listening_hosts,
-            port=settings.peer_port,
-            members=self.members,
-            credentials=Credentials(secret, settings),
-            peer_timeout_ms=settings.peer_timeout_ms,
-            heartbeat_ms=settings.heartbeat_ms,
-            identity=lambda: identity_of(settings, self.name, self.replica),
-            on_event=self.post,
-            on_received=self._receive,
-            on_members=lambda *hello: self.directory.on_members(*hello),
-            on_delays=self._on_delays,
-            spool_dir=None if settings.memory else settings.data_dir,
-        )
+        self.peers = self._new_peers(secret)
         self.peers.is_offered = self.is_offered
         self.directory: Directory = Directory(self, self.members)
         self.features = Features(self)
         self.conflicts = ClusterConflicts(self)
+        self.exclusion = Exclusion(self)
         self.waiting = Requests()
         self.executor = Executor(self, self.replica, self.waiting, settings.write_timeout_ms)
         self.jobs = Jobs()
@@ -146,6 +135,24 @@ class Driver:
         self._adopted_delays: tuple[int, NetworkPatch] | None = None
         self._wanted_quorum = self._new_quorum()
 
+    def _new_peers(self, secret: bytes) -> Peers:
+        settings = self.settings
+        return Peers(
+            network=self.network,
+            host=settings.listening_hosts,
+            port=settings.peer_port,
+            members=self.members,
+            credentials=Credentials(secret, settings),
+            peer_timeout_ms=settings.peer_timeout_ms,
+            heartbeat_ms=settings.heartbeat_ms,
+            identity=lambda: identity_of(settings, self.name, self.replica),
+            on_event=self.post,
+            on_received=self._receive,
+            on_members=lambda *hello: self.directory.on_members(*hello),
+            on_delays=self._on_delays,
+            spool_dir=None if settings.memory else settings.data_dir,
+        )
+
     # --- lifecycle ---
 
     async def start(self, cluster_id: str, on_failure: Callable[[RetinueError], None]) -> None:
@@ -157,6 +164,7 @@ class Driver:
         self._loop = asyncio.get_running_loop()
         self._on_failure = on_failure
         self._commits.start()
+        await self.exclusion.start()
         await self._listen()
         self.pace()
         self.post(Started(self.settings.role == "leader", cluster_id, self._wanted_quorum))
@@ -175,6 +183,7 @@ class Driver:
         self._stopped = True
         self.ticker.stop()
         self.jobs.stop()
+        await self.exclusion.stop()
         await self._commits.stop()
         await self.peers.stop()
         self.waiting.close()
@@ -413,6 +422,8 @@ class Driver:
             self.peers.open_links()
         elif isinstance(effect, CloseLinks):
             self.peers.close_links()
+        elif isinstance(effect, ResetLinks):
+            self.peers.reset_links()
 
     def _replicate(self, effect: Replicate, assigned_ms: float) -> None:
         drawn = self.peers.replicate(effect.to, effect.message, assigned_ms / 1000)
@@ -457,6 +468,7 @@ class Driver:
         self.directory.sync()
         self.leaders.poll()
         self.conflicts.poll()
+        self.exclusion.poll()
         now_s = time.monotonic()
         if now_s >= self._disk_checked_s + DISK_CHECK_S:
             self._disk_checked_s = now_s
@@ -565,7 +577,7 @@ class Driver:
         """Whether clients may be sent to a member for reads, as far as this node knows."""
         replica = self.replica
         if name == self.name:
-            return replica.readiness.ready and not replica.quarantined
+            return replica.readiness.ready and not (replica.quarantined or self.exclusion.verdict)
         progress = None if replica.leadership is None else replica.leadership.progress.get(name)
         return progress is None or not (progress.silent or progress.diverged)
 

@@ -32,6 +32,7 @@ from retinue.core.events import (
     SessionRead,
     StrongRead,
 )
+from retinue.core.standing import Verdict
 from retinue.core.table import TTL_OVERHEAD_BYTES
 from retinue.errors import (
     ConditionFailed,
@@ -142,6 +143,8 @@ class Node:
         self.tokens = ClusterTokens(self)
         self.rotator = Rotator(self)
         self.label_of = self.driver.directory.label_of
+        self.display_name = self.driver.directory.display_name
+        self.exclusion = self.driver.exclusion
         self.backups = Backups(self)
         self.leaders = self.driver.leaders
         self.jobs = self.driver.jobs
@@ -199,6 +202,11 @@ class Node:
         """All members, as far as this node knows them."""
         return self.driver.members
 
+    def refuse_if_shut_out(self) -> None:
+        """Raise `NotServing` if this node is not the member that it took itself for."""
+        if self.exclusion.verdict:
+            raise self.exclusion.refusal()
+
     # --- writes ---
 
     async def write(
@@ -225,6 +233,8 @@ class Node:
         `ConditionFailed` and `RequestIdReused` when nothing was written, `QuorumTimeout` when the outcome is unknown.
         """
         driver = self.driver
+        if self.exclusion.verdict:
+            raise self.exclusion.refusal()
         traced = traced and driver.observer is not None
         if not batch and changes[0].kind == _DELETE and condition is None:
             condition = Condition(present=True)
@@ -307,6 +317,7 @@ class Node:
         write, or to none (`noop`). `kind` is `None` if that part of the log is compacted. Raises `NotFound` for a
         version that this node has not seen.
         """
+        self.refuse_if_shut_out()
         replica = self.replica
         check_not_before_restore(replica, version)
         if version > replica.log.last:
@@ -340,6 +351,7 @@ class Node:
 
         Raises `NotFollower` on the leader, `WindowExceeded` for a version too far ahead.
         """
+        self.refuse_if_shut_out()
         change = Change(Kind.DELETE, key) if delete else Change(Kind.PUT, key, value, encoding)
         call_id, future = self.driver.waiting.enter_future()
         self.driver.post(Injected(call_id, version, change))
@@ -364,6 +376,8 @@ class Node:
         Raises `KeyNotFound`, `NotLeader` for committed and strong reads on a follower, and `NotServing` if the read
         cannot be served.
         """
+        if self.exclusion.verdict:
+            raise self.exclusion.refusal()
         replica = self.replica
         leading = replica.leadership is not None
         if level is None:
@@ -392,6 +406,7 @@ class Node:
 
     async def wait_until_trusted(self, version: int) -> None:
         """Wait until the trusted prefix includes `version`. Raises `NotServing` and `Conflict`."""
+        self.refuse_if_shut_out()
         check_not_before_restore(self.replica, version)
         await wait_until_trusted(self.driver, version)
 
@@ -426,12 +441,14 @@ class Node:
 
     def check_committed_list(self) -> None:
         """Raise `NotLeader` on a follower, and `NotServing` on a leader that cannot list committed state yet."""
+        self.refuse_if_shut_out()
         if self.replica.leadership is None:
             raise not_leader("a committed list", self.leader_url())
         self._refuse_unrecovered()
 
     async def _sort_keys(self) -> None:
-        """Build the table's ordered index, if this is the first list."""
+        """Build the table's ordered index, if this is the first list. Raises `NotServing` if no list is allowed."""
+        self.refuse_if_shut_out()
         while not self.replica.log.rows.is_sorted:
             await self.jobs.run(self.replica.log.rows.sort())
 
@@ -474,6 +491,8 @@ class Node:
 
     async def wait_for_snapshot(self, after_pause: Callable[[], Awaitable[None]] | None = None) -> None:
         """Wait until another snapshot of the table is allowed. Raises `Overloaded` if `MAX_SNAPSHOTS` stay open."""
+        if self.exclusion.verdict is not Verdict.SECOND_CLUSTER:  # Only a backup can save what that has acknowledged.
+            self.refuse_if_shut_out()
         deadline_ms = self.driver.now_ms + self.settings.write_timeout_ms
         while len(self.replica.log.rows.live_snapshots()) >= MAX_SNAPSHOTS:
             if self.driver.now_ms >= deadline_ms:
@@ -505,7 +524,7 @@ class Node:
         """
         election = self.replica.election
         is_in_doubt = election.doubts_leader or (election.enabled and self.driver.disk_full)
-        return None if is_in_doubt else self.driver.url_of(self.replica.leader)
+        return None if is_in_doubt or self.exclusion.verdict else self.driver.url_of(self.replica.leader)
 
     @property
     def resp_port(self) -> int | None:
@@ -532,7 +551,7 @@ class Node:
 
     def redis_addresses(self) -> dict[str, tuple[str, int]]:
         """The Redis host and port of each member that is known to serve the Redis protocol."""
-        ports = self.driver.peers.redis_ports()
+        ports = {} if self.exclusion.verdict else self.driver.peers.redis_ports()
         return {
             member.name: (urlsplit(member.http_url).hostname or "", ports[member.name])
             for member in self.members
@@ -620,6 +639,7 @@ class Node:
         Raises `NoQuorum` if too few nodes respond to rule out the loss of an acknowledged write. `accept_loss` declares
         the unresponsive nodes lost: this node leads without them, and nodes with new disks get a vote.
         """
+        self.refuse_if_shut_out()
         call_id, future = self.driver.waiting.enter_future()
         deadline = self.driver.now_ms + (PROMOTE_TIMEOUT_MS if timeout_ms is None else timeout_ms)
         self.driver.post(PromoteRequested(call_id, accept_loss, deadline))

@@ -7,6 +7,7 @@ import time
 from retinue import __version__
 from retinue.core.progress import Progress
 from retinue.core.quorum import promises_needed
+from retinue.core.standing import Verdict
 from retinue.core.takeover import Takeover
 from retinue.errors import NotServing, StorageError
 from retinue.node.node import Node
@@ -20,13 +21,12 @@ def health(node: Node) -> dict[str, object]:
     replica = node.replica
     if not node.driver.started:
         raise NotServing(f"Node {node.name} is starting.")
+    node.refuse_if_shut_out()
     if replica.quarantined:
         raise NotServing(
             f"Node {node.name} is in quarantine: its history differs from the leader's. Stop it, wipe its data "
             "directory and start it again; it will resync from the leader."
         )
-    if replica.membership.is_removed(node.name):
-        raise NotServing(f"Node {node.name} was removed from its cluster: stop it.")
     conflict = node.driver.conflicts.message
     if conflict and (replica.disputed or replica.heard_leader is None):
         raise NotServing(conflict)
@@ -161,10 +161,7 @@ def cluster_status(node: Node) -> dict[str, object]:
         "epoch": replica.epoch,
         "serving": replica.serving,
         "caught_up": replica.readiness.ready,
-        "cluster_conflict": node.driver.conflicts.message,
-        "voter": replica.may_vote,
-        "quarantined": replica.quarantined,
-        "lost_commits": replica.lost_commits,
+        **_standing(node),
         "trusted": log.trusted,
         "last_version": log.last,
         "commit": log.trusted if leadership is not None else replica.follower.commit,
@@ -190,8 +187,21 @@ def cluster_status(node: Node) -> dict[str, object]:
         "why_not_serving": why_not_serving(node),
         "writable": _is_writable(node),
         "rotation": node.rotator.step,
-        "removed": replica.membership.is_removed(node.name),
         **_machine(node),
+    }
+
+
+def _standing(node: Node) -> dict[str, object]:
+    """Whether this node counts as the member that it takes itself for."""
+    replica, exclusion = node.replica, node.exclusion
+    return {
+        "cluster_conflict": node.driver.conflicts.message,
+        "voter": replica.may_vote,
+        "quarantined": replica.quarantined,
+        "lost_commits": replica.lost_commits,
+        "removed": exclusion.verdict is Verdict.REMOVED,
+        "shut_out": exclusion.verdict,
+        "healed": exclusion.healed,
     }
 
 

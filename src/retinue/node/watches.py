@@ -86,6 +86,7 @@ class Watches:
         Waits for a version that this node does not have yet. Raises `Compacted`, `NotServing`, and `Conflict` for a
         version that no leader has assigned.
         """
+        self._refuse_if_ended()
         if since is not None:
             await wait_until_trusted(self._driver, since)
         durable = await self._driver.durable_prefix()
@@ -221,6 +222,8 @@ class Watches:
         name = self._driver.replica.name
         if self._stopped:
             raise NotServing(f"Node {name} is stopping: watch another node.")
+        if self._driver.exclusion.verdict:
+            raise self._driver.exclusion.refusal()
         if self._driver.replica.quarantined:
             raise NotServing(
                 f"Node {name} is in quarantine, its history differs from the leader's: watch another node."

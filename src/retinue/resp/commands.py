@@ -55,6 +55,7 @@ from retinue.resp.replies import (
     mapping,
     page,
     read_only,
+    shut_out,
     status,
     statuses,
     strings,
@@ -907,6 +908,8 @@ def psync(client: RespConnection, arguments: list[bytes]) -> None:
         raise CommandError("ERR replication from this node requires REPLCONF CAPA EOF")
     if client.psync_replica is not None:
         raise CommandError("ERR this connection is already a replica")
+    if client.node.exclusion.verdict:
+        raise CommandError(shut_out(client.node))
     # After a LOADING error the replica retries by itself, and keeps its data until then.
     if not client.node.replica.may_vote or client.node.is_loading:
         raise CommandError("LOADING this node has not caught up with the leader yet: try again later")

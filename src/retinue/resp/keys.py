@@ -15,7 +15,7 @@ from retinue.core.table import PLACE_BITS, Table, TableReplaced, place_of
 from retinue.errors import NotServing
 from retinue.node.jobs import Pause
 from retinue.node.ttl import alive, alive_now
-from retinue.resp.replies import LOADING, REPLY_LIMIT_BYTES, CommandError, array, bulk, integer, strings, text
+from retinue.resp.replies import LOADING, REPLY_LIMIT_BYTES, CommandError, array, bulk, integer, shut_out, strings, text
 from retinue.settings import KEY_LIMIT_BYTES
 
 if TYPE_CHECKING:
@@ -56,13 +56,14 @@ def key_to_find(raw: bytes) -> str:
 class View:
     """The committed state on the leader, the newest rows on a follower, without values that have expired.
 
-    Each method raises `CommandError` on a leader that does not know yet what is committed, and while a snapshot is
-    loaded.
+    Each method raises `CommandError` on a leader that does not know yet what is committed, while a snapshot is
+    loaded, and on a node that is shut out.
     """
 
     def __init__(self, node: Node) -> None:
         self._node = node
         self._replica = node.replica
+        self._exclusion = node.exclusion
         self._long_read: asyncio.Future[None] | None = None
         """Done when the call of `read_many` that holds a snapshot ends."""
 
@@ -76,6 +77,8 @@ class View:
 
     def _row(self, key: str) -> Row | None:
         replica = self._replica
+        if self._exclusion.verdict:
+            raise CommandError(shut_out(self._node))
         if replica.leadership is None:
             try:
                 return replica.read_local(key)
@@ -87,12 +90,16 @@ class View:
 
     @property
     def _rows(self) -> Table:
+        if self._exclusion.verdict:
+            raise CommandError(shut_out(self._node))
         if self._node.is_loading:
             raise CommandError(LOADING_SNAPSHOT)
         return self._replica.visible_rows
 
     def _untrusted(self) -> list[str]:
         """Keys with versions above the trusted prefix."""
+        if self._exclusion.verdict:
+            raise CommandError(shut_out(self._node))
         if self._replica.leadership is not None and not self._replica.serving:
             raise CommandError(LOADING)
         return list(self._replica.log.versions_of)

@@ -107,10 +107,17 @@ def leader_address(node: Node) -> tuple[str, int] | None:
     return None if node.leader_url() is None else node.redis_addresses().get(node.replica.leader or "")
 
 
+def shut_out(node: Node) -> str:
+    """The error for a read on a node that is shut out. Redis has this code for a replica that serves no stale data."""
+    return f"MASTERDOWN {node.exclusion.message}"
+
+
 def read_only(node: Node) -> str:
     """The error for a write on a follower."""
     address = leader_address(node)
-    if address is not None:
+    if node.exclusion.verdict:
+        where = node.exclusion.message
+    elif address is not None:
         where = f"The leader is {address[0]}:{address[1]}"
     elif (url := node.leader_url()) is not None:
         where = f"The leader does not serve the Redis protocol; its HTTP address is {url}"

@@ -22,6 +22,7 @@ from retinue.core.messages import (
     Heartbeat,
     Message,
     PreVote,
+    RolledBack,
     RosterSeal,
     Seal,
     Snapshot,
@@ -40,7 +41,9 @@ SWEEP_MS = 25.0
 INBOX_LIMIT = 400
 """Messages that may queue at a paused node. Further ones are dropped, and the sender gets `LinkFull`."""
 
-_REQUESTS = frozenset((Seal, RosterSeal, Append, Heartbeat, Confirm, Fetch, PreVote, TransferRequest, TransferOffer))
+_REQUESTS = frozenset(
+    (Seal, RosterSeal, Append, Heartbeat, Confirm, Fetch, PreVote, TransferRequest, TransferOffer, RolledBack)
+)
 
 Pairs = list[tuple[str, str]]
 """Directions between two nodes, from the first to the second."""
@@ -211,6 +214,12 @@ class SimulatedNetwork:
         self._dialers.pop(dialer, None)
         for _, peer in [pair for pair in self.links if pair[0] == dialer]:
             self._close(dialer, peer)
+
+    def reset_links(self, peer: str) -> None:
+        """Close the links that others have opened to `peer`. They dial again."""
+        for dialer, _ in [pair for pair in self.links if pair[1] == peer]:
+            self._close(dialer, peer)
+            self.nodes[dialer].deliver(LinkDown(peer))
 
     def _close(self, dialer: str, peer: str) -> None:
         """Close a link. The peer notices after one message latency, unless it is partitioned."""

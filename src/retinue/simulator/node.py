@@ -25,6 +25,7 @@ from retinue.core.events import (
     Received,
     Replicate,
     Reply,
+    ResetLinks,
     Save,
     Send,
     SendRange,
@@ -327,6 +328,8 @@ class SimulatedNode:
                 network.open_links(self.name)
             elif isinstance(effect, CloseLinks):
                 network.close_links(self.name)
+            elif isinstance(effect, ResetLinks):
+                network.reset_links(self.name)
 
     def _send_range(self, effect: SendRange) -> None:
         message = self.disk.range_response(effect, self.cluster.setup.range_bytes)

@@ -1,0 +1,122 @@
+"""A node's standing in its cluster, and what the standing of another node proves about this one.
+
+The protocol reaches only members, at the addresses of the members. So a node that was removed, replaced, cloned or left
+behind by a recovery hears nothing, and would serve its old state for good. Such a node asks: two nodes exchange their
+standings outside any link (`links/inquiry.py`), and each applies the rules below to itself.
+"""
+
+from __future__ import annotations
+
+import enum
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from retinue.core.entries import Configuration, Number
+from retinue.core.membership import lacks
+from retinue.core.origin import base_version, supersedes
+from retinue.core.quorum import owner_of
+
+if TYPE_CHECKING:
+    from retinue.core.replica import Replica
+
+
+class Verdict(enum.StrEnum):
+    """Why a node is shut out: it serves no data and never leads."""
+
+    REMOVED = "removed"
+    REPLACED = "replaced"
+    CLONE = "clone"
+    SUPERSEDED = "superseded"
+    SECOND_CLUSTER = "second_cluster"
+
+
+class Standing(msgspec.Struct, frozen=True):
+    """What a node reports of itself. Its fields are part of the peer protocol; unknown ones are ignored."""
+
+    name: str
+    node_id: str
+    cluster_id: str
+    promised: Number = 0
+    followed: Number = 0
+    """The last epoch of which it has accepted entries."""
+    trusted: Number = 0
+    configured: Number = 0
+    """The version of `configuration`."""
+    configuration: Configuration = Configuration(0)
+    """The trusted configuration, without its metadata. Empty in quarantine."""
+    addresses: dict[str, str] = {}
+    """The peer address of each member."""
+    successor: str = ""
+    """The id of a cluster that is known to have superseded its own."""
+
+
+def standing_of(replica: Replica, addresses: dict[str, str], successor: str = "") -> Standing:
+    """The standing of a node. A history that has diverged proves nothing."""
+    known = Standing(replica.name, replica.node_id, replica.cluster_id, successor=successor)
+    if replica.quarantined:
+        return known
+    return msgspec.structs.replace(
+        known,
+        promised=replica.promised,
+        followed=max(replica.epochs, default=0),
+        trusted=replica.log.trusted,
+        configured=replica.log.configuration_version,
+        configuration=replica.trusted_configuration.changed(metadata={}),
+        addresses=addresses,
+    )
+
+
+def judge(replica: Replica, other: Standing, called: str = "") -> Verdict | None:
+    """What another node's standing proves. `called` is the member as which it has called this node, if it has."""
+    if not replica.cluster_id:
+        return None
+    if supersedes(other.successor or other.cluster_id, replica.cluster_id):
+        return Verdict.SUPERSEDED
+    if other.cluster_id == replica.cluster_id:
+        return Verdict.REMOVED if lacks(other.configuration, replica.name) else None
+    return Verdict.SECOND_CLUSTER if called == replica.name and _has_outgrown(other, replica) else None
+
+
+def _has_outgrown(other: Standing, replica: Replica) -> bool:
+    """Whether another cluster has grown from this node's address, and this node has since bootstrapped an empty one.
+
+    A cluster that was restored, or whose members were changed, is what an operator wanted. For a foreign node among
+    this node's own members, see `Replica.note_foreign`.
+    """
+    is_untouched = not base_version(replica.cluster_id) and not replica.trusted_configuration.roster
+    is_added = other.name in other.configuration.roster and other.name not in replica.members
+    return replica.bootstrapped and is_untouched and is_added
+
+
+def judge_address(replica: Replica, other: Standing, occupant: Standing | None) -> Verdict | None:
+    """What it proves that the address which `other` has for this member does not lead to this process.
+
+    `occupant` responded there. Silence alone proves nothing: the address may have changed, or be that of a NAT gateway.
+    """
+    if other.cluster_id != replica.cluster_id or other.configured < replica.log.configuration_version:
+        return None
+    found = None if occupant is None else occupant.node_id
+    if found == replica.node_id:
+        return Verdict.CLONE
+    voting = other.configuration.members.get(replica.name, replica.node_id)
+    # A learner may be the replacement, which no configuration names yet.
+    is_replaced = voting != replica.node_id and (replica.voter or found == voting)
+    return Verdict.REPLACED if is_replaced else None
+
+
+def was_rolled_back(replica: Replica, other: Standing) -> bool:
+    """Whether another node has seen this voter lead further than its disk remembers, and the rest can do without it.
+
+    If they cannot, every election includes all of them, and so recovers what this disk has forgotten.
+    """
+    if (
+        other.cluster_id != replica.cluster_id
+        or other.name == replica.name
+        or not (replica.may_vote and other.promised)
+    ):
+        return False
+    forgot_epoch = other.promised > replica.promised
+    forgot_entries = other.followed == other.promised == replica.promised and other.trusted > replica.log.last
+    is_own = owner_of(other.promised, replica.nodes) == replica.index
+    return is_own and (forgot_epoch or forgot_entries) and len(replica.membership.names) > replica.election.needed

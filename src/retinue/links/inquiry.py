@@ -1,0 +1,135 @@
+"""Inquiries: two nodes exchange their standings (`core/standing.py`) on a connection that never becomes a link.
+
+    acceptor  Challenge
+    dialer    Inquiry(expected acceptor name, standing, nonce, proof)
+    acceptor  Report(standing, proof)
+
+Both standings are authenticated like a handshake. An inquiry displaces no link, and crosses the border of a cluster.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+import secrets
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, cast
+
+import msgspec
+
+from retinue.core.standing import Standing
+from retinue.links.frames import FrameError, FrameReader, encode_frame
+from retinue.links.handshake import (
+    HANDSHAKE_LIMIT_BYTES,
+    HANDSHAKE_TIMEOUT_S,
+    INQUIRY_PROTOCOL,
+    NONCE_BYTES,
+    Challenge,
+    HandshakeFrame,
+    Inquiry,
+    Report,
+    decode_handshake,
+    inquiry_proof,
+    split_address,
+)
+
+if TYPE_CHECKING:
+    from retinue.links.peers import Peers
+
+
+class Inquiries:
+    """Both ends of a node's inquiries.
+
+    `standing` returns this node's, or `None` if it cannot tell now. `on_inquiry(standing, called)` gets that of a
+    caller, and the name by which it has called this node.
+    """
+
+    def __init__(
+        self, peers: Peers, standing: Callable[[], Standing | None], on_inquiry: Callable[[Standing, str], None]
+    ) -> None:
+        self._peers = peers
+        self._standing = standing
+        self._on_inquiry = on_inquiry
+        self._came_back: dict[bytes, bool] = {}  # by the nonce of each inquiry in flight: whether it reached this node
+
+    async def ask(self, name: str, address: str) -> tuple[Standing | None, bool]:
+        """The standing of the node at a member's address, if one responds, and whether that is this very process."""
+        own, nonce = self._standing(), secrets.token_bytes(NONCE_BYTES)
+        if own is None or self._peers.network.cut(name):
+            return None, False
+        found, self._came_back[nonce] = None, False
+        try:
+            with suppress(OSError, ValueError, FrameError, msgspec.MsgspecError):
+                async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
+                    found = await self._exchange(address, Inquiry(name, msgspec.msgpack.encode(own), nonce))
+        finally:
+            is_own = self._came_back.pop(nonce)
+        return found, is_own
+
+    async def _exchange(self, address: str, inquiry: Inquiry) -> Standing | None:
+        peers, connection = self._peers, _Connection()
+        secret, loop = peers.credentials.secret, asyncio.get_running_loop()
+        transport, _ = await loop.create_connection(lambda: peers.encryption.dial(connection), *split_address(address))
+        try:
+            challenge = await connection.frames.get()
+            if not isinstance(challenge, Challenge):
+                return None
+            if (peers.protocols.negotiate(challenge.protocols) or 0) < INQUIRY_PROTOCOL:
+                return None
+            proof = inquiry_proof(secret, challenge, inquiry.nonce, inquiry)
+            connection.send(msgspec.structs.replace(inquiry, proof=proof))
+            report = await connection.frames.get()
+        finally:
+            transport.abort()
+        if not isinstance(report, Report):
+            return None
+        is_genuine = hmac.compare_digest(report.proof, inquiry_proof(secret, challenge, inquiry.nonce, report))
+        return msgspec.msgpack.decode(report.standing, type=Standing) if is_genuine else None
+
+    def respond(self, challenge: Challenge, inquiry: Inquiry) -> Report | None:
+        """The report for a caller; `None` if it does not know the peer secret, or gets none for another reason."""
+        for secret in self._peers.credentials.trusted:
+            if hmac.compare_digest(inquiry.proof, inquiry_proof(secret, challenge, inquiry.nonce, inquiry)):
+                break
+        else:
+            return None
+        if inquiry.nonce in self._came_back:
+            self._came_back[inquiry.nonce] = True
+            return None
+        try:
+            caller = msgspec.msgpack.decode(inquiry.standing, type=Standing)
+        except (msgspec.MsgspecError, UnicodeDecodeError):
+            return None
+        if self._peers.network.cut(caller.name):
+            return None
+        self._on_inquiry(caller, inquiry.your_name)
+        if (own := self._standing()) is None:
+            return None
+        report = Report(msgspec.msgpack.encode(own))
+        return msgspec.structs.replace(report, proof=inquiry_proof(secret, challenge, inquiry.nonce, report))
+
+
+class _Connection(asyncio.Protocol):
+    """The dialer's end. `frames` gets `None` when the connection ends, or sends anything but handshake frames."""
+
+    def __init__(self) -> None:
+        self.frames: asyncio.Queue[HandshakeFrame | None] = asyncio.Queue()
+        self._reader = FrameReader(HANDSHAKE_LIMIT_BYTES)
+
+    def send(self, frame: Inquiry) -> None:
+        if not self._transport.is_closing():
+            self._transport.write(encode_frame(frame))
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+
+    def data_received(self, data: bytes) -> None:
+        try:
+            for payload in self._reader.feed(data):
+                self.frames.put_nowait(decode_handshake(payload))
+        except FrameError:
+            self._transport.abort()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self.frames.put_nowait(None)
