@@ -1,35 +1,35 @@
-"""Real processes of today's code and of the oldest release with a common peer protocol, in one cluster."""
+"""Real processes of today's code and of the releases with a common peer protocol, in one cluster."""
 
 from __future__ import annotations
 
-import shutil
-import subprocess
 from pathlib import Path
 
 import pytest
 import redis
 
-from retinue import Client
+from retinue import Client, __version__
 from retinue.checking.history import Operation
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError, RetinueError
-from tests.cluster.verification import agree, follower, led, put, status, verify
+from tests.cluster.verification import agree, led, put, status, verify
 from tests.cluster.workload import Load
-from tests.releases.recorded import HERE
+from tests.releases.recorded import FORMAT_3, RELEASES, source_of
 from tests.releases.workload import batch, connect, observe
 from tests.waiting import wait_until
 
 OLDEST = "e345ee1"
+each_release = pytest.mark.parametrize("release", [release for release in RELEASES if release != FORMAT_3])
 
 
 @pytest.fixture
-def old_source(tmp_path: Path) -> Path:
-    command = ["git", "-C", HERE.parents[1], "archive", OLDEST, "src"]
-    if shutil.which("git") is None or (archive := subprocess.run(command, capture_output=True, check=False)).returncode:
-        pytest.skip(f"needs the commit {OLDEST} in the history of this checkout")
-    subprocess.run(["tar", "-x", "-C", tmp_path], input=archive.stdout, check=True)
-    return tmp_path / "src"
+def release() -> str:
+    return OLDEST
+
+
+@pytest.fixture
+def old_source(release: str, tmp_path: Path) -> Path:
+    return source_of(release, tmp_path)
 
 
 def write_through(cluster: Cluster, leader: str, turn: str) -> None:
@@ -47,8 +47,9 @@ def write_through(cluster: Cluster, leader: str, turn: str) -> None:
     assert first["a"][0] == turn
 
 
+@each_release
 def test_a_cluster_is_upgraded_node_by_node_and_a_node_can_go_back(
-    old_source: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    release: str, old_source: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     secret = tmp_path / "secret"
     secret.touch(0o600)
@@ -69,25 +70,28 @@ def test_a_cluster_is_upgraded_node_by_node_and_a_node_can_go_back(
         write_through(cluster, "leader", "old")
         cluster.restart("follower1")
         write_through(cluster, "leader", "old-leader")
-        assert "protocol" not in follower(cluster, "follower1")["link"], "the leader runs the old code"
+        assert status(cluster, "leader").get("release") != __version__, "the leader runs the old code"
         cluster.request("follower1", "POST", "/promote", {}, timeout_s=30).checked()
         write_through(cluster, "follower1", "new-leader")
         cluster.restart("leader")
         write_through(cluster, "follower1", "mixed-followers")
-        assert [each["link"]["protocol"] for each in status(cluster, "follower1")["followers"]] == [7, 6]
-        with connect(cluster.ports[1]) as client, pytest.raises(redis.ResponseError, match="upgrade all members"):
-            client.flushall()
-        assert "upgrade it first" in remove("leader")
+        if release == OLDEST:
+            assert [each["link"]["protocol"] for each in status(cluster, "follower1")["followers"]] == [7, 6]
+            with connect(cluster.ports[1]) as client, pytest.raises(redis.ResponseError, match="upgrade all members"):
+                client.flushall()
+            assert "upgrade it first" in remove("leader")
+            cluster.stop(["leader", "follower2"])
+            assert "Nothing was changed" in remove("leader")
         cluster.stop(["leader", "follower2"])
-        assert "Nothing was changed" in remove("leader")
         start_old("leader", "follower2")
-        write_through(cluster, "follower1", "after-a-refused-change")
+        write_through(cluster, "follower1", "downgraded")
         cluster.request("leader", "POST", "/promote", {}, timeout_s=30).checked()
         write_through(cluster, "leader", "back")
     finally:
         cluster.stop()
 
 
+@each_release
 @pytest.mark.parametrize(
     "order",
     [
@@ -106,7 +110,7 @@ def test_an_upgrade_under_load_loses_nothing_and_is_linearizable(
         return [each["state"] for each in status(cluster, led(cluster))["followers"]] == ["live", "live"]
 
     def upgraded() -> set[str]:
-        return {name for name in cluster.names if "failures_survivable" in status(cluster, name)}
+        return {name for name in cluster.names if status(cluster, name).get("release") == __version__}
 
     try:
         with monkeypatch.context() as patched:
