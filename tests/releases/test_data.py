@@ -21,8 +21,9 @@ from tests.releases.workload import last_writes, observe, replay
 
 
 def recorded_cluster(release: str, folder: Path) -> Cluster:
-    """The cluster with its recorded settings, on ports that are free now."""
-    return Cluster(folder, free_ports(3), Cluster.load(unpack(release, "cluster", folder)).settings)
+    """The cluster with its recorded settings, on ports that are free now. Whoever leads stays the leader."""
+    settings = Cluster.load(unpack(release, "cluster", folder)).settings
+    return Cluster(folder, free_ports(3), {**settings, "leader_returns": "false"})
 
 
 def check_everything(cluster: Cluster) -> None:
@@ -69,6 +70,7 @@ def test_a_migrated_node_that_trusts_more_than_the_new_leader_is_not_quarantined
         cluster.start(["follower1", "follower2"])
         cluster.request("follower2", "POST", "/promote", {}, timeout_s=30).checked()
         cluster.start(["leader"])
+        assert led(cluster) == "follower2"
         check_everything(cluster)
     finally:
         cluster.stop()
