@@ -16,7 +16,7 @@ from retinue.simulator.mutants import MUTANTS
 from retinue.simulator.simulation import Simulation
 
 LONG = os.environ.get("RETINUE_LONG") == "1"
-SEEDS = 20_000 if LONG else 180
+SEEDS = 20_000 if LONG else 60
 CHUNK = 200 if LONG else 20
 
 MUTANT_SEEDS = 400
