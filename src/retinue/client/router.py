@@ -11,6 +11,8 @@ into it), and returns the result. The two clients only transport requests.
 | has no quorum, a full disk, or no outcome      | the same, because another node may be the leader by now   |
 | is behind a proxy that returns 5xx             | the same, as for a lost response                          |
 | belongs to another cluster                     | try the others; if none serves, move the session there    |
+| is of a cluster that was recovered from ours   | move the session there                                    |
+| is of the cluster before a recovery            | try the others; never move the session back               |
 | runs a release without TTLs over HTTP          | try the others; if none serves, raise the error           |
 | is overloaded                                  | retry the same node after a backoff                       |
 | refuses for any other reason                   | raise the error                                           |
@@ -52,7 +54,9 @@ from retinue.client.results import ProvisionalTags, write_receipt
 from retinue.client.results import WriteReceipt as WriteReceipt
 from retinue.client.results import key_value as key_value
 from retinue.client.session import CLUSTER_HEADER, Session, SessionState, cluster_header, newer, version_of
+from retinue.core.origin import base_version, supersedes
 from retinue.errors import (
+    NOT_WRITTEN,
     UNKNOWN,
     BadRequest,
     ConditionFailed,
@@ -249,14 +253,15 @@ class Router:
             at_leader=True,
             wait_s=self._attempt_timeout_s(deadline_ms=timeout_ms),
         )
-        sent = self.seen.state
+        sent, has_version = self.seen.state, "If-Match" in headers
+        cluster = cluster_header(sent.cluster) if has_version else self._cluster_header()
         try:
-            response = yield from send(headers | cluster_header(sent.cluster if "If-Match" in headers else ""))
+            response = yield from send(headers | cluster)
         except Conflict as error:
             if not self.try_restart_session(sent, error):
                 raise
             # A version of the old cluster means nothing here. No key has version 0, so this condition fails.
-            response = yield from send(headers | _if_match(0))
+            response = yield from send(headers | _if_match(0 if has_version else None) | self._cluster_header())
         fields, etag = _fields(response, key, QuorumTimeout), response.headers.get("etag", "")
         if key is not None:
             self.tags.record(key, fields, etag)
@@ -264,6 +269,11 @@ class Router:
         # An uncommitted version may be lost, and then no node could ever serve this session.
         self.seen.learn(sent, response.cluster, receipt.session if receipt.committed else "")
         return receipt
+
+    def _cluster_header(self) -> dict[str, str]:
+        """The header that keeps a write from the predecessor of a recovered cluster, which has a base version."""
+        cluster = self.seen.state.cluster
+        return cluster_header(cluster if base_version(cluster) else "")
 
     def get(self, key: str, *, read: str = "", min_version: str | int = "") -> Steps[KeyValue | None]:
         """Read a key. Without a read level any node may serve it, at this client's session or later."""
@@ -430,7 +440,7 @@ class Router:
             return self._retry
         if _is_foreign(error, cluster):
             this_round.foreign = error
-            return True
+            return not supersedes(str(error.fields["cluster"]), cluster)
         if _lacks_ttl(error):
             this_round.foreign = type(error)(
                 f"A node runs a release that has no TTLs over HTTP: upgrade all nodes. {error.detail}", **error.fields
@@ -463,6 +473,7 @@ class Router:
                 self._avoided_until_s[address] = time.monotonic() + AVOID_S
             raise explained(failure, address.url, method) from None
         self._avoided_until_s.pop(address, None)
+        self._refuse_predecessor(address, method, response)
         try:
             return response.checked()
         except (KeyNotFound, ConditionFailed) as error:
@@ -472,6 +483,18 @@ class Router:
             if error.outcome != UNKNOWN and response.json_object.get("outcome") == UNKNOWN:
                 raise QuorumTimeout(error.detail, **error.fields) from None
             raise
+
+    def _refuse_predecessor(self, address: Address, method: str, response: Response) -> None:
+        """Raise if the response is from a cluster that the session's cluster has replaced."""
+        cluster = response.json_object.get("cluster") if response.status == 409 else response.cluster
+        if isinstance(cluster, str) and supersedes(self.seen.state.cluster, cluster):
+            detail = (
+                f"{address.url} still belongs to the cluster from before `retinue recover`: run `retinue leave "
+                "--force` on that machine, and give this client the address of a present member."
+            )
+            if method == "GET" or response.status == 409:
+                raise NotServing(detail, outcome=NOT_WRITTEN)
+            raise QuorumTimeout(detail)
 
     def _attempt_timeout_s(self, deadline_ms: float | None = None) -> float:
         """The timeout of one attempt: longer than the write's deadline, and leaving time for a retry."""

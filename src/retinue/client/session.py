@@ -7,6 +7,8 @@ import os
 import threading
 from typing import NamedTuple
 
+from retinue.core.origin import supersedes
+
 log = logging.getLogger("retinue.client")
 
 CLUSTER_HEADER = "retinue-cluster"
@@ -60,7 +62,7 @@ class Session:
             self._restart(sent, cluster, token)
 
     def _restart(self, sent: SessionState, cluster: str, token: object) -> None:
-        if sent.generation == self.state.generation:
+        if sent.generation == self.state.generation and not supersedes(self.state.cluster, cluster):
             self.state = SessionState(cluster, token if isinstance(token, str) else "", sent.generation + 1)
             log.warning("The cluster was recreated or has lost writes: starting a new session in cluster %s.", cluster)
 
