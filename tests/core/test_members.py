@@ -469,6 +469,17 @@ def test_metadata_is_replaced_only_if_it_is_unchanged_and_outlasts_other_changes
     assert cluster[F3].trusted_configuration.is_extended
 
 
+def test_a_member_that_has_moved_is_dialed_at_its_new_location():
+    cluster = Growing(2, 1)
+    cluster.add(2, F3, 1)
+    moved = Location("moved:9000", "http://moved:8000")
+    cluster.step(L, MetadataRequested(3, {}, {}, FOREVER, {F3: moved, "follower9": moved}))
+    cluster.run()
+    cluster.assert_committed(2, 3)
+    assert [*cluster[L].trusted_configuration.roster] == [L, F1, F2, F3]
+    assert cluster[L].membership.peers()[F3] == moved
+
+
 def test_every_member_owns_its_epochs_whatever_it_has_seen():
     for founders in range(1, 8):
         for seen in (*range(30), *range(WIDE_EPOCHS - 20, WIDE_EPOCHS + 20), WIDE_EPOCHS + 999, WIDE_EPOCHS + 1000):

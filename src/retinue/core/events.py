@@ -297,6 +297,8 @@ class MetadataRequested(msgspec.Struct, frozen=True):
     before: dict[str, str]
     after: dict[str, str]
     deadline: float
+    locations: dict[str, Location] = {}
+    """New locations of members in the roster, whose disks stay."""
 
 
 class Injected(msgspec.Struct, frozen=True):

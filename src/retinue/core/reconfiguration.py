@@ -167,7 +167,10 @@ class Reconfiguration:
         elif self.change is not None or request.before != self.trusted.metadata:
             reason = Reason.BUSY
         else:
-            self.propose(self.trusted.changed(metadata=request.after), request.call_id, request.deadline)
+            for name in request.locations.keys() & leadership.progress.keys() - self.members.replacing.keys():
+                leadership.progress[name].new_location = None  # An added member keeps the one at which it joined.
+            roster = {name: request.locations.get(name, each) for name, each in self.trusted.roster.items()}
+            self.propose(self.trusted.changed(metadata=request.after, roster=roster), request.call_id, request.deadline)
             return
         leadership.reply(request.call_id, leadership.refusal(reason, self.quorum))
 

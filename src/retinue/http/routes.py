@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Any
 
-from retinue.http import admin, backup, compat, credentials, keys, live, members, tickets, tls, watch
+from retinue.http import addresses, admin, backup, compat, credentials, keys, live, members, tickets, tls, watch
 from retinue.http.schemas import (
     IS_PUT_OR_DELETE,
     IS_VALUE,
@@ -143,6 +143,13 @@ ROUTES: tuple[HttpRoute, ...] = (
     _change("POST", "/members", members.add_member, body=members.NewMember),
     _change("PUT", "/members/{name}", members.replace_member, body=members.NewLocation),
     _change("DELETE", "/members/{name}", members.remove_member, query=members.RemovalQuery),
+    _change(
+        "PUT",
+        "/addresses",
+        addresses.change_addresses,
+        response=addresses.UncommittedAddresses,
+        body=addresses.NewAddresses,
+    ),
     HttpRoute("GET", "/tokens", Role.ADMIN, credentials.list_tokens),
     _change("POST", "/tokens", credentials.create_token, body=credentials.NewToken),
     _change("DELETE", "/tokens/{name}", credentials.revoke_token),

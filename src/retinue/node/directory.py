@@ -7,7 +7,7 @@ truth: the roster of the trusted configuration.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
@@ -18,6 +18,7 @@ from retinue.core.events import Joined
 from retinue.errors import DiskFull, StorageError
 from retinue.links.handshake import ROSTER_PROTOCOL, Member
 from retinue.node.members import members_of, refuse_members, refuse_roster, with_own_url
+from retinue.node.moves import Moves
 
 if TYPE_CHECKING:
     from retinue.node.driver import Driver
@@ -36,6 +37,7 @@ class Directory:
         """This node's label as a founder, which the first roster records."""
         self.requests = 0
         """The member changes in flight. They change whom to dial in any step."""
+        self.moves = Moves(driver)
         self._driver = driver
         self._synced: object = None
         self._protocols, self._was_extended = driver.peers.protocols, False
@@ -47,7 +49,16 @@ class Directory:
     @property
     def founders(self) -> dict[str, Location]:
         """The locations from which the first roster is made."""
+        return {name: self.moves.current(name, each) for name, each in self._given_locations().items()}
+
+    def _given_locations(self) -> dict[str, Location]:
         return {each.name: Location(each.peer_address, each.http_url, self.label_of(each.name)) for each in self.given}
+
+    def move(self, urls: Mapping[str, str]) -> list[str]:
+        """Use these URLs of members from now on, and return the members whose move is pending."""
+        self.moves.record(urls, self._driver.replica.trusted_configuration.roster or self._given_locations())
+        self.sync()
+        return list(self.moves.pending)
 
     @contextmanager
     def changing(self) -> Iterator[None]:
@@ -91,16 +102,18 @@ class Directory:
         if self._is_extended():
             self._was_extended = True
             driver.peers.require_protocol(ROSTER_PROTOCOL)
-        if self._synced == (roster, peers, self.given):
+        self.moves.poll()
+        if self._synced == (roster, peers, self.given, self.moves.pending):
             return
-        self._synced = roster, peers, self.given
-        members = tuple(Member(name, each.peer_address, each.url) for name, each in roster.items()) or self.given
+        self._synced = roster, peers, self.given, self.moves.pending
+        founders, current = self.founders, self.moves.current
+        listed = {name: current(name, each) for name, each in roster.items()} or founders
+        members = tuple(Member(name, each.peer_address, each.url) for name, each in listed.items())
         names = [member.name for member in members]
         if roster and driver.members and names != [member.name for member in driver.members]:
             log.info("the members are now %s", ", ".join(names))
         driver.members = with_own_url(driver.settings, driver.name, members) if roster else members
-        founders = self.founders
-        locations = {name: location or founders.get(name) for name, location in peers.items()}
+        locations = {name: current(name, each) if each else founders.get(name) for name, each in peers.items()}
         dialed = {name: location.peer_address for name, location in locations.items() if location is not None}
         driver.peers.set_members(members, dialed, has_roster=bool(roster))
 

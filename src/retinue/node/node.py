@@ -531,6 +531,10 @@ class Node:
         """The port on which this node serves the Redis protocol; `None` if it does not."""
         return self.driver.peers.redis_port or None
 
+    def move_members(self, urls: dict[str, str]) -> list[str]:
+        """Use these URLs of members from now on, and return the members whose move is not committed."""
+        return self.driver.directory.move(urls)
+
     def advertise_resp_port(self, port: int) -> None:
         """Publish the port of the Redis protocol to the other members; 0 withdraws it."""
         self.driver.peers.serve_redis(port)
