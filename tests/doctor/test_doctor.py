@@ -140,7 +140,8 @@ def test_the_diagnosis_of_a_changed_report(three, doctor, check, status, setting
 
 
 def test_a_tls_mismatch_gets_its_own_cure(three, doctor):
-    assert "(it does not speak TLS). Use http://" in doctor(three.url("leader").replace("http:", "https:"))[1]
+    text = doctor(three.url("leader").replace("http:", "https:"))[1]
+    assert re.search(r"\(it does not speak TLS\)\.\s+on this machine: Use http://", text)
 
 
 def test_no_node_at_all(doctor):

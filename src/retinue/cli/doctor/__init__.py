@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import argparse
 import os
+import shlex
 import time
 
 import msgspec
 
 from retinue import parsing, tokens
 from retinue.cli import output
-from retinue.cli.doctor.diagnosis import Finding, diagnose, summary
-from retinue.cli.doctor.gathering import Survey, survey_cluster
+from retinue.cli.doctor.cures import Finding
+from retinue.cli.doctor.diagnosis import diagnose, summary
+from retinue.cli.doctor.gathering import Survey, survey_cluster, survey_home
 from retinue.cli.options import Subparsers, add_home_option, add_subcommand
-from retinue.cluster.local import DEFAULT_URL, addresses
+from retinue.cluster.local import DEFAULT_URL, addresses, running_cluster
 from retinue.errors import EXIT_DONE, EXIT_VIOLATION
+from retinue.home.files import default_home, named_home
 
 DEFAULT_WAIT_S = 300.0
 MAX_WAIT_S = 86_400
@@ -50,20 +53,31 @@ def _seconds(text: str) -> object:
 
 
 def _doctor(parsed: argparse.Namespace) -> int:
-    urls, token = addresses(parsed.url, os.environ), tokens.from_environment()
     deadline_s, shown = time.monotonic() + (parsed.wait or 0), None
     while True:
-        survey = survey_cluster(urls, token)
+        survey = _survey(parsed)
         findings = diagnose(survey)
         wrong = [finding for finding in findings if finding.level == "wrong"]
         if not wrong or time.monotonic() >= deadline_s:
             break
         if shown != (shown := (wrong[0].check, wrong[0].member)):
-            output.note(f"waiting: {wrong[0].message}")
+            output.note(f"waiting: {wrong[0].problem}")
         time.sleep(POLL_S)
     passed = not (findings if parsed.wait is None else wrong)
     output.result(parsed, _document(survey, findings, passed), lambda: _show(survey, findings))
     return EXIT_DONE if passed else EXIT_VIOLATION
+
+
+def _survey(parsed: argparse.Namespace) -> Survey:
+    """Ask the cluster that the command means, and note what this machine knows of it."""
+    urls, token = addresses(parsed.url, os.environ), tokens.from_environment()
+    cluster = running_cluster(os.environ)
+    if cluster is not None and {*urls} <= {*map(cluster.url, cluster.names)}:
+        return msgspec.structs.replace(survey_cluster(urls, token), local_dir=str(cluster.data_dir))
+    home = named_home(parsed.home) or default_home()
+    if not parsed.url and home.exists() and os.environ.get("RETINUE_CA") == str(home.ca_file):
+        return survey_home(home, token=token, home_option=f" --home {shlex.quote(str(home.path))}" * bool(parsed.home))
+    return survey_cluster(urls, token)
 
 
 def _document(survey: Survey, findings: list[Finding], passed: bool) -> dict[str, object]:
@@ -77,11 +91,14 @@ def _document(survey: Survey, findings: list[Finding], passed: bool) -> dict[str
         }
         for member in survey.members
     ]
-    return {"ok": passed, "summary": summary(survey), "members": members, "findings": msgspec.to_builtins(findings)}
+    listed = [{**msgspec.to_builtins(finding), "message": finding.message} for finding in findings]
+    return {"ok": passed, "summary": summary(survey), "members": members, "findings": listed}
 
 
 def _show(survey: Survey, findings: list[Finding]) -> None:
     if all(finding.level != "wrong" for finding in findings):
         print(output.safe(f"ok     {summary(survey)}"))
     for finding in findings:
-        print(output.safe(f"{'WRONG' if finding.level == 'wrong' else 'warn':<7}{finding.message}"))
+        print(output.safe(f"{'WRONG' if finding.level == 'wrong' else 'warn':<7}{finding.problem}"))
+        for line in (line for cure in finding.cures for line in cure.lines):
+            print(output.safe(f"{'':<9}{line}"))

@@ -12,10 +12,14 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from retinue.cli.doctor.reports import Failure, Links, Member, Report, Status
+from retinue.cli.doctor.reports import Failure, Links, Machine, Member, Report, Status
 from retinue.client.blocking import call
 from retinue.client.exchange import NotSent, Response, parse_address
+from retinue.client.trust import Ca
+from retinue.core.origin import supersedes
 from retinue.errors import Forbidden, RetinueError, SettingsError, Unauthorized, Unreachable
+from retinue.home import addresses, process
+from retinue.home.files import Home
 
 TIMEOUT_S = 2.0
 MAX_ROUNDS = 4
@@ -36,15 +40,45 @@ class Survey(msgspec.Struct, frozen=True):
     """The members that responded, by name."""
     others: dict[str, Report | Failure]
     """By URL: what gave no report, or that of no member."""
+    machine: Machine | None = None
+    """This machine, if the survey began at its home."""
+    local_dir: str = ""
+    """The directory of the local cluster, if the survey is of that."""
+
+    own: Report | None = None
+    """The report of this machine's node, whether or not that is a member."""
+
+    @property
+    def has_homes(self) -> bool:
+        """Whether the cluster was made by `init` and `join`, as far as its settings tell."""
+        settings = {} if self.reference is None else self.reference.settings
+        is_like_home = settings.get("tls") and settings.get("require_token") and settings.get("role") == "follower"
+        return self.machine is not None or bool(is_like_home and not self.local_dir)
+
+    def url(self, name: str) -> str:
+        """The address at which the cluster lists a member."""
+        return next(member.url for member in self.members if member.name == name)
 
     def label(self, name: str) -> str:
         """The operator's name for a member, or else the cluster's."""
         return next((member.label for member in self.members if member.name == name), "") or name
 
 
-def survey_cluster(urls: Sequence[str], token: str) -> Survey:
+def survey_home(home: Home, hints: Sequence[str] = (), token: str = "", home_option: str = "") -> Survey:
+    """Ask this machine's node, the members that its home lists, and the nodes at `hints`."""
+    identity, url = home.identity(), process.own_url(home)
+    is_running = process.running(home) is not None
+    lost = identity.address if addresses.is_address_gone(identity) else ""
+    machine = Machine(identity.name, url, identity.url, is_running, identity.is_joining, lost, home_option)
+    own_url = url if is_running and not lost else ""  # Otherwise another node may respond there.
+    urls = [*filter(None, [own_url]), *home.member_urls(), *hints]
+    survey = survey_cluster(urls, token or home.operator_token(), home.ca_file, own_url)
+    return msgspec.structs.replace(survey, machine=machine)
+
+
+def survey_cluster(urls: Sequence[str], token: str, ca: Ca = None, own_url: str = "") -> Survey:
     """Ask all members. Raises `SettingsError` for an unusable address or CA."""
-    results = _ask(dict.fromkeys((parse_address(url).url for url in urls), token))
+    results = _ask(dict.fromkeys((parse_address(url).url for url in urls), token), ca)
     given = set(results)
     for _ in range(MAX_ROUNDS):
         survey = _arrange(results)
@@ -54,40 +88,49 @@ def survey_cluster(urls: Sequence[str], token: str) -> Survey:
         # A token goes to an address that the user did not give only if TLS verifies both the list and that node.
         is_verified = survey.reference.url.startswith("https://")
         tokens = {url: token if is_verified and url.startswith("https://") else "" for url in sorted(unasked)}
-        results |= _ask(tokens, listed=True, withheld=bool(token))
+        results |= _ask(tokens, ca, listed=True, withheld=bool(token))
     survey = _arrange(results)
     relevant = given | {member.url for member in survey.members}
-    return msgspec.structs.replace(survey, others={url: each for url, each in survey.others.items() if url in relevant})
+    others, own = {url: each for url, each in survey.others.items() if url in relevant}, results.get(own_url)
+    return msgspec.structs.replace(survey, others=others, own=own if isinstance(own, Report) else None)
 
 
 def _arrange(results: Mapping[str, Report | Failure]) -> Survey:
-    """Take the cluster to which most nodes belong, and match its members with the reports."""
+    """Take the cluster to which most nodes belong, or its successor, and match its members with the reports."""
     reports = [each for each in results.values() if isinstance(each, Report)]
     if not reports:
         return Survey(None, [], {}, dict(results))
-    clusters = Counter(each.status.cluster_id for each in reports if each.status.cluster_id)
-    cluster_id = max(clusters, key=clusters.__getitem__, default="")
+    serving = [each for each in reports if each.status.cluster_id and not _is_out(each)]
+    clusters = Counter(each.status.cluster_id for each in serving or reports if each.status.cluster_id)
+    current = [old for old in clusters if not any(supersedes(new, old) for new in clusters)]
+    cluster_id = max(current, key=clusters.__getitem__, default="")
     ours = sorted((each for each in reports if each.status.cluster_id == cluster_id), key=_knowledge, reverse=True)
     members = ours[0].status.members or [Member(ours[0].status.node, ours[0].url)]
-    nodes = {}
+    ours, reference, nodes = [each for each in ours if not _is_out(each)], ours[0], {}
     for member in members:
-        named = [each for each in ours if each.status.node == member.name and not each.status.removed]
+        named = [each for each in ours if each.status.node == member.name]
         if named:
             nodes[member.name] = next((each for each in named if each.url == member.url), named[0])
     matched = {each.url for each in ours if each.status.node in nodes}
     matched -= {member.url for member in members if member.name not in nodes}
     others = {url: each for url, each in results.items() if url not in matched}
-    return Survey(ours[0], members, nodes, others)
+    return Survey(reference, members, nodes, others)
+
+
+def _is_out(report: Report) -> bool:
+    return bool(report.status.removed or report.status.shut_out)
 
 
 def _knowledge(report: Report) -> tuple[bool, int, bool, int]:
     status = report.status
-    return not status.removed, status.epoch, status.node_type == "leader", status.trusted
+    return not _is_out(report), status.epoch, status.node_type == "leader", status.trusted
 
 
-def _ask(tokens: Mapping[str, str], *, listed: bool = False, withheld: bool = False) -> dict[str, Report | Failure]:
+def _ask(
+    tokens: Mapping[str, str], ca: Ca, *, listed: bool = False, withheld: bool = False
+) -> dict[str, Report | Failure]:
     """Ask these addresses concurrently, each with its token."""
-    calls = {url: [_begin(partial(_get, url, path, token)) for path in _PATHS] for url, token in tokens.items()}
+    calls = {url: [_begin(partial(_get, url, path, token, ca)) for path in _PATHS] for url, token in tokens.items()}
     wait([future for futures in calls.values() for future in futures], TIMEOUT_S)
     results: dict[str, Report | Failure] = {}
     for url, futures in calls.items():
@@ -134,10 +177,10 @@ def _begin(function: Callable[[], _T]) -> Future[_T]:
     return future
 
 
-def _get(url: str, path: str, token: str) -> _Timed:
+def _get(url: str, path: str, token: str, ca: Ca) -> _Timed:
     asked_ms = time.time() * 1000
     # The longer timeout only ends the thread, so that a silent node always gets the same message.
-    response = call(url, "GET", path, token=token, timeout_s=2 * TIMEOUT_S)
+    response = call(url, "GET", path, token=token, ca=ca, timeout_s=2 * TIMEOUT_S)
     return response, asked_ms, time.time() * 1000
 
 

@@ -57,6 +57,11 @@ class Status(Struct, frozen=True):
     without_vote: list[str]
     no_leader: str | None
     why_not_serving: str | None
+    node_id: str = ""
+    last_version: int = 0
+    writable: bool = False
+    shut_out: str | None = None
+    rotation: str | None = None
     caught_up: bool = True
     removed: bool = False
     failures_survivable: Tolerance | None = None
@@ -67,6 +72,21 @@ class Status(Struct, frozen=True):
     peer_protocol: int | None = None
     time_ms: float | None = None
     certificate_expiry_s: float | None = None
+
+    @property
+    def own_url(self) -> str:
+        """The URL that the node advertises; empty if it is not among its members."""
+        return next((member.url for member in self.members if member.name == self.node), "")
+
+    @property
+    def own_label(self) -> str:
+        """The operator's name for the node, or else the cluster's."""
+        return next((member.label for member in self.members if member.name == self.node), "") or self.node
+
+    @property
+    def release_name(self) -> str:
+        """The release, for a sentence."""
+        return f"release {self.release}" if self.release else "an earlier release"
 
 
 class Probe(Struct, frozen=True):
@@ -102,3 +122,19 @@ class Failure(Struct, frozen=True):
     reason: str
     cure: str = ""
     """Empty if the node is down or silent."""
+
+
+class Machine(Struct, frozen=True):
+    """What this machine's home tells of its node."""
+
+    label: str
+    url: str
+    """Where this machine reaches the node."""
+    listed_url: str
+    """Where others do."""
+    is_running: bool
+    is_joining: bool
+    lost_address: str
+    """The node's address, if the machine no longer has it."""
+    home_option: str = ""
+    """What a command on this machine needs to find the home."""

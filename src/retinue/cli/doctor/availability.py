@@ -1,0 +1,300 @@
+"""The checks of whether each member takes part, and whether the cluster has a leader that can write."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from typing import Literal
+from urllib.parse import urlsplit
+
+from retinue.cli.doctor import survivors
+from retinue.cli.doctor.cures import HERE, Cure, Finding, Step, Steps
+from retinue.cli.doctor.gathering import Survey
+from retinue.cli.doctor.reports import Failure, Follower, Member, Report, Status
+
+MAX_LAG_MS = 5000
+MAX_LAG_VERSIONS = 10_000
+
+
+def check_availability(survey: Survey) -> list[Finding]:
+    """The findings in the order in which to cure them."""
+    own = list(_own_machine(survey))
+    findings = [*own, *_moved_members(survey), *_absent_members(survey, bool(own)), *_non_members(survey, bool(own))]
+    if survey.nodes:
+        findings += [*_leadership(survey), *_links(survey), *_replicas(survey)]
+    elif survey.has_homes and survey.members and all(isinstance(each, Report) for each in survey.others.values()):
+        restore = Step(HERE, action="run `retinue leave --force` everywhere, then `retinue restore FILE --home`")
+        findings.append(Finding("wrong", "majority", None, "No member that responds has data.", [Cure([restore])]))
+    return findings
+
+
+def _leader(survey: Survey) -> Report | None:
+    reference = survey.reference
+    return reference if reference is not None and survey.nodes and reference.status.node_type == "leader" else None
+
+
+def _followers(survey: Survey) -> dict[str, Follower]:
+    leader = _leader(survey)
+    return {} if leader is None else {follower.name: follower for follower in leader.status.followers}
+
+
+def _own_machine(survey: Survey) -> Iterator[Finding]:
+    """What only this machine can tell of its node."""
+    if (own := survey.machine) is None:
+        return
+    steps, status = Steps(survey), survey.own and survey.own.status
+    member = next((each.name for each in survey.members if each.label == own.label), None)
+    start, leave = Cure([steps.run(HERE, "start")]), [steps.leave(HERE)]
+    if own.lost_address and member in survey.nodes:
+        problem, cures = f"This machine is a clone of {own.label}, which responds elsewhere.", [Cure(leave)]
+    elif own.lost_address:
+        problem = f"This machine no longer has the address {own.lost_address}."
+        cures = [Cure(leave, "machine_stale"), Cure([steps.run(HERE, "move")])]
+    elif status and (status.shut_out or status.removed):
+        problem, cures = f"The node on this machine does not serve. {status.why_not_serving}", [Cure(leave)]
+    elif own.is_joining:
+        problem, cures = f"{own.label} has not finished joining.", [start, Cure(leave, "still_wrong")]
+    elif not own.is_running:
+        last_resort = leave if member is None else steps.resync(member)
+        problem, cures = f"The node of {own.label} is not running.", [start, Cure(last_resort, "still_wrong")]
+    elif (
+        member is not None
+        and survey.url(member) != own.listed_url
+        and member not in survey.nodes.keys() - {status and status.node}
+    ):
+        problem = f"{own.label} runs at {own.listed_url}, and the cluster looks for it at {survey.url(member)}."
+        cures = [Cure(leave, "machine_stale"), Cure(_move(survey, member))]
+    elif status and survey.nodes and member is None and status.node not in survey.nodes:
+        problem, cures = (
+            f"The node on this machine is no member of the cluster at {_reference_url(survey)}.",
+            [Cure(leave)],
+        )
+    else:
+        return
+    yield Finding("wrong", "machine", member, problem, cures)
+
+
+def _reference_url(survey: Survey) -> str:
+    assert survey.reference is not None
+    return survey.reference.status.own_url or survey.reference.url
+
+
+def _move(survey: Survey, name: str) -> list[Step]:
+    """Let a member take its machine's address, and announce it to the nodes that respond."""
+    others = [urlsplit(each.status.own_url).netloc for other, each in survey.nodes.items() if other != name]
+    return [Steps(survey).run(survey.label(name), shlex.join(["move", *others]))]
+
+
+def _moved_members(survey: Survey) -> Iterator[Finding]:
+    """Members that others list under an earlier address."""
+    for name, report in survey.nodes.items() if survey.has_homes else ():
+        listed = {each.url for other in survey.nodes.values() for each in other.status.members if each.name == name}
+        if old := sorted(listed - {report.status.own_url}):
+            problem = f"{survey.label(name)} runs at {report.status.own_url}, and others look for it at {old[0]}."
+            yield Finding("wrong", "address", name, problem, [Cure(_move(survey, name))])
+
+
+def _absent_members(survey: Survey, is_own_reported: bool) -> Iterator[Finding]:
+    own = survey.machine
+    for member in survey.members:
+        if member.name in survey.nodes:
+            continue
+        found = survey.others.get(member.url) or Failure(member.url, "It was not asked.")
+        if is_own_reported and own is not None and (member.label, member.url) == (own.label, own.listed_url):
+            continue
+        what, cures = (
+            _failed(survey, member, found) if isinstance(found, Failure) else _wrong_node(survey, member, found)
+        )
+        yield Finding("wrong", "node", member.name, f"{survey.label(member.name)} at {member.url} {what}", cures)
+
+
+def _failed(survey: Survey, member: Member, failure: Failure) -> tuple[str, list[Cure]]:
+    steps, name = Steps(survey), member.name
+    if failure.cure:
+        cures = [Cure([Step(HERE, action=failure.cure)], "still_wrong" if survey.has_homes else "always")]
+        stale = [Cure(_start_over(survey, name), "machine_stale")] if survey.has_homes else []
+        return f"cannot be checked. {failure.reason}", [*stale, *cures]
+    ports = [steps.do(name, "open its HTTP port to this machine and its peer port to all members")]
+    follower = _followers(survey).get(name)
+    if follower is not None and follower.state == "live":
+        cures = [Cure(ports, "network_blocked"), Cure(steps.wait())]
+        return f"does not respond here, though the leader reaches it. {failure.reason}", cures
+    cures = [Cure(ports, "network_blocked"), Cure(steps.restart(name), "machine_up"), *_if_lost(survey, name)]
+    return f"is down or silent. {failure.reason}", [*_if_moved(survey, name), *cures]
+
+
+def _if_moved(survey: Survey, name: str) -> list[Cure]:
+    return [Cure(_move(survey, name), "address_changed")] if survey.has_homes else []
+
+
+def _if_lost(survey: Survey, name: str) -> list[Cure]:
+    """The replacement of a member, if that can work. Otherwise the finding `majority` has the cure."""
+    if not survivors.has_safe_repair(survey):
+        return []
+    return [Cure([*_needed_promotion(survey), *Steps(survey).replace(name)], "machine_lost")]
+
+
+def _start_over(survey: Survey, name: str) -> list[Step]:
+    steps = Steps(survey)
+    if not survivors.has_safe_repair(survey):
+        return [steps.leave(survey.label(name))] if survey.has_homes else steps.resync(name)
+    return [*_needed_promotion(survey), *steps.rejoin(name)]
+
+
+def _needed_promotion(survey: Survey) -> list[Step]:
+    """The promotion of a survivor, if they are too few for an election."""
+    voters = survivors.voters(survey)
+    if _leader(survey) is not None or len(voters) >= survivors.voters_needed(survey):
+        return []
+    return [Steps(survey).send(survivors.most_advanced(survey, voters), "promote")]
+
+
+def _wrong_node(survey: Survey, member: Member, found: Report) -> tuple[str, list[Cure]]:
+    """The node at a member's address is not that member."""
+    steps, status, name = Steps(survey), found.status, member.name
+    what = _misplaced(survey, status)
+    if not status.cluster_id:
+        can_wait = survivors.has_safe_repair(survey)
+        cure = [*_needed_promotion(survey), *steps.wait()] if can_wait else steps.wait()
+        return what, [Cure(cure), Cure(_start_over(survey, name), "still_wrong")]
+    if status.shut_out or status.removed:
+        return what, [*_if_moved(survey, name), Cure(_start_over(survey, name))]
+    if status.node in survey.nodes and survey.reference and status.cluster_id == survey.reference.status.cluster_id:
+        correct = Cure([Step(HERE, action="correct the address")], "still_wrong" if survey.has_homes else "always")
+        return what, [*_if_moved(survey, name), *_if_lost(survey, name), correct]
+    return what, [*_if_moved(survey, name), Cure(_start_over(survey, name), "machine_stale"), *_if_lost(survey, name)]
+
+
+def _misplaced(survey: Survey, status: Status) -> str:
+    """What a node is that is not the member expected."""
+    assert survey.reference is not None
+    if not status.cluster_id:
+        return "has no data yet: a leader must list it, and have a link to it."
+    if status.shut_out and not status.removed:
+        return f"does not serve. {status.why_not_serving}"
+    if status.cluster_id != survey.reference.status.cluster_id:
+        return f"belongs to another cluster ({status.cluster_id})."
+    if status.node in survey.nodes:
+        return f"leads to {survey.label(status.node)}."
+    return f"was {status.own_label}, which was removed from the cluster."
+
+
+def _non_members(survey: Survey, is_own_reported: bool) -> Iterator[Finding]:
+    """Given addresses that are not those of members."""
+    listed = {member.url for member in survey.members}
+    if survey.machine is not None and (is_own_reported or survey.machine.listed_url in listed):
+        listed |= {survey.machine.url, survey.machine.listed_url}
+    level: Literal["wrong", "warning"] = "warning" if survey.nodes else "wrong"
+    steps, correct = Steps(survey), Step(HERE, action="correct --url or RETINUE_URL")
+    for url, found in survey.others.items():
+        machine = urlsplit(url).hostname or url
+        if url in listed or (survey.machine is not None and survey.nodes):  # The node rewrites a home's list.
+            continue
+        if isinstance(found, Report):
+            is_out = found.status.shut_out or found.status.removed
+            cures = [Cure([steps.leave(machine), correct] if is_out else [correct])]
+            yield Finding(level, "address", None, f"The node at {url} {_misplaced(survey, found.status)}", cures)
+        else:
+            start = steps.run(machine, "restart") if survey.has_homes else Step(machine, action="start that node")
+            cures = [Cure([start], "machine_up"), Cure([correct], "still_wrong")]
+            cures = [Cure([Step(HERE, action=found.cure)])] if found.cure else cures
+            yield Finding(level, "address", None, f"{url} cannot be checked. {found.reason}", cures)
+
+
+def _leadership(survey: Survey) -> Iterator[Finding]:
+    steps, leader = Steps(survey), _leader(survey)
+    statuses = [report.status for report in survey.nodes.values()]
+    followed = next((each.leader for each in statuses if each.leader and each.leader not in survey.nodes), None)
+    can_go_on = survivors.has_safe_repair(survey)
+    if not can_go_on and (leader is not None or followed is None):
+        yield _lost_majority(survey)
+    wait = [Cure(steps.wait())]
+    if leader is None:
+        best = survivors.most_advanced(survey, survivors.voters(survey))
+        is_manual = survey.nodes[best].settings.get("failover_ms") == 0
+        promotion = Cure([steps.send(best, "promote")], "always" if is_manual else "still_wrong")
+        cures = wait if not can_go_on else [promotion] if is_manual else [*wait, promotion]
+        if followed is None:
+            why = next((status.no_leader for status in statuses if status.no_leader), "")
+            yield Finding("wrong", "leader", None, f"There is no leader. {why}".rstrip(), cures)
+        else:
+            yield Finding(
+                "wrong", "leader", followed, f"The last known leader, {survey.label(followed)}, gave no report.", cures
+            )
+        return
+    reached = sum(follower.state not in ("unreachable", "quarantined") for follower in leader.status.followers)
+    if reached < leader.status.write_quorum:
+        problem = (
+            f"Writes are refused: {survey.label(leader.status.node)} leads and reaches {reached} of the "
+            f"{leader.status.write_quorum} followers that a write needs. Bring the others back."
+        )
+        yield Finding("wrong", "leader", leader.status.node, problem, wait)
+
+
+def _lost_majority(survey: Survey) -> Finding:
+    steps, best = Steps(survey), survivors.most_advanced(survey)
+    absent = [
+        survey.label(each.name)
+        for each in survey.members
+        if each.name not in survey.nodes and not isinstance(survey.others.get(each.url), Report)
+    ]
+    problem = (
+        f"Only {len(survivors.voters(survey))} of the {len(survey.members)} members respond and have a vote, and the "
+        f"cluster needs {survivors.voters_needed(survey)}."
+    )
+    if absent:
+        problem += f" Bring back {' or '.join(absent)} if you can."
+    problem += f" Going on with {survey.label(best)} alone, which has the most data, may lose acknowledged writes."
+    step = steps.send(best, "recover --yes" if survey.has_homes else "promote --accept-loss")
+    return Finding("wrong", "majority", None, problem, [Cure([step], "machine_lost" if absent else "always")])
+
+
+def _links(survey: Survey) -> Iterator[Finding]:
+    """Links between nodes that respond. Those to a node that is down follow from that."""
+    steps = Steps(survey)
+    running = {each.name for each in survey.members if isinstance(survey.others.get(each.url), Report)}
+    running |= survey.nodes.keys()
+    for name, report in survey.nodes.items():
+        reasons = {probe.name: probe.problem for probe in report.probes if probe.problem}
+        if report is _leader(survey):
+            for follower in report.status.followers:
+                if follower.state == "unreachable":
+                    why = follower.link and (follower.link.refused or follower.link.unreachable)
+                    reasons.setdefault(follower.name, f"{why or 'No response.'} Check its peer port and its log.")
+        addresses = {probe.name: f" at {probe.peer_address}" for probe in report.probes}
+        for other, reason in reasons.items():
+            if other in running:
+                link = f"{survey.label(name)} does not reach {survey.label(other)}{addresses.get(other, '')}"
+                port = Cure([steps.do(other, f"open its peer port to {survey.label(name)}")], "network_blocked")
+                cures = [port, Cure(steps.wait()), Cure(steps.restart(other), "still_wrong")]
+                yield Finding("wrong", "link", name, f"{link}. {reason}", cures)
+
+
+def _replicas(survey: Survey) -> Iterator[Finding]:
+    """The gravest problem of each node's copy of the data."""
+    steps, leader, followers = Steps(survey), _leader(survey), _followers(survey)
+    for name, report in survey.nodes.items():
+        status, label, follower = report.status, survey.label(name), followers.get(name)
+        wait, resync = Cure(steps.wait()), steps.resync(name)
+        if status.quarantined or (follower is not None and follower.state == "quarantined"):
+            yield Finding(
+                "wrong", "quarantine", name, f"{label} is in quarantine: its history differs.", [Cure(resync)]
+            )
+        elif status.why_not_serving:
+            cures = [wait, Cure(steps.restart(name), "still_wrong")]
+            yield Finding("wrong", "health", name, f"{label} does not serve. {status.why_not_serving}", cures)
+        elif not status.voter or (leader is not None and name in leader.status.without_vote):
+            problem = (
+                f"{label} has no vote, because its disk is new or lost writes. It gets one when it has caught up with "
+                "a leader: keep the other nodes running until then."
+            )
+            yield Finding("wrong", "vote", name, problem, [wait])
+        elif follower is not None and follower.state != "unreachable" and _is_behind(status, follower):
+            check = Cure([steps.do(name, "check its disk and its network")], "still_wrong")
+            problem = f"{label} is catching up, {follower.lag_versions} versions behind."
+            yield Finding("wrong", "lag", name, problem, [wait, check])
+
+
+def _is_behind(status: Status, follower: Follower) -> bool:
+    lags = (follower.lag_ms or 0) > MAX_LAG_MS or follower.lag_versions > MAX_LAG_VERSIONS
+    return lags or follower.state != "live" or not status.caught_up

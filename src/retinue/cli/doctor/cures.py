@@ -1,0 +1,156 @@
+"""Findings and their cures: the commands that end a problem, each with the machine to run it on."""
+
+from __future__ import annotations
+
+import shlex
+from typing import Literal
+
+import msgspec
+
+from retinue.cli.doctor.gathering import Survey
+
+HERE = "this machine"
+NEW_MACHINE = "a new machine"
+"""No member can have these names."""
+
+_WAIT = "doctor --wait 30"
+
+When = Literal[
+    "always", "machine_up", "machine_lost", "address_changed", "network_blocked", "machine_stale", "still_wrong"
+]
+"""What only the operator knows: the case in which a cure applies."""
+
+_CASES: dict[When, str] = {
+    "always": "",
+    "machine_up": "If the machine is up",
+    "machine_lost": "If gone for good",
+    "address_changed": "If its address has changed",
+    "network_blocked": "If the network blocks it",
+    "machine_stale": "If it is a clone, an old snapshot, or of an earlier cluster",
+    "still_wrong": "If that does not help",
+}
+
+
+class Step(msgspec.Struct, frozen=True):
+    """A command, or else an action that no command of ours can do."""
+
+    machine: str
+    command: str | None = None
+    """`TICKET` in it stands for the ticket that the step before has printed."""
+    action: str | None = None
+
+    def __str__(self) -> str:
+        """The step for an operator, whom the command may ask."""
+        return f"on {self.machine}: {self.action if self.command is None else self.command.removesuffix(' --yes')}"
+
+
+class Cure(msgspec.Struct, frozen=True):
+    """Steps to take in order."""
+
+    steps: list[Step]
+    when: When = "always"
+
+    @property
+    def lines(self) -> list[str]:
+        """The cure for a terminal."""
+        case = _CASES[self.when]
+        return [f"{case}:", *(f"  {step}" for step in self.steps)] if case else [*map(str, self.steps)]
+
+
+class Finding(msgspec.Struct, frozen=True):
+    """One problem."""
+
+    level: Literal["wrong", "warning"]
+    """`wrong`: a part of the cluster does not work now. `warning`: a risk."""
+    check: str
+    member: str | None
+    problem: str
+    cures: list[Cure]
+    """Alternatives: take the first whose case applies."""
+
+    @property
+    def needs_only_time(self) -> bool:
+        """Whether the problem should end by itself, once the others are cured."""
+        usual = next((cure for cure in self.cures if cure.when == "always"), None)
+        return usual is not None and all(_WAIT in (step.command or "") for step in usual.steps)
+
+    @property
+    def message(self) -> str:
+        """The problem and its cures in one line."""
+        cures = (f"{_CASES[cure.when] or 'Cure'}, {'; then '.join(map(str, cure.steps))}." for cure in self.cures)
+        return " ".join([self.problem, *cures])
+
+
+class Steps:
+    """The steps that suit a cluster: one of homes, the local cluster, or nodes that the operator starts."""
+
+    def __init__(self, survey: Survey) -> None:
+        self._survey = survey
+
+    def run(self, machine: str, words: str) -> Step:
+        """A subcommand on the machine with this label."""
+        own = self._survey.machine
+        option = own.home_option if own is not None and machine in (own.label, HERE) else ""
+        command, yes, _ = words.partition(" --yes")
+        return Step(machine, f"retinue {command}{option}{yes}")
+
+    def send(self, name: str, words: str) -> Step:
+        """A subcommand that is addressed to a member that responds."""
+        survey = self._survey
+        if survey.has_homes:
+            return self.run(survey.label(name), words)
+        return Step(HERE, f"retinue {words} --url {shlex.quote(survey.nodes[name].url)}")
+
+    def to_cluster(self, words: str) -> Step:
+        """A subcommand that is addressed to the member that knows most."""
+        assert self._survey.reference is not None
+        return self.send(self._survey.reference.status.node, words)
+
+    def do(self, name: str, action: str) -> Step:
+        """An action on a member's machine."""
+        return Step(self._survey.label(name), action=action)
+
+    def wait(self) -> list[Step]:
+        """Give the cluster time."""
+        return [self.to_cluster(_WAIT) if self._survey.nodes else self.run(HERE, _WAIT)]
+
+    def restart(self, name: str) -> list[Step]:
+        """Start a member's node, also if it hangs."""
+        if self._survey.has_homes:
+            return [self.run(self._survey.label(name), "restart")]
+        if self._survey.local_dir:
+            return [Step(HERE, f"retinue restart {name} --data-dir {shlex.quote(self._survey.local_dir)}")]
+        return [self.do(name, "start or restart the node")]
+
+    def resync(self, name: str) -> list[Step]:
+        """Let a member fetch the data again."""
+        if self._survey.has_homes:
+            return [self.run(self._survey.label(name), "resync --yes")]
+        return [self.do(name, "stop the node, move its data directory away and start it again")]
+
+    def add(self) -> list[Step]:
+        """Add a member."""
+        return self._admit(NEW_MACHINE, "invite", "member add URL")
+
+    def replace(self, name: str) -> list[Step]:
+        """Give a member a new machine."""
+        return self._admit(NEW_MACHINE, f"invite --replace {self._survey.label(name)}", f"member replace {name} URL")
+
+    def rejoin(self, name: str) -> list[Step]:
+        """Let the machine at a member's address start over as that member."""
+        if not self._survey.has_homes:
+            return self.resync(name)
+        label = self._survey.label(name)
+        return [self.leave(label), *self._admit(label, f"invite --replace {label}", "")]
+
+    def leave(self, machine: str) -> Step:
+        """Clean up a machine, without a change of the members."""
+        if self._survey.has_homes:
+            return self.run(machine, "leave --force --yes")
+        return Step(machine, action="stop the node")
+
+    def _admit(self, machine: str, invitation: str, change: str) -> list[Step]:
+        if self._survey.has_homes:
+            return [self.to_cluster(invitation), self.run(machine, "join TICKET")]
+        start = Step(machine, action="start a follower with an empty data directory; its address is URL")
+        return [start, self.to_cluster(change)]

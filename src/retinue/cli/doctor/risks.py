@@ -1,0 +1,162 @@
+"""The checks of what may stop a cluster later: fault tolerance, secrets, clocks, releases, settings and space."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+
+from retinue.cli.doctor.cures import HERE, Cure, Finding, Step, Steps
+from retinue.cli.doctor.gathering import Survey
+from retinue.cli.doctor.reports import Report, Status
+from retinue.cli.doctor.survivors import voters, voters_needed
+from retinue.settings import is_loopback
+
+MAX_CLOCK_SKEW_MS = 1000
+MIN_CERTIFICATE_DAYS = 14
+DATA_LIMIT_SHARE = 0.9
+DISK_RESERVES = 4
+"""A disk is nearly full below this many times `min_free_bytes`."""
+
+SHARED_SETTINGS = (
+    "batch_limit", "batch_limit_bytes", "failover_ms", "heartbeat_ms", "log_retention", "memory", "peer_timeout_ms",
+    "require_token", "synchronous", "tls", "value_limit_bytes", "write_timeout_ms",
+)  # fmt: skip
+"""Settings with which the cluster would behave differently after a failover, if they differed."""
+
+_DAY_S, _MIB = 86_400, 1 << 20
+
+
+def check_risks(survey: Survey) -> Iterator[Finding]:
+    """The findings of a cluster in which some member responds."""
+    for check in (_tolerance, _rotation, _clocks, _releases, _settings, _exposure):
+        yield from check(survey)
+    for name, report in survey.nodes.items():
+        yield from _space(survey, name, report)
+        yield from _certificate(survey, name, report.status)
+
+
+def _on(survey: Survey, names: Iterable[str], action: str) -> list[Cure]:
+    return [Cure([Steps(survey).do(name, action) for name in names])]
+
+
+def _then_restart(survey: Survey, names: Iterable[str], action: str) -> list[Cure]:
+    """An action that takes effect at a restart, on one machine at a time."""
+    steps = Steps(survey)
+    return [Cure([step for name in names for step in (steps.do(name, action), *steps.restart(name), *steps.wait())])]
+
+
+def _tolerance(survey: Survey) -> Iterator[Finding]:
+    assert survey.reference is not None
+    steps, size, tolerance = Steps(survey), len(survey.members), survey.reference.status.failures_survivable
+    is_fragile = size > 1 and size <= voters_needed(survey)
+    warning = "The cluster survives no failure." * is_fragile if tolerance is None else tolerance.warning
+    if not warning:
+        return
+    if not is_fragile or len(voters(survey)) < size:
+        cure = steps.wait()
+    else:
+        cure = steps.add() if size < 3 else [steps.to_cluster("config write_quorum=majority")]
+    yield Finding("warning", "tolerance", None, warning, [Cure(cure)])
+
+
+def _rotation(survey: Survey) -> Iterator[Finding]:
+    if stages := {report.status.rotation for report in survey.nodes.values()} - {None}:
+        steps = Steps(survey)
+        begin = [steps.to_cluster("rotate"), Step(HERE, action="give applications the CAs that this prints")]
+        finish = [steps.to_cluster("rotate --finish")]
+        usual, other = (finish, begin) if "signing" in stages else (begin + finish, finish)
+        problem = "A change of the peer secret is unfinished, so the old secret still works."
+        yield Finding("warning", "rotation", None, problem, [Cure(usual), Cure(other, "still_wrong")])
+
+
+def _clocks(survey: Survey) -> Iterator[Finding]:
+    """Compare each clock with the median one. A slow response widens a node's range, so it raises no alarm."""
+    offsets = sorted(
+        (report.status.time_ms - report.responded_ms, report.status.time_ms - report.asked_ms, name)
+        for name, report in survey.nodes.items()
+        if report.status.time_ms is not None
+    )
+    for low, high, name in offsets:
+        median_low, median_high, median = offsets[(len(offsets) - 1) // 2]
+        for skew_ms, direction in (low - median_high, "ahead of"), (median_low - high, "behind"):
+            if skew_ms > MAX_CLOCK_SKEW_MS:
+                problem = (
+                    f"The clock of {survey.label(name)} is {skew_ms / 1000:.1f} s {direction} that of "
+                    f"{survey.label(median)}, so keys would expire early or late."
+                )
+                cures = _on(survey, (name, median), "run NTP, such as by `timedatectl set-ntp true`")
+                yield Finding("warning", "clock", name, problem, cures)
+
+
+def _differences(survey: Survey, values: Mapping[str, str]) -> str:
+    """Each value with the nodes that have it; empty if all agree."""
+    holders = defaultdict(list)
+    for name, value in values.items():
+        holders[value].append(survey.label(name))
+    return "; ".join(f"{value} on {', '.join(names)}" for value, names in holders.items()) if len(holders) > 1 else ""
+
+
+def _releases(survey: Survey) -> Iterator[Finding]:
+    def build(status: Status) -> str:
+        return status.release_name + (f" with peer protocol {status.peer_protocol}" if status.peer_protocol else "")
+
+    def age(status: Status) -> tuple[list[int], int]:
+        return [int(part) for part in (status.release or "").split(".") if part.isdecimal()], status.peer_protocol or 0
+
+    if differences := _differences(survey, {name: build(each.status) for name, each in survey.nodes.items()}):
+        ages = {name: age(each.status) for name, each in survey.nodes.items()}
+        older = [name for name in ages if ages[name] < max(ages.values())] or ages
+        cures = _then_restart(survey, older, "install the newest release")
+        yield Finding("warning", "release", None, f"The releases differ: {differences}.", cures)
+
+
+def _settings(survey: Survey) -> Iterator[Finding]:
+    for setting in SHARED_SETTINGS:
+        values = {name: each.settings[setting] for name, each in survey.nodes.items() if setting in each.settings}
+        texts = {name: json.dumps(value).removesuffix(".0") for name, value in values.items()}
+        if differences := _differences(survey, texts):
+            [(usual, _)] = Counter(texts.values()).most_common(1)
+            cures = _then_restart(survey, [name for name in texts if texts[name] != usual], f"set {setting} = {usual}")
+            yield Finding("warning", "settings", None, f"The setting {setting} differs: {differences}.", cures)
+
+
+def _exposure(survey: Survey) -> Iterator[Finding]:
+    exposed = {
+        survey.label(name): report.settings
+        for name, report in survey.nodes.items()
+        if not is_loopback(str(report.settings.get("host", "localhost")))
+    }
+    if plain := [label for label, settings in exposed.items() if not settings.get("tls")]:
+        problem = f"Traffic beyond loopback is not encrypted on {', '.join(plain)}."
+        yield Finding("warning", "encryption", None, problem, _on(survey, survey.nodes, "set tls=true, and restart"))
+    public = [label for label, each in exposed.items() if not (each.get("token_file") or each.get("require_token"))]
+    if public:
+        cures = _then_restart(survey, survey.nodes, "set token_file to a file from `retinue token create`")
+        yield Finding("warning", "tokens", None, f"Anyone who reaches {', '.join(public)} can read and write.", cures)
+
+
+def _space(survey: Survey, name: str, report: Report) -> Iterator[Finding]:
+    status, reserve, label = report.status, report.settings.get("min_free_bytes"), survey.label(name)
+    free = status.disk_free_bytes
+    left = "" if free is None else f" ({free / _MIB:.0f} MiB free)"
+    if status.disk_low:
+        cures = _on(survey, [name], "free some space, or lower min_free_bytes")
+        yield Finding("wrong", "disk", name, f"The disk of {label} is too full for writes{left}.", cures)
+    elif free is not None and isinstance(reserve, int) and free < DISK_RESERVES * reserve:
+        cures = _on(survey, [name], "free some space")
+        yield Finding("warning", "disk", name, f"The disk of {label} is nearly full{left}.", cures)
+    if status.max_data_bytes and (share := status.data_bytes / status.max_data_bytes) >= DATA_LIMIT_SHARE:
+        problem = (
+            f"The data on {label} is at {share:.0%} of max_data_bytes, where a leader refuses writes that add to it."
+        )
+        yield Finding("warning", "data_limit", name, problem, _on(survey, [name], "delete keys, or raise the limit"))
+
+
+def _certificate(survey: Survey, name: str, status: Status) -> Iterator[Finding]:
+    left_s = status.certificate_expiry_s
+    if left_s is not None and left_s < MIN_CERTIFICATE_DAYS * _DAY_S:
+        when = f"expires in {left_s / _DAY_S:.1f} days" if left_s > 0 else "has expired"
+        problem = f"The certificate of {survey.label(name)} {when}."
+        cures = _on(survey, [name], "renew its tls_cert_file, which the node then reloads")
+        yield Finding("warning" if left_s > 0 else "wrong", "certificate", name, problem, cures)
