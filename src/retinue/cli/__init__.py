@@ -14,7 +14,23 @@ import traceback
 from collections.abc import Collection, Sequence
 
 from retinue import __version__
-from retinue.cli import access, backup, dashboard, doctor, home, info, keys, leaving, local, members, output, tls, up
+from retinue.cli import (
+    access,
+    backup,
+    dashboard,
+    doctor,
+    home,
+    info,
+    keys,
+    leaving,
+    local,
+    members,
+    move,
+    output,
+    recover,
+    tls,
+    up,
+)
 from retinue.cli.options import Parser
 from retinue.cluster.processes import restore_signals
 from retinue.errors import EXIT_DONE, EXIT_FAILED, RetinueError
@@ -51,7 +67,7 @@ def build_parser(laboratory: Collection[str] = ()) -> argparse.ArgumentParser:
         group.register(subcommands)
     for subparser in subcommands.choices.values():
         subparser.set_defaults(needs_posix=True)
-    for group in (home, leaving, keys, members, access, backup, doctor, tls, info):
+    for group in (home, leaving, move, recover, keys, members, access, backup, doctor, tls, info):
         group.register(subcommands)
     for subcommand, (module_name, help_text) in LABORATORY.items():
         subparser = subcommands.add_parser(subcommand, help=help_text, description=help_text)

@@ -100,7 +100,7 @@ def check_address(identity: Identity) -> None:
     """Raise `SettingsError` if the node's address is gone."""
     if is_address_gone(identity):
         now = _routed_from(_BEYOND_DEFAULT_ROUTE)
-        cure = f"`retinue move`, which takes {now}" if now else "`retinue move ADDRESS` with the new one"
+        cure = f"`retinue move`, which takes {now}" if now else "`retinue move --address ADDRESS` with the new one"
         raise SettingsError(
             f"This machine no longer has {identity.name}'s address {identity.address}. If it has changed for good, "
             f"run {cure}. On a clone of that machine, run `retinue leave`."

@@ -37,10 +37,14 @@ def create_home(home: Home, identity: Identity, fill: Callable[[Settings, Meta],
         home.write(home.secret_file, secret + b"\n")  # durably
         home.write(home.ca_file, Authority(secret).pem)
         home.write_settings(NEW_SETTINGS)
-        settings = dataclasses.replace(home.settings(identity), role="leader")
-        filled = fill(settings, {"members": msgspec.json.encode(members_of(settings)).decode()})
+        filled = fill(dataclasses.replace(home.settings(identity), role="leader"), first_meta(home, identity))
         home.write_identity(msgspec.structs.replace(identity, backup=backup(filled)))
     return filled
+
+
+def first_meta(home: Home, identity: Identity) -> Meta:
+    """The `Meta` of a cluster whose only member is this node."""
+    return {"members": msgspec.json.encode(members_of(home.settings(identity))).decode()}
 
 
 def bootstrap(settings: Settings, meta: Meta) -> None:

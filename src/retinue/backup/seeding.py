@@ -1,0 +1,87 @@
+"""Creating the database of a new cluster's first node from existing keys, for a restore or a recovery.
+
+The database is built in a subdirectory, and moved into place once it is complete. So a node never starts from a part of
+the keys, even if the command is killed.
+"""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+import msgspec
+
+from retinue.core.entries import Configuration, Row, Slice, cut_slices
+from retinue.core.events import SaveSlice, SaveState
+from retinue.core.origin import base_version
+from retinue.core.quorum import next_epoch
+from retinue.errors import DataDirError, DiskFull
+from retinue.platforms import sync_path
+from retinue.storage.directory import DATABASE_NAME
+from retinue.storage.store import Store
+
+STAGING_NAME = "restoring"
+SLICE_BYTES = 128 << 10
+MAX_BASE_VERSION = (1 << 53) - (1 << 48)
+"""Leaves room for the writes of the new cluster, whose versions stay below 2^53."""
+
+
+@contextmanager
+def staged_store(data_dir: Path, meta: Mapping[str, str]) -> Iterator[Store]:
+    """A new store, which becomes the database of the locked `data_dir` unless the block raises."""
+    staging = data_dir / STAGING_NAME
+    shutil.rmtree(staging, ignore_errors=True)
+    try:
+        with closing(Store(staging)) as store:
+            yield store
+            for key, value in meta.items():
+                store.set_meta(key, value)
+        _move_database(staging, data_dir)
+    finally:
+        shutil.rmtree(staging, ignore_errors=True)
+
+
+def seed(
+    store: Store,
+    cluster_id: str,
+    configuration: Configuration,
+    rows: Iterable[tuple[str, Row]],
+    requests: Mapping[str, tuple[int, int]],
+    *,
+    name: str = "leader",
+    nodes: int = 1,
+) -> None:
+    """Save the keys as a checkpoint, and the state of a node that has bootstrapped the cluster and led it."""
+    blank, base = store.load().hard, base_version(cluster_id)
+    for part in cut_slices(rows, requests, SLICE_BYTES):
+        store.commit([SaveSlice(base, part, is_last=False)])
+    hard = msgspec.structs.replace(
+        blank,
+        name=name,
+        nodes=nodes,
+        cluster_id=cluster_id,
+        promised=next_epoch(0, 0, nodes),
+        trusted=base,
+        floor=base,
+        configuration=configuration,
+        voter=True,
+        bootstrapped=True,
+    )
+    store.commit([SaveSlice(base, Slice(), is_last=True), SaveState(hard)])
+
+
+def _move_database(staging: Path, data_dir: Path) -> None:
+    database, log_name = staging / DATABASE_NAME, f"{DATABASE_NAME}-wal"
+    if (staging / log_name).exists():
+        raise DiskFull("The write-ahead log could not be merged into the database.")
+    if (data_dir / log_name).exists():  # SQLite would apply it to the new database.
+        raise DataDirError(f"Another program has {data_dir / DATABASE_NAME} open: end it, and try again.")
+    try:
+        database.chmod(0o600)
+        sync_path(database)
+        database.rename(data_dir / DATABASE_NAME)
+        sync_path(data_dir)
+    except OSError as error:
+        raise DataDirError(f"{data_dir} cannot be written ({error.strerror}): check its disk.") from None

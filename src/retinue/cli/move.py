@@ -1,0 +1,149 @@
+"""`retinue move`: give this machine's node its new address, and tell the members where each of them is now."""
+
+from __future__ import annotations
+
+import argparse
+import time
+from collections.abc import Mapping, Sequence
+from urllib.parse import urlsplit
+
+import msgspec
+
+from retinue.cli import output
+from retinue.cli.doctor.gathering import Survey, survey_home
+from retinue.cli.doctor.reports import Report
+from retinue.cli.options import Subparsers, add_home_option, add_subcommand
+from retinue.client.blocking import call
+from retinue.errors import ClusterError, Conflict, NotFound, QuorumTimeout, SettingsError, Unreachable
+from retinue.home import addresses, process
+from retinue.home.files import Home, Identity, default_home, named_home
+from retinue.parsing import join_address, node_url
+
+COMMIT_TIMEOUT_S = 15.0
+REQUEST_TIMEOUT_S = 5.0
+_POLL_S = 0.2
+
+
+def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
+    """Add this subcommand."""
+    parser = add_subcommand(
+        subcommands, "move", _move, "go on after the address of this machine, or of all, has changed"
+    )
+    parser.set_defaults(needs_posix=True)
+    parser.add_argument(
+        "others", metavar="HOST[:PORT]", nargs="*", help="another member's new address, if those have changed too"
+    )
+    parser.add_argument("--address", help="this machine's (default: if the old one is gone, that of the route to them)")
+    add_home_option(parser)
+
+
+def _move(parsed: argparse.Namespace) -> int:
+    home = named_home(parsed.home) or default_home()
+    process.check_owner(home)
+    old = home.identity()
+    hints = [url for text in parsed.others for url in _urls_of(text, home)]
+    identity = _new_identity(old, parsed.address, [*hints, *home.member_urls()[1:]])
+    if identity != old:
+        _check_is_no_clone(home, hints)
+        if process.supervisor(home) == "other" and process.running(home):
+            raise Conflict(f"Another supervisor runs {old.name}: stop it there, and run this command again.")
+        process.stop(home)
+        addresses.check_ports(identity, with_redis=False)
+        home.write_identity(identity)
+    output.note(f"{identity.name} serves {identity.url}. {process.start(home)}")
+    survey, pending = _announce(home, hints)
+    absent = [survey.label(each.name) for each in survey.members if each.name not in survey.nodes]
+    lines = [f"{survey.label(name)} is at {report.status.own_url}." for name, report in survey.nodes.items()]
+    if absent:
+        here = urlsplit(identity.url).netloc
+        lines.append(f"No response from {', '.join(absent)}. Where the address has changed, run `retinue move {here}`.")
+    if pending:
+        lines.append("The nodes use these addresses now, and the next leader commits them.")
+    lines.append("Correct the addresses in the RETINUE_URL of applications.")
+    document = {"name": identity.name, "url": identity.url, "absent": absent, "committed": not pending}
+    return output.result(parsed, document, lambda: output.print_line("\n".join(lines)))
+
+
+def _urls_of(text: str, home: Home) -> list[str]:
+    """The URLs at which to look for a member on this host. Without a port, those of all members are tried."""
+    bare = text.removeprefix("https://").removesuffix("/")
+    try:
+        if bare.count(":") == 1 or "]:" in bare:
+            return [node_url(f"https://{bare}")]
+        host = addresses.parsed_address(bare)
+    except (ValueError, SettingsError):
+        raise SettingsError(f"{text[:80]!r} is not an address: give a member's HOST or HOST:PORT.") from None
+    ports = {urlsplit(url).port or addresses.DEFAULT_PORT for url in home.member_urls()}
+    return [f"https://{join_address(host, port)}" for port in sorted(ports)]
+
+
+def _new_identity(old: Identity, address: str | None, others: Sequence[str]) -> Identity:
+    if not (address or addresses.is_address_gone(old)):
+        return old
+    for towards in (*(urlsplit(url).hostname or "" for url in others), ""):
+        try:
+            new = addresses.new_identity(old.name, address, str(old.port), towards)
+        except SettingsError:
+            if address or not towards:
+                raise
+        else:
+            break
+    return msgspec.structs.replace(old, address=new.address, host=new.host)
+
+
+def _check_is_no_clone(home: Home, hints: Sequence[str]) -> None:
+    """Raise if this node does not run, and yet its member responds."""
+    identity = home.identity()
+    if process.running(home) is not None and not addresses.is_address_gone(identity):
+        own = survey_home(home, hints).own
+        if own is None or not own.status.shut_out:
+            return
+        raise Conflict(f"Nothing was changed. {own.status.why_not_serving}")
+    for report in survey_home(home, hints).nodes.values():
+        if report.status.own_label == identity.name:
+            raise Conflict(
+                f"{identity.name} still responds at {report.url}, so this machine is a clone of it. Nothing was "
+                "changed. Run `retinue leave --force` here, then join as a new member."
+            )
+
+
+def _announce(home: Home, hints: Sequence[str]) -> tuple[Survey, bool]:
+    """Tell all members that respond each other's addresses. Returns them, and whether a commit is outstanding."""
+    identity, deadline_s, has_waited = home.identity(), time.monotonic() + COMMIT_TIMEOUT_S, False
+    while True:
+        survey = survey_home(home, hints)
+        if (own := survey.own) is None:
+            raise ClusterError("The node does not respond: run `retinue restart`, then this command again.")
+        if own.status.shut_out or own.status.removed:
+            raise Conflict(f"The members were not told. {own.status.why_not_serving}")
+        urls = {name: report.status.own_url for name, report in survey.nodes.items()}
+        # By its label, because a node without data does not know which member it is.
+        urls |= {each.name: identity.url for each in survey.members if each.label == identity.name}
+        told = [_tell(home, report, urls) for report in survey.nodes.values() if report.status.cluster_id]
+        has_majority = 2 * len(survey.nodes) > len(survey.members)
+        if all(told) or not has_majority or time.monotonic() >= deadline_s:
+            return survey, not all(told)
+        if not has_waited:
+            output.note("Waiting for a leader to commit the addresses.")
+        has_waited = True
+        time.sleep(_POLL_S)
+
+
+def _tell(home: Home, report: Report, urls: Mapping[str, str]) -> bool:
+    """Send the addresses to one node, and return whether it has them from its log."""
+    known = {member.name for member in report.status.members}
+    body = {"urls": {name: url for name, url in urls.items() if name in known}}
+    token = home.operator_token()
+    try:
+        response = call(
+            report.url, "PUT", "/addresses", body, token=token, ca=home.ca_file, timeout_s=REQUEST_TIMEOUT_S
+        )
+        return not response.checked().json_object["pending"]
+    except (Unreachable, QuorumTimeout):
+        return False
+    except NotFound:
+        if report.status.release == "0.1.0":
+            raise Conflict(
+                f"{report.status.own_label} runs an older release: upgrade it, and run this again."
+            ) from None
+        return False  # Its members have just changed.

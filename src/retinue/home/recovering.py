@@ -1,0 +1,88 @@
+"""Turning the data of a stopped survivor into that of a new cluster of one node.
+
+The new cluster is made as by a restore, from all that this node holds. It keeps the peer secret, and so the CA, and the
+tokens. Its id supersedes the old one (`core/origin.py`), by which old members and clients recognise it.
+"""
+
+from __future__ import annotations
+
+import time
+import uuid
+from contextlib import closing
+
+import msgspec
+
+from retinue.backup.seeding import MAX_BASE_VERSION, seed, staged_store
+from retinue.core.entries import Configuration, Image
+from retinue.core.log import Log
+from retinue.core.messages import Promise
+from retinue.core.origin import BASE_STEP, successor_id
+from retinue.core.replica import Limits
+from retinue.core.takeover import Merge
+from retinue.errors import ClusterError, DiskFull
+from retinue.home import founding, process
+from retinue.home.files import Home
+from retinue.node import tickets
+from retinue.storage.directory import DataDirectory
+from retinue.storage.store import Store
+
+CLOCK_BEHIND_MARGIN = 10**12
+"""More versions than the lost members can have assigned beyond this node's last one."""
+
+
+class Recovered(msgspec.Struct, frozen=True):
+    """The result of a recovery."""
+
+    keys: int
+    cluster_id: str
+    version: int
+    """The version of all keys."""
+
+
+def recover(home: Home, old_cluster_id: str) -> Recovered:
+    """Replace the node's database atomically, if it is still that of `old_cluster_id`. Raises `RetinueError`."""
+    with process.kept_stopped(home):
+        with closing(Store(home.data_dir)) as store:
+            image = store.stream()
+            log = _whole_log(image)
+        if image.hard.cluster_id != old_cluster_id:
+            raise ClusterError(f"The data in {home.path} has changed meanwhile: run this command again.")
+        assert log.configuration is not None, "a node of a cluster has one"
+        base = _base_version(log.last)
+        cluster_id = successor_id(old_cluster_id, base, uuid.uuid4().hex)
+        metadata = {key: text for key, text in log.configuration.metadata.items() if not key.startswith(tickets.PREFIX)}
+        rows = ((key, msgspec.structs.replace(row, version=base, epoch=0)) for key, row in log.rows.live_items())
+        requests = {request_id: (base, fingerprint) for request_id, (_, fingerprint) in log.requests.items()}
+        directory = DataDirectory(home.data_dir)
+        try:
+            with staged_store(home.data_dir, founding.first_meta(home, home.identity())) as store:
+                seed(store, cluster_id, Configuration(0, metadata=metadata), rows, requests)
+        except DiskFull:
+            raise DiskFull(
+                f"There is not enough space in {home.data_dir} for a second copy of the data, so nothing was changed: "
+                "free some, and run this command again."
+            ) from None
+        finally:
+            directory.release()
+    return Recovered(len(log.rows), cluster_id, base)
+
+
+def _whole_log(image: Image) -> Log:
+    """Apply the entries above the trusted prefix too, as a take-over would: they may have been acknowledged."""
+    log, hard = Log(image), image.hard
+    above = [log.above[version] for version in sorted(log.above)]
+    own = Promise(hard.promised, hard.node_id, hard.voter, log.trusted, log.chain, 0, 0, image.epochs, None, above)
+    for entry in Merge(hard.promised, log.trusted, [own], log.requests, Limits().retention).entries():
+        log.accept(entry)
+        log.settle()
+    return log
+
+
+def _base_version(last: int) -> int:
+    """The microseconds since 1970, which no cluster's versions overtake, unless this machine's clock is behind."""
+    base = time.time_ns() // 1_000_000 * BASE_STEP
+    if base <= last:
+        base = (last + CLOCK_BEHIND_MARGIN) // BASE_STEP * BASE_STEP
+    if base > MAX_BASE_VERSION:
+        raise ClusterError(f"The new cluster would begin at version {base}, which is too high: check the clock.")
+    return base
