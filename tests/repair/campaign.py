@@ -1,0 +1,125 @@
+"""Schedules of faults on real homes under load, repaired by doing only what the doctor prints.
+
+    python -m tests.repair.campaign 7                    one schedule, step by step
+    python -m tests.repair.campaign 7 --faults wipe,kill lose_majority
+    python -m tests.repair.campaign 1000 --count 100 --jobs 3
+
+A seed determines the faults, but not the timing. Each schedule has its own user, network and process namespaces.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import random
+import shutil
+import subprocess
+import sys
+import tempfile
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from retinue.client.cluster_url import parse_cluster_url
+from tests.repair.application import Application
+from tests.repair.faults import Faults
+from tests.repair.machines import Site, log
+from tests.repair.repairing import Operator
+from tests.waiting import wait_until
+
+ROUNDS = 2
+ISOLATED = ("unshare", "--map-root-user", "--net", "--pid", "--fork", "--kill-child", "--mount-proc")
+_INIT = 'mount -t tmpfs tmpfs /run && "$@"; exit $?'  # The shell reaps the nodes. Without /run there is no systemd.
+
+
+def _grow(site: Site, size: int) -> None:
+    while len(site.with_nodes()) < size:
+        site.spare().must(site.leader().must("retinue invite").strip())
+
+
+def _replicated(site: Site, application: Application) -> set[str]:
+    """Wait until every machine has the keys that are acknowledged by now, and return those."""
+    keys, trusted = set(application.ledger), site.leader().status().get("trusted", 0)
+    for machine in site.with_nodes():
+        wait_until(lambda m=machine: m.status().get("trusted", 0) >= trusted, f"{machine} catches up", 60, poll_s=0.1)
+    return keys
+
+
+def run_schedule(seed: int, folder: Path, rounds: list[list[str]], source: str) -> str:
+    """Run a schedule in these namespaces, and return its summary."""
+    rng, site = random.Random(seed), Site(folder, source)
+    size, first, faults = rng.choice([3, 3, 3, 3, 4, 5]), site.spare(), Faults(site, rng)
+    first.must("retinue init")
+    url = first.must("retinue token create --role write --name app").strip().removeprefix("RETINUE_URL=")
+    application, summary, failed = Application(site, parse_cluster_url(url).token), [], 0
+    for wanted in rounds:
+        _grow(site, size)
+        application.wait_for_writes()
+        safe, size = _replicated(site, application), 3
+        faults.take_snapshot(rng.choice(site.with_nodes()))
+        summary.append(",".join(faults.draw(wanted)))
+        interruption = faults.interruption("home", "data", "staging", "members") if rng.random() < 0.3 else None
+        operator = Operator(site, rng, interruption)
+        operator.repair()
+        application.wait_for_writes()
+        if faults.returning:
+            faults.bring_back()
+            operator.repair()
+            application.wait_for_writes()
+        application.check_ledger(safe, may_have_lost=operator.was_told_of_loss)
+        failed += operator.failed_commands
+    application.finish()
+    site.leader().must("retinue verify")
+    return (
+        f"{' '.join(summary)}: {len(application.history)} operations, {len(application.ledger)} keys, "
+        f"{len(application.excused)} lost as announced, {failed} advised commands failed"
+    )
+
+
+def run_isolated(seed: int, folder: Path, *options: str, quiet: bool = True) -> subprocess.CompletedProcess[str]:
+    """Run a schedule in new namespaces. The last line of its output is the summary, or the failure."""
+    command = [sys.executable, "-m", __spec__.name, str(seed), "--inside", str(folder), *options]
+    return subprocess.run(
+        [*ISOLATED, "sh", "-c", _INIT, "sh", *command],
+        cwd=Path(__file__).parents[2],
+        env={name: value for name, value in os.environ.items() if not name.startswith("RETINUE_")},
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE if quiet else None,
+        stderr=subprocess.STDOUT,
+        text=True,
+        check=False,
+    )
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("seed", type=int)
+    parser.add_argument("--count", type=int, default=1)
+    parser.add_argument("--jobs", type=int, default=2)
+    parser.add_argument("--faults", nargs="+", default=[], help="the faults of each round, instead of random ones")
+    parser.add_argument("--source", default="", help="the src directory of the release to run")
+    parser.add_argument("--inside", type=Path, help=argparse.SUPPRESS)
+    parsed = parser.parse_args()
+    if parsed.inside:
+        rounds = [each.split(",") for each in parsed.faults] or [[] for _ in range(ROUNDS)]
+        log(run_schedule(parsed.seed, parsed.inside, rounds, parsed.source))
+        return 0
+
+    def passes(seed: int) -> bool:
+        folder = Path(tempfile.mkdtemp(prefix=f"retinue-repair-{seed}-"))
+        options = ["--source", parsed.source, *(["--faults", *parsed.faults] if parsed.faults else [])]
+        done = run_isolated(seed, folder, *options, quiet=parsed.count > 1)
+        (folder / "schedule.log").write_text(done.stdout or "")
+        last = (done.stdout or "\n").splitlines()[-1][:300]
+        print(f"{seed}: {f'FAILED, see {folder}' if done.returncode else 'passed'} {last}", flush=True)
+        if not done.returncode:
+            shutil.rmtree(folder)
+        return not done.returncode
+
+    with ThreadPoolExecutor(parsed.jobs) as pool:
+        passed = sum(pool.map(passes, range(parsed.seed, parsed.seed + parsed.count)))
+    print(f"{passed} of {parsed.count} schedules passed")
+    return int(passed < parsed.count)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,32 @@
+"""Schedules of the repair campaign: a few in every run, and a hundred with `--long`."""
+
+import shutil
+import subprocess
+
+import pytest
+
+from tests.repair.campaign import ISOLATED, run_isolated
+
+pytestmark = pytest.mark.timeout(900)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def namespaces():
+    if missing := [name for name in ("ip", "unshare", "nsenter", "hostname") if not shutil.which(name)]:
+        pytest.skip(f"needs {', '.join(missing)}")
+    trial = [*ISOLATED, "sh", "-c", "mount -t tmpfs tmpfs /run && ip link add lan type bridge"]
+    if subprocess.run(trial, capture_output=True, check=False).returncode:
+        pytest.skip("only root may mount in namespaces of its own, and not in every container")
+
+
+@pytest.mark.parametrize(("seed", "faults"), [(1, "lose_majority"), (2, "new_addresses,wipe"), (3, "join,clone")])
+def test_the_printed_advice_repairs(tmp_path, seed, faults):
+    done = run_isolated(seed, tmp_path, "--faults", faults)
+    assert done.returncode == 0, done.stdout
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(1000, 1100))
+def test_a_random_schedule(tmp_path, seed):
+    done = run_isolated(seed, tmp_path)
+    assert done.returncode == 0, done.stdout
