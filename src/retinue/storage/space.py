@@ -12,6 +12,7 @@ and a snapshot also `VACUUM` a file that is mostly free: they pass over all its 
 from __future__ import annotations
 
 import logging
+import os
 import sqlite3
 import time
 
@@ -38,6 +39,15 @@ _NOT_NOW = (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR_WRITE, sqlite3.SQLITE_CANT
 def enable_vacuum(db: Database) -> None:
     """Request the pointer map. That takes effect in a blank database, or with the next `VACUUM`."""
     db.execute(f"PRAGMA auto_vacuum={_INCREMENTAL}").close()
+
+
+def _lacks_directory(error: sqlite3.Error) -> bool:
+    """Whether SQLite found no directory for a temporary file. It may report that as an I/O error of no special kind."""
+    if getattr(error, "sqlite_errorcode", None) not in (sqlite3.SQLITE_IOERR, sqlite3.SQLITE_IOERR_GETTEMPPATH):
+        return False
+    named = (os.environ.get(name, "") for name in ("SQLITE_TMPDIR", "TMPDIR"))
+    places = (*named, "/var/tmp", "/usr/tmp", "/tmp", ".")  # noqa: S108 - SQLite's own list
+    return not any(os.access(place, os.W_OK | os.X_OK) for place in places)
 
 
 class Space:
@@ -110,7 +120,7 @@ class Space:
             enable_vacuum(self._db)
             self._db.execute("VACUUM").close()
         except sqlite3.Error as error:
-            if getattr(error, "sqlite_errorcode", None) not in _NOT_NOW:
+            if getattr(error, "sqlite_errorcode", None) not in _NOT_NOW and not _lacks_directory(error):
                 raise
             log.warning(
                 "%s keeps its free space, because it could not be rebuilt (%s): the next start tries again, and needs"
