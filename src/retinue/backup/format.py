@@ -40,6 +40,8 @@ class Header(msgspec.Struct, frozen=True):
     taken_ms: Annotated[int, msgspec.Meta(ge=0, lt=(1 << 53) // 1000)]
     node: str = ""
     """The member that served it."""
+    label: str | UnsetType = UNSET
+    """The operator's name for that member."""
 
 
 class Record(msgspec.Struct, omit_defaults=True, gc=False):
@@ -82,9 +84,9 @@ class Encoder:
         self._digest = hashlib.sha256()
         self._keys = 0
 
-    def header(self, cluster_id: str, version: int, taken_ms: int, node: str) -> bytes:
+    def header(self, cluster_id: str, version: int, taken_ms: int, node: str, label: str = "") -> bytes:
         """The first line."""
-        return self._lines([Header(FORMAT, FORMAT_VERSION, cluster_id, version, taken_ms, node)])
+        return self._lines([Header(FORMAT, FORMAT_VERSION, cluster_id, version, taken_ms, node, label or UNSET)])
 
     def records(self, rows: Iterable[tuple[str, Row]]) -> bytes:
         """A line for each row."""

@@ -82,9 +82,8 @@ def _backup(parsed: argparse.Namespace) -> int:
         output.warn(f"{file} was a backup of another cluster, and is kept as {kept[0]}.")
         document["kept"] = str(kept[0])
     verdict = "The file is intact." if parsed.check else "Verified." if is_piped else "Read back and verified."
-    message = (
-        f"{_keys(summary.keys)} at version {header.version}, from {header.node}, as of {_taken(header)}. {verdict}"
-    )
+    source = header.label or header.node
+    message = f"{_keys(summary.keys)} at version {header.version}, from {source}, as of {_taken(header)}. {verdict}"
     return output.result(parsed, document, lambda: (output.note if is_piped else output.print_line)(message))
 
 

@@ -39,7 +39,7 @@ async def backup(request: NodeRequest) -> Response:
 
 async def _chunks(request: NodeRequest, state: BackupState) -> AsyncGenerator[bytes, None]:
     node, connection, encoder, rows = request.node, request.connection, Encoder(), state.rows.drain()
-    yield encoder.header(state.cluster_id, state.version, state.taken_ms, node.name)
+    yield encoder.header(state.cluster_id, state.version, state.taken_ms, node.name, node.label_of(node.name))
     try:
         while not connection.is_closing and (chunk := await node.jobs.run(_encode_chunk(encoder, state, rows))):
             yield chunk
