@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 from retinue import tokens
 from retinue.cli import output
@@ -14,9 +14,10 @@ from retinue.cli.options import Subparsers, add_subcommand, add_url_option
 from retinue.client.blocking import call
 from retinue.client.cluster_url import is_cluster_url, parse_cluster_url
 from retinue.client.exchange import NotSent, explained, parse_address
-from retinue.client.trust import download_cas
+from retinue.client.trust import CONNECT_TO, download_cas
 from retinue.cluster.local import addresses, running_cluster
 from retinue.errors import RetinueError, SettingsError, Unreachable
+from retinue.home import process
 from retinue.home.files import Home
 from retinue.tls.identity import ca_hash, split_certificates
 
@@ -83,8 +84,8 @@ def resolved_cluster(parsed: argparse.Namespace) -> Iterator[None]:
 
 @contextmanager
 def as_operator_of(home: Home) -> Iterator[None]:
-    """For the block, give subcommands the CA and the operator's token of a home."""
-    with _environment({"RETINUE_CA": str(home.ca_file), "RETINUE_TOKEN": home.operator_token()}):
+    """For the block, let subcommands reach a home's cluster with the operator's token."""
+    with _environment(_access_to(home) | {"RETINUE_TOKEN": home.operator_token()}):
         yield
 
 
@@ -95,6 +96,7 @@ def _environment(variables: dict[str, str]) -> Iterator[None]:
     try:
         yield
     finally:
+        CONNECT_TO.clear()
         for name, value in before.items():
             if value is None:
                 del os.environ[name]
@@ -109,21 +111,28 @@ def _resolve(parsed: argparse.Namespace) -> dict[str, str]:
     if not text:
         cluster = running_cluster(os.environ)
         if (home := chosen_home(parsed, has_local_cluster=cluster is not None)) is not None:
-            return {"RETINUE_URL": ",".join(home.member_urls()), **_credentials(home)}
+            return {"RETINUE_URL": ",".join(home.member_urls()), **_access_to(home)}
         if cluster is None and not (parsed.subcommand == "token" and getattr(parsed, "file", None)):
             check_no_hidden_home()
         return {"RETINUE_CA": str(cluster.ca_file)} if cluster is not None and cluster.ca_file else {}
     if not is_cluster_url(text):
         home = chosen_home(parsed, has_local_cluster=False)
         is_of_home = home is not None and home.exists() and {*addresses(text, {})} <= {*home.member_urls()}
-        return _credentials(home) if home is not None and is_of_home else {}
+        return _access_to(home) if home is not None and is_of_home else {}
     url = parse_cluster_url(text)
     parsed.url = url.nodes[0] if parsed.subcommand in _MEASURING else ",".join(url.nodes)
     variables = {"RETINUE_TOKEN": url.token, "RETINUE_CA": ",".join(url.hashes)}
     return {name: value for name, value in variables.items() if value}
 
 
-def _credentials(home: Home) -> dict[str, str]:
-    """The CA of a home, and its operator's token unless another is given."""
+def _access_to(home: Home) -> dict[str, str]:
+    """The CA of a home, and its operator's token unless another is given.
+
+    Also routes the node's advertised address to where it listens: behind NAT, its own machine may not reach the former.
+    """
+    with suppress(SettingsError):  # Its settings may have been edited since it started.
+        if process.running(home) is not None:
+            advertised = parse_address(home.identity().url)
+            CONNECT_TO[advertised.host, advertised.port] = parse_address(process.own_url(home)).host
     token = tokens.from_environment() or home.operator_token()
     return {"RETINUE_CA": str(home.ca_file), "RETINUE_TOKEN": token}

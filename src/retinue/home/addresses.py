@@ -84,7 +84,17 @@ def _listening_host(address: str) -> str:
             pass
         else:
             return address
-    return "::" if ":" in address else "0.0.0.0"  # noqa: S104 - other machines must reach the node
+    return wildcard_for(address)
+
+
+def wildcard_for(address: str) -> str:
+    """The wildcard on which a node is reached at this address: `::` if that is, or resolves to, one of IPv6."""
+    try:
+        socket.getaddrinfo(address, None, socket.AF_INET6)
+        listen("::", 0).close()
+    except (OSError, UnicodeError):
+        return "::" if ":" in address else "0.0.0.0"  # noqa: S104 - other machines must reach the node
+    return "::"
 
 
 def is_address_gone(identity: Identity) -> bool:
@@ -109,7 +119,10 @@ def check_address(identity: Identity) -> None:
 
 def listen(host: str, port: int) -> socket.socket:
     """A listening socket. Raises `OSError`."""
-    return socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    return socket.create_server(
+        (host, port), family=family, dualstack_ipv6=host == "::" and socket.has_dualstack_ipv6()
+    )
 
 
 def check_ports(identity: Identity, *, with_redis: bool = True) -> None:

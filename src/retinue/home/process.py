@@ -77,9 +77,8 @@ def supervisor(home: Home) -> Supervisor | None:
     """What runs the node, or ran it last; `None` if that is not known."""
     if systemd.is_installed(home):
         return "systemd"
-    if (process := running(home)) is not None:
-        logs = [file for file in _open_files(process) if Path(file).name.startswith(home.log_file.name)]
-        return "background" if logs else "other"
+    if (process := running(home)) is not None and (files := _open_files(process)):  # They may be hidden from us.
+        return "background" if any(Path(file).name.startswith(home.log_file.name) for file in files) else "other"
     return "background" if home.log_file.exists() else None
 
 

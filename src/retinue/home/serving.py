@@ -24,6 +24,8 @@ def serve(home: Home, flags: Mapping[str, object], on_listening: Callable[[], No
     settings = home.settings(identity, flags)
     if settings.host == identity.host:
         addresses.check_address(identity)
+        if settings.listens_everywhere and addresses.wildcard_for(identity.address) == "::":  # DNS may have changed.
+            settings = home.settings(identity, {**flags, "host": "::"})
 
     async def accompany(node: Node) -> None:
         node.driver.directory.own_label = identity.name
