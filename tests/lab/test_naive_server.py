@@ -27,6 +27,8 @@ from retinue.lab.targets.opening import Where, open_target
 SERVER = Path(__file__).parents[2] / "examples" / "naive_server.py"
 FOLLOWERS = 5
 DELAY_MS = 300
+LONG_DELAY_MS = 1000
+"""A busy machine responds so late that, with shorter delays, every send has left by then and none is lost."""
 
 
 class Naive:
@@ -39,12 +41,12 @@ class Naive:
 
 
 @contextmanager
-def naive_cluster(quorum: int) -> Iterator[Naive]:
+def naive_cluster(quorum: int, delay_ms: int = DELAY_MS) -> Iterator[Naive]:
     """Start the server on consecutive ports."""
     ports = free_ports(FOLLOWERS + 1)
     while ports[-1] != ports[0] + FOLLOWERS:
         ports = free_ports(FOLLOWERS + 1)
-    environment = {"PORT": str(ports[0]), "WRITE_QUORUM": str(quorum), "MAX_DELAY_MS": str(DELAY_MS)}
+    environment = {"PORT": str(ports[0]), "WRITE_QUORUM": str(quorum), "MAX_DELAY_MS": str(delay_ms)}
     words = [sys.executable, str(SERVER)]
     with subprocess.Popen(words, env=os.environ | environment, stdout=subprocess.PIPE, text=True) as process:
         try:
@@ -63,6 +65,7 @@ def run_faults(cluster: Naive, out: Path, capsys: pytest.CaptureFixture[str], *o
     return json.loads(capsys.readouterr().out)
 
 
+@pytest.mark.timeout(300)
 def test_the_command_finds_the_faults_and_names_what_was_lost(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -75,7 +78,8 @@ def test_the_command_finds_the_faults_and_names_what_was_lost(
         promised = re.search("surviv|one disk", json.dumps(summary))
         assert not promised, "it keeps everything in memory, and nothing was stopped"
 
-        document = run_faults(cluster, tmp_path, capsys)
+    with naive_cluster(quorum=3, delay_ms=LONG_DELAY_MS) as cluster:
+        document = run_faults(cluster, tmp_path, capsys, "--probe-keys=48")
         assert {name: verdict["answer"] for name, verdict in document["summary"]["verdicts"].items()} == {
             "acknowledged_writes_kept": "yes",
             "linearizable": "yes",

@@ -106,15 +106,15 @@ class Watch:
         return True
 
     async def _read(self, node: str, keys: Sequence[str]) -> dict[str, Cell]:
-        cells = {key: cell for key, seen in self.changes[node].items() if (cell := seen[-1]) is not None}
+        read: dict[str, Cell | None] = {}
         for key in keys:
             seen = await self._target.read(node, key)
             if not seen.responded:
                 raise ClusterError(f"{node} did not return the key {key}: {seen.detail}")
-            cells.pop(key, None)
-            if seen.cell is not None:
-                cells[key] = seen.cell
-        return cells
+            read[key] = seen.cell
+        # Only now take the other keys' last cells: a concurrent poll may have recorded newer ones meanwhile.
+        cells = {key: changes[-1] for key, changes in self.changes[node].items()} | read
+        return {key: cell for key, cell in cells.items() if cell is not None}
 
     def settled(self, leader: str, waited_ms: float) -> Settled:
         """The latest dumps, compared with the leader's."""

@@ -200,21 +200,26 @@ class ReplicationProbe:
     def _known(self, settled: Settled, quorum: int) -> KnownWrites:
         """Add the keys whose differences lost sends cannot explain."""
         known = known_from(self._observed.history, settled)
-        confirmed: set[str] = set()
         once = [copies(settled, key) for key in self.acknowledged(Kind.ONCE)]
+        late = [copies(settled, key) for key in self.acknowledged(Kind.LATE_DELETE)]
         raced = _keys_of(self.differences(settled, Kind.RACED))
+        undeleted = _keys_of(self.differences(settled, Kind.RACED_DELETE)) - {*settled.dumps.get(settled.leader, {})}
+        confirmed: set[str] = set()
         if once and min(once) == len(settled.differences):
-            confirmed |= raced
+            confirmed = raced | undeleted if late and min(late) == min(once) else raced
         elif once:
             # One less than the fewest copies of any write, because sends in flight at the quorum add to those.
             fewest = min(*once, quorum or min(once)) - 1
-            confirmed |= {key for key in raced if copies(settled, key) < fewest}
-        if self.acknowledged(Kind.LATE_DELETE) and not _keys_of(self.differences(settled, Kind.LATE_DELETE)):
-            undeleted = (
-                _keys_of(self.differences(settled, Kind.RACED_DELETE)) - settled.dumps.get(settled.leader, {}).keys()
-            )
-            confirmed |= undeleted if once and min(once) == len(settled.differences) else set()
+            deletes_arrive = late and min(late) >= min(once) and self._saw_a_late_delete()
+            suspects = raced | undeleted if deletes_arrive else raced
+            confirmed = {key for key in suspects if copies(settled, key) < fewest}
         return known._replace(confirmed=confirmed, deleted_once=self.keys[Kind.RACED_DELETE])
+
+    def _saw_a_late_delete(self) -> bool:
+        """Whether a follower had a key that raced with nothing, and then no longer had it."""
+        followers = [changes for node, changes in self.watch.changes.items() if node != self._observed.leader]
+        histories = (changes.get(key, []) for changes in followers for key in self.keys[Kind.LATE_DELETE])
+        return any(any(cells) and cells[-1] is None for cells in histories)
 
 
 def copies(settled: Settled, key: str) -> int:

@@ -1,0 +1,23 @@
+"""What a watch records of the replicas."""
+
+import asyncio
+
+from retinue.lab.settling import Watch
+from tests.lab.simulating import on_target
+
+
+def test_a_slow_poll_does_not_undo_what_a_faster_one_has_seen():
+    """The key would seem to have gone and come back."""
+
+    async def scenario(target):
+        watch = Watch(target)
+        watch.keys = [f"other{number}" for number in range(200)]
+        slow = asyncio.create_task(watch.poll())
+        await target.write("key", "value")
+        watch.keys = ["key"]
+        await watch.poll()
+        assert not slow.done()
+        await slow
+        return [cell and cell.value for cell in watch.changes[await target.leader()]["key"]]
+
+    assert on_target(scenario) == ["value"]
