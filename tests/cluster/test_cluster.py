@@ -124,7 +124,7 @@ def test_the_write_quorum_setting_applies_only_when_it_has_changed(tmp_path: Pat
     # After a start without the setting, the same number counts as changed.
     with Cluster(tmp_path, ports) as cluster:
         assert quorum(cluster) == 1
-    with Cluster(tmp_path, ports, {"write_quorum": "2"}) as cluster:
+    with Cluster(tmp_path, ports, {"write_quorum": "2", "leader_returns": "false"}) as cluster:
         assert quorum(cluster) == 2
         change(cluster)
         # So does one given on the command line.
