@@ -28,6 +28,11 @@ class _Files(http.server.SimpleHTTPRequestHandler):
         if self.path == "/events":
             self.send_response(204)
             self.end_headers()
+        elif self.path == "/blank":
+            self.send_response(200)
+            self.send_header("Content-Type", "text/html")
+            self.end_headers()
+            self.wfile.write(b'<!doctype html><link rel="icon" href="data:,">')
         else:
             super().do_GET()
 
@@ -65,6 +70,31 @@ def browser() -> Iterator[Browser]:
         running = playwright.chromium.launch(executable_path=found, args=arguments)
         yield running
         running.close()
+
+
+@pytest.fixture(scope="package")
+def _blank_page(browser: Browser) -> Iterator[Page]:
+    page = browser.new_page()
+    yield page
+    page.close()
+
+
+@pytest.fixture
+def scripts(files: str, _blank_page: Page) -> Iterator[Page]:
+    """An empty page in which a test imports the scripts. It is reloaded for each test: a new one takes seconds."""
+    messages: list[object] = []
+
+    def note(message: object) -> None:
+        messages.append(message)
+
+    for event in ("console", "pageerror"):
+        _blank_page.on(event, note)
+    _blank_page.goto(f"{files}blank")
+    yield _blank_page
+    _blank_page.goto("about:blank")
+    for event in ("console", "pageerror"):
+        _blank_page.remove_listener(event, note)
+    assert messages == []
 
 
 @pytest.fixture

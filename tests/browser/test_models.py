@@ -6,11 +6,11 @@ from typing import get_args
 
 import msgspec
 import pytest
+from playwright.sync_api import Page
 
 from retinue.lab.theory import delay_dist, latency_dist
 from retinue.live.events import LiveEvent, TickEvent, WriteEvent
 from retinue.settings import Distribution
-from tests.browser.conftest import OpenPage
 
 FOLLOWERS = 5
 PROBABILITIES = [0.01, 0.5, 0.99]
@@ -48,12 +48,11 @@ SIMULATION = """async () => {
 }"""
 
 
-def test_theory_matches_the_lab_for_every_delay_distribution(files: str, open_page: OpenPage) -> None:
-    page = open_page(files).page
+def test_theory_matches_the_lab_for_every_delay_distribution(scripts: Page) -> None:
     for distribution in get_args(Distribution):
         for min_ms, max_ms in ((20, 300), (300, 300)):
             config = {"delay_distribution": distribution, "min_delay_ms": min_ms, "max_delay_ms": max_ms}
-            by_quorum = page.evaluate(THEORY, [config, FOLLOWERS, PROBABILITIES, TIMES_MS])
+            by_quorum = scripts.evaluate(THEORY, [config, FOLLOWERS, PROBABILITIES, TIMES_MS])
             assert len(by_quorum) == FOLLOWERS
             for quorum, actual in enumerate(by_quorum, 1):
                 expected = latency_dist(delay_dist(distribution, min_ms, max_ms), quorum, FOLLOWERS)
@@ -61,8 +60,8 @@ def test_theory_matches_the_lab_for_every_delay_distribution(files: str, open_pa
                 assert actual["cdf"] == pytest.approx(expected.cdf(TIMES_MS), abs=1e-6), (config, quorum)
 
 
-def test_simulated_events_match_the_schemas_of_a_node(files: str, open_page: OpenPage) -> None:
-    encoded = open_page(files).page.evaluate(SIMULATION)
+def test_simulated_events_match_the_schemas_of_a_node(scripts: Page) -> None:
+    encoded = scripts.evaluate(SIMULATION)
     events = [msgspec.json.decode(text, type=LiveEvent) for text in encoded]
     assert {type(event) for event in events} == set(get_args(LiveEvent))
     ticks = [event for event in events if isinstance(event, TickEvent)]

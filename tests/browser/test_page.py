@@ -7,7 +7,7 @@ from importlib import resources
 from typing import Any
 
 import pytest
-from playwright.sync_api import expect
+from playwright.sync_api import Page, expect
 
 from retinue.live.assets import PAGE
 from tests.browser.conftest import OpenPage
@@ -98,7 +98,7 @@ def test_axe_finds_nothing(files: str, open_page: OpenPage, scheme: str) -> None
         assert [(each["id"], each["nodes"][0]["html"]) for each in found["violations"]] == []
 
 
-def test_the_curve_of_a_fixed_delay_does_not_dwarf_the_histogram(files: str, open_page: OpenPage) -> None:
+def test_the_curve_of_a_fixed_delay_does_not_dwarf_the_histogram(scripts: Page) -> None:
     highest = """async () => {
         const { Latencies } = await import("./latencies.js");
         const latencies = new Latencies();
@@ -107,11 +107,11 @@ def test_the_curve_of_a_fixed_delay_does_not_dwarf_the_histogram(files: str, ope
         latencies.follow({ latencies: () => {} }, tick);
         return Math.max(...latencies.curve);
     }"""
-    assert open_page(files).page.evaluate(highest) == 1
+    assert scripts.evaluate(highest) == 1
 
 
 @pytest.mark.parametrize("paused", [False, True])
-def test_a_page_that_skipped_frames_still_pauses_at_the_response(files: str, open_page: OpenPage, paused: bool) -> None:
+def test_a_page_that_skipped_frames_still_pauses_at_the_response(scripts: Page, paused: bool) -> None:
     stands_at = """async (paused) => {
         const [{ History }, { Moment }] = await Promise.all([import("./history.js"), import("./moment.js")]);
         const history = Object.assign(new History(), { ticks: [{ t: 1000 }] });
@@ -123,7 +123,7 @@ def test_a_page_that_skipped_frames_still_pauses_at_the_response(files: str, ope
         moment.run(0);
         return moment.now;
     }"""
-    assert open_page(files).page.evaluate(stands_at, paused) == 1150
+    assert scripts.evaluate(stands_at, paused) == 1150
 
 
 def test_the_canvas_does_not_move_when_the_client_text_changes(files: str, open_page: OpenPage) -> None:
@@ -134,7 +134,7 @@ def test_the_canvas_does_not_move_when_the_client_text_changes(files: str, open_
     assert len(set(open_page(files).page.evaluate(tops))) == 1
 
 
-def test_a_hung_browser_does_not_skip_ahead_to_far_replication(files: str, open_page: OpenPage) -> None:
+def test_a_hung_browser_does_not_skip_ahead_to_far_replication(scripts: Page) -> None:
     """The story "Fire" kills the leader after the response, and before the far followers get the entry at 800 ms."""
     passed_ms = """async () => {
         const simulation = new (await import("./simulation.js")).Simulation();
@@ -146,19 +146,18 @@ def test_a_hung_browser_does_not_skip_ahead_to_far_replication(files: str, open_
         await answer;
         return simulation.time.now - begun;
     }"""
-    assert open_page(files).page.evaluate(passed_ms) < 800
+    assert scripts.evaluate(passed_ms) < 800
 
 
-def test_acknowledgements_keep_their_order_when_the_leader_responds_later(files: str, open_page: OpenPage) -> None:
+def test_acknowledgements_keep_their_order_when_the_leader_responds_later(scripts: Page) -> None:
     drawn = """async ([took, near]) => {
         const { copyAt } = await import("./lanes.js");
         const write = { acked: { a: 20, b: 10, c: 20, d: 50 }, k: 2, outcome: "committed", took };
         return [..."bacd"].map((name) => Object.values(copyAt(write, name, () => near)));
     }"""
-    page = open_page(files).page
-    assert page.evaluate(drawn, [21, True])[1] == [21, "decides", "21 ms, the 2nd: saved"]
-    assert page.evaluate(drawn, [51, True])[1] == [20, "decides", "20 ms, the 2nd"]
-    assert [copy[:2] for copy in page.evaluate(drawn, [40, False])] == [
+    assert scripts.evaluate(drawn, [21, True])[1] == [21, "decides", "21 ms, the 2nd: saved"]
+    assert scripts.evaluate(drawn, [51, True])[1] == [20, "decides", "20 ms, the 2nd"]
+    assert [copy[:2] for copy in scripts.evaluate(drawn, [40, False])] == [
         [10, "early"],
         [20, "decides"],
         [20, "early"],
@@ -166,7 +165,7 @@ def test_acknowledgements_keep_their_order_when_the_leader_responds_later(files:
     ]
 
 
-def test_the_end_of_the_axis_is_not_reported_as_a_latency(files: str, open_page: OpenPage) -> None:
+def test_the_end_of_the_axis_is_not_reported_as_a_latency(scripts: Page) -> None:
     script = """async (slow) => {
         const [{ Latencies }, { nearlyAll }] = await Promise.all([import("./latencies.js"), import("./pile.js")]);
         const latencies = new Latencies();
@@ -175,6 +174,5 @@ def test_the_end_of_the_axis_is_not_reported_as_a_latency(files: str, open_page:
         latencies.follow({ latencies: (since, from, to, see) => [see(500, 97), see(slow, 3)] }, tick);
         return nearlyAll(latencies);
     }"""
-    page = open_page(files).page
-    assert page.evaluate(script, 900) == "99 of 100 within 900 ms"
-    assert page.evaluate(script, 3000) == "1 of 100 over 1050 ms"
+    assert scripts.evaluate(script, 900) == "99 of 100 within 900 ms"
+    assert scripts.evaluate(script, 3000) == "1 of 100 over 1050 ms"
