@@ -204,7 +204,15 @@ def run_and_check(shared, prefix, max_delay_ms, faults, writes):
     assert (list(judgement.violations), judgement.undecided) == ([], 0)
 
 
-@pytest.mark.parametrize(("max_delay_ms", "faults", "writes"), [(0, 0, 1500), (20, 0, 300), (0, 1, 400), (20, 1, 200)])
+@pytest.mark.parametrize(
+    ("max_delay_ms", "faults", "writes"),
+    [
+        (0, 0, 1500),
+        (20, 1, 200),
+        pytest.param(20, 0, 300, marks=pytest.mark.long),
+        pytest.param(0, 1, 400, marks=pytest.mark.long),
+    ],
+)
 def test_the_history_is_linearizable_across_keys_and_a_watch_replays_it(shared, max_delay_ms, faults, writes):
     run_and_check(shared, f"short{max_delay_ms}-{faults}/", max_delay_ms, faults, writes)
 

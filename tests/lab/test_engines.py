@@ -69,6 +69,7 @@ def test_latency_grows_with_the_quorum(
     assert not [path for path in out.iterdir() if path.name.startswith("retinue-engine")]
 
 
+@pytest.mark.parametrize("engine", ["valkey", pytest.param("postgres", marks=pytest.mark.long), "etcd"])
 def test_each_replica_has_its_distance(engine: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     options = ["--distances-ms", "200,5", "--writes", "5", "--concurrency", "1", "--memory", "--out", str(tmp_path)]
     document = measured(capsys, "quorum", "--on", engine, *options)

@@ -163,7 +163,7 @@ def is_up(server: redis.Redis) -> bool:
     return bool(server.info("replication")["master_link_status"] == "up")
 
 
-@pytest.mark.parametrize("program", [VALKEY, REDIS])
+@pytest.mark.parametrize("program", [pytest.param(VALKEY, marks=pytest.mark.long), REDIS])
 def test_a_real_server_has_everything_while_clients_write(
     new_cluster: Cluster, connect: Connect, tmp_path: Path, program: str
 ) -> None:
