@@ -7,6 +7,7 @@ secret, with which nodes authenticate each other, has its own file.
 from __future__ import annotations
 
 import enum
+import errno
 import hashlib
 import hmac
 import logging
@@ -15,6 +16,7 @@ import secrets
 import stat
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -78,9 +80,11 @@ def create(file: Path, role: str) -> str:
     line = f"{role} {hashlib.sha256(token.encode()).hexdigest()}\n"
     try:
         descriptor = os.open(file, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
-        with os.fdopen(descriptor, "a", encoding="ascii") as lines:
-            _check_private(file, lines.fileno())
-            lines.write(line)
+        with os.fdopen(descriptor, "ab", buffering=0) as lines:
+            _check_private(file, descriptor)
+            if (written := lines.write(line.encode())) < len(line):  # Half a line would make the whole file unusable.
+                lines.truncate(lines.tell() - written)
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
     except OSError as error:
         raise SettingsError(f"The token file {file} cannot be written: {error.strerror}.") from None
     return token
@@ -101,6 +105,8 @@ def create_secret(file: Path) -> None:
         new.write_bytes(new_secret() + b"\n")
         new.replace(file)
     except OSError as error:
+        with suppress(OSError):
+            new.unlink()
         raise SettingsError(f"The peer secret {file} cannot be written: {error.strerror}.") from None
 
 

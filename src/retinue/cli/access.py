@@ -11,15 +11,14 @@ from typing import Any
 
 from retinue import tokens
 from retinue.cli import output
+from retinue.cli.changes import REQUEST_TIMEOUT_S, ask_leader
 from retinue.cli.options import Subparsers, add_subcommand, add_url_option
 from retinue.client.blocking import Client
 from retinue.client.cluster_url import ClusterUrl
 from retinue.client.exchange import quoted
 from retinue.cluster.local import addresses
-from retinue.errors import NotFound, RetinueError, SettingsError
+from retinue.errors import SettingsError
 from retinue.platforms import require_posix
-
-REQUEST_TIMEOUT_S = 30.0
 
 
 class _TokenFileOption(argparse.Action):
@@ -57,16 +56,16 @@ def _token_help(parser: argparse.ArgumentParser) -> int:
     parser.error("missing subcommand: create, list or revoke")
 
 
-def _ask_leader(parsed: argparse.Namespace, method: str, path: str, body: object = None) -> dict[str, Any]:
-    with Client(",".join(addresses(parsed.url, os.environ)), token=tokens.from_environment()) as client:
-        return client.request(method, path, body, timeout_s=REQUEST_TIMEOUT_S, at_leader=method != "GET")
+def _client(parsed: argparse.Namespace) -> Client:
+    return Client(",".join(addresses(parsed.url, os.environ)), token=tokens.from_environment())
 
 
 def _create(parsed: argparse.Namespace) -> int:
     if parsed.file is not None:
         return _create_in_file(parsed)
     body = {"name": parsed.name, "role": parsed.role, "request_id": uuid.uuid4().hex}
-    created = _ask_leader(parsed, "POST", "/tokens", body)
+    with _client(parsed) as client:
+        created = ask_leader(client, "POST", "/tokens", body)
     if created["ca_hashes"]:
         created["url"] = ClusterUrl(tuple(created["urls"]), created["token"], tuple(created["ca_hashes"])).with_token()
 
@@ -91,7 +90,8 @@ def _create_in_file(parsed: argparse.Namespace) -> int:
 
 
 def _list(parsed: argparse.Namespace) -> int:
-    listed = _ask_leader(parsed, "GET", "/tokens")
+    with _client(parsed) as client:
+        listed = client.request("GET", "/tokens", timeout_s=REQUEST_TIMEOUT_S)
     rows = [
         [each["name"], each["role"], f"{datetime.fromtimestamp(each['created_ms'] / 1000, UTC):%Y-%m-%d %H:%M} UTC"]
         for each in listed["tokens"]
@@ -100,17 +100,15 @@ def _list(parsed: argparse.Namespace) -> int:
 
 
 def _revoke(parsed: argparse.Namespace) -> int:
-    try:
-        revoked = _ask_leader(parsed, "DELETE", f"/tokens/{quoted(parsed.name)}")
-    except RetinueError as error:
-        if not isinstance(error.__cause__, NotFound):  # Else an attempt with an unknown outcome has revoked it.
-            raise
-        revoked = {"status": "success", "message": f"The token {parsed.name} is revoked.", "name": parsed.name}
+    path, done = f"/tokens/{quoted(parsed.name)}", f"The token {parsed.name} is revoked."
+    with _client(parsed) as client:
+        revoked = ask_leader(client, "DELETE", path, if_gone=done) | {"name": parsed.name}
     return output.result(parsed, revoked, lambda: output.print_line(revoked["message"]))
 
 
 def _rotate(parsed: argparse.Namespace) -> int:
-    rotated = _ask_leader(parsed, "POST", "/rotation", {"stage": "finish" if parsed.finish else "begin"})
+    with _client(parsed) as client:
+        rotated = ask_leader(client, "POST", "/rotation", {"stage": "finish" if parsed.finish else "begin"})
 
     def show() -> None:
         output.print_line(rotated["message"])

@@ -8,7 +8,6 @@ import shlex
 import signal
 import sys
 import threading
-import time
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from typing import Any
@@ -17,11 +16,11 @@ import msgspec
 
 from retinue import tokens
 from retinue.cli import output
-from retinue.cli.members import await_change
+from retinue.cli.changes import ask_leader, await_change, waiting_for
 from retinue.cli.options import Subparsers, add_home_option, add_subcommand, add_url_option
 from retinue.client.blocking import Client, call
 from retinue.cluster.local import addresses
-from retinue.errors import EXIT_DONE, ClusterError, Conflict, RetinueError, SettingsError
+from retinue.errors import EXIT_DONE, ClusterError, RetinueError, SettingsError
 from retinue.home import joining, process
 from retinue.home.addresses import DEFAULT_PORT, check_ports, new_identity, parsed_address, parsed_port
 from retinue.home.files import Home, default_home, named_home
@@ -29,7 +28,6 @@ from retinue.parsing import integer, seconds
 
 FIRST_TICKET_USES = 2
 TIMEOUT_S = 30.0
-_RETRY_S = 0.1
 
 Report = tuple[dict[str, object], list[str]]
 """A result as JSON fields and as lines of text."""
@@ -78,20 +76,31 @@ def home_of(parsed: argparse.Namespace) -> Home:
 def _init(parsed: argparse.Namespace) -> int:
     home = home_of(parsed)
     if home.exists():
-        return start(parsed, home, lambda: started(home))
+        return start(parsed, home, lambda: _initialized(home))
     from retinue.home import founding  # not at the top: Windows has no store
 
     founding.create_home(home, new_identity(parsed.name, parsed.address, parsed.port), founding.bootstrap, lambda _: "")
     return start(parsed, home, lambda: first_ticket(home))
 
 
+def _initialized(home: Home) -> Report:
+    """As `started`. An interrupted `init` may not have printed its ticket."""
+    fields, lines = started(home)
+    if len(home.member_urls()) == 1:
+        output.note("It has no other members yet: `retinue invite` prints a ticket for one.")
+    return fields, lines
+
+
 def _join(parsed: argparse.Namespace) -> int:
     ticket = joining.parse_ticket(sys.stdin.readline() if parsed.ticket == "-" else parsed.ticket)
     home = home_of(parsed)
-    if home.exists():
-        joining.check_same_cluster(home, ticket)
-    else:
-        joining.create_home(home, new_identity(parsed.name, parsed.address, parsed.port, ticket.host), ticket)
+    with waiting_for(f"{ticket.url} to accept the ticket"):
+        if not home.exists():
+            joining.create_home(home, new_identity(parsed.name, parsed.address, parsed.port, ticket.host), ticket)
+        elif not home.identity().is_joining:
+            joining.check_same_cluster(home, ticket)
+        elif refusal := joining.resume(home, ticket):
+            output.note(f"Going on with what the first attempt got, because the ticket was not accepted. {refusal}")
     return start(parsed, home, lambda: _joined(home))
 
 
@@ -169,13 +178,18 @@ def started(home: Home) -> Report:
     try:
         admitted = _admit(home)
     except RetinueError as error:
-        raise ClusterError(f"{identity.name} has not joined yet. {error.detail} Then run this command again.") from None
+        raise ClusterError(
+            f"{identity.name} has not finished joining. {error.detail} Then repeat `retinue join` here: with a new "
+            "ticket from `retinue invite` if this one has expired, or the secret was rotated."
+        ) from None
     home.write(home.members_file, "".join(f"{member['url']}\n" for member in admitted["members"]))
     home.write_identity(msgspec.structs.replace(identity, is_joining=False, replaces=""))
     nodes, quorum = len(admitted["members"]), admitted["write_quorum"]
     spare = min(quorum, nodes - 1 - quorum)
     advice = f"Any {spare} may fail." if spare else "None may fail yet: add a third." if nodes < 3 else "None may fail."
     line = f"{identity.name} has joined: {nodes} nodes, write quorum {quorum}. {advice}"
+    if admitted.get("down"):
+        line += f" That counts {' and '.join(admitted['down'])}, which cannot take part now: see `retinue doctor`."
     return {"members": admitted["members"], "write_quorum": quorum}, [line]
 
 
@@ -183,18 +197,8 @@ def _admit(home: Home) -> dict[str, Any]:
     """Ask the leader to make this node a member. While another machine joins, wait for it."""
     identity = home.identity()
     method, path = ("PUT", f"/members/{identity.replaces}") if identity.replaces else ("POST", "/members")
-    has_waited = False
     with _client(home, home.member_urls()[1:]) as client:
-        while True:
-            try:
-                return await_change(client, method, path, {"url": identity.url, "label": identity.name})
-            except Conflict as error:
-                if not error.fields.get("busy"):
-                    raise
-            if not has_waited:
-                output.note("Waiting for another change of the members.")
-            has_waited = True
-            time.sleep(_RETRY_S)
+        return await_change(client, method, path, {"url": identity.url, "label": identity.name}, queues=True)
 
 
 def _invite(parsed: argparse.Namespace) -> int:
@@ -210,9 +214,11 @@ def _invite(parsed: argparse.Namespace) -> int:
 
 
 def _ticket(client: Client, body: Mapping[str, object], *, quiet: bool = False) -> Report:
-    issued = client.request("POST", "/tickets", body, timeout_s=TIMEOUT_S, at_leader=True)
+    issued = ask_leader(client, "POST", "/tickets", body)
     until = datetime.fromtimestamp(issued["expires_ms"] / 1000, UTC)
     machines = "the new machine" if issued["uses"] == 1 else f"up to {issued['uses']} other machines"
     if not quiet:
         output.note(f"Keep the join line secret, and run it on {machines} before {until:%Y-%m-%d %H:%M} UTC.")
+        if issued.get("warning"):
+            output.note(issued["warning"])
     return issued, [f"retinue join {shlex.quote(issued['ticket'])}"]

@@ -9,14 +9,13 @@ from typing import Any
 
 from retinue import tokens
 from retinue.cli import output
+from retinue.cli.changes import REQUEST_TIMEOUT_S, ask_leader, await_change, waiting_for
 from retinue.cli.options import Subparsers, add_subcommand, add_url_option
 from retinue.client.blocking import Client
 from retinue.client.exchange import quoted
 from retinue.client.router import query_of
 from retinue.cluster.local import Cluster, addresses, running_cluster
-from retinue.errors import Conflict, NotFound, RetinueError, SettingsError
-
-REQUEST_TIMEOUT_S = 30.0
+from retinue.errors import Conflict, SettingsError
 
 
 def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
@@ -99,9 +98,10 @@ def _replace(parsed: argparse.Namespace) -> int:
 
 def _remove(parsed: argparse.Namespace) -> int:
     path = _path(parsed) + query_of({"write_quorum": parsed.write_quorum})
+    removed = f"{parsed.member} was removed, and may be switched off."
     with _client(parsed) as client:
         try:
-            return _report(parsed, _send(client, "DELETE", path))
+            return _report(parsed, ask_leader(client, "DELETE", path, if_gone=removed))
         except Conflict as refused:
             if not refused.fields.get("leads"):
                 raise
@@ -109,38 +109,21 @@ def _remove(parsed: argparse.Namespace) -> int:
     with _client(parsed, str(leader)) as client:
         successor = _promote_another(parsed, client.request("GET", "/status"))
     with _client(parsed, successor) as client:
-        return _report(parsed, _send(client, "DELETE", path))
+        return _report(parsed, ask_leader(client, "DELETE", path, if_gone=removed))
 
 
 def _promote_another(parsed: argparse.Namespace, status: Mapping[str, Any]) -> str:
     """Transfer the leadership to the follower that lacks least, and return its URL."""
+    called = {each["name"]: each.get("label") or each["name"] for each in status["members"]}
+    leader = called[status["node"]]
     able = [each for each in status["followers"] if each["state"] == "live" and each["voter"]]
     if not able:
-        raise Conflict(f"{status['node']} leads, and no follower can take over: start or add one first.")
+        raise Conflict(f"{leader} leads, and no follower can take over: start or add one first.")
     chosen = min(able, key=lambda each: each["lag_versions"])
-    output.note(f"{status['node']} leads: promoting {chosen['name']} first.")
-    with _client(parsed, chosen["url"]) as client:
+    output.note(f"{leader} leads: promoting {called[chosen['name']]} first.")
+    with _client(parsed, chosen["url"]) as client, waiting_for("the take-over"):
         client.request("POST", "/promote", {}, timeout_s=REQUEST_TIMEOUT_S)
     return str(chosen["url"])
-
-
-def await_change(client: Client, method: str, path: str, body: object) -> dict[str, Any]:
-    """Repeat an addition or replacement until the new node has caught up, and show its progress."""
-    shown = ""
-    while (response := _send(client, method, path, body)).get("status") == "catching_up":
-        if response["message"] != shown:
-            output.note(shown := response["message"])
-    return response
-
-
-def _send(client: Client, method: str, path: str, body: object = None) -> dict[str, Any]:
-    try:
-        return client.request(method, path, body, timeout_s=REQUEST_TIMEOUT_S, at_leader=True)
-    except RetinueError as error:
-        cause = error.__cause__
-        if method == "DELETE" and isinstance(cause, NotFound):  # An attempt with an unknown outcome has removed it.
-            return {"status": "success", "message": "The member was removed."}
-        raise
 
 
 def _path(parsed: argparse.Namespace) -> str:

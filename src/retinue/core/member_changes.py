@@ -10,11 +10,15 @@ needs the write quorum of the old roster and of the new one. Around that entry:
 A replacement keeps the name. The leader dials the new location, and treats the node there like a new disk: the entry
 that admits it carries the location. Several may wait at once, so that an accepted loss can admit them together.
 
+A repair goes before an addition, which may need the dead member: a replacement runs beside it, and the removal of an
+unreachable member ends it unless it is proposed.
+
 The simulator's mutants override methods of `MemberChanges`, to show that the tests notice when a rule is missing.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -64,6 +68,8 @@ class MemberChanges:
     def request(self, request: MembersRequested) -> None:
         """Begin a change, or refuse it."""
         leadership = self.leadership
+        if self.joining and request.location is None and request.name in leadership.reach.missing:
+            self._give_up(self.joining, Reason.BUSY)
         if (reason := self._reason_to_refuse(request)) is not None:
             required = max(request.write_quorum, leadership.quorum)
             leadership.reply(request.call_id, leadership.refusal(reason, required))
@@ -86,9 +92,14 @@ class MemberChanges:
         if request.name and request.name not in followers:
             return Reason.NOT_FOLLOWER
         if request.name and request.location is not None:
-            if leadership.progress[request.name].reachable or leadership.progress[request.name].is_learner:
-                return Reason.STILL_ANSWERS
-            return Reason.BUSY if request.name in self.replacing or reconfiguration.is_joint else None
+            progress = leadership.progress[request.name]
+            if request.name in self.replacing or any(request.name not in names for names in reconfiguration.quorums):
+                return Reason.BUSY
+            # A new disk at the member's own address is the replacement: the leader has merely dialed it already.
+            is_other = progress.is_learner and (
+                self._roster(request)[request.name].peer_address != request.location.peer_address
+            )
+            return Reason.STILL_ANSWERS if progress.reachable or is_other else None
         if not leadership.recovered:
             return Reason.RECOVERING
         if self.is_busy or reconfiguration.change or leadership.transfer.transferee or not self.is_settled():
@@ -149,7 +160,7 @@ class MemberChanges:
                 reconfiguration.report(each.request.call_id, self.leadership.log.configuration_version)
         if (moved := self.with_locations(trusted)) != trusted:  # A disk has moved to another machine.
             reconfiguration.propose(moved.changed(), None, float("inf"))
-        elif joining is not None and self.has_caught_up(joining):
+        elif joining is not None and self.has_caught_up(joining) and self._has_quorum(self._voters()):
             self.joining, name, location = None, joining.progress.name, joining.request.location
             assert location is not None
             roster = self._roster(joining.request) | {name: location}
@@ -158,6 +169,24 @@ class MemberChanges:
     def has_caught_up(self, newcomer: Newcomer) -> bool:
         """Whether a node may be added now."""
         return newcomer.progress.has_caught_up
+
+    def _voters(self) -> list[Progress]:
+        return list(filter(_votes, self.reconfiguration.followers))
+
+    def _has_quorum(self, followers: Iterable[Progress]) -> bool:
+        names = {progress.name for progress in followers}
+        return all(len(names & roster) >= k for roster, k in self.reconfiguration.quorums.items())
+
+    def _admit_after_loss(self) -> None:
+        """An accepted loss also admits later replacements, once they restore the write quorum. It ends with that."""
+        leadership, voters = self.leadership, self._voters()
+        ready = [each.progress for each in self.replacing.values() if each.progress.has_caught_up]
+        if self._has_quorum(voters):
+            leadership.accept_loss = False
+        elif self._has_quorum([*voters, *ready]) and not leadership.needs_every_follower:
+            leadership.accept_loss = False
+            self.reconfiguration.admit_connected(None)
+            leadership.recount()
 
     def is_settled(self) -> bool:
         """Whether the write quorum trusts the roster in force."""
@@ -174,6 +203,10 @@ class MemberChanges:
                 each.linked_ms = now
             elif now >= each.linked_ms + each.request.timeout_ms:
                 self._give_up(each, Reason.TIMEOUT)
+        if self.joining and self.has_caught_up(self.joining) and leadership.reachable < leadership.quorum:
+            self._give_up(self.joining, Reason.NO_QUORUM)
+        if leadership.accept_loss and leadership.call_id is None:
+            self._admit_after_loss()
         if self.settling is not None and now >= self.settling[1]:
             self._end_settling(Reason.TIMEOUT)
         if self.is_busy:
@@ -195,12 +228,12 @@ class MemberChanges:
 
     def _give_up(self, newcomer: Newcomer, reason: Reason) -> None:
         """Stop waiting for a node. The outcome is unknown if an entry has its location already."""
-        name, known = newcomer.progress.name, self.leadership.replica.membership.known_configurations()
+        leadership = self.leadership
+        name, known = newcomer.progress.name, leadership.replica.membership.known_configurations()
         is_proposed = any(each.roster.get(name) == newcomer.request.location for each in known)
         self._forget(newcomer)
-        self.leadership.reply(
-            newcomer.request.call_id, Result(Outcome.UNKNOWN if is_proposed else Outcome.NOT_WRITTEN, reason)
-        )
+        result = Result(Outcome.UNKNOWN, reason) if is_proposed else leadership.refusal(reason, leadership.quorum)
+        leadership.reply(newcomer.request.call_id, result)
 
     def _forget(self, newcomer: Newcomer) -> None:
         newcomer.progress.new_location = None

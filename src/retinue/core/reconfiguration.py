@@ -317,6 +317,10 @@ class Reconfiguration:
             self.propose(self.members.with_locations(admitting), None, float("inf"))
 
     def force_admit(self, call_id: int) -> None:
+        """Complete a promotion with an accepted loss."""
+        self.admit_connected(call_id)
+
+    def admit_connected(self, call_id: int | None) -> None:
         """Let the connected disks vote, after an operator has declared the others lost.
 
         This replaces any other change in flight, which may be waiting for the vote of a lost disk.

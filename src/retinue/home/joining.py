@@ -1,26 +1,33 @@
-"""The joining machine's side of a ticket: verify the cluster, prove the own address, and create the home."""
+"""The joining machine's side of a ticket: verify the cluster, prove the own address, and create the home.
+
+A repeat of an interrupted join brings the home up to date with what the cluster has become meanwhile.
+"""
 
 from __future__ import annotations
 
 import base64
 import re
 import secrets
+import shutil
 import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
+from typing import Any
 from urllib.parse import urlsplit
 
 import msgspec
 
-from retinue.client.blocking import Client
+from retinue.client.blocking import Client, call
 from retinue.client.exchange import NotSent, parse_address
 from retinue.client.trust import download_cas
-from retinue.errors import SettingsError, Unauthorized, Unreachable
+from retinue.errors import NoLeader, NotLeader, RetinueError, SettingsError, Unauthorized, Unreachable
+from retinue.home import process
 from retinue.home.addresses import check_ports, listen
 from retinue.home.files import Home, Identity
 from retinue.parsing import unquoted
 from retinue.settings import PEER_PORT_OFFSET, PORT_MAX, named
+from retinue.tls import secret_files
 from retinue.tls.identity import ca_hash, split_certificates
 
 CONNECT_TIMEOUT_S = 5.0
@@ -69,17 +76,72 @@ def create_home(home: Home, identity: Identity, ticket: Ticket) -> None:
     """Take one of the ticket's places, and create the home with the cluster's secret and settings."""
     check_ports(identity)
     with home.creating():
-        ca = _verified_ca(ticket)
-        with _responding(identity) as nonce, Client(ticket.url, ca=ca) as client:
-            body = {"ticket": ticket.key, "url": identity.url, "label": identity.name, "nonce": nonce}
-            granted = client.request("POST", "/join", body, timeout_s=REQUEST_TIMEOUT_S, at_leader=True)
-        home.write(home.secret_file, base64.b64decode(granted["secret"]) + b"\n")
-        home.write(home.ca_file, granted["ca"])
-        home.write(home.members_file, "".join(f"{url}\n" for url in granted["members"]))
+        granted = _redeem(identity, ticket)
         optional = {name: value for name, value in granted.get("optional_settings", {}).items() if named(name)}
         home.write_settings(granted["settings"] | optional)
         home.settings(identity)  # A setting that this release lacks leaves no home behind.
-        home.write_identity(msgspec.structs.replace(identity, is_joining=True, replaces=granted["replaces"]))
+        _save(home, identity, granted)
+
+
+def resume(home: Home, ticket: Ticket) -> str:
+    """Prepare the repeat of an unfinished join. Returns why the ticket was refused; the home may do without it."""
+    from retinue.server import open_store  # not at the top: Windows has no store
+
+    identity, dropped = home.identity(), home.path / "data.dropped"
+    if _has_vote(home):
+        return ""
+    process.stop(home)  # The leader checks its peer port.
+    shutil.rmtree(dropped, ignore_errors=True)
+    with closing(open_store(home.settings(identity))) as store:
+        stored = store.stream().hard
+    try:
+        granted = _redeem(identity, ticket, stored.cluster_id)
+    except RetinueError as error:
+        if error.fields.get("other_cluster"):
+            raise SettingsError(
+                f"{home.path} has begun to join another cluster than this ticket's: `retinue start` finishes that. To "
+                "join this one instead, move that directory away, or choose another --home."
+            ) from None
+        return error.detail
+    if "name" not in granted:  # A leader of an earlier release has not compared the clusters.
+        check_same_cluster(home, ticket)
+    elif stored.name not in ("", granted["name"]):  # It never was that member, and a name is for good.
+        shutil.rmtree(home.data_dir.rename(dropped))
+    _save(home, identity, granted)
+    return ""
+
+
+def _has_vote(home: Home) -> bool:
+    """Whether the node runs, and has been admitted."""
+    with suppress(RetinueError):
+        if process.running(home) is not None:
+            token = home.operator_token()
+            status = call(process.own_url(home), "GET", "/status", token=token, ca=home.ca_file).json_object
+            return bool(status.get("voter"))
+    return False
+
+
+def _redeem(identity: Identity, ticket: Ticket, cluster_id: str = "") -> dict[str, Any]:
+    ca = _verified_ca(ticket)
+    with _responding(identity) as nonce, Client(ticket.url, ca=ca) as client:
+        body = {"ticket": ticket.key, "url": identity.url, "label": identity.name, "nonce": nonce}
+        try:
+            return client.request(
+                "POST", "/join", body | {"cluster_id": cluster_id}, timeout_s=REQUEST_TIMEOUT_S, at_leader=True
+            )
+        except (NoLeader, NotLeader, Unreachable) as error:
+            raise type(error)(
+                f"{error.detail} The ticket has reached no leader. Get a new one with `retinue invite` on a member; if "
+                "that fails too, `retinue doctor` says why."
+            ) from None
+
+
+def _save(home: Home, identity: Identity, granted: dict[str, Any]) -> None:
+    rotation = msgspec.convert(granted.get("rotation"), secret_files.Rotation | None)
+    secret_files.save(home.secret_file, base64.b64decode(granted["secret"]), rotation)
+    home.write(home.ca_file, granted["ca"])
+    home.write(home.members_file, "".join(f"{url}\n" for url in granted["members"]))
+    home.write_identity(msgspec.structs.replace(identity, is_joining=True, replaces=granted["replaces"]))
 
 
 def _verified_ca(ticket: Ticket) -> str:

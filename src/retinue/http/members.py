@@ -13,6 +13,7 @@ from retinue.errors import NOT_WRITTEN, InvalidValue
 from retinue.http.admin import read_document
 from retinue.http.responses import JsonResponse
 from retinue.http.schemas import validate
+from retinue.node.change_errors import called
 from retinue.node.tolerance import failures_survivable
 from retinue.parsing import node_url
 from retinue.settings import HTTP_PORT_MAX, PEER_PORT_OFFSET, PORT_MAX, peer_address
@@ -59,7 +60,7 @@ async def add_response(node: Node, body: NewMember) -> Response:
     """Add a member, and build the response."""
     checked_label(body.label)
     url = checked_url(body.url)
-    return _change_response(node, await node.member_requests.add(url, body.label, body.write_quorum), url, "was added")
+    return await _admission(node, await node.member_requests.add(url, body.label, body.write_quorum), url, "was added")
 
 
 async def replace_member(request: NodeRequest) -> Response:
@@ -67,16 +68,18 @@ async def replace_member(request: NodeRequest) -> Response:
     node, body = request.node, validate(await read_document(request), NewLocation)
     url = checked_url(body.url)
     name = await node.member_requests.replace(request.tail, url, label=checked_label(body.label))
-    return _change_response(node, name, url, f"runs at {url}")
+    return await _admission(node, name, url, f"runs at {url}")
 
 
 async def remove_member(request: NodeRequest) -> Response:
     """Remove a member. After a 200 its machine may be switched off."""
-    name = await request.node.member_requests.remove(request.tail, request.query(RemovalQuery).get("write_quorum"))
-    done = "was removed, and may be switched off"
-    if request.node.settings.peer_secret_file is not None:
+    node = request.node
+    member = called(node, request.tail)  # Its label goes with it.
+    name = await node.member_requests.remove(request.tail, request.query(RemovalQuery).get("write_quorum"))
+    done = f"{member} was removed, and may be switched off"
+    if node.settings.peer_secret_file is not None:
         done += ". Its machine still knows the peer secret: change that with `retinue rotate`"
-    return _change_response(request.node, name, "", done)
+    return _success(node, name, done)
 
 
 def checked_label(label: str) -> str:
@@ -97,13 +100,20 @@ def checked_url(text: str) -> str:
     return url
 
 
-def _change_response(node: Node, name: str | None, url: str, done: str) -> Response:
+async def _admission(node: Node, name: str | None, url: str, done: str) -> Response:
     if name is None:
-        message = node.member_requests.progress_at(url)
-        return JsonResponse({"status": "catching_up", "message": message, **describe_members(node)}, 202)
-    return JsonResponse(
-        {"status": "success", "name": name, "message": f"{name} {done}. {_advice(node)}", **describe_members(node)}
-    )
+        requests = node.member_requests
+        progress = {"message": requests.progress_at(url), "copying": requests.is_copying(url)}
+        return JsonResponse({"status": "catching_up", **progress, **describe_members(node)}, 202)
+    await node.rotator.include(name)
+    return _success(node, name, f"{called(node, name)} {done}")
+
+
+def _success(node: Node, name: str, done: str) -> Response:
+    leadership = node.replica.leadership
+    down = [] if leadership is None else [called(node, each) for each in leadership.reach.missing]
+    message = f"{done}. {_advice(node)}" + (f" Down now: {', '.join(down)}." if down else "")
+    return JsonResponse({"status": "success", "name": name, "message": message, "down": down, **describe_members(node)})
 
 
 def describe_members(node: Node) -> dict[str, object]:
@@ -127,6 +137,8 @@ def _advice(node: Node) -> str:
     )
     if for_elections < (nodes - 1) // 2:
         advice += f" With `retinue config write_quorum=majority`, any {(nodes - 1) // 2} may be down."
+    if node.rotator.step is not None:
+        advice += " A rotation of the peer secret is unfinished: end it with `retinue rotate --finish`."
     if node.settings.followers:
         advice += " Update the setting followers of the first leader, or start it with role=follower."
     return advice

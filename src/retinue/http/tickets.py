@@ -47,6 +47,8 @@ class JoinRequest(msgspec.Struct):
     url: Annotated[str, Meta(max_length=300)]
     nonce: Hex128
     label: Label = ""
+    cluster_id: Annotated[str, Meta(max_length=200)] = ""
+    """The cluster whose data the machine has from an unfinished join."""
 
 
 async def create_ticket(request: NodeRequest) -> Response:
@@ -59,17 +61,24 @@ async def create_ticket(request: NodeRequest) -> Response:
     address = node.settings.advertise_url.partition("://")[2]
     ticket = f"{address}/{ca_hash(split_certificates(node.credentials.ca_pem)[0])}.{key}"
     fields = {"ticket": ticket, "expires_ms": invitation.expires_ms, "uses": uses, "replaces": invitation.replaces}
-    return JsonResponse(fields)
+    obstacle = invitation.replaces and node.member_requests.obstacle(invitation.replaces)
+    return JsonResponse(fields | {"warning": obstacle or None})
 
 
 async def join(request: NodeRequest) -> Response:
     """Exchange a ticket for the peer secret and the settings. The new node is then added like any other."""
     node, body = request.node, validate(await read_document(request), JoinRequest)
-    invitation = await tickets.redeem(node, body.ticket, checked_url(body.url), checked_label(body.label), body.nonce)
+    url, label = checked_url(body.url), checked_label(body.label)
+    if node.replica.leadership is not None and body.cluster_id not in ("", node.replica.cluster_id):
+        raise Conflict("The machine has data of another cluster than the ticket's.", other_cluster=True)
+    invitation = await tickets.redeem(node, body.ticket, url, label, body.nonce)
+    secret, rotation = await node.rotator.secrets_for(url, label)
     shared = _shared(node.settings)
     return JsonResponse(
         {
-            "secret": base64.b64encode(node.credentials.secret).decode(),
+            "secret": base64.b64encode(secret).decode(),
+            "rotation": msgspec.to_builtins(rotation),
+            "name": node.member_requests.name_for(url, invitation.replaces),
             "ca": node.credentials.ca_pem,
             "settings": {name: value for name, value in shared.items() if name not in _OPTIONAL},
             "optional_settings": {name: value for name, value in shared.items() if name in _OPTIONAL},

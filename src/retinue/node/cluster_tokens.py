@@ -90,7 +90,11 @@ class ClusterTokens:
         def add(metadata: dict[str, str]) -> dict[str, str]:
             stored = _stored(metadata)
             if name in stored and not (request_id and stored[name].request_id == request_id):
-                raise Conflict(f"A token is called {name}: revoke it, or choose another name.", outcome=NOT_WRITTEN)
+                raise Conflict(
+                    f"A token is called {name} already, and cannot be shown again: run `retinue token revoke "
+                    f"{name}`, or choose another name.",
+                    outcome=NOT_WRITTEN,
+                )
             if name not in stored and len(stored) >= MAX_TOKENS:
                 raise Conflict(f"The cluster has {MAX_TOKENS} tokens, the limit: revoke one.", outcome=NOT_WRITTEN)
             return metadata | {_PREFIX + name: msgspec.json.encode(token).decode()}
@@ -112,6 +116,7 @@ class ClusterTokens:
         """Commit a change, and wait for the reachable followers. Returns its version, and the members that lack it."""
         node, replica = self._node, self._node.replica
         if replica.leadership is not None:
+            node.member_requests.refuse_without_quorum()
             await node.confirm_leadership()  # A new or deposed leader would judge the name by old metadata.
         await node.member_requests.update_metadata(change)
         version = max((replica.log.configuration_version, *replica.log.configurations_above))

@@ -430,7 +430,7 @@ class Executor:
         self._close()
 
     def _run_flush(self, lane: Lane, flush: Flush, leadership: Leadership, now_ms: int) -> None:
-        if self.host.members_speak(FLUSH_PROTOCOL) is False:
+        if not self.host.members_speak(FLUSH_PROTOCOL):
             self._reply(lane, [lane.commands.popleft()], Result(Outcome.NOT_WRITTEN, Reason.OLD_MEMBER))
             return
         if leadership.log.flushes:  # Else a stream of flushes would starve the commands that wait for them.

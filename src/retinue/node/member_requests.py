@@ -1,40 +1,36 @@
 """An operator's requests to add, remove or replace a member, and changes of the cluster's metadata.
 
-The core decides (`core/member_changes.py`). This module checks what only the node knows, keeps an addition going
-between the requests that poll it, and explains the results.
+The core decides (`core/member_changes.py`). This module checks what only the node knows, and keeps an addition going
+between the requests that poll it. Each request may be repeated: one whose change is in force succeeds.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from retinue.core.entries import Location
 from retinue.core.events import MembersRequested, MetadataRequested, Outcome, Reason, Result
 from retinue.core.progress import Progress
-from retinue.errors import (
-    NOT_WRITTEN,
-    Conflict,
-    InvalidValue,
-    NoQuorum,
-    NotFound,
-    NotServing,
-    QuorumTimeout,
-    RetinueError,
-)
+from retinue.errors import NOT_WRITTEN, Conflict, InvalidValue, NoQuorum, NotFound, NotServing, QuorumTimeout
 from retinue.links.handshake import ROSTER_PROTOCOL
-from retinue.node.refusals import lack_of_followers, not_leader, write_error
+from retinue.node.change_errors import called, change_error, conflict, lacks_followers, replace_command
+from retinue.node.refusals import ACCEPT_LOSS, not_leader
 from retinue.parsing import acknowledgements
 from retinue.settings import join_address, peer_address
 
 if TYPE_CHECKING:
+    from retinue.core.leader import Leadership
     from retinue.node.node import Node
 
 TIMEOUT_MS = 10_000.0
 """How long a new node may be unreachable, and how long an entry may take."""
 
 RETRY_S = 0.05
+
+RESULT_KEPT_S = 1.0
+"""How long the result of a change waits for the next poll. A later request is a new attempt."""
 
 Quorum = int | str | None
 """A number of followers, `majority`, `all`, or `None` for the present rule or number."""
@@ -48,15 +44,20 @@ class MemberRequests:
         self._driver = node.driver
         self._changes: dict[tuple[str, Location], asyncio.Task[None]] = {}
         """Additions and replacements by member and location, until a request has got their result."""
+        self._written_off: set[str] = set()
+        """The members that an operator has asked to remove or replace. Their release does not matter while down."""
 
     def name_of(self, member: str) -> str:
         """The name of the member with this name or label. Raises `NotFound`."""
-        labels = {each.name: self._driver.directory.label_of(each.name) for each in self._node.members}
-        found = member if member in labels else next((name for name in labels if labels[name] == member), None)
-        if not member or found is None:
-            known = ", ".join(label or name for name, label in labels.items())
-            raise NotFound(f"No member is called {member[:64]!r}: use one of {known}.", outcome=NOT_WRITTEN)
+        if (found := self._find(member)) is None:
+            known = ", ".join(called(self._node, each.name) for each in self._node.members)
+            why = "It was removed" if self._node.replica.membership.is_removed(member) else "It may have been removed"
+            raise NotFound(f"No member is called {member[:64]!r}. {why}; there are {known}.", outcome=NOT_WRITTEN)
         return found
+
+    def _find(self, member: str) -> str | None:
+        names = [each.name for each in self._node.members]
+        return next((name for name in names if member in (name, called(self._node, name))), None)
 
     # --- changes ---
 
@@ -66,65 +67,119 @@ class MemberRequests:
         The change then goes on, and the same call reports its result.
         """
         self.refuse_unless_possible()
-        key = "", _location(url, label)
-        if key not in self._changes:
-            if (name := self._member_at(url)) is not None:
-                return name
-            self._begin(key, lambda: self._quorum_with(label, write_quorum))
-        return self._member_at(url) if await self._poll(key, wait_s) else None
+        location = _location(url, label)
+
+        def is_done() -> bool:
+            return self._member_at(url) is not None
+
+        if is_done():
+            return self._member_at(url) if await self._wait_until(self._is_settled, wait_s) else None
+        if ("", location) not in self._changes:
+            self._begin("", location, lambda: self._quorum_with(label, write_quorum), is_done)
+        return self._member_at(url) if await self._poll(("", location), wait_s) else None
 
     async def replace(self, member: str, url: str, wait_s: float = 2.0, label: str = "") -> str | None:
         """Give a member the machine at `url`, and perhaps a new label. Returns as `add` does."""
-        self.refuse_unless_possible()
+        self.refuse_unless_possible(member)
         name = self.name_of(member)
-        key = name, _location(url, label or self._driver.directory.label_of(name))
-        if key not in self._changes:
+        location = _location(url, label or self._node.label_of(name))
+
+        def is_done() -> bool:
+            return self._member_at(url) == name and name in self._voters()
+
+        if (name, location) not in self._changes:
             self._refuse_others(url, label, name)
-            if self._member_at(url) is not None and name in self._able():
+            if is_done():
                 return name
             self._refuse_leader(name)
-            self._begin(key, lambda: 0)
-        return name if await self._poll(key, wait_s) else None
+            self._begin(name, location, lambda: 0, is_done)
+        return name if await self._poll((name, location), wait_s) else None
 
     async def remove(self, member: str, write_quorum: Quorum = None) -> str:
         """Remove a follower, and return its name. Its machine may then be switched off."""
-        self.refuse_unless_possible()
+        self.refuse_unless_possible(member)
+        if self._find(member) is None and not await self._wait_until(self._is_settled, TIMEOUT_MS / 5000):
+            raise QuorumTimeout(
+                f"No member is called {member[:64]!r}, but too few followers know the present members. If it was just "
+                "removed, keep its machine running, and repeat this."
+            )
         name = self.name_of(member)
         self._refuse_leader(name)
-        await self._request(name, None, lambda: self._quorum_for(len(self._node.members) - 2, write_quorum))
+        await self._request(
+            name,
+            None,
+            lambda: self._quorum_for(len(self._node.members) - 2, write_quorum),
+            lambda: self._node.replica.membership.is_removed(name),
+        )
         return name
 
-    def _begin(self, key: tuple[str, Location], write_quorum: Callable[[], int]) -> None:
-        self._changes = {other: task for other, task in self._changes.items() if not task.done()}
-        task = self._changes[key] = asyncio.create_task(self._request(*key, write_quorum))
+    def _begin(
+        self, name: str, location: Location, write_quorum: Callable[[], int], is_done: Callable[[], bool]
+    ) -> None:
+        def forget() -> None:
+            if self._changes.get((name, location)) is task:
+                del self._changes[name, location]
+
+        task = self._changes[name, location] = asyncio.create_task(self._request(name, location, write_quorum, is_done))
         task.add_done_callback(lambda done: done.cancelled() or done.exception())  # Nobody may ask again.
+        task.add_done_callback(lambda done: done.get_loop().call_later(RESULT_KEPT_S, forget))
 
     async def _poll(self, key: tuple[str, Location], wait_s: float) -> bool:
         task = self._changes[key]
         await asyncio.wait([task], timeout=wait_s)
         if task.done():
-            self._changes.pop(key, None)
+            if self._changes.get(key) is task:
+                del self._changes[key]
             task.result()
         return task.done()
 
-    async def _request(self, name: str, location: Location | None, write_quorum: Callable[[], int]) -> None:
-        """Ask the core, again while another change is in flight. That one may change the write quorum to ask for."""
-        driver, problem = self._driver, ""
+    async def _wait_until(self, condition: Callable[[], bool], wait_s: float) -> bool:
+        deadline = self._driver.now_ms + wait_s * 1000
+        while not condition() and self._driver.now_ms < deadline:  # noqa: ASYNC110 - no event exists
+            await asyncio.sleep(RETRY_S)
+        return condition()
+
+    async def _request(
+        self, name: str, location: Location | None, write_quorum: Callable[[], int], is_done: Callable[[], bool]
+    ) -> None:
+        """Ask the core, again while another change is in flight.
+
+        That one may change the write quorum to ask for, or be an earlier attempt of this one.
+        """
+        driver, problem, member = self._driver, "", called(self._node, name)
         busy_until_ms = driver.now_ms + TIMEOUT_MS / 5
         with driver.directory.changing():
-            while True:
-                founders, quorum = driver.directory.founders, write_quorum()
-                call_id, future = driver.waiting.enter_future()
-                driver.post(MembersRequested(call_id, name, location, quorum, founders, TIMEOUT_MS))
-                while not (await asyncio.wait([future], timeout=0.2))[0]:
-                    problem = self._link_problem(location) or problem
-                result = future.result()
-                assert isinstance(result, Result)
-                if result.reason not in (Reason.BUSY, Reason.RECOVERING) or driver.now_ms > busy_until_ms:
-                    break
+            while not (is_done() and self._is_settled()):
+                # The core does not compare addresses, and the change in flight could commit before it sees the request.
+                if is_done() or (not name and self._is_changing()):
+                    result = Result(Outcome.NOT_WRITTEN, Reason.BUSY)
+                else:
+                    founders, quorum = driver.directory.founders, write_quorum()
+                    call_id, future = driver.waiting.enter_future()
+                    driver.post(MembersRequested(call_id, name, location, quorum, founders, TIMEOUT_MS))
+                    while not (await asyncio.wait([future], timeout=0.2))[0]:
+                        problem = self._link_problem(location) or problem
+                        busy_until_ms = driver.now_ms + TIMEOUT_MS / 5
+                    result = cast(Result, future.result())
+                if result.outcome is Outcome.COMMITTED:
+                    return
+                is_linking = result.reason is Reason.STILL_ANSWERS and name not in self._voters()
+                may_pass = is_done() or is_linking or result.reason in (Reason.BUSY, Reason.RECOVERING)
+                if not may_pass or driver.now_ms > busy_until_ms:
+                    result = Result(Outcome.UNKNOWN, result.reason) if is_done() else result
+                    raise change_error(self._node, result, member, location, problem)
                 await asyncio.sleep(RETRY_S)
-        if result.outcome is not Outcome.COMMITTED:
-            raise self._error(result, name, location, problem)
+
+    def _is_changing(self) -> bool:
+        leadership = self._node.replica.leadership
+        return leadership is not None and bool(leadership.reconfiguration.change or leadership.reconfiguration.pending)
+
+    def _is_settled(self) -> bool:
+        """Whether this node leads, and no take-over can bring back earlier members."""
+        leadership = self._node.replica.leadership
+        if leadership is None or not leadership.recovered:
+            return False
+        return not leadership.reconfiguration.is_joint and leadership.reconfiguration.members.is_settled()
 
     def _newcomer_at(self, url: str) -> Progress | None:
         leadership = self._node.replica.leadership
@@ -143,7 +198,41 @@ class MemberRequests:
             return f"There is no link to {url} yet. {self._link_problem(progress.new_location)}".rstrip()
         if progress is not None and not progress.has_caught_up:
             return f"{url} has reached version {progress.contiguous} of {last}."
-        return f"{url} has caught up. Its admission needs the write quorum, or a promotion with --accept-loss."
+        return f"{url} waits for its admission. {self.obstacle(self._name_at(url))}".rstrip()
+
+    def is_copying(self, url: str) -> bool:
+        """Whether the new node at `url` is being sent the data."""
+        progress = self._newcomer_at(url)
+        return progress is not None and progress.is_active and not progress.has_caught_up
+
+    def obstacle(self, replaced: str) -> str:
+        """What the operator must do before a new disk of this member can vote; empty if nothing."""
+        node, leadership = self._node, self._node.replica.leadership
+        if leadership is None or leadership.reachable >= leadership.quorum:
+            return ""
+        reach = leadership.reach
+        others = tuple(name for name in reach.missing if name != replaced)
+        lacking = leadership.quorum - leadership.reachable - len({*reach.learners, replaced})
+        if not (leadership.accept_loss or leadership.needs_every_follower):
+            start = f"Start {' or '.join(called(node, name) for name in others)}. " if others else ""
+            return (
+                f"Too few members are left to admit a new machine. {start}If their disks are gone for good, run "
+                f"{ACCEPT_LOSS} on {called(node, node.name)}."
+            )
+        if lacking > 0 and others:
+            return f"The write quorum needs {lacking} more: start a member, or run {replace_command(node, others[0])}."
+        return ""
+
+    def _name_at(self, url: str) -> str:
+        progress = self._newcomer_at(url)
+        return progress.name if progress is not None else self._member_at(url) or ""
+
+    def name_for(self, url: str, replaces: str) -> str:
+        """The member name that the machine at `url` has, may have by an undecided entry, or would get now."""
+        membership, address = self._node.replica.membership, _location(url, "").peer_address
+        rosters = [each.roster for each in membership.known_configurations()]
+        named = (name for roster in rosters for name, each in roster.items() if each.peer_address == address)
+        return next(named, None) or self._member_at(url) or replaces or membership.next_name
 
     # --- metadata ---
 
@@ -154,12 +243,13 @@ class MemberRequests:
 
     async def recovered(self) -> None:
         """Wait until this leader has the metadata of its predecessors. Raises `NotLeader` and `NotServing`."""
-        deadline = self._driver.now_ms + TIMEOUT_MS / 5
-        while not self._node.replica.serving:
-            self._refuse_unless_leading()
-            if self._driver.now_ms > deadline:
-                raise NotServing("The leader has not finished its take-over: try again.", outcome=NOT_WRITTEN)
-            await asyncio.sleep(RETRY_S)
+        replica = self._node.replica
+        await self._wait_until(lambda: replica.serving or replica.leadership is None, TIMEOUT_MS / 5000)
+        leadership = self._leadership()
+        if not leadership.recovered:
+            is_stuck = leadership.reachable < leadership.quorum
+            why = lacks_followers(self._node, leadership.reach, leadership.quorum) if is_stuck else "Try again."
+            raise NotServing(f"The leader has not finished its take-over. {why}", outcome=NOT_WRITTEN)
 
     async def update_metadata(self, change: Callable[[dict[str, str]], dict[str, str]]) -> None:
         """Replace the metadata by what `change` makes of a copy, atomically. It may be called again, and may raise.
@@ -169,40 +259,59 @@ class MemberRequests:
         driver = self._driver
         deadline = driver.now_ms + TIMEOUT_MS
         while True:
-            self._refuse_unless_leading()
+            self._leadership()
+            self._refuse_old_members()
             before = self.metadata
             after = change(dict(before))
-            driver.peers.require_protocol(ROSTER_PROTOCOL)
             call_id, future = driver.waiting.enter_future()
-            driver.post(MetadataRequested(call_id, before, after, deadline))
-            result = await future
-            assert isinstance(result, Result)
+            with driver.directory.changing():
+                driver.post(MetadataRequested(call_id, before, after, deadline))
+                result = cast(Result, await future)
             if result.outcome is Outcome.COMMITTED:
                 return
-            if result.reason not in (Reason.BUSY, Reason.RECOVERING) or driver.now_ms > deadline:
-                raise self._error(result, "", None, "")
+            error = change_error(self._node, result)
+            may_pass = result.reason in (Reason.BUSY, Reason.RECOVERING) and not isinstance(error, NoQuorum)
+            if not may_pass or driver.now_ms > deadline:
+                raise error
             await asyncio.sleep(RETRY_S)
 
     # --- checks ---
 
-    def _refuse_unless_leading(self) -> None:
+    def _leadership(self) -> Leadership:
         node = self._node
         if node.replica.leadership is None:
             raise not_leader("a change of the cluster", node.leader_url(), outcome=NOT_WRITTEN)
-        for name, link in self._driver.peers.status().items():
-            if link.protocol is not None and link.protocol < ROSTER_PROTOCOL:
-                raise Conflict(f"{name} runs an older release: upgrade it first.", outcome=NOT_WRITTEN)
+        return node.replica.leadership
 
-    def refuse_unless_possible(self) -> None:
-        """Raise unless this node can change the members."""
-        self._refuse_unless_leading()
+    def _refuse_old_members(self) -> None:
+        node, missing = self._node, self._leadership().reach.missing
+        self._written_off.intersection_update(missing)
+        for name, version in self._driver.features.lacking(ROSTER_PROTOCOL).items():
+            if name not in self._written_off:
+                why = "runs an older release: upgrade it first." if version else "was never reached: start it first."
+                if name in missing:
+                    why += " If it is gone for good, remove or replace it first."
+                raise Conflict(f"Nothing was changed: {called(node, name)} {why}", outcome=NOT_WRITTEN)
+
+    def refuse_unless_possible(self, leaving: str = "") -> None:
+        """Raise unless this node can change the members. `leaving` is one to remove or replace."""
+        self._leadership()
+        if (name := self._find(leaving)) is not None:
+            self._written_off.add(name)
+        self._refuse_old_members()
         if self._node.settings.token_file is not None and self._node.settings.peer_secret_file is None:
             raise Conflict("This node has no peer_secret_file: give all nodes the same one first.", outcome=NOT_WRITTEN)
 
+    def refuse_without_quorum(self) -> None:
+        """Raise `NoQuorum`, which names the cure, unless a change could commit now."""
+        leadership = self._leadership()
+        if leadership.reachable < leadership.quorum:
+            raise change_error(self._node, leadership.refusal(Reason.NO_QUORUM, leadership.quorum))
+
     def _refuse_leader(self, name: str) -> None:
         if name == self._node.name:
-            url = self._driver.url_of(name)
-            raise Conflict(f"{name} leads: promote another member first.", outcome=NOT_WRITTEN, leads=url)
+            detail = f"{called(self._node, name)} leads: promote another member first."
+            raise Conflict(detail, outcome=NOT_WRITTEN, leads=self._driver.url_of(name))
 
     def _refuse_taken(self, label: str, own: str = "") -> None:
         if label and any(self._node.label_of(each.name) == label for each in self._node.members if each.name != own):
@@ -210,7 +319,8 @@ class MemberRequests:
 
     def _refuse_others(self, url: str, label: str, own: str) -> None:
         if (holder := self._member_at(url)) not in (None, own):
-            raise Conflict(f"{url} is the address of {holder}: use another machine.", outcome=NOT_WRITTEN)
+            detail = f"{url} is the address of {called(self._node, str(holder))}: use another machine."
+            raise Conflict(detail, outcome=NOT_WRITTEN)
         self._refuse_taken(label, own)
 
     def check_newcomer(self, url: str, label: str, replaces: str = "") -> None:
@@ -221,9 +331,8 @@ class MemberRequests:
         holder = self._member_at(url) or ""
         name = self.name_of(replaces) if replaces else holder if self._node.label_of(holder) == label else ""
         self._refuse_others(url, label, name)
-        if name in self._able():
-            detail = _CONFLICTS[Reason.STILL_ANSWERS].format(name=self._node.label_of(name) or name)
-            raise Conflict(detail, outcome=NOT_WRITTEN)
+        if name in self._voters():
+            raise conflict(Reason.STILL_ANSWERS, called(self._node, name))
 
     def _quorum_with(self, label: str, wanted: Quorum) -> int:
         """The write quorum with one more member, whose label must be free."""
@@ -234,9 +343,11 @@ class MemberRequests:
         address = _location(url, "").peer_address
         return next((each.name for each in self._node.members if each.peer_address == address), None)
 
-    def _able(self) -> tuple[str, ...]:
+    def _voters(self) -> tuple[str, ...]:
+        """The members that respond, and have a vote."""
         leadership = self._node.replica.leadership
-        return () if leadership is None else (self._node.name, *leadership.reach.able)
+        followers = () if leadership is None else leadership.reconfiguration.followers
+        return (self._node.name, *(each.name for each in followers if each.reachable and each.voter))
 
     def _quorum_for(self, followers: int, wanted: Quorum) -> int:
         """The write quorum for so many followers. Unless one is given, the rule of the settings or the number stays."""
@@ -251,34 +362,6 @@ class MemberRequests:
                 outcome=NOT_WRITTEN,
             )
         return quorum
-
-    def _error(self, result: Result, name: str, location: Location | None, problem: str) -> RetinueError:
-        reason = result.reason
-        if result.outcome is Outcome.UNKNOWN:
-            why = "this node lost the leadership" if reason is Reason.LEADERSHIP_LOST else "too few followers have it"
-            return QuorumTimeout(f"The change may or may not take effect, because {why}: repeat it.")
-        if reason is Reason.TIMEOUT and location is not None:
-            detail = f"Nothing was changed: the node at {location.url} did not catch up. {problem}".rstrip()
-            return Conflict(f"{detail} It must run as a follower, with an empty data directory.", outcome=NOT_WRITTEN)
-        if result.reach is not None:
-            return NoQuorum(
-                f"Nothing was changed: {lack_of_followers(result.reach, result.required)} Replace a member that is "
-                "gone for good."
-            )
-        if reason is Reason.BUSY:
-            return Conflict(_CONFLICTS[reason], outcome=NOT_WRITTEN, busy=True)
-        if reason in _CONFLICTS:
-            return Conflict(_CONFLICTS[reason].format(name=name), outcome=NOT_WRITTEN)
-        return write_error(result, "", self._node.leader_url())
-
-
-_CONFLICTS = {
-    Reason.BUSY: "Another change of the cluster is in progress: try again when it is done.",
-    Reason.STILL_ANSWERS: "{name} still responds: stop it for good, or add the new machine and then remove {name}.",
-    Reason.NOT_FOLLOWER: "{name} is not a follower of this cluster any more: list the members.",
-    Reason.NO_NUMBER_LEFT: "This cluster has had its last member: replace one, or restore a backup as a new cluster.",
-    Reason.TIMEOUT: "Nothing was changed, because the followers did not catch up in time: try again.",
-}
 
 
 def _location(url: str, label: str) -> Location:

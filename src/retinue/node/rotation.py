@@ -13,14 +13,17 @@ from __future__ import annotations
 import asyncio
 import hmac
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from retinue import tokens
 from retinue.errors import NOT_WRITTEN, Conflict, SettingsError
 from retinue.links.frames import RotationReply, RotationRequest, RotationStep
 from retinue.links.handshake import ROTATION_PROTOCOL, printable
+from retinue.node.change_errors import called
 from retinue.node.keyring import Keyring, fingerprint
 from retinue.node.refusals import not_leader
+from retinue.tls.secret_files import Rotation
 
 if TYPE_CHECKING:
     from retinue.links.link import Link
@@ -35,12 +38,14 @@ class Report(NamedTuple):
     """The state of all members, by name."""
 
     states: dict[str, RotationReply]
+    urls: frozenset[str] = frozenset()
+    """The members' URLs. A machine that got the secret for a ticket is known by its URL until it is a member."""
 
     def recipients(self, new: bytes) -> dict[str, str]:
         """The name of each node id that may know this new secret, now or once it is sent to all."""
         earlier = [state.recipients for state in self.states.values() if state.new == fingerprint(new)]
         present = {state.node_id: name for name, state in self.states.items()}
-        return {node_id: name for each in (*earlier, present) for node_id, name in each.items()}
+        return {key: name for each in (*earlier, present) for key, name in each.items() if key not in self.urls}
 
     def gone(self, new: bytes) -> list[str]:
         """The machines that may know this new secret, and were removed or replaced since."""
@@ -82,15 +87,20 @@ class Rotator:
         async with self._running:
             report, rotation = await self._report(), self._keyring.rotation
             if rotation is None and not report.is_finishing:
-                raise _refusal("No rotation is waiting for its end: begin one with `retinue rotate`.")
+                raise _refusal(
+                    "No rotation is waiting for its end: any earlier one is complete, or was not fully begun. "
+                    "`retinue rotate` begins one."
+                )
             new = self._node.credentials.secret if rotation is None else rotation.new
             for name, state in report.states.items():
                 if state.signing == state.new != fingerprint(new):
-                    raise _refusal(f"This leader joined too late to have the new secret: promote {name}. {_REPEAT}")
+                    member = called(self._node, name)
+                    raise _refusal(f"This leader joined too late to have the new secret: promote {member}. {_REPEAT}")
             gone = report.gone(new)
             if gone and not report.is_finishing:
                 raise _refusal(
-                    f"The former {', '.join(gone)} got the new secret too: run `retinue rotate` again, for another one."
+                    f"{', '.join(gone)} got the new secret too, and is no member: run `retinue rotate` again, for "
+                    "another one."
                 )
             await self._trust(new, report)  # A member may have joined since.
             for step, take in ((RotationStep.SIGN, self._keyring.sign), (RotationStep.DROP, self._keyring.drop)):
@@ -99,26 +109,44 @@ class Rotator:
                 await self._prove(step, new)
             return gone
 
+    async def secrets_for(self, url: str, label: str) -> tuple[bytes, Rotation | None]:
+        """The signing secret and the rotation for a machine that joins. With both, it can link to every member."""
+        async with self._running:
+            if (rotation := self._keyring.rotation) is not None:
+                await self._take_here(self._keyring.trust(rotation.new, rotation.recipients | {url: label or url}))
+            return self._node.credentials.secret, self._keyring.rotation
+
+    async def include(self, name: str) -> None:
+        """Have a new member trust the new secret of an unfinished rotation. If this fails, `finish` makes up for it."""
+        async with self._running:
+            rotation, link = self._keyring.rotation, self._driver.peers.dialed_link(name)
+            if rotation is None or link is None:
+                return
+            state = await self._ask(link, RotationRequest(RotationStep.REPORT), b"")
+            if not state.problem:
+                url = self._driver.url_of(name)
+                recipients = {key: each for key, each in rotation.recipients.items() if key != url}
+                recipients[state.node_id] = called(self._node, name)
+                with suppress(SettingsError):
+                    await self._keyring.trust(rotation.new, recipients)
+                    await self._ask(link, _trust_request(link, state, rotation.new, recipients), b"")
+
     async def _report(self) -> Report:
         if self._node.settings.peer_secret_file is None:
             raise _refusal("This cluster has no secret to rotate: give all nodes the same peer_secret_file.")
         self._links()
         await self._node.confirm_leadership()
         states = await self._ask_all(lambda _: RotationRequest(RotationStep.REPORT))
-        return Report(states | {self._node.name: self._keyring.state()})
+        urls = frozenset(member.http_url for member in self._node.members)
+        return Report(states | {self._node.name: self._keyring.state()}, urls)
 
     async def _trust(self, new: bytes, report: Report) -> None:
-        from retinue.tls.envelope import enclose
-
-        def request(link: Link) -> RotationRequest:
-            envelope = enclose(new, report.states[link.peer].public_key, link.secret)
-            return RotationRequest(RotationStep.TRUST, envelope, recipients)
-
-        recipients = report.recipients(new)
+        members = {state.node_id: called(self._node, name) for name, state in report.states.items()}
+        recipients = report.recipients(new) | members
         self._check_members(report)
         await self._take_here(self._keyring.trust(new, recipients))
         self._check_members(report)
-        await self._ask_all(request)
+        await self._ask_all(lambda link: _trust_request(link, report.states[link.peer], new, recipients))
 
     async def _prove(self, step: RotationStep, new: bytes) -> None:
         await self._ask_all(lambda link: RotationRequest(step, proof=link.proof(new, of_dialer=True)), new)
@@ -143,7 +171,7 @@ class Rotator:
     async def _ask(self, link: Link, request: RotationRequest, proves: bytes) -> RotationReply:
         reply = await link.ask(request, STEP_TIMEOUT_S)
         if reply is None:
-            return RotationReply(problem="It does not respond: start it, or remove it from the cluster.")
+            return RotationReply(problem="It does not respond: start, replace or remove it.")
         if proves and not reply.problem:
             if not hmac.compare_digest(reply.proof, link.proof(proves, of_dialer=False)):
                 return RotationReply(problem="It did not prove that it has the new secret.")
@@ -160,7 +188,7 @@ class Rotator:
             link, progress = self._driver.peers.dialed_link(name), leadership.progress.get(name)
             if link is None or progress is None or not progress.is_active or progress.silent:
                 raise self._stopped_at(
-                    name, "It is down or does not follow, and would be locked out: start it, or remove it."
+                    name, "It is down or does not follow, and would be locked out: start, replace or remove it."
                 )
             if (link.protocol or 0) < ROTATION_PROTOCOL:
                 raise self._stopped_at(name, "It runs an older release: upgrade it.")
@@ -175,7 +203,13 @@ class Rotator:
             raise _refusal(f"Another change of the cluster is in progress: wait until it is done. {_REPEAT}")
 
     def _stopped_at(self, name: str, problem: str) -> Conflict:
-        return _refusal(f"The rotation needs {self._node.label_of(name) or name}. {problem} {_REPEAT}")
+        return _refusal(f"The rotation needs {called(self._node, name)}. {problem} {_REPEAT}")
+
+
+def _trust_request(link: Link, state: RotationReply, new: bytes, recipients: dict[str, str]) -> RotationRequest:
+    from retinue.tls.envelope import enclose
+
+    return RotationRequest(RotationStep.TRUST, enclose(new, state.public_key, link.secret), recipients)
 
 
 def _refusal(detail: str) -> Conflict:

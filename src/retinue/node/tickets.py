@@ -2,6 +2,9 @@
 
 A ticket has a number of places, and each address takes one. Its hash is keyed with the peer secret, so it ends with
 that secret.
+
+A replacement must work while nothing commits for lack of the dead member. So the leader then keeps such a ticket, or
+its taken place, in its own store instead. The next change of the tickets moves these into the metadata.
 """
 
 from __future__ import annotations
@@ -9,11 +12,13 @@ from __future__ import annotations
 import asyncio
 import hmac
 import secrets
+from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import msgspec
 
-from retinue.errors import NOT_WRITTEN, Conflict, Unauthorized
+from retinue.errors import NOT_WRITTEN, Conflict, DiskFull, DiskLowError, NoQuorum, QuorumTimeout, Unauthorized
 from retinue.node.ttl import now_ms
 from retinue.parsing import join_address
 from retinue.settings import peer_address
@@ -25,6 +30,7 @@ PREFIX = "ticket/"
 MAX_TICKETS = 32
 DIAL_TIMEOUT_S = 3.0
 
+_META = "tickets"
 _CURE = "run `retinue invite` on a member for a new one."
 
 
@@ -46,9 +52,39 @@ def _decoded(text: str) -> Invitation:
     return msgspec.json.decode(text, type=Invitation)
 
 
+def _with_own(node: Node, metadata: dict[str, str]) -> dict[str, str]:
+    """The metadata with the tickets that only this node has."""
+    own = msgspec.json.decode(node.driver.store.get_meta(_META) or "{}", type=dict[str, str])
+    return metadata | {
+        name: text
+        for name, text in own.items()
+        if name not in metadata or len(_decoded(text).used_by) > len(_decoded(metadata[name]).used_by)
+    }
+
+
+async def _update(node: Node, change: Callable[[dict[str, str]], dict[str, str]], *, is_repair: bool) -> None:
+    """Commit a change of the tickets. For a repair, this node's store will do if the write quorum is lacking."""
+    requests, store = node.member_requests, node.driver.store
+    try:
+        await requests.update_metadata(lambda metadata: change(_with_own(node, metadata)))
+    except (NoQuorum, QuorumTimeout):
+        if not is_repair or node.replica.leadership is None or node.disk_full:
+            raise
+        changed = change(_with_own(node, requests.metadata))
+        own = {name: text for name, text in changed.items() if requests.metadata.get(name) != text}
+        try:
+            store.set_meta(_META, msgspec.json.encode(own).decode())
+        except DiskFull:
+            raise DiskLowError("The leader's disk is full, so the ticket was not saved: free some space.") from None
+    else:
+        if store.get_meta(_META) and not node.disk_full:
+            with suppress(DiskFull):
+                store.set_meta(_META, "")
+
+
 async def issue(node: Node, ttl_s: float, uses: int, replaces: str) -> tuple[str, Invitation]:
     """Create a ticket, and return its key. Tickets that cannot be used any more make room for it."""
-    node.member_requests.refuse_unless_possible()
+    node.member_requests.refuse_unless_possible(replaces)
     if not (node.settings.tls and node.settings.require_token):
         raise Conflict("Tickets need tls and require_token: set them, or use `member add`.", outcome=NOT_WRITTEN)
     key, member = secrets.token_hex(16), replaces and node.member_requests.name_of(replaces)
@@ -64,7 +100,7 @@ async def issue(node: Node, ttl_s: float, uses: int, replaces: str) -> tuple[str
         kept = {name: text for name, text in metadata.items() if name not in ended}
         return kept | {_name(node.credentials.secret, key): msgspec.json.encode(invitation).decode()}
 
-    await node.member_requests.update_metadata(add)
+    await _update(node, add, is_repair=bool(member))
     return key, invitation
 
 
@@ -77,20 +113,28 @@ async def redeem(node: Node, key: str, url: str, label: str, nonce: str) -> Invi
         return metadata | {name: msgspec.json.encode(taken).decode()}
 
     requests = node.member_requests
-    requests.refuse_unless_possible()
-    await requests.recovered()
-    _, invitation = _usable(node, requests.metadata, key, url)
+    known = _find(node, _with_own(node, requests.metadata), key)
+    is_repair = known is not None and bool(known[1].replaces)
+    requests.refuse_unless_possible(known[1].replaces if known else "")
+    if not is_repair:
+        await requests.recovered()
+    _, invitation = _usable(node, _with_own(node, requests.metadata), key, url)
     requests.check_newcomer(url, label, invitation.replaces)
     await _dial(url, nonce)
-    await requests.update_metadata(take)
+    if url not in invitation.used_by:
+        await _update(node, take, is_repair=is_repair)
     return invitation
 
 
-def _usable(node: Node, metadata: dict[str, str], key: str, url: str) -> tuple[str, Invitation]:
+def _find(node: Node, metadata: dict[str, str], key: str) -> tuple[str, Invitation] | None:
     names = (_name(secret, key) for secret in node.credentials.trusted)
-    if (name := next((name for name in names if name in metadata), None)) is None:
+    return next(((name, _decoded(metadata[name])) for name in names if name in metadata), None)
+
+
+def _usable(node: Node, metadata: dict[str, str], key: str, url: str) -> tuple[str, Invitation]:
+    if (found := _find(node, metadata, key)) is None:
         raise Unauthorized(f"This cluster did not issue the ticket, or it has expired: {_CURE}")
-    invitation = _decoded(metadata[name])
+    name, invitation = found
     if invitation.expires_ms <= now_ms():
         raise Unauthorized(f"The ticket has expired: {_CURE}")
     if url not in invitation.used_by and len(invitation.used_by) >= invitation.uses:

@@ -5,16 +5,19 @@ Several nodes may share these files. Each is replaced atomically, in an order th
 
 from __future__ import annotations
 
+import errno
 import os
 import ssl
 import stat
-import tempfile
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import BinaryIO
 
 import msgspec
 
 from retinue.errors import SettingsError
+from retinue.platforms import sync_path
 from retinue.tls.identity import CA_ORGANIZATION, split_certificates
 
 
@@ -24,7 +27,7 @@ class Rotation(msgspec.Struct, frozen=True):
     old: bytes
     new: bytes
     recipients: dict[str, str]
-    """The member name of each node id that may have got `new`."""
+    """The operator's name for each machine that may have got `new`, by node id, or by URL before it is a member."""
 
     def __repr__(self) -> str:
         return "Rotation(...)"
@@ -82,31 +85,42 @@ def _replace(file: Path, content: bytes | None) -> None:
     """Replace or, without content, delete a file durably. It keeps its mode; a new one is private."""
     target = file.resolve()
     try:
-        if content is None:
-            target.unlink(missing_ok=True)
-        else:
-            _write(target, content)
-        directory = os.open(target.parent, os.O_RDONLY)
-        try:
-            os.fsync(directory)
-        finally:
-            os.close(directory)
+        with _temporary(target) as (new, opened):
+            if content is None:
+                target.unlink(missing_ok=True)
+            else:
+                mode = stat.S_IMODE(target.stat().st_mode) if target.exists() else 0o600
+                opened.write(content)
+                opened.flush()
+                os.fsync(opened.fileno())
+                new.replace(target)
+                os.fchmod(opened.fileno(), mode)  # only now: the next writer could not open a read-only leftover
+        sync_path(target.parent)
     except OSError as error:
-        raise SettingsError(
-            f"{file} cannot be written ({error.strerror}): let the node replace files in {target.parent}."
-        ) from None
+        cure = "free some space" if error.errno in (errno.ENOSPC, errno.EDQUOT) else "let the node replace files"
+        raise SettingsError(f"{file} cannot be written ({error.strerror}): {cure} in {target.parent}.") from None
 
 
-def _write(target: Path, content: bytes) -> None:
-    descriptor, name = tempfile.mkstemp(prefix=f".{target.name}.", dir=target.parent)
-    new = Path(name)
-    try:
-        with os.fdopen(descriptor, "wb") as opened:
-            with suppress(FileNotFoundError):
-                new.chmod(stat.S_IMODE(target.stat().st_mode))
-            opened.write(content)
-            opened.flush()
-            os.fsync(descriptor)
-        new.replace(target)
-    finally:
-        new.unlink(missing_ok=True)
+@contextmanager
+def _temporary(target: Path) -> Iterator[tuple[Path, BinaryIO]]:
+    """An empty, locked file beside `target`. Its name is fixed, so that a repeat removes what a killed attempt left."""
+    import fcntl  # not at the top: Windows lacks it
+
+    new = target.with_name(f".{target.name}.new")
+
+    def is_named(descriptor: int) -> bool:
+        with suppress(FileNotFoundError):
+            return os.path.samestat(os.fstat(descriptor), new.stat())
+        return False
+
+    while True:
+        with os.fdopen(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600), "wb") as opened:
+            fcntl.flock(opened, fcntl.LOCK_EX)
+            if is_named(opened.fileno()):  # Else a node that shares the files has just renamed it.
+                try:
+                    opened.truncate()
+                    yield new, opened
+                    return
+                finally:
+                    if is_named(opened.fileno()):
+                        new.unlink()

@@ -1,0 +1,93 @@
+"""Sending a change of the cluster to its leader. No wait is silent or endless, and a failure says how to go on."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from retinue.cli import output
+from retinue.client.blocking import Client
+from retinue.errors import Conflict, NoLeader, NotFound, NotLeader, QuorumTimeout, RetinueError, Unreachable
+
+REQUEST_TIMEOUT_S = 30.0
+SILENCE_S = 3.0
+REMINDER_S = 15.0
+
+BLOCKED_S = 30.0
+"""How long a new node may wait for its admission."""
+
+STALLED_S = 600.0
+"""How long a copy may show no progress: a snapshot shows none until it is complete."""
+
+_RETRY_S = 0.1
+
+
+@contextmanager
+def waiting_for(what: str) -> Iterator[None]:
+    """If the block takes long, print what it waits for."""
+    done = threading.Event()
+
+    def remind() -> None:
+        pause_s = SILENCE_S
+        while not done.wait(pause_s):
+            output.note(f"Waiting for {what}.")
+            pause_s = REMINDER_S
+
+    threading.Thread(target=remind, daemon=True).start()
+    try:
+        yield
+    finally:
+        done.set()
+
+
+def ask_leader(client: Client, method: str, path: str, body: object = None, *, if_gone: str = "") -> dict[str, Any]:
+    """Send a change. `if_gone` is the message of a removal whose retry finds that the first attempt has worked."""
+    try:
+        with waiting_for("a leader, and its write quorum"):
+            return client.request(method, path, body, timeout_s=REQUEST_TIMEOUT_S, at_leader=True)
+    except QuorumTimeout as error:
+        if not isinstance(last := error.__cause__, RetinueError):
+            raise
+        if if_gone and isinstance(last, NotFound):
+            return {"status": "success", "message": if_gone}
+        raise QuorumTimeout(f"The change may or may not take effect: repeat the command. {_advised(last)}") from last
+    except (NoLeader, NotLeader, Unreachable) as error:
+        raise type(error)(_advised(error), **error.fields) from None
+
+
+def _advised(error: RetinueError) -> str:
+    if not isinstance(error, NoLeader | NotLeader | Unreachable) or error.fields.get("leader"):
+        return error.detail
+    return (
+        f"{error.detail} No leader was reached: `retinue doctor` says why. If most members are gone for good, run "
+        "`retinue recover` on a survivor."
+    )
+
+
+def await_change(client: Client, method: str, path: str, body: object, *, queues: bool = False) -> dict[str, Any]:
+    """Repeat an addition or replacement until the new node is a member, and show its progress.
+
+    With `queues`, it also waits for another change of the members.
+    """
+    shown, changed_s, shown_s = "", 0.0, 0.0
+    while True:
+        try:
+            response = ask_leader(client, method, path, body)
+        except Conflict as error:
+            if not (queues and error.fields.get("busy")):
+                raise
+            response = {"status": "catching_up", "message": "Waiting for another change of the members."}
+        if response.get("status") != "catching_up":
+            return response
+        now_s, message = time.monotonic(), response["message"]
+        if message != shown:
+            changed_s = now_s
+        elif now_s - changed_s > (STALLED_S if response.get("copying", True) else BLOCKED_S):
+            raise QuorumTimeout(f"The change is not complete, and may go on while the new node runs. {message}")
+        if message != shown or now_s - shown_s > REMINDER_S:
+            output.note(message)
+            shown, shown_s = message, now_s
+        time.sleep(_RETRY_S)

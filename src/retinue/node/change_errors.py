@@ -1,0 +1,75 @@
+"""Errors for refused changes of the members and the metadata. They call nodes by the operator's labels."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from retinue.core.entries import Location
+from retinue.core.events import Outcome, Reach, Reason, Result
+from retinue.errors import NOT_WRITTEN, Conflict, NoQuorum, QuorumTimeout, RetinueError
+from retinue.node.refusals import lack_of_followers, stalled_by_disk, write_error
+
+if TYPE_CHECKING:
+    from retinue.node.node import Node
+
+_CONFLICTS = {
+    Reason.BUSY: "Another change of the cluster is in progress: try again when it is done.",
+    Reason.STILL_ANSWERS: "{name} still responds: stop it for good, or add the new machine and then remove {name}.",
+    Reason.NOT_FOLLOWER: "{name} is not a follower of this cluster any more: list the members.",
+    Reason.NO_NUMBER_LEFT: "This cluster has had its last member: replace one, or restore a backup as a new cluster.",
+    Reason.TIMEOUT: "Nothing was changed, because the followers did not catch up in time: try again.",
+}
+
+
+def called(node: Node, name: str) -> str:
+    """The operator's label of a member, or else its name."""
+    return node.label_of(name) or name
+
+
+def conflict(reason: Reason, member: str = "") -> Conflict:
+    """The error for a change that the state of the members rules out."""
+    fields = {"busy": True} if reason is Reason.BUSY else {}
+    return Conflict(_CONFLICTS[reason].format(name=member), outcome=NOT_WRITTEN, **fields)
+
+
+def replace_command(node: Node, name: str) -> str:
+    """The command that gives a dead member a new machine."""
+    if node.settings.tls and node.settings.require_token:
+        return f"`retinue invite --replace {called(node, name)}`"
+    return f"`retinue member replace {called(node, name)} URL`"
+
+
+def lacks_followers(node: Node, reach: Reach, required: int) -> str:
+    """Which followers a change lacks, and how to get them."""
+    labelled = ([called(node, name) for name in names] for names in (reach.able, reach.missing, reach.learners))
+    why = lack_of_followers(Reach(*map(tuple, labelled)), required)
+    if not reach.missing:
+        return why
+    return f"{why} If {called(node, reach.missing[0])} is gone for good, run {replace_command(node, reach.missing[0])}."
+
+
+def change_error(
+    node: Node, result: Result, member: str = "", location: Location | None = None, problem: str = ""
+) -> RetinueError:
+    """The error for the core's result. `problem` is that of the link to the new node at `location`."""
+    reason, leadership = result.reason, node.replica.leadership
+    if result.outcome is Outcome.UNKNOWN:
+        if reason is Reason.DISK_LOW:
+            return stalled_by_disk()
+        why = "this node lost the leadership" if reason is Reason.LEADERSHIP_LOST else "too few followers have it"
+        return QuorumTimeout(f"The change may or may not take effect, because {why}: repeat it.")
+    if reason is Reason.TIMEOUT and location is not None:
+        cure = problem or "It must run as a follower, with an empty data directory and free space."
+        return Conflict(
+            f"Nothing was changed: the node at {location.url} did not catch up. {cure}", outcome=NOT_WRITTEN
+        )
+    if result.reach is not None:
+        return NoQuorum(f"Nothing was changed: {lacks_followers(node, result.reach, result.required)}")
+    if (
+        reason in (Reason.BUSY, Reason.RECOVERING)
+        and leadership is not None
+        and leadership.reachable < leadership.quorum
+    ):
+        lack = lacks_followers(node, leadership.reach, leadership.quorum)
+        return NoQuorum(f"An earlier change waits for the write quorum, so this one was not begun: {lack}")
+    return conflict(reason, member) if reason in _CONFLICTS else write_error(result, "", node.leader_url())
