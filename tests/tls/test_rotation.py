@@ -134,3 +134,24 @@ def test_only_its_recipient_opens_an_envelope():
     for other, secret in ((Recipient(), OLD), (recipient, b"another")):
         with pytest.raises(ValueError, match="another key"):
             other.open(envelope, secret)
+
+
+def test_a_member_that_is_added_by_hand_gets_the_new_secret_at_once(nodes):
+    nodes.rotate("begin")
+    nodes.start(3)
+    wait_until(lambda: nodes.send("POST", "/members", {"url": nodes.url(3)}).status == 200)
+    added = nodes.send("POST", "/members", {"url": nodes.url(3)})
+    assert "`retinue rotate --finish`" in added.json_object["message"]
+    assert len(nodes.trusted(0, 1, 2, 3)) == 1
+    assert nodes.send("GET", "/status", number=3).json_object["rotation"] == "trusting"
+
+
+def test_a_repeat_removes_the_secret_that_a_killed_write_has_left(tmp_path):
+    file = tmp_path / "secret"
+    file.write_bytes(OLD)
+    file.chmod(0o440)
+    for name in ".secret.new", ".secret.rotation.new":
+        (tmp_path / name).write_bytes(b"x" * 100)
+    secret_files.save(file, b"n" * 40, None)
+    assert (list(tmp_path.iterdir()), file.read_bytes()) == ([file], b"n" * 40 + b"\n")
+    assert file.stat().st_mode & 0o777 == 0o440

@@ -91,8 +91,8 @@ class ClusterTokens:
             stored = _stored(metadata)
             if name in stored and not (request_id and stored[name].request_id == request_id):
                 raise Conflict(
-                    f"A token is called {name} already, and cannot be shown again: run `retinue token revoke "
-                    f"{name}`, or choose another name.",
+                    f"A token is called {name} already, and cannot be shown again: revoke it "
+                    f"(`retinue token revoke {name}`), or choose another name.",
                     outcome=NOT_WRITTEN,
                 )
             if name not in stored and len(stored) >= MAX_TOKENS:

@@ -1,0 +1,160 @@
+"""Administrative requests that are repeated, meet a full disk, or need every member to know a feature."""
+
+import asyncio
+
+import pytest
+import redis
+
+from retinue.client.blocking import call
+from retinue.cluster.ports import free_ports
+from retinue.errors import DiskFull
+from retinue.links.handshake import PROTOCOLS, Protocols
+from retinue.node.node import Node
+from retinue.settings import Settings
+from tests.waiting import wait_until
+
+
+class Nodes:
+    """Node 0 leads nodes 1 and 2; node 3 is a spare."""
+
+    def __init__(self, host, folder):
+        self.host, self.folder, self.ports, self.running = host, folder, free_ports(4), {}
+
+    def url(self, number):
+        return f"http://127.0.0.1:{self.ports[number]}"
+
+    def start(self, *numbers):
+        for number in numbers:
+            own = {"role": "follower"} if number else {"followers": f"{self.url(1)},{self.url(2)}", "write_quorum": 1}
+            shared = {"resp": True, "failover_ms": 0, "synchronous": "OFF", "data_dir": self.folder / str(number)}
+            self.running[number] = self.host.start(Settings(port=self.ports[number], **own, **shared))
+
+    def stop(self, *numbers):
+        for number in numbers:
+            self.host.stop(self.running.pop(number))
+
+    def node(self, number) -> Node:
+        return self.running[number].node
+
+    def send(self, method, path, body=None, number=0):
+        return call(self.url(number), method, path, body, timeout_s=60)
+
+    def change(self, method, path, body=None, number=0):
+        responses = (self.send(method, path, body, number) for _ in range(30))
+        return next(each for each in responses if each.status != 202)
+
+    def wait_for(self, followers, number=0):
+        def are_live():
+            status = self.send("GET", "/status", number=number).json_object
+            return status["serving"] and sum(each["state"] == "live" for each in status["followers"]) == followers
+
+        wait_until(are_live)
+
+    def flush(self, number=0):
+        with redis.Redis("127.0.0.1", self.node(number).resp_port) as client:
+            return client.flushall()
+
+    def fill_disk(self, monkeypatch):
+        """The leader's commits fail until `monkeypatch` is undone, as they do without space."""
+
+        def commit(_):
+            raise DiskFull("The disk is full.")
+
+        monkeypatch.setattr(self.node(0).driver.store, "commit", commit)
+
+
+@pytest.fixture
+def nodes(host, tmp_path):
+    made = Nodes(host, tmp_path)
+    yield made
+    made.stop(*list(made.running))
+
+
+@pytest.fixture
+def three(nodes):
+    nodes.start(2, 1, 0)
+    nodes.wait_for(2)
+    return nodes
+
+
+def test_features_outlast_a_restart_and_a_new_leader_while_a_member_is_down(three):
+    wait_until(lambda: three.node(1).driver.peers.common_protocol == PROTOCOLS.newest)
+    three.stop(2, 1, 0)
+    three.start(1, 0)
+    three.wait_for(1)
+    assert three.send("POST", "/promote", {}, number=1).status == 200
+    three.wait_for(1, number=1)
+    assert three.flush(1)
+    three.start(3)
+    assert three.change("POST", "/members", {"url": three.url(3)}, number=1).status == 200
+
+
+def test_features_wait_for_a_member_that_was_never_reached_unless_it_leaves(nodes):
+    nodes.start(1, 3, 0)
+    nodes.wait_for(1)
+    with pytest.raises(redis.ResponseError, match="was never reached"):
+        nodes.flush()
+    assert "follower2 was never reached" in nodes.send("POST", "/members", {"url": nodes.url(3)}).json()["detail"]
+    assert nodes.change("PUT", "/members/follower2", {"url": nodes.url(3)}).status == 200
+    assert nodes.flush()
+
+
+def test_a_downgraded_member_closes_the_features_for_later_leaders(three):
+    three.stop(0)
+    three.node(2).driver.peers.protocols = Protocols(6, 6)
+    three.start(0)
+    three.wait_for(2)
+    wait_until(lambda: three.node(1).driver.peers.common_protocol == 6)
+    three.stop(2, 1)
+    three.start(1)
+    three.wait_for(1)
+    assert three.send("POST", "/promote", {}, number=1).status == 200
+    with pytest.raises(redis.ResponseError, match="earlier release"):
+        three.flush(1)
+    refused = three.send("POST", "/members", {"url": three.url(3)}, number=1)
+    assert "follower2 runs an older release" in refused.json()["detail"]
+    three.start(2)
+    three.wait_for(2, number=1)
+    assert three.flush(1)
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "body"),
+    [("DELETE", "/members/follower2?write_quorum=1", None), ("PATCH", "/config", {"write_quorum": 2})],
+)
+def test_a_change_that_fills_the_disk_ends_and_later_ones_are_refused(three, monkeypatch, method, path, body):
+    three.fill_disk(monkeypatch)
+    first = three.send(method, path, body).json()
+    assert (first["outcome"], "disk is full" in first["detail"]) == ("unknown", True)
+    for request in ("PUT", "/members/follower1", {"url": three.url(3)}), ("POST", "/promote", {}):
+        refused = three.change(*request).json()
+        assert (refused["outcome"], "disk" in refused["detail"]) == ("not_written", True)
+    monkeypatch.undo()
+    wait_until(lambda: three.send(method, path, body).status in (200, 404))
+    listed = three.send("GET", "/members").json()
+    assert (len(listed["members"]), listed["write_quorum"]) == ((3, 2) if body else (2, 1))
+
+
+@pytest.mark.parametrize("method", ["POST", "DELETE"])
+def test_a_repeat_that_waits_for_the_first_attempt_reports_its_success(three, method):
+    three.start(3)
+    requests, driver = three.node(0).member_requests, three.node(0).driver
+
+    def attempt(label):
+        return requests.add(three.url(3), label, wait_s=15) if method == "POST" else requests.remove("follower2", 1)
+
+    async def twice():
+        for name in "follower1", "follower2":  # The entry waits for them.
+            driver.peers.dialed_link(name)._transport.pause_reading()
+        first = asyncio.create_task(attempt("one"))
+        while not driver.replica.leadership.reconfiguration.pending:  # noqa: ASYNC110 - no event exists
+            await asyncio.sleep(0.01)
+        second = asyncio.create_task(attempt("two"))
+        await asyncio.sleep(0.1)
+        assert not second.done()
+        for name in "follower1", "follower2":
+            driver.peers.dialed_link(name)._transport.resume_reading()
+        return await asyncio.gather(first, second)
+
+    assert three.host.run(twice()) == ["follower3" if method == "POST" else "follower2"] * 2
+    assert len(three.node(0).members) == (4 if method == "POST" else 2)
