@@ -189,25 +189,35 @@ def _show_status(status: Mapping[str, Any]) -> None:
     followers = status.get("followers")
     if followers:
         columns = ("follower", "state", "votes", "versions behind", "ms behind", "ack ms", "address")
-        output.show_table(columns, [_follower_row(follower) for follower in followers])
+        output.show_table(columns, [_follower_row(status, follower) for follower in followers])
     for problem in status.get("link_problems") or ():
         output.print_line(str(problem))
+
+
+def _display_name(status: Mapping[str, Any], name: object) -> str:
+    """A member's label, if it has one."""
+    labels = {each.get("name"): each.get("label") for each in status.get("members") or ()}
+    return output.format_value(labels.get(name) or name)
 
 
 def _status_lines(status: Mapping[str, Any]) -> Iterator[str]:
     def text(name: str) -> str:
         return output.format_value(status.get(name))
 
+    if status.get("shut_out"):  # What it knows of the cluster is out of date.
+        yield text("why_not_serving")
+        return
+    node, leader = _display_name(status, status.get("node")), _display_name(status, status.get("leader"))
     if status.get("role") == "leader":
         waits = "" if status.get("serving") else ", and is not serving yet"
-        yield f"{text('node')} leads in epoch {text('epoch')}{waits}"
+        yield f"{node} leads in epoch {text('epoch')}{waits}"
     elif status.get("leader"):
-        yield f"{text('node')} follows {text('leader')} at {text('leader_url')} in epoch {text('epoch')}"
+        yield f"{node} follows {leader} at {text('leader_url')} in epoch {text('epoch')}"
     else:
-        yield f"{text('node')} has no leader in epoch {text('epoch')}"
+        yield f"{node} has no leader in epoch {text('epoch')}"
     if status.get("leader_reason"):
         since_s = status.get("leader_since_s") or 0.0
-        yield f"{text('leader')} has led for {since_s:.0f} s: {text('leader_reason')}"
+        yield f"{leader} has led for {since_s:.0f} s: {text('leader_reason')}"
     if status.get("no_leader"):
         yield text("no_leader")
     yield f"committed up to version {text('commit')}; keys: {text('keys')}; pending writes: {text('pending_writes')}"
@@ -219,29 +229,45 @@ def _status_lines(status: Mapping[str, Any]) -> Iterator[str]:
         f"a take-over needs {text('takeover_quorum')} of {members} nodes"
     )
     if tolerance := status.get("failures_survivable"):
-        yield from _tolerance_lines(tolerance)
+        has_stopped = not status.get("leader") or (status.get("role") == "leader" and status.get("writable") is False)
+        yield from _tolerance_lines(tolerance, has_stopped=has_stopped)
     lag = status.get("lag")
     if lag and status.get("role") != "leader":
         behind, silent_ms = output.format_value(lag.get("versions")), lag.get("ms") or 0.0
-        yield f"{behind} versions behind the leader, last contact {silent_ms:.0f} ms ago"
-    if status.get("without_vote"):
-        yield f"new or damaged disks, catching up or waiting for a vote: {', '.join(status['without_vote'])}"
-    if status.get("lost_commits"):
+        if status.get("leader"):
+            yield f"{behind} versions behind the leader, last contact {silent_ms:.0f} ms ago"
+        else:
+            yield f"no contact with a leader for {silent_ms / 1000:.1f} s"
+    yield from _problem_lines(status)
+
+
+def _problem_lines(status: Mapping[str, Any]) -> Iterator[str]:
+    if learners := [_display_name(status, name) for name in status.get("without_vote") or ()]:
+        yield f"new or damaged disks, catching up or waiting for a vote: {', '.join(learners)}"
+    if status.get("healed"):
+        yield str(status["healed"])
+    elif status.get("lost_commits"):
         yield "cannot vote: its disk lost recent writes, and it has not replicated all of them again yet"
     if status.get("cluster_conflict") and status["cluster_conflict"] != status.get("why_not_serving"):
-        yield text("cluster_conflict")
+        yield str(status["cluster_conflict"])
     if status.get("why_not_serving"):
-        yield text("why_not_serving")
+        yield str(status["why_not_serving"])
     if status.get("disk_low"):
         yield "low disk space: writes are refused"
 
 
-def _tolerance_lines(tolerance: Mapping[str, Any]) -> Iterator[str]:
+def _tolerance_lines(tolerance: Mapping[str, Any], *, has_stopped: bool) -> Iterator[str]:
     def count(name: str) -> str:
         configured, now = tolerance.get(name), tolerance.get(f"{name}_now")
         return f"{configured} for {name}" + ("" if now in (None, configured) else f" (now {now})")
 
-    yield f"failures survivable: {count('writes')}, {count('elections')}"
+    configured = f"{tolerance.get('writes')} for writes, {tolerance.get('elections')} for elections"
+    if has_stopped and not tolerance.get("writes_now"):
+        yield f"failures survivable: none now; with all nodes up, {configured}"
+    elif tolerance.get("writes_now") is None:  # Only the leader knows who is up.
+        yield f"failures survivable with all nodes up: {configured}"
+    else:
+        yield f"failures survivable: {count('writes')}, {count('elections')}"
     if tolerance.get("warning"):
         yield f"warning: {tolerance['warning']}"
 
@@ -253,11 +279,10 @@ def _data_line(data_bytes: int, max_bytes: int) -> str:
     return f"{size} of {max_bytes / MIB:.1f} MiB (max_data_bytes), {data_bytes / max_bytes:.0%}"
 
 
-def _follower_row(follower: Mapping[str, Any]) -> list[str]:
+def _follower_row(status: Mapping[str, Any], follower: Mapping[str, Any]) -> list[str]:
     state = str(follower.get("state"))
-    name, votes, versions, url = (
-        output.format_value(follower.get(key)) for key in ("name", "voter", "lag_versions", "url")
-    )
+    name = _display_name(status, follower.get("name"))
+    votes, versions, url = (output.format_value(follower.get(key)) for key in ("voter", "lag_versions", "url"))
     lag_ms, ack_ms = _number(follower.get("lag_ms"), 0), _number(follower.get("ack_ms"), 1)
     return [name, _STATES.get(state, state), votes, versions, lag_ms, ack_ms, url]
 

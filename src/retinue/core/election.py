@@ -91,6 +91,8 @@ class Election:
         """Members that a pre-vote can reach."""
         self.supporters: set[str] = set()
         """Members that have granted the pre-vote in this round."""
+        self.responses: dict[str, PreVoteResponse] = {}
+        """The last response of each member, in this round or an earlier one."""
         self.next_idle_ms = 0.0
         """Set by the driver before a tick: how long it may wait after that tick, because the node is idle."""
         self.ticked_ms = replica.now
@@ -324,6 +326,7 @@ class Election:
         if self.pre_vote_ms is None or response.round != self.round or sender not in self.links:
             return
         self.links[sender] = msgspec.structs.replace(self.links[sender], promised=response.promised)
+        self.responses[sender] = response
         is_voter = response.voter or self._is_admitted(sender, response)
         if response.willing and is_voter and not self.is_replaced(sender, response.node_id, response.configured):
             self.supporters.add(sender)

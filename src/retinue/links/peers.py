@@ -134,7 +134,7 @@ class Peer:
         """Why the last link was refused, if that is recent."""
         if self.dialer is not None:
             return self.dialer.refused
-        return self.refused if now_s - self.refused_s < REFUSAL_TTL_S else ""
+        return self.refused if self.accepted is None and now_s - self.refused_s < REFUSAL_TTL_S else ""
 
     def status(self, now_s: float) -> PeerStatus:
         """The current status; `now_s` is `time.monotonic`."""

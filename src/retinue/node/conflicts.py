@@ -56,7 +56,7 @@ class ClusterConflicts:
         """The conflict and how to resolve it; `None` if there is none."""
         if not self.foreign:
             return None
-        replica, named = self._driver.replica, self._driver.directory.display_name
+        replica, named = self._driver.replica, self._driver.directory.naming.name
         others = ", ".join(f"{named(name)} to cluster {other}" for name, other in sorted(self.foreign.items()))
         fenced = (
             " This node bootstrapped its cluster without that member, so it may be a second cluster beside the one "

@@ -19,6 +19,7 @@ from retinue.errors import DiskFull, StorageError
 from retinue.links.handshake import ROSTER_PROTOCOL, Member
 from retinue.node.members import members_of, refuse_members, refuse_roster, with_own_url
 from retinue.node.moves import Moves
+from retinue.node.naming import Naming
 
 if TYPE_CHECKING:
     from retinue.node.driver import Driver
@@ -38,6 +39,8 @@ class Directory:
         self.requests = 0
         """The member changes in flight. They change whom to dial in any step."""
         self.moves = Moves(driver)
+        is_in_home = not driver.settings.memory and (driver.settings.data_dir.parent / "node.json").exists()
+        self.naming = Naming(lambda name: self.label_of(name) or name, is_in_home)
         self._driver = driver
         self._synced: object = None
         self._protocols, self._was_extended = driver.peers.protocols, False
@@ -84,16 +87,6 @@ class Directory:
             return self.own_label if name == self._driver.name else ""
         return location.label
 
-    def display_name(self, name: str) -> str:
-        """What messages call a member: its label, if it has one."""
-        return self.label_of(name) or name
-
-    @property
-    def is_in_home(self) -> bool:
-        """Whether `retinue init` or `join` has set up this node, so that the subcommands for a home apply."""
-        settings = self._driver.settings
-        return not settings.memory and (settings.data_dir.parent / "node.json").exists()
-
     def sync(self) -> None:
         """Follow the core. Called at each tick, and after each step that may have changed a roster."""
         driver, replica = self._driver, self._driver.replica
@@ -111,7 +104,7 @@ class Directory:
         members = tuple(Member(name, each.peer_address, each.url) for name, each in listed.items())
         names = [member.name for member in members]
         if roster and driver.members and names != [member.name for member in driver.members]:
-            log.info("the members are now %s", ", ".join(names))
+            log.info("the members are now %s", ", ".join(map(self.naming.name, names)))
         driver.members = with_own_url(driver.settings, driver.name, members) if roster else members
         locations = {name: current(name, each) if each else founders.get(name) for name, each in peers.items()}
         dialed = {name: location.peer_address for name, location in locations.items() if location is not None}

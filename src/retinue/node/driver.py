@@ -104,10 +104,10 @@ class Driver:
         name = self.name = settings.name if settings.role == "leader" else (image.hard.name or settings.name)
         self.replica = Replica(name, names, image, write_quorum=settings.write_quorum, limits=_limits(settings))
         self.network = _network(settings)
-        self.leaders = Leaders(self.replica)
         self.peers = self._new_peers(secret)
         self.peers.is_offered = self.is_offered
         self.directory: Directory = Directory(self, self.members)
+        self.leaders = Leaders(self.replica, self.directory.naming)
         self.features = Features(self)
         self.conflicts = ClusterConflicts(self)
         self.exclusion = Exclusion(self)

@@ -124,7 +124,7 @@ class Exclusion:
 
     @property
     def _name(self) -> str:
-        return self._driver.directory.display_name(self._replica.name)
+        return self._driver.directory.naming.name(self._replica.name)
 
     @property
     def message(self) -> str | None:
@@ -140,7 +140,7 @@ class Exclusion:
                 "away, and start it with role=follower. If the other cluster is the wrong one, stop that and restart "
                 "this node."
             )
-        elif self._driver.directory.is_in_home:
+        elif self._driver.directory.naming.is_in_home:
             cure = "Run `retinue leave` on this machine; it can then join anew."
         return f"Node {self._name} {cause}. It serves no data. {cure}"
 

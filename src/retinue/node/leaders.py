@@ -7,11 +7,15 @@ import time
 
 from retinue.core.replica import Replica
 from retinue.core.takeover import Mode
+from retinue.node.naming import RECOVER, UNLABELLED, Naming
 
 log = logging.getLogger("retinue.node.leaders")
 
 NO_LEADER_GRACE_S = 2.0
 """A node reports why there is no leader only after this long: a normal election is faster."""
+
+FRESH_ROUNDS = 2
+"""A member that has not responded in so many earlier rounds of a pre-vote counts as silent."""
 
 _REASONS = {
     Mode.BOOTSTRAP.value: "it bootstrapped the cluster",
@@ -26,7 +30,7 @@ _REASONS = {
 class Leaders:
     """Tracks leader changes as this node observes them."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: Replica, naming: Naming = UNLABELLED) -> None:
         self.leader: str | None = None
         """The leader from which this node gets heartbeats, if any."""
         self.since_s = time.monotonic()
@@ -34,6 +38,7 @@ class Leaders:
         self.changes = 0
         """How many successive leaders this node has observed."""
         self._replica = replica
+        self._naming = naming
         self._epoch = 0
         self._logged: str | None = None
 
@@ -44,7 +49,7 @@ class Leaders:
 
     def poll(self) -> None:
         """Detect and log a leader change. Called at each tick."""
-        replica = self._replica
+        replica, named = self._replica, self._naming.name
         leader = replica.heard_leader
         if leader is not None and replica.promised != self._epoch:
             self.changes += 1
@@ -55,10 +60,10 @@ class Leaders:
         if leader is None and replica.leader is None and replica.promised > self._epoch:
             log.info("a take-over for epoch %d has begun", replica.promised)
         elif leader is None:
-            log.warning("lost leader %s: no heartbeat, or it cannot write", replica.leader or "(unknown)")
+            log.warning("lost leader %s: no heartbeat, or it cannot write", named(replica.leader or "(unknown)"))
         else:
             self._epoch, self._logged = replica.promised, None
-            log.info("%s leads in epoch %d%s", leader, self._epoch, f": {self.reason}" if self.reason else "")
+            log.info("%s leads in epoch %d%s", named(leader), self._epoch, f": {self.reason}" if self.reason else "")
 
     def _log_why_nobody_leads(self) -> None:
         message = self.why_nobody_leads()
@@ -69,13 +74,40 @@ class Leaders:
     def why_nobody_leads(self) -> str | None:
         """Why there is no leader, once this node has been without one for longer than an election; else `None`."""
         replica, election = self._replica, self._replica.election
-        if election.pre_vote_ms is None or time.monotonic() < self.since_s + NO_LEADER_GRACE_S:
+        if self.leader is not None or time.monotonic() < self.since_s + NO_LEADER_GRACE_S:
             return None
-        needed, present, nodes = election.needed, len(election.links) + 1, len(replica.membership.names)
-        if present >= needed:
-            return "This node gets no heartbeat from the leader, but others do, so no election starts: check the links."
-        return (
-            f"Nobody leads: {needed} of the {nodes} nodes must take part in an election, and {present} are "
-            f"here. Start {' or '.join(election.absent)}. If they are gone for good, promote a node by hand; "
-            "with --accept-loss only if that is refused."
-        )
+        if election.pre_vote_ms is not None:
+            return self._why_no_election()
+        if election.enabled and replica.cluster_id and not (replica.voter or replica.is_shut_out):
+            return "This node hears no leader, and has no vote to elect one: see the status of a node that has a vote."
+        return None
+
+    def _why_no_election(self) -> str:
+        """What the responses to this node's pre-vote show."""
+        replica, election, names = self._replica, self._replica.election, self._naming.names
+        responses = {
+            name: response
+            for name, response in election.responses.items()
+            if name in election.links and response.round >= election.round - FRESH_ROUNDS
+        }
+        learners = [name for name, response in responses.items() if not response.voter]
+        present = len(responses) - len(learners) + 1
+        if present >= election.needed:
+            content = [name for name, response in responses.items() if response.voter and not response.willing]
+            if not content:
+                return "Nobody leads: an election is in progress."
+            return (
+                f"This node gets no heartbeat from the leader, unlike {names(content)}: check its link to the leader."
+            )
+        needed, nodes = election.needed, len(replica.membership.names)
+        here = "1 is" if present == 1 else f"{present} are"
+        parts = [f"Nobody leads: {needed} of the {nodes} nodes must take part in an election, and {here} here."]
+        if absent := election.absent:
+            parts.append(f"Start {names(absent, 'or')}.")
+        if silent := [name for name in election.links if name not in responses]:
+            parts.append(f"No response comes from {names(silent)}, over a link that is open.")
+        if learners:
+            parts.append(f"A new or damaged disk has no vote: {names(learners)}.")
+        cure = "promote a node by hand; with --accept-loss only if that is refused"
+        parts.append(f"If the others are gone for good, {RECOVER if self._naming.is_in_home else cure}.")
+        return " ".join(parts)

@@ -143,7 +143,7 @@ class Node:
         self.tokens = ClusterTokens(self)
         self.rotator = Rotator(self)
         self.label_of = self.driver.directory.label_of
-        self.display_name = self.driver.directory.display_name
+        self.naming = self.driver.directory.naming
         self.exclusion = self.driver.exclusion
         self.backups = Backups(self)
         self.leaders = self.driver.leaders
@@ -196,6 +196,11 @@ class Node:
     def name(self) -> str:
         """This node's member name."""
         return self.replica.name
+
+    @property
+    def display_name(self) -> str:
+        """What messages call this node."""
+        return self.naming.name(self.name)
 
     @property
     def members(self) -> tuple[Member, ...]:
@@ -304,7 +309,7 @@ class Node:
 
     def _write_error(self, result: Result, key: str) -> RetinueError:
         """The error of a failed write. A failed condition reveals the state of `key`, so it has a session token."""
-        error = write_error(result, key, self.leader_url())
+        error = write_error(result, key, self.leader_url(), self.naming)
         if key and isinstance(error, ConditionFailed | KeyNotFound):
             epoch, version = self.replica.session(key)
             error.fields["session"] = f"{epoch}.{version}"
@@ -612,7 +617,7 @@ class Node:
         result = await future
         assert isinstance(result, Result)
         if result.outcome is not Outcome.COMMITTED:
-            raise write_error(result, "", self.leader_url())
+            raise write_error(result, "", self.leader_url(), self.naming)
 
     async def _wait_for_quorum(self, deadline: float) -> None:
         """Wait until enough followers are reachable for a write: the next request after a promotion is usually one."""
@@ -624,7 +629,7 @@ class Node:
     def _promotion_message(self, version: int) -> str:
         """The message of a successful promotion, which ended at `version`."""
         replica, leadership = self.replica, self.replica.leadership
-        parts = [f"Node {self.name} leads in epoch {replica.epoch}."]
+        parts = [f"Node {self.display_name} leads in epoch {replica.epoch}."]
         configuration = replica.log.configuration
         if (
             configuration is not None
@@ -634,7 +639,7 @@ class Node:
             parts.append("The nodes with new disks have a vote. Never start their old disks again: wipe them.")
         if leadership is not None and leadership.reachable < leadership.quorum:
             what = "accepts no writes" if replica.serving else "neither serves the last writes nor accepts new ones"
-            parts.append(f"It {what} yet: {lack_of_followers(leadership.reach, leadership.quorum)}")
+            parts.append(f"It {what} yet: {lack_of_followers(leadership.reach, leadership.quorum, self.naming)}")
         return " ".join(parts)
 
     async def promote(self, accept_loss: bool = False, timeout_ms: float | None = None) -> dict[str, object]:
@@ -650,7 +655,7 @@ class Node:
         result = await future
         assert isinstance(result, Result)
         if result.outcome is not Outcome.COMMITTED:
-            raise takeover_error(result, self.name)
+            raise takeover_error(result, self.display_name)
         await self._wait_for_quorum(deadline)
         return {
             "status": "success",

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 from retinue.core.events import Outcome, Reach, Reason, Result
 from retinue.errors import (
     ConditionFailed,
@@ -22,25 +20,23 @@ from retinue.errors import (
     RetinueError,
     WindowExceeded,
 )
+from retinue.node.naming import RECOVER, UNLABELLED, Naming
 
 ACCEPT_LOSS = "`retinue promote --accept-loss`"
 
 
-def _and(names: Sequence[str]) -> str:
-    """Join names as `a, b and c`."""
-    return " and ".join([", ".join(names[:-1]), names[-1]] if len(names) > 1 else names)
-
-
-def lack_of_followers(reach: Reach, required: int) -> str:
+def lack_of_followers(reach: Reach, required: int, naming: Naming = UNLABELLED) -> str:
     """Explain why a leader has too few followers, and how to restore the quorum."""
     able, missing, learners = reach.able, reach.missing, reach.learners
     parts = [f"{required} followers must acknowledge, and {len(able)} of {len(able + missing + learners)} can."]
     if missing:
         them = "it" if len(missing) == 1 else "them"
-        parts.append(f"Start {_and(missing)}, or check in GET /status why this node cannot reach {them}.")
+        parts.append(f"Start {naming.names(missing)}, or check in GET /status why this node cannot reach {them}.")
+        if naming.is_in_home:
+            parts.append(f"If too many are gone for good, {RECOVER}.")
     if learners:
         has = "has a new or damaged disk and waits" if len(learners) == 1 else "have new or damaged disks and wait"
-        parts.append(f"{_and(learners)} {has} for a vote, which needs {required} others.")
+        parts.append(f"{naming.names(learners)} {has} for a vote, which needs {required} others.")
         if len(able) + len(missing) < required:
             parts.append(f"If the old disks are permanently lost, run {ACCEPT_LOSS} on this node.")
     return " ".join(parts)
@@ -52,7 +48,7 @@ def not_leader(what: str, leader: str | None, **fields: object) -> NotLeader:
     return NotLeader(f"This node is a follower and cannot serve {what}: {remedy}.", leader=leader, **fields)
 
 
-def write_error(result: Result, key: str, leader: str | None) -> RetinueError:
+def write_error(result: Result, key: str, leader: str | None, naming: Naming = UNLABELLED) -> RetinueError:
     """The error for a failed write or write quorum change."""
     fields: dict[str, object] = {"acks": result.acks}
     if result.required:
@@ -79,7 +75,7 @@ def write_error(result: Result, key: str, leader: str | None) -> RetinueError:
     if reason is Reason.NO_QUORUM:
         assert result.reach is not None, "a NO_QUORUM result names the missing followers"
         fields |= {"missing": [*result.reach.missing], "without_vote": [*result.reach.learners]}
-        return NoQuorum(f"Nothing was written: {lack_of_followers(result.reach, result.required)}", **fields)
+        return NoQuorum(f"Nothing was written: {lack_of_followers(result.reach, result.required, naming)}", **fields)
     if reason is Reason.NOT_LEADER and leader is not None:
         return not_leader("a write", leader, **fields)
     return _other_refusal(reason, fields)

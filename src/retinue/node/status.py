@@ -20,13 +20,13 @@ def health(node: Node) -> dict[str, object]:
     """The body of a health check. Raises `NotServing` with the reason if this node is unhealthy."""
     replica = node.replica
     if not node.driver.started:
-        raise NotServing(f"Node {node.name} is starting.")
+        raise NotServing(f"Node {node.display_name} is starting.")
     node.refuse_if_shut_out()
     if replica.quarantined:
-        raise NotServing(
-            f"Node {node.name} is in quarantine: its history differs from the leader's. Stop it, wipe its data "
-            "directory and start it again; it will resync from the leader."
-        )
+        cure = "Stop it, wipe its data directory and start it again; it will resync from the leader."
+        if node.naming.is_in_home:
+            cure = "Run `retinue resync` on its machine."
+        raise NotServing(f"Node {node.display_name} is in quarantine: its history differs from the leader's. {cure}")
     conflict = node.driver.conflicts.message
     if conflict and (replica.disputed or replica.heard_leader is None):
         raise NotServing(conflict)
@@ -37,12 +37,12 @@ def health(node: Node) -> dict[str, object]:
         if len(node.members) == 1:
             remedy = "no follower has them, so to continue with what is left, promote it with --accept-loss"
         raise NotServing(
-            f"Node {node.name} does not lead, because its disk has lost some of the newest writes: {remedy}."
+            f"Node {node.display_name} does not lead, because its disk has lost some of the newest writes: {remedy}."
         )
     if node.driver.settings.role == "leader" and not replica.cluster_id:
         raise NotServing(
-            f"Node {node.name} has an empty data directory, but the followers belong to a cluster already, so it "
-            "does not bootstrap one: promote a follower, and this node will resync from it."
+            f"Node {node.display_name} has an empty data directory, but the followers belong to a cluster already, so "
+            "it does not bootstrap one: promote a follower, and this node will resync from it."
         )
     return {
         "status": "healthy",
@@ -64,10 +64,10 @@ def check_ready(node: Node) -> None:
     if replica.readiness.ready:
         return
     if replica.leader is None:
-        raise NotServing(f"Node {node.name} has not caught up with a leader yet: read from another node.")
+        raise NotServing(f"Node {node.display_name} has not caught up with a leader yet: read from another node.")
     raise NotServing(
-        f"Node {node.name} is catching up with {replica.leader} and has reached version {replica.log.trusted}: read "
-        "from another node."
+        f"Node {node.display_name} is catching up with {node.naming.name(replica.leader)} and has reached version "
+        f"{replica.log.trusted}: read from another node."
     )
 
 
@@ -76,15 +76,16 @@ def _why_quorum_not_in_force(node: Node) -> str | None:
     replica, leadership, wanted = node.replica, node.replica.leadership, node.replica.wanted_quorum
     if wanted is None or wanted == node.write_quorum:
         return None
-    pending = f"Node {node.name} was started with write_quorum={wanted}, and {node.write_quorum} is still in force."
+    name = node.display_name
+    pending = f"Node {name} was started with write_quorum={wanted}, and {node.write_quorum} is still in force."
     if leadership is None:
         is_next = replica.election.will_return and replica.leader is not None
         return f"{pending} It changes that when it has taken the leadership back." if is_next else None
     if leadership.reachable >= leadership.required:
         return f"{pending} The change is in progress."
     return (
-        f"{pending} It refuses writes: {lack_of_followers(leadership.reach, leadership.required)} To keep the "
-        f"old quorum, run `retinue config write_quorum={node.write_quorum}`."
+        f"{pending} It refuses writes: {lack_of_followers(leadership.reach, leadership.required, node.naming)} To keep "
+        f"the old quorum, run `retinue config write_quorum={node.write_quorum}`."
     )
 
 
@@ -94,22 +95,22 @@ def _why_not_leading_yet(node: Node) -> str | None:
     if takeover is not None:
         responded = len(takeover.votes()) if takeover.promises else len(takeover.links) + 1
         if takeover.is_bootstrapping:
-            return _why_not_bootstrapped(node.name, takeover, responded)
+            return _why_not_bootstrapped(node.display_name, takeover, responded)
         return (
-            f"Node {node.name} is taking over: {responded} of the {takeover.needed} nodes with a vote that it needs "
-            "have responded."
+            f"Node {node.display_name} is taking over: {responded} of the {takeover.needed} nodes with a vote that "
+            "it needs have responded."
         )
     if replica.is_candidate:
         election = replica.election
         return (
-            f"Node {node.name} was the leader before its restart. To resume it needs {election.needed} nodes that have "
-            f"no other leader, and {len(election.supporters) + 1} have confirmed that. "
-            f"Unreachable: {', '.join(election.absent) or 'none'}."
+            f"Node {node.display_name} was the leader before its restart. To resume it needs {election.needed} nodes "
+            f"that have no other leader, and {len(election.supporters) + 1} have confirmed that. "
+            f"Unreachable: {', '.join(map(node.naming.name, election.absent)) or 'none'}."
         )
     if leadership is not None and not leadership.recovered:
         lack = leadership.reachable < leadership.quorum
-        why = f" {lack_of_followers(leadership.reach, leadership.quorum)}" if lack else ""
-        return f"Node {node.name} leads and is still replicating the last writes to the write quorum.{why}"
+        why = f" {lack_of_followers(leadership.reach, leadership.quorum, node.naming)}" if lack else ""
+        return f"Node {node.display_name} leads and is still replicating the last writes to the write quorum.{why}"
     return None
 
 
@@ -237,10 +238,12 @@ def link_problems(node: Node) -> list[str]:
         link = links.get(member.name)
         progress = None if leadership is None else leadership.progress.get(member.name)
         reason = "" if link is None else link.refused or link.unreachable
-        if not reason and progress is not None and (progress.silent or not progress.linked) and not progress.diverged:
-            reason = "It does not respond."
-        if reason:
-            problems.append(f"The link to {member.name} at {member.peer_address} is down. {reason}")
+        is_silent = progress is not None and (progress.silent or not progress.linked) and not progress.diverged
+        where = f"{node.naming.name(member.name)} at {member.peer_address}"
+        if reason or (is_silent and not (link and link.connected)):
+            problems.append(f"The link to {where} is down. {reason or 'It does not respond.'}")
+        elif is_silent:
+            problems.append(f"The link to {where} is open, but that node does not respond: it hangs, or is cut off.")
     return problems
 
 

@@ -10,7 +10,7 @@ from retinue.parsing import acknowledgements
 
 
 class Tolerance(msgspec.Struct, frozen=True):
-    """How many nodes may fail. Only the leader knows the counts for now, which leave out nodes that are down."""
+    """How many nodes may fail. The counts for now leave out nodes that are down; a leader's followers lack them."""
 
     writes: int
     """Followers without which the leader still commits."""
@@ -32,12 +32,14 @@ def failures_survivable(node: Node) -> Tolerance | None:
     writes, elections = max(nodes - to_write, 0), max(nodes - to_elect, 0)
     warning = None if elections or nodes == 1 else _configuration_warning(nodes, quorum)
     if leadership is None:
-        return Tolerance(writes, elections, None, None, warning)
+        now = 0 if node.replica.heard_leader is None else None
+        return Tolerance(writes, elections, now, now, warning)
     up = leadership.reachable + 1
     if elections and up <= to_elect:
         followers = leadership.reconfiguration.followers
-        absent = ", ".join(node.label_of(each.name) or each.name for each in followers if not each.reachable)
-        warning = f"The cluster survives no further failure: {up} of {nodes} nodes take part. Bring back {absent}."
+        absent = ", ".join(node.naming.name(each.name) for each in followers if not each.reachable)
+        state = "survives no further failure" if up >= to_write else "accepts no writes"
+        warning = f"The cluster {state}: {up} of {nodes} nodes take part. Bring back {absent}."
     return Tolerance(writes, elections, max(up - to_write, 0), max(up - to_elect, 0), warning)
 
 

@@ -219,7 +219,7 @@ class Watches:
             )
 
     def _refuse_if_ended(self) -> None:
-        name = self._driver.replica.name
+        name = self._driver.directory.naming.name(self._driver.replica.name)
         if self._stopped:
             raise NotServing(f"Node {name} is stopping: watch another node.")
         if self._driver.exclusion.verdict:

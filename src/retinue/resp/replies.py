@@ -143,5 +143,5 @@ def refusal(node: Node, result: Result) -> bytes:
         return error(OLD_MEMBER)
     if reason is Reason.INTERNAL_ERROR:
         return error(INTERNAL_ERROR)
-    failure = write_error(result, "", None)
+    failure = write_error(result, "", None, node.naming)
     return error(f"{failure.resp_code} {failure.detail}")

@@ -91,7 +91,7 @@ def check_quorum(client: RespConnection) -> bytes:
     """Whether writes can reach their quorum. Raises `CommandError` if not; a follower knows only who leads."""
     leadership = client.node.replica.leadership
     if leadership is not None and leadership.reachable < leadership.required:
-        raise CommandError(f"NOQUORUM {lack_of_followers(leadership.reach, leadership.required)}")
+        raise CommandError(f"NOQUORUM {lack_of_followers(leadership.reach, leadership.required, client.node.naming)}")
     if leader_address(client.node) is None:
         raise CommandError("NOQUORUM No leader is known here.")
     count = len(client.node.redis_addresses())

@@ -1,0 +1,26 @@
+"""How messages address the operator: by the labels of the members, and with the commands that the setup has."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
+
+
+class Naming(NamedTuple):
+    """The default is for a cluster without labels and homes."""
+
+    name: Callable[[str], str] = str
+    """What to call a member: its label, if it has one."""
+    is_in_home: bool = False
+    """Whether `retinue init` or `join` has set up this node."""
+
+    def names(self, members: Iterable[str], conjunction: str = "and") -> str:
+        """Join members as `a, b and c`."""
+        *others, last = map(self.name, members)
+        return f"{', '.join(others)} {conjunction} {last}" if others else last
+
+
+UNLABELLED = Naming()
+
+RECOVER = "run `retinue doctor`: it says whether the cluster needs `retinue recover`"
+"""The advice for a cluster of homes whose majority is gone for good."""
