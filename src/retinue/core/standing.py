@@ -30,6 +30,11 @@ class Verdict(enum.StrEnum):
     SUPERSEDED = "superseded"
     SECOND_CLUSTER = "second_cluster"
 
+    @property
+    def ends_cluster(self) -> bool:
+        """Whether it holds for the node's whole cluster, which must get no vote or acknowledgement from it."""
+        return self in (Verdict.SUPERSEDED, Verdict.SECOND_CLUSTER)
+
 
 class Standing(msgspec.Struct, frozen=True):
     """What a node reports of itself. Its fields are part of the peer protocol; unknown ones are ignored."""
@@ -49,11 +54,24 @@ class Standing(msgspec.Struct, frozen=True):
     """The peer address of each member."""
     successor: str = ""
     """The id of a cluster that is known to have superseded its own."""
+    rival: str = ""
+    """The id of the cluster beside which this node is known to have bootstrapped a second one."""
+    process: str = ""
+    """Random, and new at each start."""
+    original: str = ""
+    """In a response: the caller's address, if that has just led this node to another process with the caller's id."""
+
+    @property
+    def authority(self) -> str:
+        """The id of the cluster for which this node speaks."""
+        return self.successor or self.rival or self.cluster_id
 
 
-def standing_of(replica: Replica, addresses: dict[str, str], successor: str = "") -> Standing:
-    """The standing of a node. A history that has diverged proves nothing."""
-    known = Standing(replica.name, replica.node_id, replica.cluster_id, successor=successor)
+def standing_of(replica: Replica, addresses: dict[str, str], verdict: Verdict | None = None, by: str = "") -> Standing:
+    """The standing of a node, which the cluster `by` may have shut out. A history that has diverged proves nothing."""
+    successor = by if verdict is Verdict.SUPERSEDED else ""
+    rival = by if verdict is Verdict.SECOND_CLUSTER and replica.bootstrapped else ""
+    known = Standing(replica.name, replica.node_id, replica.cluster_id, successor=successor, rival=rival)
     if replica.quarantined:
         return known
     return msgspec.structs.replace(
@@ -73,20 +91,24 @@ def judge(replica: Replica, other: Standing, called: str = "") -> Verdict | None
         return None
     if supersedes(other.successor or other.cluster_id, replica.cluster_id):
         return Verdict.SUPERSEDED
+    if other.cluster_id == replica.cluster_id and other.rival:
+        return Verdict.SECOND_CLUSTER
     if other.cluster_id == replica.cluster_id:
-        return Verdict.REMOVED if lacks(other.configuration, replica.name) else None
+        is_clone = other.original and other.configured >= replica.log.configuration_version
+        return Verdict.REMOVED if lacks(other.configuration, replica.name) else Verdict.CLONE if is_clone else None
     return Verdict.SECOND_CLUSTER if called == replica.name and _has_outgrown(other, replica) else None
 
 
 def _has_outgrown(other: Standing, replica: Replica) -> bool:
     """Whether another cluster has grown from this node's address, and this node has since bootstrapped an empty one.
 
-    A cluster that was restored, or whose members were changed, is what an operator wanted. For a foreign node among
-    this node's own members, see `Replica.note_foreign`.
+    A cluster that was restored, or whose members were changed, is what an operator wanted. A member that this
+    node has seen before has merely been given the wrong data. Without any roster, see `Replica.note_foreign`.
     """
-    is_untouched = not base_version(replica.cluster_id) and not replica.trusted_configuration.roster
-    is_added = other.name in other.configuration.roster and other.name not in replica.members
-    return replica.bootstrapped and is_untouched and is_added
+    own = replica.trusted_configuration
+    is_untouched = replica.bootstrapped and not base_version(replica.cluster_id) and not own.roster
+    is_new = other.name not in (replica.name, *replica.first_node_ids, *own.members)
+    return is_untouched and is_new and other.name in other.configuration.roster
 
 
 def judge_address(replica: Replica, other: Standing, occupant: Standing | None) -> Verdict | None:

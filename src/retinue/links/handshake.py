@@ -158,6 +158,8 @@ class Inquiry(msgspec.Struct, frozen=True, array_like=True, tag="inquiry"):
     standing: bytes
     """The MessagePack of a `Standing`, kept as bytes so that the proof covers fields of later releases."""
     nonce: bytes
+    is_probe: bool = False
+    """The dialer only wants to know who is at this address, so the acceptor asks nobody else."""
     proof: bytes = b""
 
 

@@ -5,6 +5,9 @@
     acceptor  Report(standing, proof)
 
 Both standings are authenticated like a handshake. An inquiry displaces no link, and crosses the border of a cluster.
+
+An acceptor that has a link to the caller's member first asks at that member's address. On a cloned machine, the
+member's host name may resolve to the clone itself, so only another node can find the original.
 """
 
 from __future__ import annotations
@@ -37,6 +40,8 @@ from retinue.links.handshake import (
 if TYPE_CHECKING:
     from retinue.links.peers import Peers
 
+PROBE_TIMEOUT_S = 0.5
+
 
 class Inquiries:
     """Both ends of a node's inquiries.
@@ -51,9 +56,10 @@ class Inquiries:
         self._peers = peers
         self._standing = standing
         self._on_inquiry = on_inquiry
+        self._process = secrets.token_hex(16)
         self._came_back: dict[bytes, bool] = {}  # by the nonce of each inquiry in flight: whether it reached this node
 
-    async def ask(self, name: str, address: str) -> tuple[Standing | None, bool]:
+    async def ask(self, name: str, address: str, *, is_probe: bool = False) -> tuple[Standing | None, bool]:
         """The standing of the node at a member's address, if one responds, and whether that is this very process."""
         own, nonce = self._standing(), secrets.token_bytes(NONCE_BYTES)
         if own is None or self._peers.network.cut(name):
@@ -62,10 +68,13 @@ class Inquiries:
         try:
             with suppress(OSError, ValueError, FrameError, msgspec.MsgspecError):
                 async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
-                    found = await self._exchange(address, Inquiry(name, msgspec.msgpack.encode(own), nonce))
+                    found = await self._exchange(address, Inquiry(name, self._encode(own), nonce, is_probe))
         finally:
             is_own = self._came_back.pop(nonce)
         return found, is_own
+
+    def _encode(self, own: Standing, original: str = "") -> bytes:
+        return msgspec.msgpack.encode(msgspec.structs.replace(own, process=self._process, original=original))
 
     async def _exchange(self, address: str, inquiry: Inquiry) -> Standing | None:
         peers, connection = self._peers, _Connection()
@@ -87,7 +96,7 @@ class Inquiries:
         is_genuine = hmac.compare_digest(report.proof, inquiry_proof(secret, challenge, inquiry.nonce, report))
         return msgspec.msgpack.decode(report.standing, type=Standing) if is_genuine else None
 
-    def respond(self, challenge: Challenge, inquiry: Inquiry) -> Report | None:
+    async def respond(self, challenge: Challenge, inquiry: Inquiry) -> Report | None:
         """The report for a caller; `None` if it does not know the peer secret, or gets none for another reason."""
         for secret in self._peers.credentials.trusted:
             if hmac.compare_digest(inquiry.proof, inquiry_proof(secret, challenge, inquiry.nonce, inquiry)):
@@ -104,10 +113,23 @@ class Inquiries:
         if self._peers.network.cut(caller.name):
             return None
         self._on_inquiry(caller, inquiry.your_name)
+        original = "" if inquiry.is_probe else await self._find_original(caller)
         if (own := self._standing()) is None:
             return None
-        report = Report(msgspec.msgpack.encode(own))
+        report = Report(self._encode(own, original))
         return msgspec.structs.replace(report, proof=inquiry_proof(secret, challenge, inquiry.nonce, report))
+
+    async def _find_original(self, caller: Standing) -> str:
+        """The address of the caller's member, if another process with the caller's id responds there."""
+        own, peers = self._standing(), self._peers
+        address = "" if own is None or own.cluster_id != caller.cluster_id else own.addresses.get(caller.name, "")
+        if address and (peers.is_dialed_by(caller.name) or peers.dialed_link(caller.name)):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(PROBE_TIMEOUT_S):
+                    found, _ = await self.ask(caller.name, address, is_probe=True)
+                if found is not None and found.node_id == caller.node_id and found.process != caller.process:
+                    return address
+        return ""
 
 
 class _Connection(asyncio.Protocol):

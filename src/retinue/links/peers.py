@@ -307,6 +307,11 @@ class Peers:
             if peer.accepted is not None:
                 peer.accepted.abort()
 
+    @property
+    def is_listening(self) -> bool:
+        """Whether the peer port is open."""
+        return self._server is not None
+
     def is_dialed_by(self, name: str) -> bool:
         """Whether a link that this member has dialed is open."""
         return name in self._peers and self._peers[name].accepted is not None
@@ -529,11 +534,21 @@ class Peers:
 
     def _handle_inquiry(self, link: Link, inquiry: Inquiry) -> None:
         challenge, link.challenge = link.challenge, None  # A challenge is good for one frame.
-        report = self.inquiries.respond(challenge, inquiry) if self.inquiries and challenge else None
-        if report is None:
+        inquiries = self.inquiries
+        if challenge is None or inquiries is None:
             link.abort()
-        else:
-            link.close_with(report)
+            return
+
+        async def respond() -> None:
+            report = await inquiries.respond(challenge, inquiry)
+            if report is None:
+                link.abort()
+            else:
+                link.close_with(report)
+
+        task = self._loop.create_task(respond(), name="responding to an inquiry")
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
 
     def _handle_hello(self, link: Link, frame: HandshakeFrame) -> None:
         """Authenticate a dialer. Its hello is the only frame allowed, and must come within the handshake timeout."""

@@ -38,8 +38,8 @@ _CAUSES = {
     Verdict.CLONE: "is a clone: the original runs at {address}, where the members reach it",
     Verdict.SUPERSEDED: "is superseded: `retinue recover` has replaced its cluster by cluster {cluster_id}",
     Verdict.SECOND_CLUSTER: (
-        "has bootstrapped a second cluster on an empty data directory: the node at {address} calls it as a member of "
-        "cluster {cluster_id}"
+        "belongs to a second cluster, which a first node with an empty data directory has bootstrapped beside cluster "
+        "{cluster_id}, as the node at {address} shows"
     ),
 }
 
@@ -163,8 +163,7 @@ class Exclusion:
         if self._driver.is_unsettled():
             return None
         record, addresses = self._record, {each.name: each.peer_address for each in self._driver.members}
-        successor = record.cluster_id if record is not None and record.verdict is Verdict.SUPERSEDED else ""
-        return standing_of(self._replica, addresses, successor)
+        return standing_of(self._replica, addresses, self.verdict, "" if record is None else record.cluster_id)
 
     def _has_leader(self) -> bool:
         """Whether another node leads and is linked to this one, which is therefore the member at its address."""
@@ -205,9 +204,12 @@ class Exclusion:
 
     async def _ask_at(self, address: str, other: Standing) -> None:
         replica = self._replica
-        occupant, is_own = await self._inquiries.ask(replica.name, address)
+        own = {each.peer_address for each in self._driver.members if each.name == replica.name}
+        may_be_own = address in own and not self._driver.peers.is_listening
+        occupant, is_own = await self._inquiries.ask(replica.name, address, is_probe=True)
+        is_own = is_own or (may_be_own and occupant is None)
         if occupant is not None and (verdict := judge(replica, occupant)):
-            self._shut_out(verdict, occupant.successor or occupant.cluster_id)
+            self._shut_out(verdict, occupant.authority)
         elif not is_own and not self._has_leader():
             # Without a link to them, the disk that has replaced this one may be the only one to know.
             is_later = occupant is not None and occupant.configured > other.configured
@@ -220,13 +222,14 @@ class Exclusion:
     def _on_hello(self, hello: Hello) -> str:
         """Consider an authenticated dialer. Returns a refusal, or ""."""
         self._consider(Standing(hello.name, hello.node_id, hello.cluster_id), "")
-        is_gone = self.verdict is Verdict.SUPERSEDED and hello.cluster_id == self._replica.cluster_id
-        return f"{self._name} is superseded: `retinue recover` has replaced this cluster." if is_gone else ""
+        is_ended = self.verdict is not None and self.verdict.ends_cluster
+        return self.message or "" if is_ended and hello.cluster_id in ("", self._replica.cluster_id) else ""
 
     def _consider(self, other: Standing, called: str) -> None:
         replica = self._replica
         if verdict := judge(replica, other, called):
-            self._shut_out(verdict, other.successor or other.cluster_id, other.addresses.get(other.name, ""))
+            address = other.original or other.addresses.get(other.name, "")
+            self._shut_out(verdict, other.authority, address, other.configured)
         elif other.cluster_id == replica.cluster_id and not self.verdict:
             if was_rolled_back(replica, other):
                 self._renounce()
@@ -257,7 +260,7 @@ class Exclusion:
         self._save()
         if record is not None:
             log.error("%s", self.message)
-        if self.verdict is Verdict.SUPERSEDED:
+        if record is not None and record.verdict.ends_cluster:
             self._driver.peers.reset_links()
 
     def _save(self) -> None:
