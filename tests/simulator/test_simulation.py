@@ -56,6 +56,7 @@ KILLED_BY = {
     "renewed-values-expire": 2,
     "replies-before-entry": 4,
     "reproposals-keep-old-epoch": 0,
+    "rollback-unnoticed": 1,
     "runs-during-transfer": 13,
     "sessions-see-pending": 5,
     "strong-reads-judge-late": 47,
@@ -113,9 +114,11 @@ def test_no_seed_with_member_changes_violates_an_invariant(first: int) -> None:
         assert not report.violations, f"./run.sh retinue simulate --members --seed {seed} --trace: {report.violations}"
 
 
-@pytest.mark.parametrize("seed", [836, 19310])
-def test_a_first_leader_that_is_removed_or_wiped_leaves_one_cluster(seed: int) -> None:
-    assert not Simulation(seed, plan=draw_members(random.Random(f"plan {seed}"))).run().violations
+@pytest.mark.parametrize(("seed", "verdict"), [(836, "removed"), (19310, "second_cluster")])
+def test_a_first_leader_that_is_removed_or_wiped_leaves_one_cluster(seed: int, verdict: str) -> None:
+    simulation = Simulation(seed, plan=draw_members(random.Random(f"plan {seed}")))
+    assert not simulation.run().violations
+    assert simulation.oracle.verdicts["leader"] == verdict
 
 
 @pytest.mark.parametrize("seed", [6618, 9998, 12781])

@@ -13,7 +13,6 @@ import msgspec
 
 from retinue.core.entries import Change, Kind, content_of
 from retinue.core.events import Condition, Paced
-from retinue.core.log import decode_configuration
 from retinue.core.quorum import replicas_needed
 from retinue.core.replica import Limits, Replica
 from retinue.errors import ClusterError
@@ -64,6 +63,10 @@ class SimulatedCluster:
         self.nodes: dict[str, SimulatedNode] = {}
         self.network = SimulatedNetwork(self, network_faults, seed)
         self.calls = Calls(self)
+        self.cluster_id = ""
+        """The id of the first cluster that was bootstrapped."""
+        self.on_second_cluster: Callable[[], None] = lambda: None
+        """Called when a node of another cluster has found that out."""
         self._mutant = mutant
         self._isolated: set[str] = set()
         for name in self.names:
@@ -117,13 +120,8 @@ class SimulatedCluster:
     # --- leadership ---
 
     def serving(self) -> list[SimulatedNode]:
-        """Nodes that lead, as far as they know."""
-        return [node for node in self.nodes.values() if node.serving]
-
-    def has_roster(self) -> bool:
-        """Whether a member change has been decided."""
-        entries = self.oracle.decided.values()
-        return any(decode_configuration(entry).roster for entry in entries if entry.kind == Kind.CONFIG)
+        """Nodes that lead, as far as they know, except in a second cluster."""
+        return [node for node in self.nodes.values() if node.serving and not node.is_astray]
 
     def can_write(self) -> bool:
         """Whether a node leads and has the followers that a write needs."""

@@ -199,6 +199,32 @@ class Faults:
             node.lose_commits(left)
             self._start_replaced(node)
 
+    def roll_back(self) -> None:
+        """A node stops, and comes back on a snapshot of its disk from now.
+
+        It forgets no promise, and only entries that all others trust by then. Any more could be lost before a node can
+        know: see docs/guarantees.md.
+        """
+        node = self._any()
+        if self._may_lose(node):
+            self.time.after(self.time.random.uniform(1, 400), self._do, self._stop_for, node, node.disk.as_of_now())
+
+    def _stop_for(self, node: SimulatedNode, snapshot: SimulatedDisk) -> None:
+        if node.up:
+            node.crash()
+            self._restore(node, node.incarnation, snapshot)
+
+    def _restore(self, node: SimulatedNode, incarnation: int, snapshot: SimulatedDisk) -> None:
+        hard, others = node.disk.hard, [other for other in self.nodes.values() if other is not node]
+        if node.incarnation != incarnation:
+            return
+        if hard.promised == snapshot.hard.promised:
+            if any(other.disk.hard.trusted < max(node.disk.log, default=hard.trusted) for other in others):
+                self.time.after(20, self._do, self._restore, node, incarnation, snapshot)
+                return
+            node.roll_back(snapshot)
+        self.cluster.start(node.name)
+
     def new_leader_disk(self) -> None:
         """All nodes stop. The configured leader starts first, on an empty disk; the others start sooner or later."""
         for node in self.nodes.values():
@@ -243,8 +269,10 @@ class Faults:
         hard = node.disk.hard
         known = {} if hard.configuration is None else hard.configuration.members
         returned = self._returned.get(hard.node_id)
-        return hard.voter and (
-            returned is None or (hard.configuration_version > returned and known.get(node.name) == hard.node_id)
+        return (
+            hard.voter
+            and not node.is_astray
+            and (returned is None or (hard.configuration_version > returned and known.get(node.name) == hard.node_id))
         )
 
     # --- more disks lost than the protocol tolerates ---
@@ -385,6 +413,8 @@ class Faults:
 
 
 # --- plans ---
+
+_ONE_ROLLBACK = {"wipe": 0, "reconfigure": 0, "roll_back": 1}
 
 
 def draw_plan(rng: random.Random) -> SeedPlan:
@@ -572,6 +602,18 @@ def draw_damaged(rng: random.Random) -> SeedPlan:
     return _changed(plan, {"wipe": rng.choice((0, 0, 4)), "damage": rng.choice((4, 8, 12))})
 
 
+def draw_rolled_back(rng: random.Random) -> SeedPlan:
+    """One disk that is set back to a snapshot, among so few other faults that its leader often outlives it."""
+    plan = draw_mixed(rng)
+    return _changed(
+        plan,
+        {**{fault: min(count, rng.choice((0, 0, 2))) for fault, count in plan.faults.items()}, **_ONE_ROLLBACK},
+        write_quorum=rng.choice((2, 3)),
+        fixed_leader=False,
+        limits=msgspec.structs.replace(plan.limits, state_save_ms=20.0),
+    )
+
+
 def draw_disaster(rng: random.Random) -> SeedPlan:
     """More disks are lost at once than the others can replace; later old ones come back, one by one."""
     plan = draw_replaced(rng)
@@ -643,7 +685,8 @@ _PROFILES = (
     (0.45, draw_replaced),
     (0.52, draw_damaged),
     (0.65, draw_elected),
-    (0.78, draw_mixed),
+    (0.75, draw_mixed),
+    (0.78, draw_rolled_back),
     (0.86, draw_pipelined),
     (0.88, draw_flushing),
     (0.90, draw_transferring),

@@ -29,6 +29,7 @@ class MemberFaults(Faults):
         super().__init__(plan, cluster)
         self._spare_followers = int(plan.has("wipe", "damage", "replace_member"))
         """While disks are lost, there must be a follower that a write can do without."""
+        cluster.on_second_cluster = lambda: self._later(600, self._end_second_cluster)
 
     # --- changes ---
 
@@ -114,11 +115,32 @@ class MemberFaults(Faults):
             for side in far, far, near:
                 self.time.after(self.time.random.uniform(5, 200), self._do, self._promote_one_of, side)
 
+    # --- a second cluster, which the first node bootstraps if its disk is lost and its settings stay ---
+
+    def _end_second_cluster(self) -> None:
+        """Do what its nodes advise: give them empty disks, and start the first one as a follower."""
+        for node in [node for node in self.nodes.values() if node.is_astray]:
+            self.cluster.kill(node.name)
+            node.wipe()
+            node.former.pop()
+            node.may_bootstrap = False
+            self.cluster.start(node.name)
+
+    def end(self) -> None:
+        """Also end a second cluster that no member has reached, and let no further one begin."""
+        self._end_second_cluster()
+        first = self.nodes[self.names[0]]
+        if self.cluster.cluster_id and not first.disk.hard.cluster_id:
+            self.cluster.kill(first.name)
+            first.may_bootstrap = False
+            self._end_second_cluster()
+        super().end()
+
     # --- what an operator can know ---
 
     def _possible_members(self) -> set[str]:
         """The members of the newest configuration that a running node trusts, and of any above it."""
-        running = [node.replica for node in self.nodes.values() if node.replica is not None]
+        running = [node.replica for node in self.nodes.values() if node.replica is not None and not node.is_astray]
         if not running:
             return set()
         best = max(running, key=lambda replica: replica.log.trusted)
@@ -127,13 +149,13 @@ class MemberFaults(Faults):
 
     def _may_lose(self, node: SimulatedNode) -> bool:
         """One disk of a member at a time, by every roster that a member still goes by; any other at any time."""
-        if not node.up or not all(each.up or each.is_retired for each in self.nodes.values()):
+        if not node.up or not all((each.up or each.is_retired) and not each.is_astray for each in self.nodes.values()):
             return False
         members = self._possible_members()
         for member in [self.nodes[name] for name in members if self.nodes[name].up]:
             members.update(_running(member).membership.names)
         if node.name not in members:
-            return node.name != self.names[0]  # On an empty disk it would bootstrap a cluster.
+            return node.name != self.names[0]  # No member would call the cluster that it bootstraps.
         return all(self.nodes[name].up and self._has_a_vote(self.nodes[name]) for name in members)
 
     def _voters(self) -> list[SimulatedNode]:

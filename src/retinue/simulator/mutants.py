@@ -27,6 +27,7 @@ from retinue.core.events import (
 from retinue.core.follower import Follower
 from retinue.core.leader import Leadership
 from retinue.core.messages import PreVoteResponse, Promise, Request
+from retinue.core.progress import Progress
 from retinue.core.reconfiguration import Reconfiguration
 from retinue.core.replica import Replica
 from retinue.core.takeover import Merge, Takeover
@@ -42,6 +43,7 @@ from retinue.simulator.faults import (
     draw_injected,
     draw_rebootstrapped,
     draw_replaced,
+    draw_rolled_back,
     draw_scattered,
 )
 from retinue.simulator.mutant_registry import MUTANTS, mutant
@@ -360,6 +362,12 @@ class _AcknowledgesBeforeDurable(SimulatedNode):
     def _commit(self, saves: list[Save], others: list[Effect]) -> None:
         self._perform(others)
         super()._commit(saves, [])
+
+
+@mutant("a follower that has lost acknowledged entries gets them again", draw_rolled_back)
+class _RollbackUnnoticed(Leadership):
+    def check_memory(self, progress: Progress, promise: Promise) -> None:
+        pass
 
 
 # --- clients ---

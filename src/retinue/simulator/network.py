@@ -34,6 +34,7 @@ from retinue.links.network import LinkConditions, Network
 
 if TYPE_CHECKING:
     from retinue.simulator.cluster import SimulatedCluster
+    from retinue.simulator.node import SimulatedNode
 
 SWEEP_MS = 25.0
 """How often each node checks its links."""
@@ -249,11 +250,24 @@ class SimulatedNetwork:
                     self._close(dialer, peer)
                     node.deliver(LinkDown(peer))
 
+    def _is_refused(self, dialer: SimulatedNode, peer: SimulatedNode, *, is_new: bool) -> bool:
+        """Whether the two may have no link. Before a new one, they exchange their standings."""
+        if is_new:
+            peer.hear_of(dialer, peer.name)
+            dialer.hear_of(peer)
+        is_foreign = peer.cluster_id != dialer.cluster_id and "" not in (peer.cluster_id, dialer.cluster_id)
+        return is_foreign or (peer.verdict is not None and peer.verdict.ends_cluster)
+
     def _check_link(self, dialer: str, peer: str) -> None:
         """Bring a link up or down, or leave it as it is."""
         link, node = self.links.get((dialer, peer)), self.nodes[peer]
         cut = bool(self.cuts) and ((dialer, peer) in self.cuts or (peer, dialer) in self.cuts)
         talking = node.up and not node.paused and not cut
+        if talking and self._is_refused(self.nodes[dialer], node, is_new=link is None):
+            if link is not None:
+                self._close(dialer, peer)
+                self.nodes[dialer].deliver(LinkDown(peer))
+            return
         if link is None:
             if talking and self.time.random.random() < 0.7:
                 self.links[dialer, peer] = _Link(node.incarnation)
@@ -363,7 +377,7 @@ class Calls:
 
     def _arrive(self, call_id: int, name: str, request: Event | Query) -> None:
         node, call = self.nodes[name], self._open.get(call_id)
-        if node.up:
+        if node.up and not node.is_astray:
             if call is not None:
                 call.arrived = True
             node.deliver(request)

@@ -23,6 +23,7 @@ from retinue.core.events import (
     Proposed,
     RangeCut,
     Received,
+    Renounced,
     Replicate,
     Reply,
     ResetLinks,
@@ -30,6 +31,7 @@ from retinue.core.events import (
     Send,
     SendRange,
     SendSnapshot,
+    ShutOut,
     SnapshotLeft,
     Started,
     Tick,
@@ -38,6 +40,7 @@ from retinue.core.events import (
 from retinue.core.leader import Leadership
 from retinue.core.messages import Append, Snapshot
 from retinue.core.replica import Replica
+from retinue.core.standing import Verdict, judge, standing_of, was_rolled_back
 from retinue.node.executor import Executor
 from retinue.node.expiry import Expiry
 from retinue.node.requests import Requests
@@ -78,6 +81,10 @@ class SimulatedNode:
         self.paused = False
         self.is_retired = False
         """It was removed, and is never started again."""
+        self.may_bootstrap = True
+        """Its settings were not corrected after it had bootstrapped a second cluster."""
+        self.verdict: Verdict | None = None
+        """Why the running process is shut out."""
         self.commit_ms = cluster.setup.commit_ms
         self.inbox: list[Event | Query] = []
         self._scheduled = False
@@ -91,6 +98,16 @@ class SimulatedNode:
     def up(self) -> bool:
         """Whether the process is running (it may be paused)."""
         return self.replica is not None
+
+    @property
+    def cluster_id(self) -> str:
+        """The cluster that it belongs to; empty if it is blank."""
+        return (self.replica or self.disk.hard).cluster_id
+
+    @property
+    def is_astray(self) -> bool:
+        """Whether it belongs to a second cluster. The oracle ignores that, and clients name the one that they want."""
+        return self.cluster_id not in ("", self.cluster.cluster_id)
 
     @property
     def serving(self) -> bool:
@@ -115,15 +132,12 @@ class SimulatedNode:
     # --- lifecycle ---
 
     def start(self) -> None:
-        """Start the process on what its disk holds. The first member is the configured leader.
-
-        After a member change it gets an empty disk only as a follower, as docs/members.md demands.
-        """
+        """Start the process on what its disk holds. The first member is the configured leader."""
         assert self.replica is None
         cluster, setup = self.cluster, self.cluster.setup
-        lead = self.name == setup.members[0] and bool(self.disk.hard.cluster_id or not self.cluster.has_roster())
+        lead = self.name == setup.members[0] and self.may_bootstrap
         self.incarnation += 1
-        self.paused = False
+        self.paused, self.verdict = False, None
         cluster.oracle.holds(self.name, self.disk.hard)
         self.time.note(self.name, "starts" + (" to lead" if lead else ""))
         self.replica = cluster.part(Replica)(
@@ -176,6 +190,29 @@ class SimulatedNode:
         self.former.append(self.disk)
         self.disk = disk
         self.time.note(self.name, f"gets its old disk {disk.hard.node_id} back")
+
+    def roll_back(self, snapshot: SimulatedDisk) -> None:
+        """Set the disk of the stopped node back to a snapshot. Nothing on it shows that."""
+        assert self.replica is None
+        self.disk = snapshot
+        self.cluster.oracle.forget(self.name)
+        self.time.note(self.name, f"is set back to a snapshot, and trusts up to version {snapshot.hard.trusted}")
+
+    def hear_of(self, other: SimulatedNode, called: str = "") -> None:
+        """Consider the standing of another node, as after an inquiry. A node is reached by name, so none is cloned."""
+        if self.replica is None or other.replica is None or not other.settled or self.verdict:
+            return
+        standing = standing_of(other.replica, {}, other.verdict, self.cluster.cluster_id)
+        self.verdict = judge(self.replica, standing, called)
+        if self.verdict:
+            self.time.note(self.name, f"is shut out by {other.name}: {self.verdict}")
+            self.deliver(ShutOut(True))
+            self.cluster.oracle.shut_out(self.name, self.verdict, is_astray=self.is_astray)
+            if self.is_astray:
+                self.cluster.on_second_cluster()
+        elif was_rolled_back(self.replica, standing) and Renounced not in map(type, self.inbox):
+            self.disks += 1
+            self.deliver(Renounced(f"{self.name}.{self.disks}"))
 
     def pause(self) -> None:
         """Stop executing; messages wait."""
@@ -284,7 +321,10 @@ class SimulatedNode:
             self.time.note(self.name, describe(event))
             for effect in effects:
                 self.time.note("", f"  -> {describe(effect)}")
-        if replica.leadership is not None:
+        self.cluster.cluster_id = self.cluster.cluster_id or replica.cluster_id
+        if replica.leadership is not None and replica.is_shut_out:
+            self.cluster.oracle.report("a node that is shut out does not lead", f"{self.name}: {self.verdict}")
+        if replica.leadership is not None and not self.is_astray:
             self.cluster.oracle.leads(self.name, replica.epoch)
         return effects
 
@@ -307,7 +347,8 @@ class SimulatedNode:
 
     def _make_durable(self, saves: list[Save]) -> None:
         self.disk.commit(saves)
-        self.cluster.oracle.committed(self.name, saves, self.disk)
+        if not self.is_astray:
+            self.cluster.oracle.committed(self.name, saves, self.disk)
 
     # --- effects ---
 

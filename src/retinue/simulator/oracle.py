@@ -21,7 +21,9 @@ from retinue.checking.history import PRESENT
 from retinue.core.entries import Configuration, Entry, HardState, Kind, Row
 from retinue.core.events import Install, Outcome, Result, Save, SaveEntries
 from retinue.core.log import decode_configuration
+from retinue.core.membership import lacks
 from retinue.core.quorum import replicas_needed
+from retinue.core.standing import Verdict
 from retinue.simulator.disk import SimulatedDisk
 
 _MOST_VIOLATIONS = 20
@@ -57,6 +59,8 @@ class Oracle:
         self.decided: dict[int, Entry] = {}
         self.acknowledged: dict[int, str] = {}
         self.version_of: dict[str, int] = {}
+        self.verdicts: dict[str, Verdict] = {}
+        """The last verdict of each node that has shut itself out."""
         self._accepts: dict[int, dict[int, tuple[int, Entry]]] = defaultdict(dict)
         self._hard: dict[str, HardState] = {}
         self._leaders: dict[int, str] = {}
@@ -109,6 +113,21 @@ class Oracle:
                 if row is not None and version > disk.hard.floor:
                     self._decide(version, f"{name} trusts", partial(_same_content, row))
                     self._compare(row, f"{name} trusts")
+
+    def shut_out(self, name: str, verdict: Verdict, *, is_astray: bool) -> None:
+        """Check the verdict that a node has reached about itself."""
+        self.verdicts[name] = verdict
+        if verdict is Verdict.REMOVED:
+            entries = [entry for accepts in self._accepts.values() for _, entry in accepts.values()]
+            is_right = any(lacks(decode_configuration(entry), name) for entry in entries if entry.kind == Kind.CONFIG)
+        else:
+            is_right = verdict is Verdict.SECOND_CLUSTER and is_astray
+        if not is_right:
+            self.report("no member is shut out", f"{name}: {verdict}")
+
+    def forget(self, name: str) -> None:
+        """Allow a node's hard state to go back once, because its disk does."""
+        del self._hard[name]
 
     def holds(self, name: str, hard: HardState) -> None:
         """Check a node's hard state, at its start or after a transaction."""
