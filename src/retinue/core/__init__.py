@@ -69,13 +69,13 @@ Reading order
 8. `election`: which node tries to lead, and when. `transfer`: leadership transfer.
 9. `reconfiguration`: changing the write quorum, and admitting a replaced node as a voter.
 10. `replica`: a node's role, its durable state, and what a read may return.
+11. `standing`: how a node finds that it is not the member that it takes itself for.
 
 Non-goals
 ---------
 * Sharding. One leader's throughput is the limit; run several clusters.
 * Replicating operations. The leader evaluates conditions and counters and replicates results, so nodes cannot diverge.
 * Leases. A strong read costs a round trip; in return no clock can make it wrong.
-* Changing the number of nodes. A node may be replaced under its name, which is an entry in the log; `N` is fixed.
 * Repairing a diverged history. Such a node quarantines itself and reports it; an operator must wipe it.
 * Byzantine faults. Nodes may be slow, partitioned, restarted or wiped, but they do not lie.
 """
