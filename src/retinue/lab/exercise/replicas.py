@@ -40,6 +40,7 @@ async def probe_replicas(
         lambda _, what: subject.progress(what),
         may_lose=bool(writes.losses or writes.stall_ms),
         with_deletes=with_deletes,
+        loses=bool(writes.losses),
     )
     subject.progress("waiting for the replicas to settle")
     quiet_ms = longest_ms + QUIET_MS

@@ -32,6 +32,8 @@ RACERS = 4
 LATE_DELETES = 4
 FEWEST_KEYS = 3
 """A fault needs this many keys as evidence: a single send may be lost to a timeout on a busy machine."""
+FEWEST_RACED_KEYS = 12
+"""Where sends are lost, only some keys prove a wrong order: this many are raced, however slow the machine is."""
 GAP_S = 0.01
 """The pause between a put and the delete that overlaps it: long enough for them to arrive in order."""
 
@@ -81,12 +83,17 @@ class ReplicationProbe:
     # --- the workload ---
 
     async def write(
-        self, progress: Callable[[float, str], None], *, may_lose: bool = True, with_deletes: bool = True
+        self,
+        progress: Callable[[float, str], None],
+        *,
+        may_lose: bool = True,
+        with_deletes: bool = True,
+        loses: bool = False,
     ) -> None:
         """Run the phases.
 
         Where sends may be lost or writes fail, only a value that is seen to be replaced proves a wrong order. So the
-        keys that were raced last are then polled meanwhile.
+        keys that were raced last are then polled meanwhile. `loses`: lost sends have been seen.
         """
         deletes = with_deletes and self._target.deletes
         self.watch.keys, self._is_writing = [], True
@@ -97,7 +104,9 @@ class ReplicationProbe:
                 await self._phase(Kind.LATE_DELETE, min(self._count, LATE_DELETES), self._put)
             await self._phase(Kind.ONCE, self._count, self._put)
             progress(0.3, "keys that are overwritten concurrently")
-            await self._phase(Kind.RACED, self._count, self._race, self.racers)
+            await self._phase(
+                Kind.RACED, self._count, self._race, self.racers, FEWEST_RACED_KEYS if loses else FEWEST_KEYS
+            )
             if deletes:
                 progress(0.6, "keys that are deleted concurrently")
                 await self._phase(Kind.RACED_DELETE, self._count, self._put_and_delete)
@@ -108,14 +117,21 @@ class ReplicationProbe:
             await self._phase(Kind.ONCE, min(self._count, CONCURRENCY), self._put)
             self._is_writing = False
 
-    async def _phase(self, kind: Kind, count: int, write: Callable[[str], Awaitable[object]], width: int = 1) -> None:
-        """`width`: the writes in flight for each key."""
+    async def _phase(
+        self,
+        kind: Kind,
+        count: int,
+        write: Callable[[str], Awaitable[object]],
+        width: int = 1,
+        fewest: int = FEWEST_KEYS,
+    ) -> None:
+        """`width`: the writes in flight for each key. `fewest`: the keys to write even after `phase_ms`."""
         keys, clients = self.keys[kind], max(self._concurrency // width, 1)
         ends_ms, attempts = self._target.now_ms() + self._phase_ms, len(self._observed.attempts)
 
         def names() -> Iterator[str]:
             for number in range(count):
-                if number >= max(clients, FEWEST_KEYS) and self._target.now_ms() > ends_ms:
+                if number >= max(clients, fewest) and self._target.now_ms() > ends_ms:
                     return
                 keys.append(f"{self._prefix}{kind}{len(keys)}")
                 if kind in (Kind.RACED, Kind.RACED_DELETE):
