@@ -63,7 +63,8 @@ async def test_the_prediction_matches_real_writes_and_nothing_is_left(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(etcd, "FEWEST_ROUND_TRIPS", 1)  # more take minutes
-    async with started(EtcdServers(4, network=at_distances(DISTANCES_MS))) as servers:
+    patient = {"election-timeout": "10000"}  # so that a busy machine causes no election
+    async with started(EtcdServers(4, options=patient, network=at_distances(DISTANCES_MS))) as servers:
         urls = [*map(servers.url, servers.names)]
         with closing(Gateway(urls[0])) as leader:
 

@@ -114,8 +114,9 @@ def test_a_cluster_that_responds_300_ms_late_is_reported(
     assert verdict["latency_as_theory"]["why"] in (folder / "report.html").read_text()
     row = dict(zip(table[0]["columns"], table[0]["rows"][0], strict=True))
     assert row["mean (ms)"] - row["expected (ms)"] > 240
-    assert row["overhead p50 (ms)"] > 300
-    assert re.search(r"The cluster itself adds 3\d\d\.\d ms a write;", capsys.readouterr().out)
+    assert 300 < row["overhead p50 (ms)"] < row["p50 (ms)"]
+    added = re.search(r"The cluster itself adds ([\d,]+\.\d) ms a write;", capsys.readouterr().out)
+    assert float(added[1].replace(",", "")) == pytest.approx(row["overhead p50 (ms)"], abs=0.1)
 
 
 def test_late_and_missing_responses_show_over_links_of_both_kinds(cluster: Cluster, tmp_path: Path) -> None:
@@ -130,7 +131,11 @@ def test_a_proxy_that_drops_session_tokens_shows(cluster: Cluster, tmp_path: Pat
     options = ["--quorums=1", "--writes=50", "--writes-per-s=100", "--at-ms=0", "--max-delay-ms=400"]
     with proxy(cluster.url("follower1"), edit=lambda path: path.partition("?min_version")[0]) as follower:
         where = ["--url", cluster.url("leader"), "--followers", f"{follower},{cluster.url('follower2')}"]
-        found = answers(saved(new_run(tmp_path, "staleness", *where, *options)))
+        cluster.cut_off("leader", ["follower1"])  # Else it has caught up when a read on a busy machine arrives.
+        try:
+            found = answers(saved(new_run(tmp_path, "staleness", *where, *options)))
+        finally:
+            cluster.heal("leader")
     assert found["session_reads_fresh"] == "no"
 
 
