@@ -1,12 +1,15 @@
 """Member changes on real processes, through the command line, while clients record what they see."""
 
 import json
+import os
+import resource
+import subprocess
 from contextlib import closing, contextmanager
 
 import pytest
 import redis
 
-from retinue import cli
+from retinue import cli, tokens
 from retinue.cluster import processes
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
@@ -114,6 +117,21 @@ def test_refusals_change_nothing(operate, start_cluster):
         put(cluster, "key", "both still write")
     retinue("member", "add")
     assert "retinue member" in retinue("restart", "--follower-count", "1", code=2)
+
+
+def test_a_token_that_does_not_fit_on_the_disk_leaves_its_file_usable(tmp_path):
+    file = tmp_path / "tokens"
+    tokens.create(file, "read")
+    before = file.read_bytes()
+    done = subprocess.run(
+        [*processes.RETINUE, "token", "create", "--role", "read", "--file", str(file)],
+        preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_FSIZE, (len(before) + 10,) * 2),
+        env=os.environ | {"PYTHONDONTWRITEBYTECODE": "1"},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert ("cannot be written" in done.stderr, done.stdout, file.read_bytes()) == (True, "", before)
 
 
 def test_a_node_that_was_removed_while_it_was_down_does_not_block_a_start(start_cluster):

@@ -6,9 +6,10 @@ from contextlib import suppress
 
 import pytest
 
+from retinue.cli import main
 from retinue.client.blocking import call
 from retinue.errors import Unreachable
-from retinue.home import addresses, joining, process
+from retinue.home import addresses, founding, joining, process
 from retinue.node.ttl import now_ms
 from retinue.tls import secret_files
 from tests.home.test_homes import machines as machines
@@ -80,6 +81,16 @@ def test_a_join_is_finished_after_a_rotation_and_after_its_ticket_has_expired(ma
     wait_until(lambda: now_ms() > issued["expires_ms"])
     assert "c has joined: 3 nodes" in machines.create("c", "join", issued["ticket"])
     assert_whole(machines, "b", "a", "b", "c")
+
+
+@pytest.mark.long
+def test_an_init_that_was_killed_before_its_ticket_advises_an_invitation(machines):
+    machines.options("a")
+    identity = addresses.new_identity("a", "127.0.0.1", str(machines.ports["a"]))
+    founding.create_home(machines.home("a"), identity, founding.bootstrap, lambda _: "")
+    assert main(["init", "--home", str(machines.home("a").path), *machines.options("a")]) == 0
+    assert "`retinue invite` prints a ticket" in machines.capsys.readouterr().err
+    assert "b has joined" in machines.create("b", "join", machines.invite("a"))
 
 
 @pytest.mark.long

@@ -13,7 +13,6 @@ from retinue.errors import NOT_WRITTEN, InvalidValue
 from retinue.http.admin import read_document
 from retinue.http.responses import JsonResponse
 from retinue.http.schemas import validate
-from retinue.node.change_errors import called
 from retinue.node.tolerance import failures_survivable
 from retinue.parsing import node_url
 from retinue.settings import HTTP_PORT_MAX, PEER_PORT_OFFSET, PORT_MAX, peer_address
@@ -74,7 +73,7 @@ async def replace_member(request: NodeRequest) -> Response:
 async def remove_member(request: NodeRequest) -> Response:
     """Remove a member. After a 200 its machine may be switched off."""
     node = request.node
-    member = called(node, request.tail)  # Its label goes with it.
+    member = node.naming.name(request.tail)  # Its label goes with it.
     name = await node.member_requests.remove(request.tail, request.query(RemovalQuery).get("write_quorum"))
     done = f"{member} was removed, and may be switched off"
     if node.settings.peer_secret_file is not None:
@@ -106,12 +105,12 @@ async def _admission(node: Node, name: str | None, url: str, done: str) -> Respo
         progress = {"message": requests.progress_at(url), "copying": requests.is_copying(url)}
         return JsonResponse({"status": "catching_up", **progress, **describe_members(node)}, 202)
     await node.rotator.include(name)
-    return _success(node, name, f"{called(node, name)} {done}")
+    return _success(node, name, f"{node.naming.name(name)} {done}")
 
 
 def _success(node: Node, name: str, done: str) -> Response:
     leadership = node.replica.leadership
-    down = [] if leadership is None else [called(node, each) for each in leadership.reach.missing]
+    down = [] if leadership is None else [node.naming.name(each) for each in leadership.reach.missing]
     message = f"{done}. {_advice(node)}" + (f" Down now: {', '.join(down)}." if down else "")
     return JsonResponse({"status": "success", "name": name, "message": message, "down": down, **describe_members(node)})
 

@@ -21,11 +21,6 @@ _CONFLICTS = {
 }
 
 
-def called(node: Node, name: str) -> str:
-    """The operator's label of a member, or else its name."""
-    return node.label_of(name) or name
-
-
 def conflict(reason: Reason, member: str = "") -> Conflict:
     """The error for a change that the state of the members rules out."""
     fields = {"busy": True} if reason is Reason.BUSY else {}
@@ -34,18 +29,18 @@ def conflict(reason: Reason, member: str = "") -> Conflict:
 
 def replace_command(node: Node, name: str) -> str:
     """The command that gives a dead member a new machine."""
-    if node.settings.tls and node.settings.require_token:
-        return f"`retinue invite --replace {called(node, name)}`"
-    return f"`retinue member replace {called(node, name)} URL`"
+    if node.naming.is_in_home:
+        return f"`retinue invite --replace {node.naming.name(name)}`"
+    return f"`retinue member replace {node.naming.name(name)} URL`"
 
 
 def lacks_followers(node: Node, reach: Reach, required: int) -> str:
     """Which followers a change lacks, and how to get them."""
-    labelled = ([called(node, name) for name in names] for names in (reach.able, reach.missing, reach.learners))
-    why = lack_of_followers(Reach(*map(tuple, labelled)), required)
+    why = lack_of_followers(reach, required, node.naming._replace(is_in_home=False))  # A replacement is the cure.
     if not reach.missing:
         return why
-    return f"{why} If {called(node, reach.missing[0])} is gone for good, run {replace_command(node, reach.missing[0])}."
+    first = reach.missing[0]
+    return f"{why} If {node.naming.name(first)} is gone for good, run {replace_command(node, first)}."
 
 
 def change_error(
@@ -72,4 +67,4 @@ def change_error(
     ):
         lack = lacks_followers(node, leadership.reach, leadership.quorum)
         return NoQuorum(f"An earlier change waits for the write quorum, so this one was not begun: {lack}")
-    return conflict(reason, member) if reason in _CONFLICTS else write_error(result, "", node.leader_url())
+    return conflict(reason, member) if reason in _CONFLICTS else write_error(result, "", node.leader_url(), node.naming)

@@ -127,7 +127,7 @@ class ClusterTokens:
             await asyncio.sleep(POLL_S)
         if replica.log.trusted < version:
             raise QuorumTimeout("The change of the token is not in force yet: repeat it.")
-        return version, [node.label_of(name) or name for name in self._behind(version)]
+        return version, [node.naming.name(name) for name in self._behind(version)]
 
     def _behind(self, version: int) -> dict[str, bool]:
         """The members that are not known to have applied `version`, and whether each is worth waiting for."""

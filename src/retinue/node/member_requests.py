@@ -15,7 +15,7 @@ from retinue.core.events import MembersRequested, MetadataRequested, Outcome, Re
 from retinue.core.progress import Progress
 from retinue.errors import NOT_WRITTEN, Conflict, InvalidValue, NoQuorum, NotFound, NotServing, QuorumTimeout
 from retinue.links.handshake import ROSTER_PROTOCOL
-from retinue.node.change_errors import called, change_error, conflict, lacks_followers, replace_command
+from retinue.node.change_errors import change_error, conflict, lacks_followers, replace_command
 from retinue.node.refusals import ACCEPT_LOSS, not_leader
 from retinue.parsing import acknowledgements
 from retinue.settings import join_address, peer_address
@@ -50,14 +50,14 @@ class MemberRequests:
     def name_of(self, member: str) -> str:
         """The name of the member with this name or label. Raises `NotFound`."""
         if (found := self._find(member)) is None:
-            known = ", ".join(called(self._node, each.name) for each in self._node.members)
+            known = ", ".join(self._node.naming.name(each.name) for each in self._node.members)
             why = "It was removed" if self._node.replica.membership.is_removed(member) else "It may have been removed"
             raise NotFound(f"No member is called {member[:64]!r}. {why}; there are {known}.", outcome=NOT_WRITTEN)
         return found
 
     def _find(self, member: str) -> str | None:
         names = [each.name for each in self._node.members]
-        return next((name for name in names if member in (name, called(self._node, name))), None)
+        return next((name for name in names if member in (name, self._node.naming.name(name))), None)
 
     # --- changes ---
 
@@ -146,7 +146,7 @@ class MemberRequests:
 
         That one may change the write quorum to ask for, or be an earlier attempt of this one.
         """
-        driver, problem, member = self._driver, "", called(self._node, name)
+        driver, problem, member = self._driver, "", self._node.naming.name(name)
         busy_until_ms = driver.now_ms + TIMEOUT_MS / 5
         with driver.directory.changing():
             while not (is_done() and self._is_settled()):
@@ -214,10 +214,10 @@ class MemberRequests:
         others = tuple(name for name in reach.missing if name != replaced)
         lacking = leadership.quorum - leadership.reachable - len({*reach.learners, replaced})
         if not (leadership.accept_loss or leadership.needs_every_follower):
-            start = f"Start {' or '.join(called(node, name) for name in others)}. " if others else ""
+            start = f"Start {node.naming.names(others, 'or')}. " if others else ""
             return (
                 f"Too few members are left to admit a new machine. {start}If their disks are gone for good, run "
-                f"{ACCEPT_LOSS} on {called(node, node.name)}."
+                f"{ACCEPT_LOSS} on {node.display_name}."
             )
         if lacking > 0 and others:
             return f"The write quorum needs {lacking} more: start a member, or run {replace_command(node, others[0])}."
@@ -291,7 +291,7 @@ class MemberRequests:
                 why = "runs an older release: upgrade it first." if version else "was never reached: start it first."
                 if name in missing:
                     why += " If it is gone for good, remove or replace it first."
-                raise Conflict(f"Nothing was changed: {called(node, name)} {why}", outcome=NOT_WRITTEN)
+                raise Conflict(f"Nothing was changed: {node.naming.name(name)} {why}", outcome=NOT_WRITTEN)
 
     def refuse_unless_possible(self, leaving: str = "") -> None:
         """Raise unless this node can change the members. `leaving` is one to remove or replace."""
@@ -310,7 +310,7 @@ class MemberRequests:
 
     def _refuse_leader(self, name: str) -> None:
         if name == self._node.name:
-            detail = f"{called(self._node, name)} leads: promote another member first."
+            detail = f"{self._node.naming.name(name)} leads: promote another member first."
             raise Conflict(detail, outcome=NOT_WRITTEN, leads=self._driver.url_of(name))
 
     def _refuse_taken(self, label: str, own: str = "") -> None:
@@ -319,7 +319,7 @@ class MemberRequests:
 
     def _refuse_others(self, url: str, label: str, own: str) -> None:
         if (holder := self._member_at(url)) not in (None, own):
-            detail = f"{url} is the address of {called(self._node, str(holder))}: use another machine."
+            detail = f"{url} is the address of {self._node.naming.name(str(holder))}: use another machine."
             raise Conflict(detail, outcome=NOT_WRITTEN)
         self._refuse_taken(label, own)
 
@@ -332,7 +332,7 @@ class MemberRequests:
         name = self.name_of(replaces) if replaces else holder if self._node.label_of(holder) == label else ""
         self._refuse_others(url, label, name)
         if name in self._voters():
-            raise conflict(Reason.STILL_ANSWERS, called(self._node, name))
+            raise conflict(Reason.STILL_ANSWERS, self._node.naming.name(name))
 
     def _quorum_with(self, label: str, wanted: Quorum) -> int:
         """The write quorum with one more member, whose label must be free."""

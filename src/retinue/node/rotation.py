@@ -20,7 +20,6 @@ from retinue import tokens
 from retinue.errors import NOT_WRITTEN, Conflict, SettingsError
 from retinue.links.frames import RotationReply, RotationRequest, RotationStep
 from retinue.links.handshake import ROTATION_PROTOCOL, printable
-from retinue.node.change_errors import called
 from retinue.node.keyring import Keyring, fingerprint
 from retinue.node.refusals import not_leader
 from retinue.tls.secret_files import Rotation
@@ -94,7 +93,7 @@ class Rotator:
             new = self._node.credentials.secret if rotation is None else rotation.new
             for name, state in report.states.items():
                 if state.signing == state.new != fingerprint(new):
-                    member = called(self._node, name)
+                    member = self._node.naming.name(name)
                     raise _refusal(f"This leader joined too late to have the new secret: promote {member}. {_REPEAT}")
             gone = report.gone(new)
             if gone and not report.is_finishing:
@@ -126,7 +125,7 @@ class Rotator:
             if not state.problem:
                 url = self._driver.url_of(name)
                 recipients = {key: each for key, each in rotation.recipients.items() if key != url}
-                recipients[state.node_id] = called(self._node, name)
+                recipients[state.node_id] = self._node.naming.name(name)
                 with suppress(SettingsError):
                     await self._keyring.trust(rotation.new, recipients)
                     await self._ask(link, _trust_request(link, state, rotation.new, recipients), b"")
@@ -141,7 +140,7 @@ class Rotator:
         return Report(states | {self._node.name: self._keyring.state()}, urls)
 
     async def _trust(self, new: bytes, report: Report) -> None:
-        members = {state.node_id: called(self._node, name) for name, state in report.states.items()}
+        members = {state.node_id: self._node.naming.name(name) for name, state in report.states.items()}
         recipients = report.recipients(new) | members
         self._check_members(report)
         await self._take_here(self._keyring.trust(new, recipients))
@@ -203,7 +202,7 @@ class Rotator:
             raise _refusal(f"Another change of the cluster is in progress: wait until it is done. {_REPEAT}")
 
     def _stopped_at(self, name: str, problem: str) -> Conflict:
-        return _refusal(f"The rotation needs {called(self._node, name)}. {problem} {_REPEAT}")
+        return _refusal(f"The rotation needs {self._node.naming.name(name)}. {problem} {_REPEAT}")
 
 
 def _trust_request(link: Link, state: RotationReply, new: bytes, recipients: dict[str, str]) -> RotationRequest:
