@@ -119,6 +119,15 @@ def test_refusals_change_nothing(operate, start_cluster):
     assert "retinue member" in retinue("restart", "--follower-count", "1", code=2)
 
 
+def test_a_local_addition_that_was_killed_after_starting_its_node_is_finished(operate):
+    retinue = operate(1, write_quorum=1)
+    killed = "import os, sys; from pathlib import Path; from retinue.cluster.local import Cluster; "
+    killed += "Cluster.load(Path(sys.argv[1])).add(lambda _: os._exit(9))"
+    assert subprocess.run([processes.RETINUE[0], "-c", killed, retinue.cluster.data_dir], check=False).returncode == 9
+    retinue("member", "add")
+    assert retinue.cluster.names == tuple(retinue.members()) == ("leader", "follower1", "follower2")
+
+
 def test_a_token_that_does_not_fit_on_the_disk_leaves_its_file_usable(tmp_path):
     file = tmp_path / "tokens"
     tokens.create(file, "read")

@@ -14,6 +14,7 @@ from typing import Any
 
 from retinue import tokens
 from retinue.cli import output
+from retinue.cli.changes import waiting_for
 from retinue.cli.options import Subparsers, add_subcommand, add_url_option
 from retinue.client.blocking import Client, call
 from retinue.client.router import KeyValue, WriteReceipt
@@ -303,14 +304,14 @@ def _config(parsed: argparse.Namespace) -> int:
             setting = named(name)
             value = text if setting is None else setting.read(name, text)
             changes[name] = value if isinstance(value, int | float | str) else text
-    with _client(parsed, any_node=not changes) as client:
+    with _client(parsed, any_node=not changes) as client, waiting_for("the node, and its followers"):
         config = client.request("PATCH", "/config", changes) if changes else client.request("GET", "/config")
     return output.result(parsed, config, lambda: output.show_mapping(config))
 
 
 def _promote(parsed: argparse.Namespace) -> int:
     body = {"accept_loss": parsed.accept_loss}
-    with _client(parsed, any_node=False) as client:
+    with _client(parsed, any_node=False) as client, waiting_for("enough members to take part in the take-over"):
         promoted = client.request("POST", "/promote", body, timeout_s=PROMOTE_TIMEOUT_S)
     return output.result(parsed, promoted, lambda: output.print_line(str(promoted.get("message"))))
 

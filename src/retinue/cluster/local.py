@@ -240,7 +240,8 @@ class Cluster:
             if listed is None:
                 raise ClusterError("The local cluster has no leader: start it first.")
             name = str(listed["next_name"])
-            self._ports = self._ports | {name: next_free_port(self._host, max(self.ports))}
+            if name not in self._ports:  # Else an interrupted call has started it.
+                self._ports = self._ports | {name: next_free_port(self._host, max(self.ports))}
             try:
                 self._launch([name])
                 self._wait_until(self._why_not_listening, [name], START_TIMEOUT_S)

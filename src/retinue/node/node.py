@@ -47,6 +47,7 @@ from retinue.links.handshake import Member
 from retinue.links.network import NetworkPatch
 from retinue.node.backups import Backups
 from retinue.node.batch import Finish
+from retinue.node.change_errors import change_error
 from retinue.node.cluster_tokens import ClusterTokens
 from retinue.node.commands import LARGE_BYTES, Flush, Lane, Renewal, SoloWrite
 from retinue.node.driver import Driver
@@ -616,6 +617,10 @@ class Node:
         self.driver.post(ConfigureRequested(call_id, quorum, self.driver.now_ms + CONFIGURE_TIMEOUT_MS))
         result = await future
         assert isinstance(result, Result)
+        if result.outcome is Outcome.UNKNOWN:
+            error = change_error(self, result)
+            error.fields |= write_error(result, "", None).fields
+            raise error
         if result.outcome is not Outcome.COMMITTED:
             raise write_error(result, "", self.leader_url(), self.naming)
 
