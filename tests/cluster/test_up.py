@@ -77,6 +77,21 @@ def test_on_a_terminal_there_is_a_table_and_keys(tmp_path: Path) -> None:
     wait_until(lambda: not any(psutil.pid_exists(pid) for pid in pids), "all nodes are gone")
 
 
+def test_the_nodes_stop_when_the_terminal_closes_without_a_signal(tmp_path: Path) -> None:
+    controller, terminal = pty.openpty()
+    environment = os.environ | {"COLUMNS": "160", "TERM": "xterm"}
+    with subprocess.Popen(command(tmp_path), stdin=terminal, stdout=terminal, stderr=terminal, env=environment) as up:
+        try:
+            os.close(terminal)
+            Screen(controller).wait_for(r"follower1 .* healthy")
+            pids = processes(tmp_path)
+            os.close(controller)
+            up.wait(TIMEOUT_S)
+        finally:
+            up.terminate()
+    wait_until(lambda: not any(psutil.pid_exists(pid) for pid in pids), "all nodes are gone")
+
+
 class Screen:
     """Reads a terminal, stripping control sequences, until a pattern appears."""
 

@@ -9,7 +9,7 @@ import signal
 import sys
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from types import FrameType
 
 import msgspec
@@ -127,10 +127,12 @@ def _single_keys() -> Iterator[Callable[[float], str]]:
 
     def next_key(timeout_s: float) -> str:
         ready, _, _ = select.select([descriptor], [], [], timeout_s)
-        return os.read(descriptor, 1).decode("ascii", "replace") if ready else ""
+        # A closed terminal sends no SIGHUP under `nohup`: its end of input counts as q.
+        return (os.read(descriptor, 1) or b"q").decode("ascii", "replace") if ready else ""
 
     tty.setcbreak(descriptor)
     try:
         yield next_key
     finally:
-        termios.tcsetattr(descriptor, termios.TCSADRAIN, before)
+        with suppress(termios.error):  # the terminal has closed
+            termios.tcsetattr(descriptor, termios.TCSADRAIN, before)
