@@ -97,6 +97,7 @@ def main() -> int:
     parser.add_argument("--jobs", type=int, default=2)
     parser.add_argument("--faults", nargs="+", default=[], help="the faults of each round, instead of random ones")
     parser.add_argument("--source", default="", help="the src directory of the release to run")
+    parser.add_argument("--logs", type=Path, help="a directory for the steps of all schedules")
     parser.add_argument("--inside", type=Path, help=argparse.SUPPRESS)
     parsed = parser.parse_args()
     if parsed.inside:
@@ -109,6 +110,8 @@ def main() -> int:
         options = ["--source", parsed.source, *(["--faults", *parsed.faults] if parsed.faults else [])]
         done = run_isolated(seed, folder, *options, quiet=parsed.count > 1)
         (folder / "schedule.log").write_text(done.stdout or "")
+        if parsed.logs:
+            shutil.copy(folder / "schedule.log", parsed.logs / f"{seed}.log")
         last = (done.stdout or "\n").splitlines()[-1][:300]
         print(f"{seed}: {f'FAILED, see {folder}' if done.returncode else 'passed'} {last}", flush=True)
         if not done.returncode:

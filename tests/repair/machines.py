@@ -140,7 +140,7 @@ class Machine:
             time.sleep(0.003 if interruption else 0.02)
         done = Done(process.returncode, *(file.read_text() for file in files))
         said = "" if "--json" in words else " ".join(f"{done.err} {done.out}".split())
-        log(f"  {self.name}$ {line[:60]} -> {done.code} {said[-700:]}")
+        log(f"  {self.name}$ {line[:45]} -> {done.code} {said[-700:]}")
         assert "This is a bug" not in done.err, done.err
         return done
 
