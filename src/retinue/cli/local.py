@@ -303,7 +303,6 @@ def _restart_home(parsed: argparse.Namespace, home: Home) -> int:
 
 def _stop(parsed: argparse.Namespace) -> int:
     if (home := _home(parsed)) is not None:
-        process.check_owner(home)
         stopped = [home.identity().name] if process.stop(home) else []
         if systemd.is_installed(home):
             output.note(f"Its unit starts it again at boot. `{process.command_for(home, 'leave')}` ends it for good.")

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import signal
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -223,13 +224,16 @@ class Cluster:
                 )
             for name in self.names:
                 self._check_ports_free(name)
-            restored = restore_into(
-                self.node_dir("leader"),
-                file,
-                nodes=len(self.names),
-                write_quorum=settings.write_quorum,
-                progress=progress,
-            )
+            place = self.node_dir("leader")
+            is_new = not place.exists()
+            try:
+                restored = restore_into(
+                    place, file, nodes=len(self.names), write_quorum=settings.write_quorum, progress=progress
+                )
+            except BaseException:
+                if is_new:
+                    shutil.rmtree(place, ignore_errors=True)
+                raise
             self._write_state(dict.fromkeys(self.names), stopped=True)
         return restored
 

@@ -91,13 +91,19 @@ def own_url(home: Home) -> str:
 
 def check_owner(home: Home) -> None:
     """Raise `SettingsError` if the node is another user's, whose unit and files this user must not take over."""
-    with suppress(FileNotFoundError, NotADirectoryError):
-        try:
-            if home.identity_file.stat().st_uid == os.geteuid():
-                return
-        except PermissionError:
-            pass
-        raise SettingsError(f"The node in {home.path} belongs to another user: run this as its owner, with sudo -u.")
+    if systemd.is_installed(home):
+        return
+    try:
+        process = running(home)
+        owner = home.identity_file.stat().st_uid if process is None else process.uids().effective
+    except PermissionError:
+        owner = None
+    except (OSError, psutil.Error):
+        return
+    if owner != os.geteuid():
+        raise SettingsError(
+            f"The node in {home.path} belongs to another user: run this as that user, or stop it and chown its files."
+        )
 
 
 def check_startable(home: Home, *, background: bool = False, as_unit: bool = False) -> None:

@@ -31,6 +31,7 @@ class Standing:
     """What the nodes reported at one time."""
 
     identity: Identity
+    is_running: bool
     own: Status
     """Of the node on this machine."""
     advertised: Status
@@ -54,13 +55,14 @@ class Standing:
     @property
     def is_settled(self) -> bool:
         """False without a leader, and while the leader has a link to the member of which this node knows nothing."""
-        is_in_contact = not self.own or self.own["leader"] or self.own["quarantined"] or not self.member_responds
-        return bool(self._own_evidence or (self.leader and is_in_contact))
+        is_explained = self.own.get("leader") or self.own.get("quarantined") or not self.member_responds
+        return bool(self._own_evidence or (self.leader and is_explained))
 
     @property
     def _own_evidence(self) -> str:
         # The report on how the store was opened is constant in a process, so another one is from another process.
-        if self.own and self.advertised and self.own["storage"] != self.advertised["storage"]:
+        is_another = self.own and self.advertised and self.own["storage"] != self.advertised["storage"]
+        if is_another or (self.advertised and not self.is_running):
             return _SHUT_OUT["clone"]
         reason = self.own.get("shut_out") or ("removed" if self.own.get("removed") else "")
         return reason and _SHUT_OUT.get(reason, "is shut out of the cluster")
@@ -74,7 +76,7 @@ class Standing:
             return "has not finished joining" if self.identity.is_joining else "is not a member of the cluster"
         if self.own.get("cluster_id") not in (None, "", self.leader["cluster_id"]):
             return _SHUT_OUT["second_cluster"]
-        return _SHUT_OUT["clone"] if self.member_responds and not self.own else ""
+        return _SHUT_OUT["clone"] if self.member_responds and not self.is_running else ""
 
 
 def survey(home: Home) -> Standing:
@@ -93,5 +95,5 @@ def survey(home: Home) -> Standing:
         hints = [*{each["leader_url"] for each in (own, *found.values()) if each.get("leader_url")} - {*found}]
         found |= zip(hints, pool.map(status, hints), strict=True)
     leaders = [each for each in (own, *found.values()) if each.get("role") == "leader" and not each.get("shut_out")]
-    leader = max(leaders, key=lambda each: each["epoch"], default={})
-    return Standing(identity, own, found[identity.url], leader, tuple(found))
+    leader = max(leaders, key=lambda each: (each["cluster_id"] == own.get("cluster_id"), each["epoch"]), default={})
+    return Standing(identity, bool(own or process.running(home)), own, found[identity.url], leader, tuple(found))
