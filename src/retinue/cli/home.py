@@ -135,7 +135,9 @@ def start(parsed: argparse.Namespace, home: Home, then: Callable[[], Report]) ->
     if getattr(parsed, "foreground", False):
         return _serve(home, lambda: report("Ctrl-C stops it."))
     background, as_unit = getattr(parsed, "background", False), getattr(parsed, "systemd", False)
-    report(process.start(home, background=background, as_unit=as_unit))
+    with waiting_for(f"{identity.name} to load its data and listen; `retinue logs` shows how far it is"):
+        how = process.start(home, background=background, as_unit=as_unit)
+    report(how)
     return EXIT_DONE
 
 
