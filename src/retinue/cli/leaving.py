@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import argparse
-import sys
 import time
-from contextlib import redirect_stdout
 from pathlib import Path
 
 from retinue.cli import members, output, tls
@@ -118,10 +116,10 @@ def _check_may_leave(standing: Standing) -> None:
 
 def _remove(parsed: argparse.Namespace, home: Home, standing: Standing) -> None:
     urls = ",".join(dict.fromkeys([standing.leader["leader_url"], *standing.urls]))
-    removal = argparse.Namespace(url=urls, member=standing.member, write_quorum=parsed.write_quorum, json=False)
+    removal = argparse.Namespace(url=urls, member=standing.member, write_quorum=parsed.write_quorum)
     try:
-        with tls.as_operator_of(home), redirect_stdout(sys.stderr):
-            members._remove(removal)
+        with tls.as_operator_of(home):
+            output.note(members.remove_member(removal)["message"])
     except NotFound:
         pass  # Another command was faster.
     except RetinueError as error:

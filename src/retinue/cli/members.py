@@ -97,11 +97,16 @@ def _replace(parsed: argparse.Namespace) -> int:
 
 
 def _remove(parsed: argparse.Namespace) -> int:
+    return _report(parsed, remove_member(parsed))
+
+
+def remove_member(parsed: argparse.Namespace) -> dict[str, Any]:
+    """Remove `member` at `url`, with `write_quorum` from then on. A leader first hands its role to another."""
     path = _path(parsed) + query_of({"write_quorum": parsed.write_quorum})
     removed = f"{parsed.member} was removed, and may be switched off."
     with _client(parsed) as client:
         try:
-            return _report(parsed, ask_leader(client, "DELETE", path, if_gone=removed))
+            return ask_leader(client, "DELETE", path, if_gone=removed)
         except Conflict as refused:
             if not refused.fields.get("leads"):
                 raise
@@ -109,7 +114,7 @@ def _remove(parsed: argparse.Namespace) -> int:
     with _client(parsed, str(leader)) as client:
         successor = _promote_another(parsed, client.request("GET", "/status"))
     with _client(parsed, successor) as client:
-        return _report(parsed, ask_leader(client, "DELETE", path, if_gone=removed))
+        return ask_leader(client, "DELETE", path, if_gone=removed)
 
 
 def _promote_another(parsed: argparse.Namespace, status: Mapping[str, Any]) -> str:
