@@ -113,7 +113,7 @@ def test_a_cluster_grows_and_outlives_its_first_node(machines) -> None:
 
     def advises_a_ticket() -> bool:
         main(["doctor", "--home", str(machines.home("b").path)])
-        return "`retinue invite --replace a`" in machines.capsys.readouterr().out
+        return "retinue invite --replace a" in machines.capsys.readouterr().out
 
     wait_until(advises_a_ticket, poll_s=0.1)
     shutil.rmtree(machines.home("a").data_dir)
