@@ -64,7 +64,7 @@ def test_on_a_terminal_there_is_a_table_and_keys(tmp_path: Path) -> None:
     screen = Screen(controller)
     screen.wait_for(r"leader .* healthy .*\n.*follower1 .* healthy")
     os.kill(processes(tmp_path)[1], signal.SIGKILL)
-    screen.wait_for(r"follower1 +follower +stopped")
+    screen.wait_for(r"follower1 +none +stopped")
     os.write(controller, b"1")
     screen.wait_for(r"follower1 was restarted")
     screen.wait_for(r"follower1 .* healthy")
