@@ -171,3 +171,13 @@ def test_a_single_node_moves_and_then_grows(machines) -> None:
     machines.run("a", "move", "--address", "127.0.0.2")
     machines.create("b", "join", machines.invite("a"))
     assert status(machines, "b")["members"][0]["url"] == f"https://127.0.0.2:{machines.ports['a']}"
+
+
+def test_an_application_machine_gets_the_cures_of_homes_from_the_leader(machines) -> None:
+    machines.create("b", "join", machines.create("a", "init").split()[-1])
+    url = machines.run("a", "token", "create", "--role", "read", "--name", "app").strip().partition("=")[2]
+    machines.kill("b")
+    main(["doctor", "--url", url])
+    advice = machines.capsys.readouterr().out
+    assert "on b: retinue restart" in advice
+    assert "on a: retinue invite --replace b" in advice

@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future, wait
 from functools import partial
+from pathlib import Path
 from typing import Any, TypeVar
 
 import msgspec
@@ -52,7 +53,9 @@ class Survey(msgspec.Struct, frozen=True):
     def has_homes(self) -> bool:
         """Whether the cluster was made by `init` and `join`, as far as its settings tell."""
         settings = {} if self.reference is None else self.reference.settings
-        is_like_home = settings.get("tls") and settings.get("require_token") and settings.get("role") == "follower"
+        home = Home(Path(settings.get("data_dir") or "").parent)
+        has_layout = Path(settings.get("peer_secret_file") or "") == home.secret_file
+        is_like_home = has_layout and settings.get("tls") and settings.get("require_token")
         return self.machine is not None or bool(is_like_home and not self.local_dir)
 
     def url(self, name: str) -> str:
