@@ -181,3 +181,10 @@ def test_an_application_machine_gets_the_cures_of_homes_from_the_leader(machines
     advice = machines.capsys.readouterr().out
     assert "on b: retinue restart" in advice
     assert "on a: retinue invite --replace b" in advice
+
+
+def test_a_node_that_may_have_the_only_copy_is_not_told_to_leave(machines) -> None:
+    machines.create("a", "init")
+    machines.kill("a")
+    cures = findings(machines, "a")["machine"]["cures"]
+    assert [step["command"].split()[1] for cure in cures for step in cure["steps"]] == ["start", "logs"]

@@ -56,6 +56,8 @@ def _own_machine(survey: Survey) -> Iterator[Finding]:
         problem, cures = f"{own.label} has not finished joining.", [start, Cure(leave, "still_wrong")]
     elif not own.is_running:
         last_resort = leave if member is None else steps.resync(member)
+        if not survey.nodes:  # Nobody can tell whether another copy of its data exists.
+            last_resort = [steps.run(HERE, "logs")]
         problem, cures = f"The node of {own.label} is not running.", [start, Cure(last_resort, "still_wrong")]
     elif (
         member is not None
@@ -196,7 +198,7 @@ def _non_members(survey: Survey, is_own_reported: bool) -> Iterator[Finding]:
             yield Finding(level, "address", None, f"The node at {url} {_misplaced(survey, found.status)}", cures)
         else:
             start = steps.run(machine, "restart") if survey.has_homes else Step(machine, action="start that node")
-            cures = [Cure([start], "machine_up"), Cure([correct], "still_wrong")]
+            cures = [Cure([start], "machine_up"), *([] if survey.machine else [Cure([correct], "still_wrong")])]
             cures = [Cure([Step(HERE, action=found.cure)])] if found.cure else cures
             yield Finding(level, "address", None, f"{url} cannot be checked. {found.reason}", cures)
 
