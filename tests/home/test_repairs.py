@@ -188,3 +188,12 @@ def test_a_node_that_may_have_the_only_copy_is_not_told_to_leave(machines) -> No
     machines.kill("a")
     cures = findings(machines, "a")["machine"]["cures"]
     assert [step["command"].split()[1] for cure in cures for step in cure["steps"]] == ["start", "logs"]
+
+
+def test_a_cluster_without_any_data_is_told_to_restore(machines) -> None:
+    machines.create("a", "init")
+    machines.kill("a")
+    shutil.rmtree(machines.home("a").data_dir)
+    machines.run("a", "start")
+    [finding] = findings(machines, "a").values()
+    assert "retinue restore FILE --home" in finding["message"]

@@ -22,10 +22,18 @@ def check_availability(survey: Survey) -> list[Finding]:
     findings = [*own, *_moved_members(survey), *_absent_members(survey, bool(own)), *_non_members(survey, bool(own))]
     if survey.nodes:
         findings += [*_leadership(survey), *_links(survey), *_replicas(survey)]
-    elif survey.has_homes and survey.members and all(isinstance(each, Report) for each in survey.others.values()):
-        restore = Step(HERE, action="run `retinue leave --force` everywhere, then `retinue restore FILE --home`")
-        findings.append(Finding("wrong", "majority", None, "No member that responds has data.", [Cure([restore])]))
+    elif survey.has_homes and survey.reference is not None:
+        findings += _lost_data(survey)
     return findings
+
+
+def _lost_data(survey: Survey) -> Iterator[Finding]:
+    """Nodes respond, and none of them as a member."""
+    all_respond = all(isinstance(each, Report) for each in survey.others.values())
+    if all_respond or not survey.members:
+        restore = Step(HERE, action="run `retinue leave --force` everywhere, then `retinue restore FILE --home`")
+        problem = "No member that responds has data." + ("" if all_respond else " Bring back the others if you can.")
+        yield Finding("wrong", "node", None, problem, [Cure([restore], "always" if all_respond else "machine_lost")])
 
 
 def _leader(survey: Survey) -> Report | None:
@@ -193,6 +201,8 @@ def _non_members(survey: Survey, is_own_reported: bool) -> Iterator[Finding]:
         if url in listed or (survey.machine is not None and survey.nodes):  # The node rewrites a home's list.
             continue
         if isinstance(found, Report):
+            if survey.has_homes and not survey.members:  # See `_lost_data`.
+                continue
             is_out = found.status.shut_out or found.status.removed
             cures = [Cure([steps.leave(machine), correct] if is_out else [correct])]
             yield Finding(level, "address", None, f"The node at {url} {_misplaced(survey, found.status)}", cures)

@@ -109,6 +109,8 @@ def _arrange(results: Mapping[str, Report | Failure]) -> Survey:
     cluster_id = max(current, key=clusters.__getitem__, default="")
     ours = sorted((each for each in reports if each.status.cluster_id == cluster_id), key=_knowledge, reverse=True)
     members = ours[0].status.members or [Member(ours[0].status.node, ours[0].url)]
+    if not cluster_id and len(members) == 1:  # A node without data knows neither the members nor its own name.
+        return Survey(ours[0], [], {}, dict(results))
     ours, reference, nodes = [each for each in ours if not _is_out(each)], ours[0], {}
     for member in members:
         named = [each for each in ours if each.status.node == member.name]
