@@ -197,3 +197,10 @@ def test_a_cluster_without_any_data_is_told_to_restore(machines) -> None:
     machines.run("a", "start")
     [finding] = findings(machines, "a").values()
     assert "retinue restore FILE --home" in finding["message"]
+
+
+def test_a_refused_move_leaves_the_node_running(machines) -> None:
+    machines.create("a", "init")
+    with closing(addresses.listen("127.0.0.2", machines.ports["a"])):
+        assert "choose another --address" in machines.run("a", "move", "--address", "127.0.0.2", code=2)
+    machines.run("a", "put", "color", "blue")

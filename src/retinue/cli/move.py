@@ -14,7 +14,7 @@ from retinue.cli.doctor.gathering import Survey, survey_home
 from retinue.cli.doctor.reports import Report
 from retinue.cli.options import Subparsers, add_home_option, add_subcommand
 from retinue.client.blocking import call
-from retinue.errors import ClusterError, Conflict, NotFound, QuorumTimeout, SettingsError, Unreachable
+from retinue.errors import ClusterError, Conflict, NotFound, QuorumTimeout, RetinueError, SettingsError, Unreachable
 from retinue.home import addresses, process
 from retinue.home.files import Home, Identity, default_home, named_home
 from retinue.parsing import join_address, node_url
@@ -47,9 +47,7 @@ def _move(parsed: argparse.Namespace) -> int:
         _check_is_no_clone(home, hints)
         if process.supervisor(home) == "other" and process.running(home):
             raise Conflict(f"Another supervisor runs {old.name}: stop it there, and run this command again.")
-        process.stop(home)
-        addresses.check_ports(identity, with_redis=False)
-        home.write_identity(identity)
+        _change_identity(home, identity)
     output.note(f"{identity.name} serves {identity.url}. {process.start(home)}")
     survey, pending = _announce(home, hints)
     absent = [survey.label(each.name) for each in survey.members if each.name not in survey.nodes]
@@ -62,6 +60,18 @@ def _move(parsed: argparse.Namespace) -> int:
     lines.append("Correct the addresses in the RETINUE_URL of applications.")
     document = {"name": identity.name, "url": identity.url, "absent": absent, "committed": not pending}
     return output.result(parsed, document, lambda: output.print_line("\n".join(lines)))
+
+
+def _change_identity(home: Home, identity: Identity) -> None:
+    """Stop the node and store its new address. If that fails, a node that was running starts again."""
+    was_running = process.stop(home)  # first, because it may hold the ports itself
+    try:
+        addresses.check_ports(identity, with_redis=False, option="--address")
+        home.write_identity(identity)
+    except RetinueError:
+        if was_running and not addresses.is_address_gone(home.identity()):
+            output.note(f"{identity.name} keeps its address. {process.start(home)}")
+        raise
 
 
 def _urls_of(text: str, home: Home) -> list[str]:

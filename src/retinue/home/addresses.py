@@ -125,7 +125,7 @@ def listen(host: str, port: int) -> socket.socket:
     )
 
 
-def check_ports(identity: Identity, *, with_redis: bool = True) -> None:
+def check_ports(identity: Identity, *, with_redis: bool = True, option: str = "--port") -> None:
     """Raise `SettingsError` unless the node can listen on its HTTP port, its peer port and its default Redis port."""
     check_address(identity)
     redis = [("Redis", -RESP_PORT_OFFSET)] if with_redis else []
@@ -137,5 +137,5 @@ def check_ports(identity: Identity, *, with_redis: bool = True) -> None:
             reason = (error.strerror or "").partition(" (")[0]
             raise SettingsError(
                 f"Port {identity.port + offset}, the node's {purpose} port, cannot be used on {identity.host} "
-                f"({reason}): stop the program that has it, or choose another --port."
+                f"({reason}): stop the program that has it, or choose another {option}."
             ) from None
