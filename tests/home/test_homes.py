@@ -240,7 +240,7 @@ def test_the_home_of_a_removed_member_does_not_pass_for_joined(machines) -> None
     machines.create("b", "join", ticket)
     machines.run("a", "member", "remove", "b")
     wait_until(lambda: json.loads(machines.run("b", "status", "--json"))["removed"], poll_s=0.1)
-    assert "move that directory away" in machines.create("b", "join", machines.invite("a"), code=1)
+    assert "run `retinue leave" in machines.create("b", "join", machines.invite("a"), code=1)
 
 
 @pytest.mark.long

@@ -82,6 +82,7 @@ def test_the_survivor_with_most_data_recovers_and_the_old_cluster_stays_out(mach
     wait_until(lambda: {status(machines, name)["shut_out"] for name in "ab"} == {"superseded"}, "a and b stop", 60)
     assert "leave --force" in findings(machines, "a")["machine"]["cures"][0]["steps"][0]["command"]
     assert "has been recovered already" in machines.run("a", "recover", "--yes", code=1)
+    assert "has not joined: run `retinue leave" in machines.create("a", "join", ticket, code=1)
 
 
 @pytest.mark.long

@@ -105,13 +105,13 @@ def _join(parsed: argparse.Namespace) -> int:
 
 
 def _joined(home: Home) -> Report:
-    """As `started`, but the home of a removed member is an error: it never joins again."""
+    """As `started`, but the home of a former member is an error: it never joins again."""
     if not home.identity().is_joining:
-        token = tokens.operator_token(tokens.read_secret(home.secret_file))
-        if call(process.own_url(home), "GET", "/status", token=token, ca=home.ca_file).json_object.get("removed"):
+        status = call(process.own_url(home), "GET", "/status", token=home.operator_token(), ca=home.ca_file).json_object
+        if status.get("removed") or status.get("shut_out"):
             raise ClusterError(
-                f"The node in {home.path} was removed from the cluster. To join anew, stop it and move that directory "
-                "away, or choose another --home."
+                f"The node in {home.path} is no member any more, and has not joined: run "
+                f"`{process.command_for(home, 'leave')}`, then this command again."
             )
     return started(home)
 
@@ -161,8 +161,7 @@ def _serve(home: Home, then: Callable[[], None]) -> int:
 
 
 def _client(home: Home, urls: tuple[str, ...]) -> Client:
-    token = tokens.operator_token(tokens.read_secret(home.secret_file))
-    return Client(urls, token=token, ca=home.ca_file, timeout_s=TIMEOUT_S)
+    return Client(urls, token=home.operator_token(), ca=home.ca_file, timeout_s=TIMEOUT_S)
 
 
 def first_ticket(home: Home) -> Report:
