@@ -67,8 +67,10 @@ def home_of(parsed: argparse.Namespace) -> Home:
         identity = home.identity()
         for option, parse in (("name", str), ("address", parsed_address), ("port", parsed_port)):
             if (given := getattr(parsed, option)) and parse(given) != (known := getattr(identity, option)):
+                move = " `retinue move` changes the address." * (option == "address")
                 raise SettingsError(
-                    f"The node in {home.path} has the {option} {known}: leave out --{option}, or choose another --home."
+                    f"The node in {home.path} has the {option} {known}: leave out --{option}, or choose another "
+                    f"--home.{move}"
                 )
     return home
 

@@ -68,7 +68,7 @@ def check_same_cluster(home: Home, ticket: Ticket) -> None:
     if ticket.ca_hash not in hashes:
         raise SettingsError(
             f"{home.path} belongs to another cluster than this ticket, or to an earlier secret. `retinue start` starts "
-            "it. To join anew, stop it and move it away, or choose another --home."
+            "it. To join anew, run `retinue leave` first, or choose another --home."
         )
 
 
@@ -100,7 +100,7 @@ def resume(home: Home, ticket: Ticket) -> str:
         if error.fields.get("other_cluster"):
             raise SettingsError(
                 f"{home.path} has begun to join another cluster than this ticket's: `retinue start` finishes that. To "
-                "join this one instead, move that directory away, or choose another --home."
+                "join this one instead, run `retinue leave` first, or choose another --home."
             ) from None
         return error.detail
     if "name" not in granted:  # A leader of an earlier release has not compared the clusters.
