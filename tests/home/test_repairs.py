@@ -56,7 +56,9 @@ def test_the_survivor_with_most_data_recovers_and_the_old_cluster_stays_out(mach
         [cure] = findings(machines, "c")["majority"]["cures"]
         words = shlex.split(cure["steps"][0]["command"])
         assert (cure["when"], cure["steps"][0]["machine"], words[1]) == ("machine_lost", "c", "recover")
-        assert "confirm with --yes" in machines.run("c", "recover", code=2)
+        question = machines.run("c", "recover", code=2)
+        assert "All locks are lost. If a and b return" in question
+        assert "confirm with --yes" in question
         ticket = machines.run("c", *words[1:]).split()[-1]
         recovered = status(machines, "c")["cluster_id"]
         assert not json.loads(machines.run("c", "recover", "--json"))["recovered"]

@@ -44,7 +44,8 @@ def _recover(parsed: argparse.Namespace) -> int:
         output.note(f"{name} is the only member already, so nothing was changed.")
         return _invite(parsed, home, {"recovered": False})
     others = [each.label or each.name for each in own.status.members if each.name != own.status.node]
-    output.note(_consequences(survey, own, others))
+    for line in _consequences(survey, own, others).splitlines():
+        output.note(line)
     output.confirm(f"Make {name} a cluster of one?", yes=parsed.yes)
     if not parsed.yes:
         _checked(home, force=parsed.force)  # The question may have been open for long.
