@@ -320,6 +320,10 @@ class Peers:
         """The open link that this node dialed to a member."""
         return self._peers[name].dialed if name in self._peers else None
 
+    def is_linked_at(self, name: str, address: str) -> bool:
+        """Whether this node has dialed a member at this address, and that link is open."""
+        return self._addresses.get(name) == address and self.dialed_link(name) is not None
+
     def open_links(self) -> None:
         """Keep a link to every other member until `close_links`. Idempotent."""
         self._dialing = True

@@ -66,7 +66,8 @@ class Moves:
         with suppress(StorageError):  # The driver reports a full disk, and the next poll tries again.
             self._save({name: move for name, move in self.pending.items() if name in moved})
         if leadership is not None and replica.serving and leadership.reachable >= leadership.quorum:
-            reached = {replica.name, *(name for name, each in leadership.progress.items() if each.linked)}
+            is_linked_at = self._driver.peers.is_linked_at
+            reached = {replica.name, *(name for name, each in moved.items() if is_linked_at(name, each.peer_address))}
             self._commit({name: location for name, location in moved.items() if name in reached})
 
     def _commit(self, locations: dict[str, Location]) -> None:
