@@ -126,7 +126,7 @@ class AsyncClient:
             while not (pools.closed or watching.is_over):
                 for change in await _run(watching.connect(), send):
                     yield change
-                while chunk := await stream.read(watching.deadline_s):
+                while (chunk := await stream.read(watching.deadline_s)) and not watching.is_superseded:
                     for change in watching.feed(chunk):
                         yield change
         except (ClientClosed, DeadlinePassed):

@@ -161,7 +161,7 @@ class Client:
         try:
             while not (self._connections.closed or watching.is_over):
                 yield from self._run(watching.connect(), stream.send)
-                while chunk := stream.read(watching.deadline_s):
+                while (chunk := stream.read(watching.deadline_s)) and not watching.is_superseded:
                     yield from watching.feed(chunk)
         except (ClientClosed, DeadlinePassed):
             return

@@ -21,6 +21,7 @@ from retinue.client.exchange import EVENTS
 from retinue.client.router import MIN_BACKOFF_S, PAGE_SIZE, KeyValue, Router, Steps, key_value, query_of
 from retinue.client.session import cluster_header, newer
 from retinue.client.sse import EventParser
+from retinue.core.origin import supersedes
 from retinue.errors import Compacted, Conflict, RetinueError
 
 SILENCE_S = 15.0
@@ -67,6 +68,11 @@ class Watching:
     def is_over(self) -> bool:
         """Whether the timeout has passed. It does not end a watch before that has listed the keys."""
         return self._has_begun and now_s() >= self.deadline_s
+
+    @property
+    def is_superseded(self) -> bool:
+        """Whether the client has since seen a cluster that was recovered from the stream's: `connect` again."""
+        return supersedes(self._router.seen.state.cluster, self._seen.cluster)
 
     def connect(self) -> Steps[list[KeyChange]]:
         """Open a stream, and return the changes to yield before its events.
