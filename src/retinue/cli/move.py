@@ -49,8 +49,10 @@ def _move(parsed: argparse.Namespace) -> int:
             raise Conflict(f"Another supervisor runs {old.name}: stop it there, and run this command again.")
         _change_identity(home, identity)
     output.note(f"{identity.name} serves {identity.url}. {process.start(home)}")
+    if identity.host != identity.address:
+        output.note(f"It listens on all addresses: make sure that {identity.address} leads to this machine.")
     survey, pending = _announce(home, hints)
-    absent = [survey.label(each.name) for each in survey.members if each.name not in survey.nodes]
+    absent = sorted(survey.label(each.name) for each in survey.members if each.name not in survey.nodes)
     lines = [f"{survey.label(name)} is at {report.status.own_url}." for name, report in survey.nodes.items()]
     if absent:
         here = urlsplit(identity.url).netloc

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import shlex
 from typing import Literal
+from urllib.parse import urlsplit
 
 import msgspec
 
 from retinue.cli.doctor.gathering import Survey
+from retinue.home.addresses import DEFAULT_PORT
 
 HERE = "this machine"
 NEW_MACHINE = "a new machine"
@@ -130,18 +132,20 @@ class Steps:
 
     def add(self) -> list[Step]:
         """Add a member."""
-        return self._admit(NEW_MACHINE, "invite", "member add URL")
+        return self._admit("invite", "member add URL")
 
     def replace(self, name: str) -> list[Step]:
         """Give a member a new machine."""
-        return self._admit(NEW_MACHINE, f"invite --replace {self._survey.label(name)}", f"member replace {name} URL")
+        return self._admit(f"invite --replace {self._survey.label(name)}", f"member replace {name} URL")
 
     def rejoin(self, name: str) -> list[Step]:
         """Let the machine at a member's address start over as that member."""
         if not self._survey.has_homes:
             return self.resync(name)
         label = self._survey.label(name)
-        return [self.leave(label), *self._admit(label, f"invite --replace {label}", "")]
+        port = urlsplit(self._survey.url(name)).port
+        join = f"join TICKET --name {label}" + ("" if port == DEFAULT_PORT else f" --port {port}")
+        return [self.leave(label), self.to_cluster(f"invite --replace {label}"), self.run(label, join)]
 
     def leave(self, machine: str) -> Step:
         """Clean up a machine, without a change of the members."""
@@ -149,8 +153,8 @@ class Steps:
             return self.run(machine, "leave --force --yes")
         return Step(machine, action="stop the node")
 
-    def _admit(self, machine: str, invitation: str, change: str) -> list[Step]:
+    def _admit(self, invitation: str, change: str) -> list[Step]:
         if self._survey.has_homes:
-            return [self.to_cluster(invitation), self.run(machine, "join TICKET")]
-        start = Step(machine, action="start a follower with an empty data directory; its address is URL")
+            return [self.to_cluster(invitation), self.run(NEW_MACHINE, "join TICKET")]
+        start = Step(NEW_MACHINE, action="start a follower with an empty data directory; its address is URL")
         return [start, self.to_cluster(change)]
