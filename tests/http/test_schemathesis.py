@@ -21,7 +21,7 @@ import pytest
 from tests.serving import Cluster, Served, StartLeader
 
 ENDLESS = ("GET /watch", "GET /events")
-DIALING = ("POST /members", "PUT /members/{name}", "POST /join")
+DIALING = ("POST /members", "PUT /members/{name}", "POST /join", "PUT /addresses")
 """These would make the node connect to generated addresses."""
 WITHOUT = """
 [[operations]]

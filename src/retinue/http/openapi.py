@@ -147,7 +147,7 @@ def _operation(route: HttpRoute, schemas: dict[object, Document], components: Do
         operation["parameters"] = parameters
     if route.body is not None:
         content = {"application/json": {"schema": schemas[route.body]}}
-        if route.method == "PUT":
+        if route.method == "PUT" and route.role is Role.WRITE:
             content[BYTES] = {"schema": {}}
         operation["requestBody"] = {"required": True, "content": content}
     if route.role is not Role.PUBLIC:
