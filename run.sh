@@ -177,8 +177,8 @@ run_tests() {
     echo '2 of 3: the replication protocol, with full branch coverage'
     pytest -q -n 2 --cov --cov-report=term tests/core tests/scenarios
     echo '3 of 3: all other tests, including real clusters (several minutes)'
-    # Five workers on two cores, because these tests mostly wait for processes and timers.
-    exec pytest -n 5 --dist worksteal --durations=15 --ignore=tests/core --ignore=tests/scenarios
+    # Four workers on two cores, because these tests mostly wait for processes and timers.
+    exec pytest -n 4 --dist worksteal --durations=15 --ignore=tests/core --ignore=tests/scenarios
 }
 
 subcommand=${1:-help}

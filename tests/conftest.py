@@ -36,7 +36,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         return
     skipped = pytest.mark.skip(reason="takes minutes: ./run.sh test --long")
     for item in items:
-        if item.get_closest_marker("long"):
+        case = item.callspec.id if hasattr(item, "callspec") else None
+        if any(case not in marker.kwargs.get("unless", ()) for marker in item.iter_markers("long")):
             item.add_marker(skipped)
 
 

@@ -217,6 +217,7 @@ def write_wheel(directory: Path, name: str, *metadata: str) -> str:
     return f"{name}==1 --hash=sha256:{hashlib.sha256(file.read_bytes()).hexdigest()}\n"
 
 
+@pytest.mark.long
 def test_a_lock_file_installs_even_if_its_packages_gained_dependencies(tmp_path: Path) -> None:
     """An extra of a locked package needs an unlisted one, so resolving the lock file again would fail."""
     checkout = small_checkout(tmp_path / "copy")

@@ -44,6 +44,7 @@ def write_many(cluster: Cluster, count: int, value_bytes: int = 100) -> None:
     write_concurrently(cluster, 32, write)
 
 
+@pytest.mark.long(unless=["killed"])
 @pytest.mark.parametrize("fault", ["killed", "cut off"])
 def test_a_follower_catches_up_by_ranges(shared: SharedCluster, fault: str) -> None:
     cluster = shared.cluster

@@ -58,6 +58,7 @@ def connections(url: str) -> int:
     return sum(connection.status == "ESTABLISHED" and (*connection.laddr,) == here for connection in found)
 
 
+@pytest.mark.long
 @in_loop
 async def test_the_prediction_matches_real_writes_and_nothing_is_left(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch

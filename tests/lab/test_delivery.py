@@ -28,6 +28,7 @@ RUNS = [
 ]
 
 
+@pytest.mark.long(unless=["quorum-latency_as_theory-options0"])
 @pytest.mark.parametrize(("name", "verdict", "options"), RUNS)
 def test_links_in_order_are_compared_with_their_own_theory(name: str, verdict: str, options: dict[str, Any]) -> None:
     experiment = load(name)

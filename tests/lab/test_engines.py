@@ -48,6 +48,7 @@ def measured(capsys: pytest.CaptureFixture[str], *words: str) -> dict[str, objec
     return document
 
 
+@pytest.mark.long(unless=["valkey", "etcd"])
 def test_latency_grows_with_the_quorum(
     engine: str, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -118,6 +119,7 @@ def runs(pid: int) -> bool:
         return False
 
 
+@pytest.mark.long(unless=["postgres"])
 def test_servers_end_with_a_program_that_is_killed(engine: str, tmp_path: Path) -> None:
     command = [sys.executable, "-c", KILLED, engine, str(tmp_path)]
     ended = subprocess.run(command, capture_output=True, text=True, check=False)
@@ -133,6 +135,7 @@ def test_servers_end_with_a_program_that_is_killed(engine: str, tmp_path: Path) 
     assert not {made_by for _, _, _, _, made_by, *_ in memory} & {*pids}
 
 
+@pytest.mark.long(unless=["valkey"])
 @pytest.mark.parametrize("name", PROMOTING)
 def test_promoting_the_wrong_replica_loses_a_write_but_not_on_retinue(
     name: str, capsys: pytest.CaptureFixture[str]

@@ -85,6 +85,7 @@ def test_a_seed_repeats_a_run(simulated: Runner, tmp_path: Path) -> None:
     assert saved(again)["samples"] == saved(simulated("staleness"))["samples"]
 
 
+@pytest.mark.long
 def test_real_nodes_draw_other_delays_in_every_run(tmp_path: Path) -> None:
     options = ["--followers=1", "--memory", "--writes=10", "--warm-up=0", "--max-delay-ms=20"]
     runs = [saved(new_run(tmp_path, "quorum", *options))["samples"] for _ in range(2)]
@@ -119,6 +120,7 @@ def test_a_cluster_that_responds_300_ms_late_is_reported(
     assert float(added[1].replace(",", "")) == pytest.approx(row["overhead p50 (ms)"], abs=0.1)
 
 
+@pytest.mark.long
 def test_late_and_missing_responses_show_over_links_of_both_kinds(cluster: Cluster, tmp_path: Path) -> None:
     # Half of the writes miss the deadline of the cluster.
     options = ["--quorum=2", "--rates=400", "--duration-s=0.1", "--max-delay-ms=400"]
@@ -202,6 +204,7 @@ def bad_server(fates: str) -> Iterator[list[str]]:
         yield [f"--url={url}", f"--followers={other}", "--dialect=set", "--write-quorum=1", "--delivery=independent"]
 
 
+@pytest.mark.long(unless=["quorum: failed", "consistency: kept", "faults: kept lost"])
 @pytest.mark.parametrize("bad", BAD, ids=lambda bad: f"{bad.experiment}: {bad.fates}")
 def test_a_bad_server_fails_its_verdicts(bad: Bad, tmp_path: Path) -> None:
     with bad_server(bad.fates) as where:
@@ -214,6 +217,7 @@ def test_every_verdict_has_a_system_that_deserves_a_no() -> None:
     assert refused | {"session_reads_fresh"} == {name for verdicts in GOOD.values() for name in verdicts}
 
 
+@pytest.mark.long(unless=["consistency", "faults"])
 @pytest.mark.parametrize("name", QUICK)
 def test_a_correct_cluster_gets_the_good_verdicts(name: str, simulated: Runner) -> None:
     assert answers(saved(simulated(name))) == GOOD[name]

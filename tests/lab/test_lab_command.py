@@ -247,6 +247,7 @@ def endless_run(cluster: Cluster, out: Path) -> subprocess.Popen[str]:
     return process
 
 
+@pytest.mark.long(unless=["2"])
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_ctrl_c_and_kill_keep_what_was_measured(number: signal.Signals, cluster: Cluster, tmp_path: Path) -> None:
     process = endless_run(cluster, tmp_path / "out")

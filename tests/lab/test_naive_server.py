@@ -101,6 +101,7 @@ def test_the_command_finds_the_faults_and_names_what_was_lost(
     assert "None of the acknowledged writes" in shown
 
 
+@pytest.mark.long
 def test_when_all_must_confirm_nothing_is_missing_but_order_still_is(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -113,6 +113,7 @@ def test_order_costs_what_was_computed() -> None:
         assert_mean(of_acks[:, k - 1], acks_in_order(delay, k, N, writes_per_s).mean())
 
 
+@pytest.mark.long
 def test_drawn_writes_wait_as_computed() -> None:
     delay = delay_dist(*UNIFORM)
 

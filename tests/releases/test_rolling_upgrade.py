@@ -47,6 +47,7 @@ def write_through(cluster: Cluster, leader: str, turn: str) -> None:
     assert first["a"][0] == turn
 
 
+@pytest.mark.long(unless=["e345ee1"])
 @each_release
 def test_a_cluster_is_upgraded_node_by_node_and_a_node_can_go_back(
     release: str, old_source: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -91,6 +92,7 @@ def test_a_cluster_is_upgraded_node_by_node_and_a_node_can_go_back(
         cluster.stop()
 
 
+@pytest.mark.long(unless=["order0-a018815"])
 @each_release
 @pytest.mark.parametrize(
     "order",

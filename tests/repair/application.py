@@ -18,7 +18,7 @@ from tests.repair.machines import Site
 from tests.waiting import wait_until
 
 CLIENTS = 3
-PAUSE_S = 0.05
+PAUSE_S = 0.12
 OPERATIONS_PER_KEY = 60
 """Keeps the search for a linearization short."""
 

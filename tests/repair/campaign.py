@@ -48,9 +48,11 @@ def run_schedule(seed: int, folder: Path, rounds: list[list[str]], source: str) 
     """Run a schedule in these namespaces, and return its summary."""
     rng, site = random.Random(seed), Site(folder, source)
     size, first, faults = rng.choice([3, 3, 3, 3, 4, 5]), site.spare(), Faults(site, rng)
-    first.must("retinue init")
+    ticket = first.must("retinue init").strip()
     url = first.must("retinue token create --role write --name app").strip().removeprefix("RETINUE_URL=")
     application, summary, failed = Application(site, parse_cluster_url(url).token), [], 0
+    for _ in range(2):
+        site.spare().must(ticket)
     for wanted in rounds:
         _grow(site, size)
         application.wait_for_writes()

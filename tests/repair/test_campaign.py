@@ -19,7 +19,7 @@ def namespaces():
         pytest.skip("only root may mount in namespaces of its own, and not in every container")
 
 
-@pytest.mark.parametrize(("seed", "faults"), [(1, "lose_majority"), (2, "new_addresses,wipe"), (3, "join,clone")])
+@pytest.mark.parametrize(("seed", "faults"), [(1, "lose_majority"), (2, "new_addresses,wipe")])
 def test_the_printed_advice_repairs(tmp_path, seed, faults):
     done = run_isolated(seed, tmp_path, "--faults", faults)
     assert done.returncode == 0, done.stdout

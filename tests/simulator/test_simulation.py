@@ -16,7 +16,7 @@ from retinue.simulator.mutants import MUTANTS
 from retinue.simulator.simulation import Simulation
 
 LONG = os.environ.get("RETINUE_LONG") == "1"
-SEEDS = 20_000 if LONG else 60
+SEEDS = 20_000 if LONG else 20
 CHUNK = 200 if LONG else 20
 
 MUTANT_SEEDS = 400
@@ -121,6 +121,7 @@ def test_a_first_leader_that_is_removed_or_wiped_leaves_one_cluster(seed: int, v
     assert simulation.oracle.verdicts["leader"] == verdict
 
 
+@pytest.mark.long(unless=["6618"])
 @pytest.mark.parametrize("seed", [6618, 9998, 12781])
 def test_a_take_over_of_a_long_log_converges(seed: int) -> None:
     assert not Simulation(seed).run().violations

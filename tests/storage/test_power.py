@@ -307,6 +307,7 @@ def test_no_power_cut_loses_a_commit_that_returned(tmp_path: Path) -> None:
     assert torn > 30
 
 
+@pytest.mark.long
 def test_the_same_cuts_do_lose_commits_without_a_sync_each(tmp_path: Path) -> None:
     _, lost, _ = campaign(tmp_path, range(100, 120), "NORMAL")
     assert lost > 5

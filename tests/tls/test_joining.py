@@ -52,6 +52,7 @@ def assert_whole(machines, leader, *names):
         assert not [each.name for each in home.path.iterdir() if each.name[0] == "." or each.suffix == ".dropped"]
 
 
+@pytest.mark.long
 def test_a_machine_whose_addition_needs_a_dead_member_takes_its_place(machines):
     cluster(machines, "b")
     killed_before_its_start(machines, "c", machines.invite("a"))
