@@ -139,6 +139,19 @@ def test_the_diagnosis_of_a_changed_report(three, doctor, check, status, setting
     assert "follower2" in message
 
 
+def test_members_whose_addresses_lead_to_another_member_are_not_taken_for_lost(three, doctor):
+    assert doctor(three.url("leader"), "--wait", "20")[0] == 0
+    survey = survey_cluster([three.url("leader")], "")
+    report = survey.nodes["follower2"]
+    others = dict.fromkeys((three.url("leader"), three.url("follower1")), report)
+    swapped = msgspec.structs.replace(survey, reference=report, nodes={"follower2": report}, others=others)
+    swapped.nodes["follower2"] = msgspec.structs.replace(
+        report, status=msgspec.structs.replace(report.status, leader=None)
+    )
+    [finding] = [each for each in diagnose(swapped) if each.check == "majority"]
+    assert [cure.when for cure in finding.cures] == ["machine_lost"]
+
+
 def test_a_tls_mismatch_gets_its_own_cure(three, doctor):
     text = doctor(three.url("leader").replace("http:", "https:"))[1]
     assert re.search(r"\(it does not speak TLS\)\.\s+on this machine: Use http://", text)

@@ -12,6 +12,7 @@ from __future__ import annotations
 import argparse
 import os
 import random
+import re
 import shutil
 import subprocess
 import sys
@@ -62,6 +63,7 @@ def run_schedule(seed: int, folder: Path, rounds: list[list[str]], source: str) 
         interruption = faults.interruption("home", "data", "staging", "members") if rng.random() < 0.3 else None
         operator = Operator(site, rng, interruption)
         operator.repair()
+        assert not operator.was_told_of_loss or re.search("lose|wipe", summary[-1]), "a recovery was not needed"
         application.wait_for_writes()
         if faults.returning:
             faults.bring_back()

@@ -243,13 +243,15 @@ def _leadership(survey: Survey) -> Iterator[Finding]:
         yield Finding("wrong", "leader", leader.status.node, problem, wait)
 
 
+def _is_running(survey: Survey, member: Member) -> bool:
+    """Whether a member responds, if only without its data. Another node at its address says nothing of it."""
+    found = survey.others.get(member.url)
+    return member.name in survey.nodes or (isinstance(found, Report) and not found.status.cluster_id)
+
+
 def _lost_majority(survey: Survey) -> Finding:
     steps, best = Steps(survey), survivors.most_advanced(survey)
-    absent = [
-        survey.label(each.name)
-        for each in survey.members
-        if each.name not in survey.nodes and not isinstance(survey.others.get(each.url), Report)
-    ]
+    absent = [survey.label(each.name) for each in survey.members if not _is_running(survey, each)]
     problem = (
         f"Only {len(survivors.voters(survey))} of the {len(survey.members)} members respond and have a vote, and the "
         f"cluster needs {survivors.voters_needed(survey)}."
@@ -264,8 +266,7 @@ def _lost_majority(survey: Survey) -> Finding:
 def _links(survey: Survey) -> Iterator[Finding]:
     """Links between nodes that respond. Those to a node that is down follow from that."""
     steps = Steps(survey)
-    running = {each.name for each in survey.members if isinstance(survey.others.get(each.url), Report)}
-    running |= survey.nodes.keys()
+    running = {each.name for each in survey.members if _is_running(survey, each)}
     for name, report in survey.nodes.items():
         reasons = {probe.name: probe.problem for probe in report.probes if probe.problem}
         if report is _leader(survey):
