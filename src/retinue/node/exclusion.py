@@ -256,6 +256,7 @@ class Exclusion:
 
     def _apply(self, record: Record | None) -> None:
         self._record, self.verdict = record, None if record is None else record.verdict
+        self._replica.save_state()  # It will not lead again, so nothing would restore an unsaved trusted prefix.
         self._driver.post(ShutOut(record is not None))
         self._save()
         if record is not None:
