@@ -129,8 +129,8 @@ def _failed(survey: Survey, member: Member, failure: Failure) -> tuple[str, list
     if follower is not None and follower.state == "live":
         cures = [Cure(ports, "network_blocked"), Cure(steps.wait())]
         return f"does not respond here, though the leader reaches it. {failure.reason}", cures
-    cures = [Cure(ports, "network_blocked"), Cure(steps.restart(name), "machine_up"), *_if_lost(survey, name)]
-    return f"is down or silent. {failure.reason}", [*_if_moved(survey, name), *cures]
+    cures = [*_if_moved(survey, name), Cure(steps.restart(name), "machine_up"), *_if_lost(survey, name)]
+    return f"is down or silent. {failure.reason}", [Cure(ports, "network_blocked"), *cures]  # A move needs the network.
 
 
 def _if_moved(survey: Survey, name: str) -> list[Cure]:
