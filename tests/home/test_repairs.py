@@ -20,7 +20,7 @@ from retinue.core.events import SaveEntries, SaveEpoch, SaveState
 from retinue.core.log import Log
 from retinue.core.origin import base_version, restored_cluster_id, supersedes
 from retinue.errors import DataDirError, RetinueError
-from retinue.home import addresses, founding, recovering
+from retinue.home import addresses, founding, process, recovering
 from retinue.home.files import Home
 from retinue.storage.directory import connect_sqlite
 from retinue.storage.store import Store
@@ -167,6 +167,14 @@ def test_one_machine_moves_then_all_and_a_clone_may_not(machines) -> None:
         machines.run(name, "restart")
     assert "3 of 3 nodes" in machines.run("a", "doctor", "--wait", "60")
     assert machines.run("b", "get", "color") == "blue"
+
+
+def test_the_only_node_hangs_and_its_doctor_restarts_it(machines) -> None:
+    machines.create("a", "init")
+    process.running(machines.home("a")).suspend()
+    [step] = findings(machines, "a")["machine"]["cures"][0]["steps"]
+    machines.run("a", *shlex.split(step["command"])[1:])
+    assert "1 of 1 nodes" in machines.run("a", "doctor", "--wait", "60")
 
 
 def test_a_single_node_moves_and_then_grows(machines) -> None:

@@ -67,6 +67,13 @@ def _own_machine(survey: Survey) -> Iterator[Finding]:
         if not survey.nodes:  # Nobody can tell whether another copy of its data exists.
             last_resort = [steps.run(HERE, "logs")]
         problem, cures = f"The node of {own.label} is not running.", [start, Cure(last_resort, "still_wrong")]
+    elif isinstance(failure := survey.others.get(own.url), Failure) and not failure.cure:
+        problem, restart = (
+            f"The node of {own.label} runs, and gives no report. {failure.reason}",
+            [steps.run(HERE, "restart")],
+        )
+        # A node that loads its data does not listen yet.
+        cures = [Cure(restart)] if failure.is_silent else [Cure(steps.wait()), Cure(restart, "still_wrong")]
     elif (
         member is not None
         and survey.url(member) != own.listed_url

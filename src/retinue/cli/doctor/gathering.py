@@ -142,7 +142,7 @@ def _ask(
         try:
             results[url] = _report(url, *futures)
         except TimeoutError:
-            results[url] = Failure(url, f"No response within {TIMEOUT_S:g} s.")
+            results[url] = Failure(url, f"No response within {TIMEOUT_S:g} s.", is_silent=True)
         except Unreachable as error:
             results[url] = _unreachable(url, error)
         except (Unauthorized, Forbidden):

@@ -122,6 +122,7 @@ class Failure(Struct, frozen=True):
     reason: str
     cure: str = ""
     """Empty if the node is down or silent."""
+    is_silent: bool = False
 
 
 class Machine(Struct, frozen=True):
