@@ -11,6 +11,7 @@ import msgspec
 import pytest
 
 from retinue.simulator import command as simulate_command
+from retinue.simulator.faults import draw_rolled_back
 from retinue.simulator.member_faults import draw_members
 from retinue.simulator.mutants import MUTANTS
 from retinue.simulator.simulation import Simulation
@@ -112,6 +113,14 @@ def test_no_seed_with_member_changes_violates_an_invariant(first: int) -> None:
     for seed in range(first, first + CHUNK):
         report = Simulation(seed, plan=draw_members(random.Random(f"plan {seed}"))).run()
         assert not report.violations, f"./run.sh retinue simulate --members --seed {seed} --trace: {report.violations}"
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("first", range(0, SEEDS // 10, CHUNK))
+def test_no_seed_with_a_disk_that_is_set_back_violates_an_invariant(first: int) -> None:
+    for seed in range(first, first + CHUNK // 2):
+        report = Simulation(seed, plan=draw_rolled_back(random.Random(f"plan {seed}"))).run()
+        assert not report.violations, f"seed {seed}: {report.violations}"
 
 
 @pytest.mark.parametrize(("seed", "verdict"), [(836, "removed"), (19310, "second_cluster")])
