@@ -68,8 +68,8 @@ def _leave_cluster(parsed: argparse.Namespace, home: Home) -> tuple[bool, str]:
     """Get consent, and remove the member if this machine is it. Returns whether it did, and a sentence."""
     clean_up = f"Stop the node, and set {home.path} aside?"
     if parsed.force:
-        output.confirm(f"The cluster is not told. {clean_up}", yes=parsed.yes)
-        return False, "The cluster was not told: if it still lists this node, run `retinue member remove` on a member."
+        output.confirm(f"No member is removed. {clean_up}", yes=parsed.yes)
+        return False, "No member was removed: if the cluster lists this one, run `retinue member remove` on another."
     name = home.identity().name
     if home.identity().is_joining and not home.data_dir.exists():
         output.confirm(f"{name} has not finished joining. {clean_up}", yes=parsed.yes)

@@ -1,4 +1,4 @@
-"""`retinue move`: give this machine's node its new address, and tell the members where each of them is now."""
+"""`retinue move`: give this machine's node its new address, and send all members each other's addresses."""
 
 from __future__ import annotations
 
@@ -120,28 +120,29 @@ def _check_is_no_clone(home: Home, hints: Sequence[str]) -> None:
 
 
 def _announce(home: Home, hints: Sequence[str]) -> tuple[Survey, bool]:
-    """Tell all members that respond each other's addresses. Returns them, and whether a commit is outstanding."""
+    """Send all members that respond each other's addresses. Returns them, and whether a commit is outstanding."""
     identity, deadline_s, has_waited = home.identity(), time.monotonic() + COMMIT_TIMEOUT_S, False
     while True:
         survey = survey_home(home, hints)
         if (own := survey.own) is None:
             raise ClusterError("The node does not respond: run `retinue restart`, then this command again.")
         if own.status.shut_out or own.status.removed:
-            raise Conflict(f"The members were not told. {own.status.why_not_serving}")
+            raise Conflict(f"No address was sent to the members. {own.status.why_not_serving}")
         urls = {name: report.status.own_url for name, report in survey.nodes.items()}
         # By its label, because a node without data does not know which member it is.
         urls |= {each.name: identity.url for each in survey.members if each.label == identity.name}
-        told = [_tell(home, report, urls) for report in survey.nodes.values() if report.status.cluster_id]
+        with_data = [report for report in survey.nodes.values() if report.status.cluster_id]
+        committed = [_send_addresses(home, report, urls) for report in with_data]
         has_majority = 2 * len(survey.nodes) > len(survey.members)
-        if all(told) or not has_majority or time.monotonic() >= deadline_s:
-            return survey, not all(told)
+        if all(committed) or not has_majority or time.monotonic() >= deadline_s:
+            return survey, not all(committed)
         if not has_waited:
             output.note("Waiting for a leader to commit the addresses.")
         has_waited = True
         time.sleep(_POLL_S)
 
 
-def _tell(home: Home, report: Report, urls: Mapping[str, str]) -> bool:
+def _send_addresses(home: Home, report: Report, urls: Mapping[str, str]) -> bool:
     """Send the addresses to one node, and return whether it has them from its log."""
     known = {member.name for member in report.status.members}
     body = {"urls": {name: url for name, url in urls.items() if name in known}}

@@ -37,7 +37,7 @@ def _scope() -> list[str]:
 
 
 def _run(*command: str) -> subprocess.CompletedProcess[str]:
-    """Run a program of systemd. Under cron and `sudo -u` it must be told where the user's manager is."""
+    """Run a program of systemd. Under cron and `sudo -u` it needs the path of the user's manager."""
     environment = dict(os.environ)
     if not _is_system() and (runtime := Path(f"/run/user/{os.geteuid()}")).is_dir():
         environment["XDG_RUNTIME_DIR"] = str(runtime)

@@ -30,7 +30,7 @@ class UncommittedAddresses(msgspec.Struct):
 
 
 async def change_addresses(request: NodeRequest) -> Response:
-    """Tell this node where members run now. It needs no leader: send it to every node."""
+    """Set the members' present URLs on this node. It needs no leader: send it to every node."""
     node, body = request.node, validate(await read_document(request), NewAddresses)
     urls = {node.member_requests.name_of(member): checked_url(url) for member, url in body.urls.items()}
     has_roster = bool(node.replica.trusted_configuration.roster)

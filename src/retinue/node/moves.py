@@ -1,7 +1,7 @@
 """Members whose machine has a new address, and the same disk.
 
-Addresses are in the roster, and changing that needs a quorum, which may need the new addresses. So an operator tells
-each node of a move (`retinue move`). The node stores it and dials the new address, and a leader that reaches the member
+Addresses are in the roster, and changing that needs a quorum, which may need the new addresses. So `retinue move`
+sends a move to each node. The node stores it and dials the new address, and a leader that reaches the member
 there commits the address. A move ends when the roster no longer has the old one.
 """
 
