@@ -126,7 +126,7 @@ def _announce(home: Home, hints: Sequence[str]) -> tuple[Survey, bool]:
         survey = survey_home(home, hints)
         if (own := survey.own) is None:
             raise ClusterError("The node does not respond: run `retinue restart`, then this command again.")
-        if own.status.shut_out or own.status.removed:
+        if own.status.is_shut_out:
             raise Conflict(f"No address was sent to the members. {own.status.why_not_serving}")
         urls = {name: report.status.own_url for name, report in survey.nodes.items()}
         # By its label, because a node without data does not know which member it is.

@@ -102,7 +102,7 @@ def _refusal(survey: Survey, own: Report) -> str:
     status, reference = own.status, survey.reference.status
     if supersedes(reference.cluster_id, status.cluster_id):
         return f"{reference.own_label} has been recovered already: run `retinue leave --force` here, and join that."
-    if status.shut_out or status.removed or status.node not in survey.nodes:
+    if status.is_shut_out or status.node not in survey.nodes:
         return (
             f"{status.own_label} is no member any more, so its data is old: run `retinue doctor` on a member. If no "
             "other data is left, add --force."

@@ -35,8 +35,6 @@ class Recovered(msgspec.Struct, frozen=True):
 
     keys: int
     cluster_id: str
-    version: int
-    """The version of all keys."""
 
 
 def recover(home: Home, old_cluster_id: str) -> Recovered:
@@ -64,7 +62,7 @@ def recover(home: Home, old_cluster_id: str) -> Recovered:
             ) from None
         finally:
             directory.release()
-    return Recovered(len(log.rows), cluster_id, base)
+    return Recovered(len(log.rows), cluster_id)
 
 
 def _whole_log(image: Image) -> Log:

@@ -40,4 +40,4 @@ async def change_addresses(request: NodeRequest) -> Response:
         pending = node.move_members(urls)
     except DiskFull:
         raise DiskLowError("The disk is too full to save the addresses: free some space.") from None
-    return JsonResponse({"pending": [node.label_of(name) or name for name in pending] if has_roster else []})
+    return JsonResponse({"pending": [node.naming.name(name) for name in pending] if has_roster else []})

@@ -58,7 +58,7 @@ def _own_machine(survey: Survey) -> Iterator[Finding]:
     elif own.lost_address:
         problem = f"This machine no longer has the address {own.lost_address}."
         cures = [Cure(leave, "machine_stale"), Cure([steps.run(HERE, "move")])]
-    elif status and (status.shut_out or status.removed):
+    elif status and status.is_shut_out:
         problem, cures = f"The node on this machine does not serve. {status.why_not_serving}", [Cure(leave)]
     elif own.is_joining:
         problem, cures = f"{own.label} has not finished joining.", [start, Cure(leave, "still_wrong")]
@@ -174,7 +174,7 @@ def _wrong_node(survey: Survey, member: Member, found: Report) -> tuple[str, lis
         can_wait = survivors.has_safe_repair(survey)
         cure = [*_needed_promotion(survey), *steps.wait()] if can_wait else steps.wait()
         return what, [Cure(cure), Cure(_start_over(survey, name), "still_wrong")]
-    if status.shut_out or status.removed:
+    if status.is_shut_out:
         return what, [*_if_moved(survey, name), Cure(_start_over(survey, name))]
     if status.node in survey.nodes and survey.reference and status.cluster_id == survey.reference.status.cluster_id:
         correct = Cure([Step(HERE, action="correct the address")], "still_wrong" if survey.has_homes else "always")
@@ -210,8 +210,7 @@ def _non_members(survey: Survey, is_own_reported: bool) -> Iterator[Finding]:
         if isinstance(found, Report):
             if survey.has_homes and not survey.members:  # See `_lost_data`.
                 continue
-            is_out = found.status.shut_out or found.status.removed
-            cures = [Cure([steps.leave(machine), correct] if is_out else [correct])]
+            cures = [Cure([steps.leave(machine), correct] if found.status.is_shut_out else [correct])]
             yield Finding(level, "address", None, f"The node at {url} {_misplaced(survey, found.status)}", cures)
         else:
             start = steps.run(machine, "restart") if survey.has_homes else Step(machine, action="start that node")

@@ -103,7 +103,7 @@ def _arrange(results: Mapping[str, Report | Failure]) -> Survey:
     reports = [each for each in results.values() if isinstance(each, Report)]
     if not reports:
         return Survey(None, [], {}, dict(results))
-    serving = [each for each in reports if each.status.cluster_id and not _is_out(each)]
+    serving = [each for each in reports if each.status.cluster_id and not each.status.is_shut_out]
     clusters = Counter(each.status.cluster_id for each in serving or reports if each.status.cluster_id)
     current = [old for old in clusters if not any(supersedes(new, old) for new in clusters)]
     cluster_id = max(current, key=clusters.__getitem__, default="")
@@ -111,7 +111,7 @@ def _arrange(results: Mapping[str, Report | Failure]) -> Survey:
     members = ours[0].status.members or [Member(ours[0].status.node, ours[0].url)]
     if not cluster_id and len(members) == 1:  # A node without data knows neither the members nor its own name.
         return Survey(ours[0], [], {}, dict(results))
-    ours, reference, nodes = [each for each in ours if not _is_out(each)], ours[0], {}
+    ours, reference, nodes = [each for each in ours if not each.status.is_shut_out], ours[0], {}
     for member in members:
         named = [each for each in ours if each.status.node == member.name]
         if named:
@@ -122,13 +122,9 @@ def _arrange(results: Mapping[str, Report | Failure]) -> Survey:
     return Survey(reference, members, nodes, others)
 
 
-def _is_out(report: Report) -> bool:
-    return bool(report.status.removed or report.status.shut_out)
-
-
 def _knowledge(report: Report) -> tuple[bool, int, bool, int]:
     status = report.status
-    return not _is_out(report), status.epoch, status.node_type == "leader", status.trusted
+    return not status.is_shut_out, status.epoch, status.node_type == "leader", status.trusted
 
 
 def _ask(

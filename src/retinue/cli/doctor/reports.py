@@ -57,7 +57,6 @@ class Status(Struct, frozen=True):
     without_vote: list[str]
     no_leader: str | None
     why_not_serving: str | None
-    node_id: str = ""
     last_version: int = 0
     writable: bool = False
     shut_out: str | None = None
@@ -72,6 +71,11 @@ class Status(Struct, frozen=True):
     peer_protocol: int | None = None
     time_ms: float | None = None
     certificate_expiry_s: float | None = None
+
+    @property
+    def is_shut_out(self) -> bool:
+        """Whether the node knows that it is no member. An earlier release reports only its removal."""
+        return bool(self.shut_out or self.removed)
 
     @property
     def own_url(self) -> str:
