@@ -37,7 +37,7 @@ FAULTS = {
     "versions restart": ("one counter", "counter per key"),
     "failed write is visible": ("stored first",),
 }
-NOTES = ("versions restart", "failed write is visible")
+NOTES = ("failure only in the body", "versions restart", "failed write is visible")
 PERL_FAULTS = {
     name: FAULTS[name]
     for name in ("lost sends", "leader counted", "failure only in the body", "followers share a container")

@@ -21,6 +21,9 @@ class Verdict(enum.StrEnum):
     """It does not apply, or cannot run here."""
 
 
+RUN_AGAIN = "run the check again when the machine is less busy"
+"""The advice where only noise stood in the way."""
+
 Tone = Literal["good", "bad", "neutral"]
 
 
@@ -56,6 +59,8 @@ class Finding(msgspec.Struct):
     picture: Grid | Timeline | None = None
     reproduce: list[str] = []
     """Shell lines that show the fault."""
+    advice: str = ""
+    """What to do about an undecided probe."""
 
     @property
     def label(self) -> str:
@@ -63,3 +68,8 @@ class Finding(msgspec.Struct):
         if self.verdict is not Verdict.FOUND:
             return self.verdict.value
         return "FAIL" if FAULTS[self.fault].is_demanded else "NOTE"
+
+    @property
+    def title(self) -> str:
+        """The words that go with the label: the fault if it was found, else what the probe expects."""
+        return self.fault if self.verdict is Verdict.FOUND else FAULTS[self.fault].expected

@@ -12,7 +12,7 @@ from retinue.client.exchange import parse_address
 from retinue.client.pool import Pool
 from retinue.core.events import Outcome
 from retinue.lab.exercise.faults import FAULTS, Fault
-from retinue.lab.exercise.findings import Finding, Grid, Timeline, Verdict
+from retinue.lab.exercise.findings import RUN_AGAIN, Finding, Grid, Timeline, Verdict
 from retinue.lab.targets.contract import Written
 from retinue.lab.targets.dialects import Route, excerpt
 from retinue.lab.targets.discovery import Api
@@ -103,16 +103,16 @@ class Subject:
         if not self.has(fault):
             self._findings[fault.name] = Finding(fault.name, Verdict.FOUND, evidence, picture, [*first, *reproduce])
 
-    def conclude(self, verdict: Verdict, evidence: str, *faults: Fault) -> None:
+    def conclude(self, verdict: Verdict, evidence: str, *faults: Fault, advice: str = RUN_AGAIN) -> None:
         """Record any other verdict, for each of these faults. It replaces no earlier one that says more."""
         for fault in faults:
             if not self.has(fault) and (verdict is Verdict.OK or self.verdict(fault) is not Verdict.OK):
-                self._findings[fault.name] = Finding(fault.name, verdict, evidence)
+                self._findings[fault.name] = _finding(fault.name, verdict, evidence, advice)
 
-    def withdraw(self, fault: Fault, verdict: Verdict, why: str) -> None:
+    def withdraw(self, fault: Fault, verdict: Verdict, why: str, advice: str = RUN_AGAIN) -> None:
         """Replace a finding that later evidence explains, or fails to confirm."""
         if self.has(fault):
-            self._findings[fault.name] = Finding(fault.name, verdict, why)
+            self._findings[fault.name] = _finding(fault.name, verdict, why, advice)
 
     def has(self, fault: Fault) -> bool:
         """Whether this fault has been found."""
@@ -122,9 +122,9 @@ class Subject:
         """The verdict so far."""
         return self._findings[fault.name].verdict if fault.name in self._findings else None
 
-    def findings(self, rest: Verdict, why: str) -> list[Finding]:
+    def findings(self, rest: Verdict, why: str, advice: str = RUN_AGAIN) -> list[Finding]:
         """One finding for each fault; those without a probe so far get the verdict `rest`."""
-        return [self._findings.get(name) or Finding(name, rest, why) for name in FAULTS]
+        return [self._findings.get(name) or _finding(name, rest, why, advice) for name in FAULTS]
 
     # --- requests that reproduce a finding ---
 
@@ -146,6 +146,10 @@ class Subject:
     def curl_read_all(self, key: str) -> list[str]:
         """The reads of a key at every node."""
         return [self.curl_read(key), f"for f in $FOLLOWERS; do {self.curl_read(key, '$f')}; echo; done"]
+
+
+def _finding(fault: str, verdict: Verdict, evidence: str, advice: str) -> Finding:
+    return Finding(fault, verdict, evidence, advice=advice if verdict is Verdict.UNDECIDED else "")
 
 
 class Put:
