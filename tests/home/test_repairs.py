@@ -215,3 +215,17 @@ def test_a_refused_move_leaves_the_node_running(machines) -> None:
     with closing(addresses.listen("127.0.0.2", machines.ports["a"])):
         assert "choose another --address" in machines.run("a", "move", "--address", "127.0.0.2", code=2)
     machines.run("a", "put", "color", "blue")
+
+
+def test_a_wiped_node_at_another_members_old_address_does_not_take_its_name(machines) -> None:
+    three(machines)
+    machines.run("b", "stop"), machines.kill("c")
+    shutil.rmtree(machines.home("b").data_dir)
+    home, c = machines.home("b"), machines.home("c").identity()
+    home.write_identity(msgspec.structs.replace(home.identity(), port=c.port))
+    machines.run("b", "start")
+    wait_until(lambda: "Refused a peer" in home.log_file.read_text() or status(machines, "b")["cluster_id"], "a calls")
+    assert not status(machines, "b")["cluster_id"]
+    machines.run("c", "move", "--address", "127.0.0.3")
+    machines.run("b", "move")
+    assert "3 of 3 nodes" in machines.run("b", "doctor", "--wait", "60")

@@ -92,6 +92,11 @@ class Home:
         return self.path / "members"
 
     @property
+    def member_name_file(self) -> Path:
+        """The cluster's name for this node, which must outlast its data. The node keeps it up to date."""
+        return self.path / "member-name"
+
+    @property
     def data_dir(self) -> Path:
         """The node's data directory."""
         return self.path / "data"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from pathlib import Path
 
 from retinue import server
@@ -27,28 +28,37 @@ def serve(home: Home, flags: Mapping[str, object], on_listening: Callable[[], No
         if settings.listens_everywhere and addresses.wildcard_for(identity.address) == "::":  # DNS may have changed.
             settings = home.settings(identity, {**flags, "host": "::"})
 
-    async def accompany(node: Node) -> None:
+    def prepare(node: Node) -> None:
         node.driver.directory.own_label = identity.name
+        with suppress(OSError, UnicodeDecodeError):
+            node.driver.directory.former_name = home.member_name_file.read_text(encoding="utf-8").strip()
+
+    async def accompany(node: Node) -> None:
         _write(home, home.ca_file, node.credentials.ca_pem)
+        written: dict[Path, str] = {}
         systemd.notify_ready()
         on_listening()
-        written = ""
         try:
             while True:
-                written = _write_members(home, node, written)
+                _refresh(home, node, written)
                 await asyncio.sleep(REFRESH_S)
         finally:
-            _write_members(home, node, written)
+            _refresh(home, node, written)
 
     with process.registered(home):
         home.remove_strays()
-        return server.run(settings, accompany)
+        return server.run(settings, accompany, prepare)
 
 
-def _write_members(home: Home, node: Node, written: str) -> str:
-    """Write the members' URLs if they are known and differ from `written`. Returns what the file then has."""
-    members = "".join(f"{member.http_url}\n" for member in node.members)
-    return members if members not in ("", written) and _write(home, home.members_file, members) else written
+def _refresh(home: Home, node: Node, written: dict[Path, str]) -> None:
+    """Write the files whose contents are known and differ from `written`."""
+    contents = {
+        home.members_file: "".join(f"{member.http_url}\n" for member in node.members),
+        home.member_name_file: f"{node.name}\n" if node.replica.cluster_id else "",
+    }
+    for file, text in contents.items():
+        if text not in ("", written.get(file)) and _write(home, file, text):
+            written[file] = text
 
 
 def _write(home: Home, file: Path, text: str) -> bool:

@@ -36,6 +36,8 @@ class Directory:
         """The trusted configuration at the last `sync`."""
         self.own_label = ""
         """This node's label as a founder, which the first roster records."""
+        self.former_name = ""
+        """The name that this node had when it last ran with data, if its home knows it."""
         self.requests = 0
         """The member changes in flight. They change whom to dial in any step."""
         self.moves = Moves(driver)
@@ -142,7 +144,19 @@ class Directory:
             return f"{caller} was removed from this cluster: stop it. To add its machine again, empty its data."
         return ""
 
+    def _refuse_others_name(self, caller: str, name: str, members: tuple[Member, ...]) -> str:
+        """A node that has lost its data may have moved to an address at which the caller knows another member."""
+        former, listed = self.former_name, {member.name for member in members}
+        if self._driver.replica.cluster_id or name == former or not {name, former} <= listed:
+            return ""
+        return (
+            f"{caller} calls this node {name}, but it is {self.own_label} ({former}): run `retinue move` on the "
+            "machines whose address has changed, or `retinue leave` here before it takes another member's place."
+        )
+
     def _adopt(self, caller: str, name: str, members: tuple[Member, ...]) -> str:
+        if refusal := self._refuse_others_name(caller, name, members):
+            return refusal
         driver = self._driver
         members = with_own_url(driver.settings, name, members)
         is_new = (name, members) != (driver.name, self.given)
