@@ -10,6 +10,8 @@ from retinue.lab.exercise.findings import Finding, Verdict
 from tests.releases.interface import fields
 from tests.releases.recorded import HERE, releases_with
 
+CORRECTED = {"failure only in the body": "NOTE"}  # The exercise says nothing of status codes.
+
 
 @pytest.mark.parametrize("release", releases_with("check.json"))
 def test_fields_faults_and_severities_stay(release: str) -> None:
@@ -26,4 +28,5 @@ def test_fields_faults_and_severities_stay(release: str) -> None:
     assert old["faults"]
     for name in ("exit_code", "faults", "notes"):
         assert new[name] == old[name]
-    assert [probe["severity"] for probe in new["probes"]] == [probe["severity"] for probe in old["probes"]]
+    before, after = ({probe["fault"]: probe["severity"] for probe in each["probes"]} for each in (old, new))
+    assert after == before | CORRECTED
