@@ -34,7 +34,7 @@ export PIP_USER=0 PIP_DISABLE_PIP_VERSION_CHECK=1
 
 usage() {
     cat <<'TEXT'
-./run.sh SUBCOMMAND. Needs only Python 3.11 or newer. The first call sets up .venv.
+./run.sh SUBCOMMAND. Needs only Python 3.11 to 3.14. The first call sets up .venv.
 
   start [NODE]              start the local cluster and its dashboard in the background, or their stopped processes
   stop [NODE]               stop them
@@ -65,21 +65,32 @@ fail() {
     exit "${2:-1}"
 }
 
+# The locks have wheels for these versions. A later Python would compile numpy, scipy and lupa, so it is the last resort.
+has_wheels() { # PYTHON
+    "$1" -Pc 'import sys; sys.exit(sys.version_info >= (3, 15))' 2>/dev/null
+}
+
 find_python() {
-    local candidate old=''
+    local candidate old='' later=''
     for candidate in ${PYTHON:+"$PYTHON"} python3 python3.14 python3.13 python3.12 python3.11; do
-        if "$candidate" -Pc 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then
-            if "$candidate" -Pc 'import ensurepip, venv' 2>/dev/null; then
-                printf '%s\n' "$candidate"
-                return
-            fi
+        if ! "$candidate" -Pc 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then
+            continue
+        elif ! "$candidate" -Pc 'import ensurepip, venv' 2>/dev/null; then
             old=$candidate
+        elif [[ $candidate == "${PYTHON:-}" ]] || has_wheels "$candidate"; then
+            printf '%s\n' "$candidate"
+            return
+        else
+            later=$candidate
         fi
     done
-    if [[ -n $old ]]; then
+    if [[ -n $later ]]; then
+        printf '%s\n' "$later"
+    elif [[ -n $old ]]; then
         fail "$old has no venv module: install it (on Debian: apt install python3-venv)." 2
+    else
+        fail 'Python 3.11 to 3.14 is needed: install one, or set PYTHON to its path.' 2
     fi
-    fail 'Python 3.11 or newer is needed: install it, or set PYTHON to its path.' 2
 }
 
 # The stamp of an installation: the requirements file, the checkout's path and the environment's Python.
@@ -128,8 +139,12 @@ install() { # REQUIREMENTS PYTHON
         }
     fi
     # The lock files are complete. Resolving again would fail once a new release adds a dependency.
-    "$venv/bin/python" -Pm pip install --quiet --no-deps --require-hashes -r "$checkout/$1" >&2 ||
-        fail 'The packages could not be installed: see above. If it was the network, try again.'
+    "$venv/bin/python" -Pm pip install --quiet --no-deps --require-hashes -r "$checkout/$1" >&2 || {
+        has_wheels "$venv/bin/python" &&
+            fail 'The packages could not be installed: see above. If it was the network, try again.'
+        : >"$venv/place" # so that the next attempt chooses its Python again
+        fail 'Some packages have no wheel for this Python, and could not be compiled: install Python 3.11 to 3.14.' 2
+    }
     problems=$("$venv/bin/python" -Pm pip check) || fail "$1 is not complete for this Python: $problems"
     site=$("$venv/bin/python" -Pc 'import sysconfig; print(sysconfig.get_path("purelib"))')
     printf '%s\n' "$checkout/src" >"$site/retinue-checkout.pth"

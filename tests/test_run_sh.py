@@ -155,7 +155,7 @@ def test_a_missing_or_old_python_is_reported_clearly(tmp_path: Path) -> None:
     shell = Shell(checkout / "run.sh", tmp_path)
     refused = shell("status", PATH=tools)
     assert (refused.returncode, refused.stdout) == (2, "")
-    assert refused.stderr == "run.sh: Python 3.11 or newer is needed: install it, or set PYTHON to its path.\n"
+    assert refused.stderr == "run.sh: Python 3.11 to 3.14 is needed: install one, or set PYTHON to its path.\n"
     without_venv = tools / "python3"
     without_venv.write_text("#!/bin/bash\n[[ $2 != *venv* ]]\n")
     without_venv.chmod(0o755)
@@ -163,6 +163,26 @@ def test_a_missing_or_old_python_is_reported_clearly(tmp_path: Path) -> None:
     assert refused.returncode == 2
     assert refused.stderr == "run.sh: python3 has no venv module: install it (on Debian: apt install python3-venv).\n"
     assert not (checkout / ".venv").exists()
+
+
+def test_a_python_without_wheels_is_the_last_resort(tmp_path: Path) -> None:
+    checkout = small_checkout(tmp_path / "copy")
+    (tmp_path / "bin").mkdir()
+    tools = tools_without_python(tmp_path / "bin")
+    plain = tmp_path / "plain"
+    plain.mkdir()
+    for name in ("mkdir", "mv", "cp", "rm"):
+        (plain / name).symlink_to(shutil.which(name))
+    for name, is_later in (("python3", 1), ("python3.12", 0)):
+        (tools / name).write_text(f"""#!/bin/bash
+            [[ $2 == *'(3, 15)'* ]] && exit {is_later}
+            [[ $2 == venv ]] && mkdir "$3/bin" && cp "$0" "$3/bin/python"
+            [[ $2 == pip ]] && echo no packages for {name} && exit 1
+            exit 0""")
+        (tools / name).chmod(0o755)
+        refused = Shell(checkout / "run.sh", tmp_path)("status", PATH=f"{tools}:{plain}")
+        assert f"no packages for {name}\n" in refused.stderr
+        assert ("install Python 3.11 to 3.14" in refused.stderr) == is_later
 
 
 def small_checkout(place: Path) -> Path:

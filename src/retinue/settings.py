@@ -16,7 +16,6 @@ import ipaddress
 import re
 import socket
 import tomllib
-from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -49,6 +48,7 @@ from retinue.parsing import (
 from retinue.parsing import is_ip_address as is_ip_address
 from retinue.parsing import join_address as join_address
 from retinue.redaction import redact_url
+from retinue.text_files import encoding_of, read_at_most
 
 PREFIX = "RETINUE_"
 PEER_PORT_OFFSET = 1000
@@ -56,6 +56,7 @@ RESP_PORT_OFFSET = 1600
 DEFAULT_WRITE_QUORUM = 3
 
 MIB = 1 << 20
+VALUE_BYTES_MAX = 64 * MIB
 KEY_LIMIT_BYTES = 1024
 TIMEOUT_MIN_MS, TIMEOUT_LIMIT_MS = 1.0, 60_000.0  # range of a request timeout
 PORT_MAX = 65535
@@ -297,7 +298,7 @@ class Settings:
         default=False,
     )
     heartbeat_ms: float = _setting(milliseconds(1, MS_MAX), "heartbeat interval on a link", 100.0, unit="ms")
-    value_limit_bytes: int = _setting(size(1, 64 * MIB), "maximum size of a value", MIB, unit="bytes")
+    value_limit_bytes: int = _setting(size(1, VALUE_BYTES_MAX), "maximum size of a value", MIB, unit="bytes")
     batch_limit: int = _setting(integer(1, 1_000_000), "maximum writes in a batch, up to 1024", 1000, ceiling=1024)
     batch_limit_bytes: int = _setting(
         size(1, 64 * MIB), "maximum body size of a batch, up to 12 MiB", 4 * MIB, unit="bytes", ceiling=12 * MIB
@@ -609,8 +610,9 @@ def _toml_float(text: str) -> object:
 def _read_file(file: Path) -> list[tuple[str, object]]:
     """Read the names and values of a TOML file, or of an env file, whose values need no quotes."""
     try:
-        content = file.read_bytes()
-        text = content.decode("utf-16" if content.startswith((BOM_UTF16_LE, BOM_UTF16_BE)) else "utf-8-sig")
+        with file.open("rb") as opened:
+            content = read_at_most(opened)
+        text = content.decode(encoding_of(content))
     except OSError as error:
         raise SettingsError(f"The settings file {file} cannot be read: {error.strerror}.") from None
     except UnicodeDecodeError as error:

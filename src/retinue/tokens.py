@@ -12,9 +12,11 @@ import hashlib
 import hmac
 import logging
 import os
+import re
 import secrets
 import stat
 import time
+from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -23,6 +25,7 @@ from pathlib import Path
 from retinue.errors import SettingsError
 from retinue.parsing import unquoted
 from retinue.platforms import file_system_type
+from retinue.text_files import encoding_of, read_at_most
 
 log = logging.getLogger("retinue.tokens")
 
@@ -46,6 +49,8 @@ class Role(enum.IntEnum):
 
 TOKEN_BYTES = 32
 MIN_SECRET_BYTES = 32
+
+_LINE = re.compile(rf"({'|'.join(ROLES)})\s+([0-9A-Fa-f]{{64}})")
 
 _WINDOWS_DRIVES = ("9p", "drvfs", "virtiofs")
 """The file system types under which WSL mounts the drives of Windows."""
@@ -74,20 +79,29 @@ class TokenHash:
 def create(file: Path, role: str) -> str:
     """Create a token, append its hash to `file` (created with mode 0600), and return the token.
 
-    Raises `SettingsError` if the file cannot be written, or other users can access it.
+    Raises `SettingsError` if the file cannot be written, is malformed, or other users can access it.
     """
     token = secrets.token_urlsafe(TOKEN_BYTES)
     line = f"{role} {hashlib.sha256(token.encode()).hexdigest()}\n"
     try:
-        descriptor = os.open(file, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
-        with os.fdopen(descriptor, "ab", buffering=0) as lines:
-            _check_private(file, descriptor)
-            if (written := lines.write(line.encode())) < len(line):  # Half a line would make the whole file unusable.
+        with os.fdopen(os.open(file, os.O_RDWR | os.O_APPEND | os.O_CREAT, 0o600), "r+b", buffering=0) as lines:
+            content = read_at_most(lines)
+            if problem := _parsed(file, lines.fileno(), content)[1]:
+                raise SettingsError(problem)
+            added = _continuation(content, line)
+            if (written := lines.write(added)) < len(added):  # Half a line would make the whole file unusable.
                 lines.truncate(lines.tell() - written)
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
     except OSError as error:
         raise SettingsError(f"The token file {file} cannot be written: {error.strerror}.") from None
     return token
+
+
+def _continuation(content: bytes, line: str) -> bytes:
+    """The bytes that add a line to a text, in its encoding and on a line of their own."""
+    encoding = {BOM_UTF16_LE: "utf-16-le", BOM_UTF16_BE: "utf-16-be"}.get(content[:2], "utf-8")
+    newline = "\n".encode(encoding)
+    return (newline if content and not content.endswith(newline) else b"") + line.encode(encoding)
 
 
 def new_secret() -> bytes:
@@ -113,7 +127,8 @@ def create_secret(file: Path) -> None:
 def read_secret(file: Path) -> bytes:
     """Read the peer secret. Raises `SettingsError` if the file is unreadable or the secret is too short."""
     try:
-        secret = file.read_bytes().strip()
+        with file.open("rb") as opened:
+            secret = read_at_most(opened).strip()
     except OSError as error:
         raise SettingsError(f"peer_secret_file={file} cannot be read: {error.strerror}.") from None
     if len(secret) < MIN_SECRET_BYTES:
@@ -127,19 +142,22 @@ def operator_token(secret: bytes) -> str:
 
 
 def load(file: Path) -> tuple[TokenHash, ...]:
-    """Read a token file, skipping empty lines and lines that start with `#`.
+    """Read a token file, skipping blank lines and what follows a `#`.
 
     Raises `SettingsError` if the file is unreadable, malformed, or accessible to other users.
     """
+    tokens, problem = _read(file)
+    if problem:
+        raise SettingsError(problem)
+    return tokens
+
+
+def _read(file: Path) -> tuple[tuple[TokenHash, ...], str]:
     try:
-        with file.open(encoding="ascii") as opened:
-            _check_private(file, opened.fileno())
-            lines = opened.read().splitlines()
+        with file.open("rb") as opened:
+            return _parsed(file, opened.fileno(), read_at_most(opened))
     except OSError as error:
         raise SettingsError(f"The token file {file} cannot be read: {error.strerror}.") from None
-    except UnicodeDecodeError:
-        raise SettingsError(f"{file} is not a token file: create one with `retinue token create`.") from None
-    return tuple(_parsed(file, number, line) for number, line in enumerate(lines, 1) if line and line[0] != "#")
 
 
 def role_of(tokens: tuple[TokenHash, ...], token: str) -> Role | None:
@@ -152,33 +170,37 @@ def role_of(tokens: tuple[TokenHash, ...], token: str) -> Role | None:
     return role
 
 
-def _parsed(file: Path, number: int, line: str) -> TokenHash:
-    role, _, digest = line.partition(" ")
-    try:
-        sha256 = bytes.fromhex(digest)
-    except ValueError:
-        sha256 = b""
-    if role not in ROLES or len(sha256) != hashlib.sha256().digest_size:
-        raise SettingsError(f"Line {number} of {file} is not a role and a hash: create it with `retinue token create`.")
-    return TokenHash(Role[role.upper()], sha256)
+def _parsed(file: Path, descriptor: int, content: bytes) -> tuple[tuple[TokenHash, ...], str]:
+    """The tokens on the valid lines of an open file, and its first problem, if it has one."""
+    tokens, problem = [], _not_private(file, descriptor)
+    for number, line in enumerate(re.split(r"\r\n?|\n", content.decode(encoding_of(content), "replace")), 1):
+        if match := _LINE.fullmatch(text := line.partition("#")[0].strip()):
+            tokens.append(TokenHash(Role[match[1].upper()], bytes.fromhex(match[2])))
+        elif text and not problem:
+            problem = (
+                f"Line {number} of {file} is not a role and a hash: delete it, or put a # before it. "
+                "`retinue token create` adds tokens."
+            )
+    return tuple(tokens), problem
 
 
-def _check_private(file: Path, descriptor: int) -> None:
+def _not_private(file: Path, descriptor: int) -> str:
     if not stat.S_IMODE(os.fstat(descriptor).st_mode) & 0o077:
-        return
+        return ""
     cure = f"run `chmod 600 {file}`."
     if file_system_type(file) in _WINDOWS_DRIVES:
         cure += (
             " On a Windows drive in WSL, such as /mnt/c, that has no effect by default: move the file to your Linux"
             " home directory first."
         )
-    raise SettingsError(f"The token file {file} is accessible to other users: {cure}")
+    return f"The token file {file} is accessible to other users: {cure}"
 
 
 class TokenFile:
     """The valid client tokens, reloaded when their file changes.
 
-    An unusable file raises `SettingsError` at startup. On a later reload, the previous tokens stay valid.
+    An unusable file raises `SettingsError` at startup. Later, a file with a problem can only revoke tokens, and one
+    that cannot be read changes nothing.
     """
 
     def __init__(self, path: Path, recheck_interval_s: float = RECHECK_INTERVAL_S) -> None:
@@ -186,7 +208,7 @@ class TokenFile:
         self._recheck_interval_s = recheck_interval_s
         self._checked_at_s = time.monotonic()
         self._stamp = _stamp(path)
-        self._tokens = load(path)
+        self._tokens = self._accepted = load(path)
 
     def role_of(self, token: bytes) -> Role | None:
         """The role of `token`, or `None` for a token that is not in the file."""
@@ -203,10 +225,16 @@ class TokenFile:
             return
         self._stamp = stamp
         try:
-            self._tokens = load(self._path)
-            log.info("Reloaded the token file: %d tokens.", len(self._tokens))
+            listed, problem = _read(self._path)
         except SettingsError as error:
             log.warning("Cannot reload the token file; keeping the previous tokens: %s", error.detail)
+            return
+        if problem:
+            self._tokens = tuple(set(self._accepted).intersection(listed))
+            log.warning("Tokens whose line is gone are revoked, but none is added until this is corrected. %s", problem)
+        else:
+            self._tokens = self._accepted = listed
+            log.info("Reloaded the token file: %d tokens.", len(listed))
 
 
 class Authenticator:
@@ -227,10 +255,10 @@ class Authenticator:
         return role
 
 
-def _stamp(path: Path) -> tuple[int, int, int]:
-    """A fingerprint that changes with the file; zeros if it does not exist."""
+def _stamp(path: Path) -> tuple[int, ...]:
+    """A fingerprint that changes with the file; empty if it does not exist."""
     try:
         status = path.stat()
     except OSError:
-        return 0, 0, 0
-    return status.st_mtime_ns, status.st_size, status.st_ino
+        return ()
+    return status.st_mtime_ns, status.st_size, status.st_ino, status.st_mode

@@ -74,6 +74,7 @@ SAVED_AS = {
     "crlf": CONTENT.replace(b"\n", b"\r\n"),
     "bom": b"\xef\xbb\xbf" + CONTENT,
     "utf-16": CONTENT.decode().replace("\n", "\r\n").encode("utf-16"),
+    "a long line": CONTENT.replace(b"\n", b" " * (3 << 20) + b"\n", 2).replace(b" " * (3 << 20), b"", 1),
     "no last newline": CONTENT.rstrip(),
     "blank lines": b"\n" + CONTENT.replace(b"\n", b" \n\n"),
     "unknown fields": edited(b'"version"', b'"later":1,"version"'),
@@ -101,6 +102,10 @@ def test_every_truncation_and_changed_byte_is_detected(saved: Callable[[bytes], 
 REFUSED = {
     "is empty": b"",
     "an RDB file": b"REDIS0009\xff",
+    "gzip twice": gzip.compress(gzip.compress(CONTENT)),
+    "encrypted with age": b"age-encryption.org/v1\n-> X25519 abc\n--- def\n\xff\xfe",
+    "If it is encrypted": b"\x8c\x0d\x04\x09\x03\x02\xff",  # by gpg --symmetric
+    "line 2: zero bytes": CONTENT.splitlines(keepends=True)[0] + bytes(4096),
     "does not begin with the header": b'{"key":"a","value":1}\n',
     "has backup format 2": edited(b'"format_version":1', b'"format_version":2'),
     "truncated after 8 keys": CONTENT[:-20],

@@ -83,7 +83,7 @@ def test_the_token_file_is_read_again_when_it_changes(tmp_path: Path) -> None:
     later = tokens.create(path, "write")
     assert file.role_of(later.encode()) is Role.WRITE
     assert file.role_of(first.encode()) is Role.READ
-    path.write_text("nonsense\n")
+    path.write_text(path.read_text() + "nonsense\n")
     assert file.role_of(later.encode()) is Role.WRITE
     path.unlink()
     assert file.role_of(later.encode()) is Role.WRITE

@@ -35,11 +35,12 @@ V1 = (
             {"memory/a/memory.limit_in_bytes": "500\n", "memory/b/memory.limit_in_bytes": "1\n"},
             [500],
         ),
+        ("4:memory:/a\n", V1.format(top="/a"), {"memory/memory.stat": "rss 1\nhierarchical_memory_limit 7\n"}, [7]),
         ("4:memory:/docker/x\n", V1.format(top="/docker/x"), {"memory/memory.limit_in_bytes": "600\n"}, [600]),
         ("0::/a\n", "nonsense\n" + V2, {"a/memory.max": "300\n"}, [300]),
         ("nonsense\n", V2, {"memory.max": "300\n"}, []),
     ],
-    ids=["v2", "v2 container", "v1", "v1 container", "bad mount", "bad group"],
+    ids=["v2", "v2 container", "v1", "v1, a hidden parent", "v1 container", "bad mount", "bad group"],
 )
 def test_cgroup_limits(tmp_path, groups, mounts, files, expected):
     texts = {"proc/self/cgroup": groups, "proc/self/mountinfo": mounts}

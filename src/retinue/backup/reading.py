@@ -6,11 +6,11 @@ blank lines, or saved it as UTF-16: the checksum is of the lines, and so proves 
 
 from __future__ import annotations
 
-import codecs
 import gzip
 import hashlib
 import io
 import os
+import re
 import sys
 import zlib
 from collections.abc import Callable, Iterator
@@ -22,6 +22,8 @@ import msgspec
 
 from retinue.backup.format import FORMAT, FORMAT_VERSION, BackupError, Header, Record, Trailer
 from retinue.core.entries import Row
+from retinue.settings import MIB, VALUE_BYTES_MAX
+from retinue.text_files import encoding_of
 
 STDIN = Path("-")
 
@@ -30,7 +32,9 @@ OnProgress = Callable[[int, float | None], None]
 
 _PROGRESS_KEYS = 4096
 _HEADER_CHARACTERS = 1 << 16
+_LINE_CHARACTERS = 6 * VALUE_BYTES_MAX + MIB  # JSON escapes a control character with six.
 _GZIP = b"\x1f\x8b"
+_BEGINNING = re.compile(r"\s*(\{|$)")
 _OTHER_FORMATS = {
     b"REDIS": "an RDB file: docs/redis.md says how to load one",
     b"SQLite format": "an SQLite database: give a file that `retinue backup` wrote",
@@ -38,6 +42,11 @@ _OTHER_FORMATS = {
     b"\x28\xb5\x2f\xfd": "compressed with zstd: decompress it first",
     b"\xfd7zXZ": "compressed with xz: decompress it first",
     b"BZh": "compressed with bzip2: decompress it first",
+    _GZIP: "compressed with gzip twice: decompress it once",
+    b"age-encryption.org/": "encrypted with age: decrypt it first",
+    b"-----BEGIN AGE": "encrypted with age: decrypt it first",
+    b"-----BEGIN PGP": "encrypted with OpenPGP: decrypt it first",
+    b"Salted__": "encrypted with OpenSSL: decrypt it first",
 }
 
 _decode_record = msgspec.json.Decoder(Record).decode
@@ -64,8 +73,7 @@ class Reader:
     def rows(self, version: int = 0, progress: OnProgress | None = None) -> Iterator[tuple[str, Row]]:
         """Each key with its row, which gets this `version`. Raises `BackupError`."""
         with self._explaining():
-            for text in self._text:
-                self._line += 1
+            while text := self._read_line():
                 if not (line := text.strip().encode()):
                     continue
                 try:
@@ -89,6 +97,18 @@ class Reader:
             pass
         return Summary(self.header, self.keys)
 
+    def _read_line(self) -> str:
+        """The next line; empty at the end. Raises `ValueError` before a line that is none fills the memory."""
+        self._line += 1
+        chunks = [self._text.readline(MIB)]
+        while len(chunks[-1]) == MIB and chunks[-1][-1] not in "\n\0" and len(chunks) * MIB <= _LINE_CHARACTERS:
+            chunks.append(self._text.readline(MIB))
+        if chunks[-1].endswith("\0"):
+            raise ValueError("zero bytes, as an interrupted download leaves them")
+        if len(chunks) * MIB > _LINE_CHARACTERS:
+            raise ValueError("it is longer than any key and value")
+        return "".join(chunks)
+
     def _read_header(self) -> Header:
         line = b""
         while not line:
@@ -100,9 +120,7 @@ class Reader:
         with suppress(msgspec.MsgspecError):
             fields = msgspec.json.decode(line)
         if not isinstance(fields, dict) or fields.get("format") != FORMAT:
-            raise BackupError(
-                f"{self._name} does not begin with the header of a backup: give a file that `retinue backup` wrote."
-            )
+            raise _no_header(self._name)
         if isinstance(found := fields.get("format_version"), int) and found != FORMAT_VERSION:
             raise BackupError(
                 f"{self._name} has backup format {found}, and this release reads format {FORMAT_VERSION}: use the "
@@ -121,8 +139,9 @@ class Reader:
             raise self._damaged(f"it has {self.keys} keys, and its last line says {trailer.keys}")
         if trailer.sha256 != self._digest.hexdigest():
             raise self._damaged("its SHA-256 checksum is wrong")
-        if any(text.strip() for text in self._text):
-            raise self._damaged(f"there is more text after its end in line {self._line}")
+        last = self._line
+        if any(text.strip() for text in iter(self._read_line, "")):
+            raise self._damaged(f"there is more text after its end in line {last}")
         return True
 
     def _damaged(self, what: str) -> BackupError:
@@ -172,8 +191,16 @@ def _as_text(raw: io.BufferedReader, name: str) -> TextIO:
     for magic, what in _OTHER_FORMATS.items():
         if start.startswith(magic):
             raise BackupError(f"{name} is {what}.")
-    is_utf16 = start.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return io.TextIOWrapper(content, encoding="utf-16" if is_utf16 else "utf-8-sig")
+    if not _BEGINNING.match(start.decode(encoding_of(start), "ignore" if len(start) < 4 else "replace")):
+        raise _no_header(name)
+    return io.TextIOWrapper(content, encoding=encoding_of(start))
+
+
+def _no_header(name: str) -> BackupError:
+    return BackupError(
+        f"{name} does not begin with the header of a backup: give a file that `retinue backup` wrote. If it is "
+        "encrypted or in an archive, decrypt or unpack it first."
+    )
 
 
 def _unreadable(name: str, error: OSError) -> BackupError:

@@ -37,7 +37,9 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     """Add these subcommands."""
     init = add_subcommand(subcommands, "init", _init, "make this machine the first node of a new cluster")
     join = add_subcommand(subcommands, "join", _join, "make this machine a node of the cluster that issued a ticket")
-    join.add_argument("ticket", metavar="TICKET", help="from `retinue init` or `retinue invite`; - is standard input")
+    join.add_argument(
+        "ticket", metavar="TICKET", nargs="+", help="from `retinue init` or `retinue invite`; - is standard input"
+    )
     for parser in init, join:
         parser.set_defaults(needs_posix=True)
         parser.add_argument("--port", help=f"HTTP port (default: {DEFAULT_PORT}); peers use +1000, Redis clients -1600")
@@ -94,7 +96,7 @@ def _initialized(home: Home) -> Report:
 
 
 def _join(parsed: argparse.Namespace) -> int:
-    ticket = joining.parse_ticket(sys.stdin.readline() if parsed.ticket == "-" else parsed.ticket)
+    ticket = joining.read_ticket(sys.stdin) if parsed.ticket == ["-"] else joining.parse_ticket(" ".join(parsed.ticket))
     home = home_of(parsed)
     with waiting_for(f"{ticket.url} to accept the ticket"):
         if not home.exists():

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import argparse
+import errno
 import json
 import os
 import sys
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -20,9 +21,10 @@ from retinue.client.blocking import Client, call
 from retinue.client.router import KeyValue, WriteReceipt
 from retinue.client.watching import KeyChange
 from retinue.cluster.local import addresses
-from retinue.errors import EXIT_DONE, BadRequest, KeyNotFound, Unreachable
+from retinue.errors import EXIT_DONE, BadRequest, KeyNotFound, TooLarge, Unreachable
 from retinue.parsing import SECONDS, quantity
-from retinue.settings import MIB, named
+from retinue.settings import MIB, VALUE_BYTES_MAX, named
+from retinue.text_files import read_at_most
 
 PROMOTE_TIMEOUT_S = 30.0
 PROBE_TIMEOUT_S = 0.5
@@ -332,11 +334,12 @@ def _unique_object(pairs: list[tuple[str, object]]) -> dict[str, object]:
 
 
 def _file_content(name: str) -> bytes:
-    if name == "-":
-        return sys.stdin.buffer.read()
     try:
-        return Path(name).read_bytes()
+        with nullcontext(sys.stdin.buffer) if name == "-" else Path(name).open("rb") as opened:
+            return read_at_most(opened, VALUE_BYTES_MAX)
     except OSError as error:
+        if error.errno == errno.EFBIG:
+            raise TooLarge(f"No node accepts this value: {error.strerror}. Nothing was written: split it.") from None
         raise BadRequest(f"The file {name} cannot be read: {error.strerror}.") from None
 
 

@@ -13,7 +13,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, TextIO
 from urllib.parse import urlsplit
 
 import msgspec
@@ -25,7 +25,6 @@ from retinue.errors import NoLeader, NotLeader, RetinueError, SettingsError, Una
 from retinue.home import process
 from retinue.home.addresses import check_ports, listen
 from retinue.home.files import Home, Identity
-from retinue.parsing import unquoted
 from retinue.settings import PEER_PORT_OFFSET, PORT_MAX, named
 from retinue.tls import secret_files
 from retinue.tls.identity import ca_hash, split_certificates
@@ -34,7 +33,14 @@ CONNECT_TIMEOUT_S = 5.0
 REQUEST_TIMEOUT_S = 30.0
 _POLL_S = 0.05
 
-_TICKET = re.compile(r"((?:\[[0-9A-Fa-f:.]+\]|[\w.-]+):([0-9]{1,5}))/([0-9a-f]{64})\.([0-9a-f]{32})", re.ASCII)
+_GAP = r"[\s>\\]*+"  # where a mail program or a terminal has wrapped the line
+_HEX = rf"(?:{_GAP}[0-9a-f])"
+_TICKET = re.compile(
+    rf"(\[[0-9A-Fa-f:.]+\]|(?<![\w.-])[\w.-]+){_GAP}:((?:{_GAP}[0-9]){{1,5}})"
+    rf"{_GAP}/({_HEX}{{64}}){_GAP}\.({_HEX}{{32}})(?!\w)",
+    re.ASCII,
+)
+_PASTED_CHARACTERS = 1 << 16
 
 
 @dataclass(frozen=True)
@@ -52,11 +58,33 @@ class Ticket:
 
 
 def parse_ticket(text: str) -> Ticket:
-    """Parse a ticket, or the whole line of `invite`. Raises `SettingsError`, which does not quote it."""
-    match = _TICKET.fullmatch(unquoted(re.sub(r"^\s*retinue\s+join\s", "", text)))
-    if match is None or not 0 < int(match[2]) <= PORT_MAX:
-        raise SettingsError("This is not a complete ticket: copy the whole line that `retinue invite` prints.")
-    return Ticket(f"https://{match[1]}", match[3], match[4])
+    """Find the ticket in a text, as pasted from a chat or a mail. Raises `SettingsError`, which does not quote it."""
+    # Only after the subcommand is it certain that a break in the host's name is not the end of the word before it.
+    text = re.sub(r"\bretinue[\s>]+join\s([^:]{1,300})", lambda found: f" {_unwrapped(found[1])}", text)
+    match = _TICKET.search(text)
+    host, port, digest, key = map(_unwrapped, match.groups()) if match else ("", "0", "", "")
+    if not 0 < int(port) <= PORT_MAX:
+        raise SettingsError(
+            "This is not a complete ticket, which has a host, a port, and 64 and 32 hexadecimal digits: copy the whole "
+            "line that `retinue invite` prints."
+        )
+    return Ticket(f"https://{host}:{port}", digest, key)
+
+
+def _unwrapped(text: str) -> str:
+    return re.sub(r"[\s>\\]", "", text)
+
+
+def read_ticket(lines: TextIO) -> Ticket:
+    """Read until the text has a ticket, or at a terminal until an empty line follows it. Raises `SettingsError`."""
+    text = ""
+    while line := lines.readline(_PASTED_CHARACTERS - len(text)):
+        if lines.isatty() and text.strip() and not line.strip():
+            break
+        text += line
+        with suppress(SettingsError):
+            return parse_ticket(text)
+    return parse_ticket(text)
 
 
 def check_same_cluster(home: Home, ticket: Ticket) -> None:

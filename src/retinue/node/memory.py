@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
+import re
 import resource
 import time
 from collections.abc import Iterator, Sequence
@@ -37,6 +38,7 @@ WARN_FRACTION, REARM_FRACTION = 0.8, 0.75
 
 _RLIMITS = (resource.RLIMIT_AS, resource.RLIMIT_DATA)
 _LIMIT_FILES = {"cgroup2": ("memory.max", "memory.high"), "cgroup": ("memory.limit_in_bytes",)}
+_INHERITED_LIMIT = re.compile(rb"^hierarchical_memory_limit (\d+)$", re.MULTILINE)
 
 
 def cgroup_limits(root: Path = Path("/")) -> Iterator[int]:
@@ -63,6 +65,8 @@ def _read_limits(directory: Path, names: Sequence[str]) -> Iterator[int]:
     for name in names:
         with suppress(OSError, ValueError):  # No such file, or "max".
             yield int((directory / name).read_bytes())
+    with suppress(OSError):  # v1 also reports the limit of the ancestors that a container cannot see.
+        yield from map(int, _INHERITED_LIMIT.findall((directory / "memory.stat").read_bytes()))
 
 
 def data_bytes_within(memory_bytes: int, settings: Settings) -> int:

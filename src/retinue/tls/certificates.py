@@ -11,11 +11,13 @@ from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
 
 from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from retinue.errors import SettingsError
 from retinue.tls.identity import CA_ORGANIZATION
 
 LIFETIME = timedelta(days=90)
@@ -43,13 +45,19 @@ class Authority:
                 x509.NameAttribute(NameOID.COMMON_NAME, f"retinue CA {key_id.digest.hex()[:16]}"),
             ]
         )
-        certificate = (
+        builder = (
             x509.CertificateBuilder(self._name, self._name, public_key, 1, _CA_NOT_BEFORE, _NO_EXPIRY)
             .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
             .add_extension(_key_usage(is_ca=True), critical=True)
             .add_extension(key_id, critical=False)
-            .sign(self._key, hashes.SHA256(), ecdsa_deterministic=True)
         )
+        try:
+            certificate = builder.sign(self._key, hashes.SHA256(), ecdsa_deterministic=True)
+        except UnsupportedAlgorithm:
+            raise SettingsError(
+                "tls needs deterministic signatures, and this build of cryptography has an OpenSSL before 3.2, or one "
+                "in FIPS mode. Install its wheel: `pip install --force-reinstall --only-binary :all: cryptography`."
+            ) from None
         self.pem = certificate.public_bytes(_PEM).decode()
 
     def issue(self, names: Iterable[str], now_s: float, password: bytes) -> bytes:

@@ -92,7 +92,7 @@ def _replace(file: Path, content: bytes | None) -> None:
                 mode = stat.S_IMODE(target.stat().st_mode) if target.exists() else 0o600
                 opened.write(content)
                 opened.flush()
-                os.fsync(opened.fileno())
+                sync_path(new)
                 new.replace(target)
                 os.fchmod(opened.fileno(), mode)  # only now: the next writer could not open a read-only leftover
         sync_path(target.parent)
