@@ -12,8 +12,7 @@ from retinue.core.table import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
 from retinue.http import admin, connection, forwarding, schemas, values
 from retinue.live import feed
 from retinue.node.commands import LISTED_KEYS
-from retinue.resp import commands, keys, parser, psync, replies, scripts, sentinel, server
-from retinue.resp.lua import sandbox
+from retinue.resp import commands, keys, parser, psync, replies, script_budget, scripts, sentinel, server
 from retinue.settings import DEFINITIONS, KEY_LIMIT_BYTES, MIB, TIMEOUT_LIMIT_MS, Settings
 from tests.resp.serving import Raw, encoded
 
@@ -54,7 +53,7 @@ def test_the_other_values_are_those_of_the_source():
         "page": schemas.PAGE_LIMIT,
         "`COUNT`": commands.SCAN_COUNT_MAX,
         "pattern": keys.PATTERN_LIMIT_BYTES,
-        "script": sandbox.TIME_LIMIT_SECONDS * 1000,
+        "script": script_budget.WORK_LIMIT,
         "cached scripts": scripts.CACHE_BYTES,
         "keys of a `FLUSHALL`": LISTED_KEYS,
         "reply": replies.REPLY_LIMIT_BYTES,

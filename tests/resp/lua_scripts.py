@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 
 from retinue.resp.lua import Sandbox
 from retinue.resp.replies import CommandError, bulk, error
+from retinue.resp.script_budget import Budget
 
 
 def echo(arguments: list[bytes], _version: int) -> bytes:
@@ -21,10 +22,11 @@ def evaluate(
     keys: Sequence[bytes] = (),
     call: Callable[[list[bytes], int], bytes] = echo,
     protocol: int = 2,
+    budget: Budget | None = None,
 ) -> bytes:
     """The reply that a client would get."""
     source = script.encode() if isinstance(script, str) else script
     try:
-        return sandbox.run(hashlib.sha1(source).hexdigest(), source, keys, args, call, protocol)
+        return sandbox.run(hashlib.sha1(source).hexdigest(), source, keys, args, call, protocol, budget)
     except CommandError as refused:
         return error(str(refused))

@@ -14,9 +14,10 @@ from retinue.resp.lua import Sandbox, ScriptAborted
 from retinue.resp.lua.bytecode import without_tail_calls
 from retinue.resp.lua.sandbox import INPUT_LIMIT, MEMORY_LIMIT_BYTES, SOURCE_LIMIT_BYTES
 from retinue.resp.replies import CommandError, array, bulk
+from retinue.resp.script_budget import GUARANTEED_WORK, Budget
 from tests.resp.lua_scripts import evaluate
 
-TIME, MEMORY = b"of CPU time", b"of memory"
+WORK, TIME, MEMORY = b"units of work", b"CPU time", b"of memory"
 FOREVER = "function() while true do end end"
 SPARSE = "local t = {" + ", ".join(f"[{2**power}] = 1" for power in range(30)) + "} "
 
@@ -89,8 +90,9 @@ def sandbox() -> Sandbox:
 
 
 @pytest.mark.parametrize("script", RUNAWAYS, ids=lambda script: script[-60:])
-def test_a_runaway_is_stopped(sandbox: Sandbox, script: str) -> None:
-    reply = evaluate(sandbox, script)
+@pytest.mark.parametrize("limit", [{"limit": 40_000}, pytest.param({}, marks=pytest.mark.long)], ids=["small", "real"])
+def test_a_runaway_is_stopped(sandbox: Sandbox, script: str, limit: dict) -> None:
+    reply = evaluate(sandbox, script, budget=Budget(**limit))
     assert reply.startswith(b"-ERR The script ")
     assert b"Nothing was written" in reply
     assert evaluate(sandbox, "return redis.call('echo', 'well')") == bulk(b"well")
@@ -99,7 +101,8 @@ def test_a_runaway_is_stopped(sandbox: Sandbox, script: str) -> None:
 @pytest.mark.parametrize(
     ("script", "cap"),
     [
-        ("while true do end", "more than 50 ms of CPU time"),
+        ("while true do end", "more than 200000 units of work"),
+        ("local s = ('\\0'):rep(3e6) while s <= s do end", "far more CPU time"),
         ("return ('x'):rep(2^25)", "more than 16 MiB of memory"),
         ("local s = ('x'):rep(2^20) return {s, s, s, s, s}", "a reply of more than 4 MiB"),
         ("local s = ('x'):rep(2^20) pcall(redis.call, s, s, s, s, s)", "more than 4 MiB of arguments"),
@@ -109,6 +112,25 @@ def test_a_runaway_is_stopped(sandbox: Sandbox, script: str) -> None:
 def test_the_error_names_the_cap(script: str, cap: str) -> None:
     with pytest.raises(ScriptAborted, match=cap):
         Sandbox().run("sha", script.encode(), [], [], lambda *_: b":1\r\n", 2)
+
+
+def test_the_work_of_a_script_is_the_same_however_long_its_commands_take() -> None:
+    def slow(_arguments: list[bytes], _version: int) -> bytes:
+        ends_s = time.thread_time() + 100e-6
+        while time.thread_time() < ends_s:
+            pass
+        return b":1\r\n"
+
+    script, budgets = "for i = 1, 1000 do redis.call('incr', 'k' .. i) end return 1", (Budget(), Budget())
+    for call, budget in zip((slow, lambda *_: b":1\r\n"), budgets, strict=True):
+        assert evaluate(Sandbox(), script, call=call, budget=budget) == b":1\r\n"
+    assert budgets[0].work == budgets[1].work
+
+
+def test_only_the_guaranteed_work_is_done_when_an_election_is_near(sandbox: Sandbox) -> None:
+    budget = Budget(failover_ms=1e-3)
+    assert b"raise that setting" in evaluate(sandbox, "while true do end", budget=budget)
+    assert GUARANTEED_WORK < budget.work < GUARANTEED_WORK * 1.02
 
 
 def test_input_that_is_too_large(sandbox: Sandbox) -> None:
@@ -159,7 +181,7 @@ def test_memory_runs_out_anywhere(runs: int) -> None:
         script = f"""local kept = {{[0] = {{}}}} for i = 1, 200 do kept[0][i] = i end
             for i = 1, 1e9 do kept[i] = {ALLOCATORS[run % len(ALLOCATORS)]} end"""
         reply = evaluate(sandbox, script, ballast, bytes(2**16 - int(2 ** rng.uniform(0, 16))), call=_store)
-        assert MEMORY in reply or TIME in reply, script
+        assert MEMORY in reply or WORK in reply or TIME in reply, script
         out_of_memory += MEMORY in reply
     assert out_of_memory > runs / 2
     assert evaluate(sandbox, "return redis.call('echo', 'well')") == bulk(b"well")
@@ -249,7 +271,7 @@ def test_the_log_is_bounded(sandbox: Sandbox, caplog: pytest.LogCaptureFixture) 
 
 def test_collections_of_the_node_are_not_the_time_of_a_script() -> None:
     def slow_collection(phase: str, _info: dict[str, int]) -> None:
-        ends_s = time.thread_time() + 0.06
+        ends_s = time.thread_time() + 0.16
         while phase == "start" and time.thread_time() < ends_s:
             pass
 

@@ -54,6 +54,40 @@ def test_a_script_past_a_limit_writes_nothing_and_the_leader_stays(new_cluster, 
     assert new_cluster.leader.node.replica.epoch == epoch
 
 
+FULL_BATCHES = {
+    "counters": ("redis.call('incr', key) redis.call('expire', key, 60) redis.call('pttl', key)", ""),
+    "4 MiB": ("redis.call('get', key) redis.call('set', key, ARGV[1], 'px', 60000)", "x" * 4150),
+    "beside a long string": ("redis.call('incr', key) redis.call('expire', key, 60)", "x" * 2**20),
+    "json": ("redis.call('set', key, cjson.encode(cjson.decode(ARGV[1])))", '{"a": [1, 2, 3], "name": "abc"}'),
+}
+
+
+@pytest.mark.parametrize("case", FULL_BATCHES)
+def test_a_full_batch_needs_only_the_guaranteed_work(start_leader, connect, case):
+    """With this election timeout, no script has time for more."""
+    conn, (body, argument) = connect(start_leader(failover_ms=200)), FULL_BATCHES[case]
+    keys = [f"key/{number}" for number in range(1000)]
+    assert conn("EVAL", f"for _, key in ipairs(KEYS) do {body} end return #KEYS", 1000, *keys, argument) == b":1000"
+    assert conn("DBSIZE") == b":1000"
+
+
+def test_time_stands_still_in_a_script_and_a_transaction(conn):
+    script = """
+        local function clocks(key)
+          redis.call('set', key, 1, 'px', 60000)
+          local time = redis.call('time')
+          return table.concat({redis.call('pexpiretime', key), redis.call('pttl', KEYS[1]), time[1], time[2]}, ' ')
+        end
+        local before = clocks(KEYS[1])
+        for i = 1, 5e5 do end
+        return before == clocks(KEYS[2]) and redis.call('pttl', KEYS[1])"""
+    assert conn("EVAL", script, 2, "s:early", "s:late") == b":60000"
+    for words in (["MULTI"], ["PSETEX", "s:tx-time", 5000, 1], ["EVAL", "for i = 1, 5e5 do end", 0]):
+        conn(*words)
+    conn("PTTL", "s:tx-time")
+    assert conn("EXEC").endswith(b":5000")
+
+
 @pytest.mark.parametrize("scripts", [[HOSTILE[0]], ["for i = 1, 1e5 do end"] * 5000], ids=["one", "many"])
 def test_a_transaction_with_scripts_past_a_limit_writes_nothing(conn, scripts):
     conn.send(b"MULTI\r\nSET s:tx 1\r\n" + b"".join(encoded("EVAL", script, 0) for script in scripts))

@@ -16,7 +16,6 @@ A function takes the client and the arguments, the command name first. It return
 from __future__ import annotations
 
 import re
-import time
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
@@ -318,7 +317,7 @@ def ttl(client: RespConnection, arguments: list[bytes]) -> bytes:
     if row is None or not row.expires_ms:
         return integer(-2 if row is None else -1)
     unit_ms = _unit_ms(word)
-    since_ms = now_ms() if word.endswith("TTL") else 0
+    since_ms = client.view.now_ms() if word.endswith("TTL") else 0
     return integer((max(row.expires_ms - since_ms, 0) + unit_ms // 2) // unit_ms)
 
 
@@ -405,10 +404,12 @@ def _unit_ms(word: str) -> int:
     return 1 if word.startswith("P") else 1000
 
 
-def timestamp_of(raw: bytes, word: str, name: bytes, *, positive: bool = True) -> int:
+def timestamp_of(
+    raw: bytes, word: str, name: bytes, clock: Callable[[], int] = now_ms, *, positive: bool = True
+) -> int:
     """Convert `raw` to a timestamp in ms, by the unit of the option or command `word`. Raises `CommandError`."""
     number = integer_of(raw)
-    given_ms, current_ms = number * _unit_ms(word), now_ms()
+    given_ms, current_ms = number * _unit_ms(word), clock()
     timestamp = given_ms + (0 if word.endswith("AT") else current_ms)
     if (positive and number <= 0) or given_ms < INTEGER_MIN or timestamp > INTEGER_MAX:
         raise CommandError(f"ERR invalid expire time in '{word_of(name).lower()}' command")
@@ -437,7 +438,7 @@ def set_(client: RespConnection, arguments: list[bytes]) -> Changes | Steps:
     conditions = ("NX" in given) + ("XX" in given) + [word for word, _ in options].count("IFEQ")
     if len(timed) + ("KEEPTTL" in given) > 1 or conditions > 1:
         raise CommandError(SYNTAX_ERROR)
-    expires_ms = timestamp_of(given[timed[0]], timed[0], arguments[0]) if timed else 0
+    expires_ms = timestamp_of(given[timed[0]], timed[0], arguments[0], client.view.now_ms) if timed else 0
     if len(given) == len(timed):
         return (Change(_PUT, key, value, Encoding.RAW, expires_ms),)
 
@@ -457,7 +458,7 @@ def set_(client: RespConnection, arguments: list[bytes]) -> Changes | Steps:
 @command("setex psetex", 4, WRITE, ONE_KEY)
 def setex(client: RespConnection, arguments: list[bytes]) -> Changes:
     """[P]SETEX key time value: sets a value that expires after some seconds or milliseconds."""
-    expires_ms = timestamp_of(arguments[2], word_of(arguments[0]), arguments[0])
+    expires_ms = timestamp_of(arguments[2], word_of(arguments[0]), arguments[0], client.view.now_ms)
     return (Change(_PUT, key_of(arguments[1]), limited(client, arguments[3]), Encoding.RAW, expires_ms),)
 
 
@@ -666,7 +667,7 @@ def expire(client: RespConnection, arguments: list[bytes]) -> Steps:
         raise CommandError("ERR NX and XX, GT or LT options at the same time are not compatible")
     if {"GT", "LT"} <= given:
         raise CommandError("ERR GT and LT options at the same time are not compatible")
-    timestamp = timestamp_of(arguments[2], word_of(arguments[0]), arguments[0], positive=False)
+    timestamp = timestamp_of(arguments[2], word_of(arguments[0]), arguments[0], client.view.now_ms, positive=False)
 
     def step(stored: StoredValue | None) -> tuple[bytes, StoredValue | None]:
         if stored is None:
@@ -699,7 +700,10 @@ def getex(client: RespConnection, arguments: list[bytes]) -> Steps:
     given = dict(options_of(arguments[2:], ("PERSIST",), _EXPIRY_OPTIONS))
     if len(given) > 1:
         raise CommandError(SYNTAX_ERROR)
-    timestamps = [0 if word == "PERSIST" else timestamp_of(raw, word, arguments[0]) for word, raw in given.items()]
+    timestamps = [
+        0 if word == "PERSIST" else timestamp_of(raw, word, arguments[0], client.view.now_ms)
+        for word, raw in given.items()
+    ]
 
     def step(stored: StoredValue | None) -> tuple[bytes, StoredValue | None]:
         if stored is None or not timestamps or not (timestamps[0] or stored.expires_ms):
@@ -1170,7 +1174,7 @@ def config(client: RespConnection, arguments: list[bytes]) -> bytes:
 @command("time", 1, READ)
 def time_(client: RespConnection, arguments: list[bytes]) -> bytes:
     """TIME: the wall clock of the node, in seconds since 1970 and microseconds."""
-    seconds, microseconds = divmod(time.time_ns() // 1000, 1_000_000)
+    seconds, microseconds = divmod(client.view.now_ns() // 1000, 1_000_000)
     return strings([str(seconds), str(microseconds)])
 
 

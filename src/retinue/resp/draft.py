@@ -6,6 +6,7 @@ part of one entry.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
@@ -15,10 +16,11 @@ from retinue.core.entries import Row
 from retinue.core.events import Result
 from retinue.node.batch import State
 from retinue.node.commands import Writes
-from retinue.node.ttl import alive, now_ms
+from retinue.node.ttl import alive
 from retinue.resp.keys import View
 from retinue.resp.replies import OK, REPLY_LIMIT_BYTES, CommandError, error
 from retinue.resp.reply_budget import SMALL_REPLY_BYTES, TOO_MANY_REPLIES, charge_reply
+from retinue.resp.script_budget import Budget
 from retinue.resp.slots import Slot
 from retinue.resp.writes import Changes, Steps, StoredValue, check_batch, content_for, stored_value_of, sum_of
 
@@ -45,18 +47,23 @@ class Atomic(msgspec.Struct, frozen=True):
 
 
 class Draft(View):
-    """The view of atomic work. Without a `state` it reads what `GET` reads, and must not be changed."""
+    """The view of atomic work, for which time stands still.
+
+    Without a `state` it reads what `GET` reads, and must not be changed.
+    """
 
     def __init__(self, client: RespConnection, state: State | None = None) -> None:
         super().__init__(client.node)
         self.client = client
         self.used: dict[str, None] = {}
         """The keys that were read or changed."""
-        self.script_s = 0.0
-        """The CPU time of its scripts."""
+        self.budget = Budget(client.node.settings.failover_ms)
+        """That of all its scripts."""
+        begun_ns = time.time_ns()
+        self.now_ns, self.now_ms = lambda: begun_ns, lambda: begun_ns // 1_000_000
         self.is_writable = state is not None
         self._state = state
-        self._now_ms = now_ms() if state is None else state.now_ms
+        self._now_ms = self.now_ms() if state is None else state.now_ms
         self._changed: dict[str, StoredValue | None] = {}
         self._changed_bytes = self._computed_bytes = 0
 
@@ -169,7 +176,7 @@ class AtomicCommand(Slot):
         connection, draft = self.connection, Draft(self.connection, state)
         reply, writes = draft.run(self._work)
         self.keys = list(dict.fromkeys(self.keys) | draft.used)
-        state.work = int(draft.script_s / KEY_S)
+        state.work = int(draft.budget.cpu_s / KEY_S)
         if len(reply) > SMALL_REPLY_BYTES and connection.reply_budget.held_bytes > REPLY_LIMIT_BYTES:
             self._commit_reply = TOO_MANY_REPLIES
             return ()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import secrets
+import time
 from collections.abc import Callable, Generator, Iterable
 from functools import partial
 from itertools import islice
@@ -14,7 +15,7 @@ from retinue.core.entries import Row
 from retinue.core.table import PLACE_BITS, Table, TableReplaced, place_of
 from retinue.errors import NotServing
 from retinue.node.jobs import Pause
-from retinue.node.ttl import alive, alive_now
+from retinue.node.ttl import alive, alive_now, now_ms
 from retinue.resp.replies import LOADING, REPLY_LIMIT_BYTES, CommandError, array, bulk, integer, shut_out, strings, text
 from retinue.settings import KEY_LIMIT_BYTES
 
@@ -61,6 +62,9 @@ class View:
     """
 
     def __init__(self, node: Node) -> None:
+        self.now_ms: Callable[[], int] = now_ms
+        self.now_ns: Callable[[], int] = time.time_ns
+        """The wall clock of commands."""
         self._node = node
         self._replica = node.replica
         self._exclusion = node.exclusion

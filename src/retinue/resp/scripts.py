@@ -6,11 +6,9 @@ A script runs on a draft (`draft.py`), so only its writes are replicated.
 from __future__ import annotations
 
 import hashlib
-import time
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, TypeVarTuple
+from typing import TYPE_CHECKING
 
-from retinue.resp.collector import without_collections
 from retinue.resp.draft import Aborted, Draft
 from retinue.resp.keys import Pattern
 from retinue.resp.replies import CommandError, error, read_only, strings
@@ -25,17 +23,14 @@ if TYPE_CHECKING:
 CACHE_BYTES = 16 << 20
 SCRIPT_OVERHEAD_BYTES = 256
 
-TRANSACTION_S = 0.05
-"""No further script of a transaction starts after its scripts have taken this much CPU time."""
+MAX_KEYS = 10_000
+"""`KEYS` in a script works on so many keys."""
 
-MAX_KEYS, KEYS_S = 10_000, 0.025
-"""`KEYS` in a script works on so many keys, if it matches them in this CPU time."""
+_KEY_WORK, _COMPARISON_WORK = 2, 0.001
 
 MGET_BYTES = 8 << 20
 
 NO_SCRIPT = "NOSCRIPT No matching script. Please use EVAL."
-
-_Arguments = TypeVarTuple("_Arguments")
 
 
 class Scripts:
@@ -57,12 +52,14 @@ class Scripts:
 
     def load(self, source: bytes, draft: Draft) -> bytes:
         """Add a script, and return its SHA-1. Raises `CommandError` if it does not compile, and `Aborted`."""
-        return _timed(draft, self._load, source, self._sandbox)
-
-    def _load(self, source: bytes, sandbox: Sandbox) -> bytes:
         sha = hashlib.sha1(source, usedforsecurity=False).hexdigest().encode()
         if sha not in self._sources:
-            sandbox.check(source)
+            from retinue.resp.lua import ScriptAborted
+
+            try:
+                self._sandbox.check(source, draft.budget)
+            except ScriptAborted as past_limit:
+                raise Aborted(str(past_limit)) from None
             self._sources[sha] = source
             self._size_bytes += len(source) + SCRIPT_OVERHEAD_BYTES
             while self._size_bytes > CACHE_BYTES and len(self._sources) > 1:
@@ -78,9 +75,6 @@ class Scripts:
     ) -> bytes:
         """Run a script, given by its source or SHA-1, and return its reply. Raises `CommandError` and `Aborted`."""
         sha = script.lower() if is_sha else self.load(script, draft)
-        return _timed(draft, self._run, sha, keys, args, draft, is_read_only)
-
-    def _run(self, sha: bytes, keys: list[bytes], args: list[bytes], draft: Draft, is_read_only: bool) -> bytes:
         if sha not in self._sources:
             raise CommandError(NO_SCRIPT)
         from retinue.resp.lua import flags_of
@@ -89,7 +83,7 @@ class Scripts:
         call = partial(self._call, draft, is_read_only or "no-writes" in flags_of(source))
         protocol = draft.client.protocol
         try:
-            return self._sandbox.run(sha.decode(), source, keys, args, call, protocol)
+            return self._sandbox.run(sha.decode(), source, keys, args, call, protocol, draft.budget)
         except CommandError as past_limit:
             raise Aborted(str(past_limit)) from None
         finally:
@@ -117,21 +111,6 @@ class Scripts:
         return reply
 
 
-@without_collections()
-def _timed(draft: Draft, work: Callable[[*_Arguments], bytes], *arguments: *_Arguments) -> bytes:
-    """Do work that the sandbox bounds, and bound its sum in one transaction."""
-    if draft.script_s > TRANSACTION_S:
-        raise Aborted(
-            f"ERR the scripts of a transaction have {TRANSACTION_S * 1000:.0f} ms in all. Nothing was written: send "
-            "them in a pipeline without MULTI."
-        )
-    begun_s = time.thread_time()
-    try:
-        return work(*arguments)
-    finally:
-        draft.script_s += time.thread_time() - begun_s
-
-
 def _check_mget(draft: Draft, keys: list[bytes]) -> None:
     """End the script before a reply is built that it has no memory for."""
     if sum([len(row.value) for row in map(draft.row, keys) if row is not None]) > MGET_BYTES:
@@ -140,13 +119,9 @@ def _check_mget(draft: Draft, keys: list[bytes]) -> None:
 
 def _keys(draft: Draft, pattern: Pattern) -> bytes:
     """The reply to `KEYS`, which a script cannot get in slices."""
-    too_many = CommandError(f"ERR KEYS in a script needs a short pattern and at most {MAX_KEYS} keys: use SCAN outside")
     if draft.count() > MAX_KEYS:
-        raise too_many
-    matching, ends_s = pattern.among(sorted(draft.candidates())), time.thread_time() + KEYS_S
-    try:
-        while time.thread_time() < ends_s:
-            next(matching)
-    except StopIteration as done:
-        return strings([key for key in done.value if draft.find(key) is not None])
-    raise too_many
+        raise CommandError(f"ERR KEYS in a script needs at most {MAX_KEYS} keys: use SCAN outside")
+    keys = sorted(draft.candidates())
+    if draft.budget.spend(len(keys) * _KEY_WORK + sum(map(len, keys)) * pattern.size * _COMPARISON_WORK):
+        raise Aborted("ERR KEYS is too much work for this script. Nothing was written: use SCAN outside.")
+    return strings([key for key in keys if pattern.matches(key.encode()) and draft.find(key) is not None])

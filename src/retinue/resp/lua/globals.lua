@@ -3,7 +3,7 @@ local S = ...
 local type, select, error, unpack = type, select, error, unpack
 local rawget, rawset, next, pairs = rawget, rawset, next, pairs
 local concat, insert, remove, sort, floor = table.concat, table.insert, table.remove, table.sort, math.floor
-local afford, writable, read_only, contents = S.afford, S.writable, S.read_only, S.contents
+local spend, writable, read_only, contents = S.spend, S.writable, S.read_only, S.contents
 local bad_argument, expected, integer_argument = S.bad_argument, S.expected, S.integer_argument
 
 local function pick(from, names)
@@ -25,15 +25,15 @@ local function position(argument, name, value, default)
 end
 
 -- A table with holes can have a length of billions, and a position can lie far before its start.
-local function afford_shift(slots)
-  if slots > 100 then afford(slots * 5e-8) end
+local function pay_for_shift(slots)
+  if slots > 100 then spend(slots * 0.03) end
 end
 
 local tables = pick(table, "getn maxn")
 
 function tables.insert(list, ...)
   if contents[list] then writable(list) end
-  if select("#", ...) == 2 then afford_shift(length("insert", list) - position(2, "insert", (...))) end
+  if select("#", ...) == 2 then pay_for_shift(length("insert", list) - position(2, "insert", (...))) end
   insert(list, ...)
 end
 
@@ -41,7 +41,7 @@ function tables.remove(list, at)
   local last = length("remove", list)
   writable(list)
   at = position(2, "remove", at, last)
-  if at >= 1 then afford_shift(last - at) end
+  if at >= 1 then pay_for_shift(last - at) end
   return remove(list, at)
 end
 
@@ -55,7 +55,7 @@ function tables.concat(list, separator, first, last)
     if item == nil then break end
     size = size + #separator + (type(item) == "string" and #item + 8 or 128) -- formatting a number is slow
   end
-  if size > 4096 then afford(size * 4e-9) end
+  if size > 4096 then spend(size * 0.004) end
   local text = concat(list, separator, first, last)
   S.distrust(#text)
   return text

@@ -150,7 +150,7 @@ function S.cjson.decode(...)
   if #text >= 2 and (byte(text, 1) == 0 or byte(text, 2) == 0) then
     error("JSON parser does not support UTF-16 or UTF-32")
   end
-  S.afford(#text * 1e-8) -- C reads each byte of a string or a number, unseen by the hook
+  S.spend(#text * 0.01) -- C reads each byte of a string or a number, unseen by the hook
   S.trust()
   local value = value_of(0, token())
   local kind = token()

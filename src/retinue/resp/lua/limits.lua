@@ -1,24 +1,26 @@
--- The caps on time and memory.
+-- The caps on work and memory. Work is counted here, and reported to the budget (`script_budget.py`) now and then.
 --
--- A count hook reads the clock, but one instruction can be slow: comparing strings costs up to 6 ns a byte. So the
--- hook fires more often the longer a string may be. Only `..` makes strings unseen, at most four times as long every
--- five instructions. The collector runs only when we say so, so the heap's growth between two looks bounds them.
+-- A count hook charges for instructions, but one can be slow: comparing strings costs up to 6 ns a byte. So the hook
+-- fires, and reports, more often the longer a string may be. Only `..` makes strings unseen, at most four times as long
+-- every five instructions. The collector runs only when we say so, so the heap's growth between two looks bounds them.
 local S = ...
-local clock, sethook, collectgarbage, gcinfo, error = os.clock, debug.sethook, collectgarbage, gcinfo, error
+local sethook, collectgarbage, gcinfo, error = debug.sethook, collectgarbage, gcinfo, error
 local floor, log, max, min, concat = math.floor, math.log, math.max, math.min, table.concat
-local seconds_left, arm = S.host_seconds_left, S.host_arm
+local host_spend, arm = S.host_spend, S.host_arm
 
-local SLOW_KIB = 1024 -- with strings this long, every instruction is followed by a look at the clock
+local INSTRUCTION, LOOK, REPORT, TRUST = 0.01, 0.2, 3, 2 -- prices
+local REPORT_WORK, REPORT_KIB = 1000, 8192 -- a report is due after this work, or if this much may have been read
+local SLOW_KIB = 1024 -- with strings this long, every instruction is followed by a look
 local GROWTH = log(4) / 5
 local TRUSTED_STEP = 500
 local SLACK_KIB = 512 -- garbage that is not worth a collection
 
 local aborted -- the cap that the script went past
-local ask_at -- the process's CPU time before which this thread cannot have used up its own
+local work, read_kib = 0, 0 -- since the last report
 local heap, collect_at, ceiling -- KiB
 local longest, step -- KiB of the longest string that may exist; instructions between two looks
 local trusted = false
-local look
+local hook
 
 local function abort(cap)
   aborted = aborted or cap
@@ -38,40 +40,50 @@ local function collect()
   collect_at = next_collection()
 end
 
--- Aborts unless this many seconds are left.
-local function afford(seconds)
-  if clock() + seconds < ask_at then return end
-  local left = seconds_left()
-  if left <= seconds then abort("time") end
-  ask_at = clock() + left
+local function report()
+  local is_spent = host_spend(work + REPORT) == 1
+  work, read_kib = 0, 0
+  if is_spent then abort("budget") end
 end
 
-function look()
-  if clock() >= ask_at then afford(0) end
-  local now = gcinfo()
-  if now == heap then return end
-  if now - heap > longest and not trusted then
-    set_longest(now - heap)
-    sethook(look, "", step)
-  end
-  heap = now
-  if now > collect_at then collect() end
+-- Charges for work before it is done.
+local function spend(units)
+  work = work + units
+  if work >= REPORT_WORK then report() end
 end
+
+-- Charges for the last instructions, and sees what they have allocated.
+local function look(instructions)
+  local now = gcinfo()
+  if now ~= heap then
+    if now - heap > longest and not trusted then
+      set_longest(now - heap)
+      sethook(hook, "", step)
+    end
+    heap = now
+    if now > collect_at then collect() end
+  end
+  instructions = instructions or 1
+  work, read_kib = work + LOOK + instructions * INSTRUCTION, read_kib + instructions * longest
+  if work >= REPORT_WORK or read_kib >= REPORT_KIB then report() end
+end
+
+function hook() look(trusted and TRUSTED_STEP or step) end
 
 -- Our own loops do nothing slow unannounced, so they run with fewer looks. They must not run a script's code.
 function S.trust()
+  sethook(hook, "", TRUSTED_STEP)
   local grown = gcinfo() - heap
   if grown > longest then set_longest(grown) end
-  trusted = true
-  sethook(look, "", TRUSTED_STEP)
+  trusted, work = true, work + TRUST
 end
 
 -- Back to the script's pace. `bytes` is the length of the longest string that was made meanwhile.
 function S.distrust(bytes)
-  look() -- setting the hook resets its count, so a loop around us would never be looked at
+  look(step) -- setting the hook resets its count, so a loop around us would never be looked at
   trusted = false
   if bytes > longest * 1024 then set_longest(bytes / 1024) end
-  sethook(look, "", step)
+  sethook(hook, "", step)
 end
 
 -- The result of a guarded Python function, which has lifted the memory cap.
@@ -89,7 +101,7 @@ end
 
 -- Joins strings of this size in all.
 function S.join(parts, bytes)
-  if bytes > 4096 then afford(#parts * 3e-8 + bytes * 2e-9) end
+  if bytes > 4096 then spend(#parts * 0.03 + bytes * 0.002) end
   return concat(parts)
 end
 
@@ -99,7 +111,7 @@ local resting -- KiB after the last collection between two scripts
 
 -- Called on the script's coroutine. No constant or argument of the script is longer than `bytes`.
 function S.begin(bytes)
-  aborted, trusted, ask_at = nil, false, 0
+  aborted, trusted, work, read_kib = nil, false, 0, 0
   ceiling = resting + S.MEMORY_LIMIT / 1024
   arm()
   heap = gcinfo()
@@ -122,5 +134,8 @@ function S.collect_if_due()
   set_longest(1)
 end
 
-S.abort, S.afford, S.look = abort, afford, look
+-- The work of a script that has ended, since its last report.
+function S.unreported() return work end
+
+S.abort, S.spend, S.look = abort, spend, look
 S.collect_if_due()

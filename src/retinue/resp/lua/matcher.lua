@@ -3,7 +3,7 @@
 local S = ...
 local error, setmetatable, unpack = error, setmetatable, unpack
 local byte, char, find, sub = string.byte, string.char, string.find, string.sub
-local afford, look = S.afford, S.look
+local spend, look = S.spend, S.look
 local MAX_CAPTURES, OPEN, POSITION = 32, -1, -2
 local LONG = 256
 local SKIP_STEPS = 4e6 -- of C's search for a class, in one call
@@ -13,7 +13,7 @@ local REPEATS = { ["*"] = true, ["+"] = true, ["-"] = true, ["?"] = true }
 local MEMBERS = {
   __index = function(members, code)
     if code == nil then return false end
-    if #members.class > LONG then afford(#members.class * 5e-9) end
+    if #members.class > LONG then spend(#members.class * 0.005) end
     local found = find(char(code), members.class) ~= nil
     members[code] = found
     return found

@@ -1,7 +1,7 @@
 -- `string.find`, `match`, `gmatch` and `gsub`, on the matcher in Lua.
 local S = ...
 local type, error, find, sub = type, error, string.find, string.sub
-local abort, afford, trust, distrust = S.abort, S.afford, S.trust, S.distrust
+local abort, spend, trust, distrust = S.abort, S.spend, S.trust, S.distrust
 local string_argument, integer_argument = S.string_argument, S.integer_argument
 local parse, search, capture, captures = S.matcher.parse, S.matcher.search, S.matcher.capture, S.matcher.captures
 local PREFIX = 64 -- bytes of a plain pattern that C may compare at every position
@@ -42,7 +42,7 @@ local function find_plain(text, wanted, at)
 end
 
 local function is_plain(pattern)
-  if #pattern > PREFIX then afford(#pattern * 3e-8) end
+  if #pattern > PREFIX then spend(#pattern * 0.03) end
   local special = find(pattern, "[%z^$*+?.(%[%%-]")
   return not special or sub(pattern, special, special) == "\0"
 end

@@ -2,9 +2,10 @@
 local S = ...
 local type, select, error, unpack, tonumber, concat = type, select, error, unpack, tonumber, table.concat
 local byte, find, sub = string.byte, string.find, string.sub
-local abort, afford, trust, distrust, from_host = S.abort, S.afford, S.trust, S.distrust, S.from_host
+local abort, spend, trust, distrust, from_host = S.abort, S.spend, S.trust, S.distrust, S.from_host
 local decode, number_text, host_command, REPLY_LIMIT = S.decode_reply, S.number_text, S.host_command, S.REPLY_LIMIT
 local MINUS = byte("-")
+local CALL, ARGUMENT, BYTE = 13, 2, 0.002 -- prices of a command
 
 local major, minor, patch = string.match(S.REDIS_VERSION, "(%d+)%.(%d+)%.(%d+)")
 local redis = {
@@ -16,36 +17,41 @@ local redis = {
 
 local function failure(text) return { err = "ERR " .. text } end
 
--- The command's reply as a Lua value, and whether it is an error.
+-- Trusted code: the command's reply as a Lua value, whether it is an error, and its size.
 local function command(...)
   local count, arguments, size = select("#", ...), { ... }, 0
-  if count == 0 then return failure("Please specify at least one argument for this redis lib call"), true end
-  trust()
+  if count == 0 then return failure("Please specify at least one argument for this redis lib call"), true, 0 end
   for index = 1, count do
     local argument = arguments[index]
     if type(argument) == "number" then
       argument = number_text(argument)
       arguments[index] = argument
     elseif type(argument) ~= "string" then
-      distrust(0)
-      return failure("Lua redis lib command arguments must be strings or integers"), true
+      return failure("Lua redis lib command arguments must be strings or integers"), true, 0
     end
     size = size + #argument
   end
   if size > REPLY_LIMIT then abort("command") end
+  spend(CALL + count * ARGUMENT + size * BYTE)
   local reply = from_host(host_command(S.script_version, unpack(arguments, 1, count)))
-  local value = decode(reply, 1)
-  distrust(#reply)
-  return value, byte(reply) == MINUS
+  spend(#reply * BYTE)
+  return decode(reply, 1), byte(reply) == MINUS, #reply
 end
 
 function redis.call(...)
-  local value, failed = command(...)
+  trust()
+  local value, failed, bytes = command(...)
+  distrust(bytes)
   if failed then error(value) end
   return value
 end
 
-function redis.pcall(...) return (command(...)) end
+function redis.pcall(...)
+  trust()
+  local value, _, bytes = command(...)
+  distrust(bytes)
+  return value
+end
 
 function redis.status_reply(...)
   if select("#", ...) ~= 1 or type((...)) ~= "string" then return failure("wrong number or type of arguments") end
@@ -69,7 +75,7 @@ end
 function redis.sha1hex(...)
   if select("#", ...) ~= 1 then error(failure("wrong number of arguments")) end
   local text = text_of((...)) or ""
-  afford(#text * 3e-9)
+  spend(#text * 0.003)
   return from_host(S.host_sha1(text))
 end
 

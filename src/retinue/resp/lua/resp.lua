@@ -3,7 +3,7 @@ local S = ...
 local type, rawget, next, tonumber = type, rawget, next, tonumber
 local find, format, gsub, match, rep, sub =
   string.find, string.format, string.gsub, string.match, string.rep, string.sub
-local abort, afford, look, REPLY_LIMIT, NESTING_LIMIT = S.abort, S.afford, S.look, S.REPLY_LIMIT, S.NESTING_LIMIT
+local abort, spend, look, REPLY_LIMIT, NESTING_LIMIT = S.abort, S.spend, S.look, S.REPLY_LIMIT, S.NESTING_LIMIT
 local LONG, HUGE, reverse = 4096, math.huge, string.reverse
 
 -- The shortest text that reads back as the same number, laid out as Valkey does.
@@ -62,7 +62,7 @@ end
 
 -- Up to the first zero byte, as C reads it, and with spaces for line ends.
 local function one_line(text)
-  if #text > LONG then afford(#text * 5e-8) end
+  if #text > LONG then spend(#text * 0.05) end
   local zero = find(text, "\0", 1, true)
   return (gsub(zero and sub(text, 1, zero - 1) or text, "[\r\n]", " "))
 end

@@ -11,7 +11,6 @@ from __future__ import annotations
 import hashlib
 import logging
 import secrets
-import time
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from importlib import resources
@@ -19,15 +18,14 @@ from typing import NoReturn
 
 from lupa import lua51
 
-from retinue.resp.collector import without_collections
 from retinue.resp.info import REDIS_VERSION
 from retinue.resp.lua.bytecode import without_tail_calls
 from retinue.resp.lua.shebang import body_of
 from retinue.resp.replies import CommandError
+from retinue.resp.script_budget import WORK_LIMIT, Budget
 
 log = logging.getLogger(__name__)
 
-TIME_LIMIT_SECONDS = 0.05
 MEMORY_LIMIT_BYTES = 16 << 20
 REPLY_LIMIT_BYTES = 4 << 20  # also of the arguments of one command that a script calls
 NESTING_LIMIT = 100
@@ -37,6 +35,7 @@ CACHE_LIMIT_BYTES = 1 << 20  # of bytecode
 
 _CACHE_ENTRY_BYTES = 512
 _INPUT_BATCH = 16
+_RUN_WORK, _INPUT_WORK = 30, 0.5
 _LOG_LINE_BYTES = 1024
 _LOG_LINES_PER_RUN = 100
 _LOG_LEVELS = (logging.DEBUG, logging.DEBUG, logging.INFO, logging.WARNING)
@@ -55,7 +54,9 @@ _MODULES = (
     "run",
 )
 _CAPS = {
-    b"time": (f"used more than {TIME_LIMIT_SECONDS * 1000:.0f} ms of CPU time", "do less in one script"),
+    b"work": (f"did more than {WORK_LIMIT} units of work", "do less in one script or transaction"),
+    b"time": ("took far more CPU time than its instructions and commands explain", "work on shorter strings"),
+    b"load": ("ran for half of failover_ms, the election timeout,", "do less in one script, or raise that setting"),
     b"memory": (f"needed more than {MEMORY_LIMIT_BYTES >> 20} MiB of memory", "handle less data in one script"),
     b"reply": (f"returned a reply of more than {REPLY_LIMIT_BYTES >> 20} MiB", "return less"),
     b"command": (f"called a command with more than {REPLY_LIMIT_BYTES >> 20} MiB of arguments", "split the command"),
@@ -92,7 +93,8 @@ class Sandbox:
         )
         self._cached: OrderedDict[str, int] = OrderedDict()  # sizes of the compiled scripts, which Lua holds
         self._cached_bytes = 0
-        self._deadline = 0.0
+        self._budget = Budget()
+        self._exceeded = b""  # the cap of the budget that has ended this run
         self._memory_limit = 0
         self._log_lines_left = 0
         self._call: Call | None = None
@@ -100,7 +102,7 @@ class Sandbox:
         shared = self._lua.table_from(
             {
                 b"host_arm": self._arm,
-                b"host_seconds_left": self._seconds_left,
+                b"host_spend": self._spend,
                 b"host_command": self._guarded(self._command),
                 b"host_sha1": self._guarded(
                     lambda data: hashlib.sha1(data, usedforsecurity=False).hexdigest().encode()
@@ -119,18 +121,24 @@ class Sandbox:
         self._dump, self._store, self._add_inputs = shared[b"dump"], shared[b"store"], shared[b"add_inputs"]
         self._run, self._tidy = shared[b"run"], shared[b"tidy"]
 
-    @without_collections()
-    def check(self, source: bytes) -> None:
+    def check(self, source: bytes, budget: Budget | None = None) -> None:
         """Raises `CommandError` unless the script compiles."""
-        self._deadline = time.thread_time() + TIME_LIMIT_SECONDS
-        try:
-            self._bytecode(source)
-        finally:
-            self._tidy()
+        self._budget, self._exceeded = budget or Budget(), b""
+        with self._budget.running():
+            try:
+                self._bytecode(source)
+            finally:
+                self._tidy()
 
-    @without_collections()
     def run(
-        self, sha: str, source: bytes, keys: Sequence[bytes], args: Sequence[bytes], call: Call, protocol: int
+        self,
+        sha: str,
+        source: bytes,
+        keys: Sequence[bytes],
+        args: Sequence[bytes],
+        call: Call,
+        protocol: int,
+        budget: Budget | None = None,
     ) -> bytes:
         """The reply of a script, which may be an error, for a client that speaks RESP version `protocol`.
 
@@ -138,7 +146,14 @@ class Sandbox:
         here. Raises `ScriptAborted` past a cap, and `CommandError` if the script does not compile.
         """
         assert self._call is None, "a script cannot run a script"
-        self._deadline = time.thread_time() + TIME_LIMIT_SECONDS
+        self._budget, self._exceeded = budget or Budget(), b""
+        self._budget.work += _RUN_WORK
+        with self._budget.running():
+            return self._execute(sha, source, keys, args, call, protocol)
+
+    def _execute(
+        self, sha: str, source: bytes, keys: Sequence[bytes], args: Sequence[bytes], call: Call, protocol: int
+    ) -> bytes:
         try:
             self._compile(sha, source)
             self._call, self._log_lines_left = call, _LOG_LINES_PER_RUN
@@ -155,7 +170,7 @@ class Sandbox:
         if failure is not None:
             raise failure
         if reply is None:
-            raise _aborted(cap)
+            raise _aborted(self._exceeded if cap == b"budget" else cap)
         return reply
 
     def _pass_inputs(self, keys: Sequence[bytes], args: Sequence[bytes]) -> None:
@@ -166,8 +181,8 @@ class Sandbox:
         if sum(map(len, inputs)) > MEMORY_LIMIT_BYTES:
             raise _aborted(b"memory")
         for start in range(0, len(inputs), _INPUT_BATCH):
-            if start and self._seconds_left() <= 0:
-                raise _aborted(b"time")
+            if self._spend(_INPUT_BATCH * _INPUT_WORK):
+                raise _aborted(self._exceeded)
             self._add_inputs(len(keys), start, *inputs[start : start + _INPUT_BATCH])
 
     def _compile(self, sha: str, source: bytes) -> None:
@@ -192,8 +207,8 @@ class Sandbox:
         code, problem = self._dump(body_of(source))
         if code is not None:
             return bytes(code)
-        if problem == b"time":
-            raise _aborted(b"time")
+        if problem == b"budget":
+            raise _aborted(self._exceeded)
         raise CommandError(f"ERR Error compiling script (new function): {problem.decode('utf-8', 'surrogateescape')}")
 
     # --- called from Lua; none of these may raise, or Lua would hold the exception ---
@@ -201,8 +216,9 @@ class Sandbox:
     def _arm(self) -> None:
         self._lua.set_max_memory(self._memory_limit)
 
-    def _seconds_left(self) -> float:
-        return self._deadline - time.thread_time()
+    def _spend(self, work: float) -> int:
+        self._exceeded = self._exceeded or self._budget.spend(work)
+        return 1 if self._exceeded else 0
 
     def _guarded(self, function: Callable[..., bytes]) -> Callable[..., bytes | None]:
         """Lifts the memory cap for the result. An exception is kept for `run`, and Lua gets nil, on which it aborts."""

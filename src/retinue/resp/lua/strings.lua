@@ -1,7 +1,7 @@
 -- The library `string`. Functions that take time linear in one argument are Lua's own.
 local S = ...
 local select, type, char, rep, format = select, type, string.char, string.rep, string.format
-local abort, afford, look = S.abort, S.afford, S.look
+local abort, spend, look = S.abort, S.spend, S.look
 local string_argument, integer_argument = S.string_argument, S.integer_argument
 
 local library = {}
@@ -12,7 +12,7 @@ function library.rep(text, count)
   if text == "" or count <= 0 then return "" end
   if #text * count > S.MEMORY_LIMIT then abort("memory") end
   if count > 1024 then -- Lua's own takes its time for each copy, however short
-    afford(#text * count * 3e-9)
+    spend(#text * count * 0.003)
     text = rep(rep(text, 1024), count / 1024) .. rep(text, count % 1024)
   else
     text = rep(text, count)
@@ -22,21 +22,21 @@ function library.rep(text, count)
 end
 
 -- For a C function that reads all its arguments.
-local function afford_arguments(seconds_each, ...)
+local function pay_for_arguments(work_each, ...)
   local arguments, size = { ... }, 0
   for index = 1, select("#", ...) do
     if type(arguments[index]) == "string" then size = size + #arguments[index] end
   end
-  if size > 1024 or #arguments > 8 then afford(size * 8e-9 + #arguments * seconds_each) end
+  if size > 1024 or #arguments > 8 then spend(size * 0.008 + #arguments * work_each) end
 end
 
 function library.char(...)
-  afford_arguments(0, ...)
+  pay_for_arguments(0, ...)
   return char(...)
 end
 
 function library.format(...)
-  afford_arguments(1e-5, ...) -- a number can take 400 digits
+  pay_for_arguments(10, ...) -- a number can take 400 digits
   local text = format(...)
   look()
   return text
