@@ -27,7 +27,7 @@ RUN_AGAIN = "run the check again when the machine is less busy"
 Tone = Literal["good", "bad", "neutral"]
 
 
-class Grid(msgspec.Struct):
+class Grid(msgspec.Struct, tag=True):
     """What each node holds: a row per node, a column per key."""
 
     caption: str
@@ -43,7 +43,7 @@ class Mark(msgspec.Struct):
     is_response: bool = False
 
 
-class Timeline(msgspec.Struct):
+class Timeline(msgspec.Struct, tag=True):
     """What happened when: a row per node or client."""
 
     caption: str
