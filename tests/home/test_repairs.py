@@ -169,6 +169,19 @@ def test_one_machine_moves_then_all_and_a_clone_may_not(machines) -> None:
     assert machines.run("b", "get", "color") == "blue"
 
 
+@pytest.mark.long
+def test_a_former_member_learns_of_a_recovery_at_a_new_address(machines) -> None:
+    three(machines)
+    machines.kill("a"), machines.kill("b")
+    machines.run("c", "move", "--address", "127.0.0.3")
+    machines.run("c", "recover", "--yes")
+    machines.run("b", "start")
+    cures = {cure["when"]: cure["steps"][0] for cure in findings(machines, "b")["node"]["cures"]}
+    assert list(cures)[:2] == ["network_blocked", "address_changed"]
+    assert "`retinue recover`: b." in machines.run("c", *shlex.split(cures["address_changed"]["command"])[1:])
+    wait_until(lambda: status(machines, "b")["shut_out"] == "superseded", "b is shut out", 60)
+
+
 def test_the_only_node_hangs_and_its_doctor_restarts_it(machines) -> None:
     machines.create("a", "init")
     process.running(machines.home("a")).suspend()

@@ -14,6 +14,7 @@ from retinue.cli.doctor.gathering import Survey, survey_home
 from retinue.cli.doctor.reports import Report
 from retinue.cli.options import Subparsers, add_home_option, add_subcommand
 from retinue.client.blocking import call
+from retinue.core.origin import supersedes
 from retinue.errors import ClusterError, Conflict, NotFound, QuorumTimeout, RetinueError, SettingsError, Unreachable
 from retinue.home import addresses, process
 from retinue.home.files import Home, Identity, default_home, named_home
@@ -57,6 +58,8 @@ def _move(parsed: argparse.Namespace) -> int:
     if absent:
         here = urlsplit(identity.url).netloc
         lines.append(f"No response from {', '.join(absent)}. Where the address has changed, run `retinue move {here}`.")
+    if former := _notify_superseded(home, survey):
+        lines.append(f"Still of the cluster before `retinue recover`: {former}. Run `retinue leave` there.")
     if pending:
         lines.append("The nodes use these addresses now, and the next leader commits them.")
     lines.append("Correct the addresses in the RETINUE_URL of applications.")
@@ -140,6 +143,21 @@ def _announce(home: Home, hints: Sequence[str]) -> tuple[Survey, bool]:
             output.note("Waiting for a leader to commit the addresses.")
         has_waited = True
         time.sleep(_POLL_S)
+
+
+def _notify_superseded(home: Home, survey: Survey) -> str:
+    """Send the addresses to nodes of an earlier cluster, which shut themselves out on contact. Returns their names."""
+    assert survey.own is not None
+    cluster_id, names = survey.own.status.cluster_id, []
+    by_label = {report.status.own_label: report.status.own_url for report in survey.nodes.values()}
+    for report in survey.others.values():
+        if isinstance(report, Report) and supersedes(cluster_id, report.status.cluster_id):
+            status = report.status
+            urls = {each.name: by_label[each.label] for each in status.members if each.label in by_label}
+            if not status.is_shut_out:
+                _send_addresses(home, report, {name: url for name, url in urls.items() if name != status.node})
+            names.append(status.own_label)
+    return ", ".join(names)
 
 
 def _send_addresses(home: Home, report: Report, urls: Mapping[str, str]) -> bool:

@@ -131,17 +131,23 @@ def _failed(survey: Survey, member: Member, failure: Failure) -> tuple[str, list
         cures = [Cure([Step(HERE, action=failure.cure)], "still_wrong" if survey.has_homes else "always")]
         stale = [Cure(_start_over(survey, name), "machine_stale")] if survey.has_homes else []
         return f"cannot be checked. {failure.reason}", [*stale, *cures]
-    ports = [steps.do(name, "open its HTTP port to this machine and its peer port to all members")]
     follower = _followers(survey).get(name)
     if follower is not None and follower.state == "live":
-        cures = [Cure(ports, "network_blocked"), Cure(steps.wait())]
+        cures = [_if_blocked(survey, name), Cure(steps.wait())]
         return f"does not respond here, though the leader reaches it. {failure.reason}", cures
-    cures = [*_if_moved(survey, name), Cure(steps.restart(name), "machine_up"), *_if_lost(survey, name)]
-    return f"is down or silent. {failure.reason}", [Cure(ports, "network_blocked"), *cures]  # A move needs the network.
+    cures = _if_moved(survey, name) or [_if_blocked(survey, name)]
+    cures += [Cure(steps.restart(name), "machine_up"), *_if_lost(survey, name)]
+    return f"is down or silent. {failure.reason}", cures
+
+
+def _if_blocked(survey: Survey, name: str) -> Cure:
+    ports = Steps(survey).do(name, "open its HTTP port to this machine and its peer port to all members")
+    return Cure([ports], "network_blocked")
 
 
 def _if_moved(survey: Survey, name: str) -> list[Cure]:
-    return [Cure(_move(survey, name), "address_changed")] if survey.has_homes else []
+    """A move needs the network, so that comes first."""
+    return [_if_blocked(survey, name), Cure(_move(survey, name), "address_changed")] if survey.has_homes else []
 
 
 def _if_lost(survey: Survey, name: str) -> list[Cure]:
