@@ -14,6 +14,7 @@ from retinue.errors import EXIT_FAILED, ClusterError, RetinueError, SettingsErro
 from retinue.lab.check.plotting import plot_project, plot_running
 from retinue.lab.check.result import Checked
 from retinue.lab.compose.project import load
+from retinue.lab.compose.safety import refuse_unsafe
 from retinue.lab.compose.stack import Options, opened
 from retinue.lab.exercise.findings import Verdict
 from retinue.lab.exercise.procedure import ProjectCheck, check_running
@@ -64,7 +65,9 @@ async def check_folder(
     begun_s, plotting_s = time.monotonic(), 0.0
     with _recorded(checked, subject):
         progress("reading the compose file")
-        async with opened(await load(folder), options) as stack:
+        async with opened(
+            await (load(folder) if options.allow_unsafe else load(folder, refuse_unsafe)), options
+        ) as stack:
             try:
                 progress("building")
                 await stack.build()

@@ -42,6 +42,19 @@ class Containers:
         """The last lines of a container's output."""
         return last_lines(await docker("logs", "--tail", "30", *self.names([service]), with_stderr=True))
 
+    async def output(self, service: str) -> str:
+        """All that the engine has kept of a container's output, with timestamps; nothing if it is gone."""
+        with suppress(DockerError):
+            return await docker("logs", "--timestamps", *self.names([service]), with_stderr=True)
+        return ""
+
+    async def restart(self, service: str) -> None:
+        """Kill a container and start it again. Podman has no `restart --signal`."""
+        with suppress(DockerError):  # It may have exited. If it runs on, the wait fails.
+            await docker("kill", *self.names([service]))
+        await docker("wait", *self.names([service]))
+        await self.start([service])
+
     # --- readiness ---
 
     async def _inspect(self, services: Sequence[str]) -> dict[str, Any]:

@@ -23,7 +23,7 @@ _PASSED_ON_PREFIXES = ("DOCKER_", "BUILDX_", "BUILDKIT_", "XDG_", "WSL")
 
 
 class DockerError(ClusterError):
-    """A `docker` command failed or timed out."""
+    """A `docker` command failed or timed out. After a failure, `fields["output"]` has what it printed."""
 
 
 def environment() -> dict[str, str]:
@@ -82,7 +82,7 @@ async def docker(
                 os.killpg(process.pid, signal.SIGKILL)
             await process.wait()
     if code:
-        raise DockerError(f"`{named}` failed:\n{last_lines(outputs[-1])}")
+        raise DockerError(f"`{named}` failed:\n{last_lines(outputs[-1])}", output=outputs[-1])
     return outputs[0]
 
 
@@ -100,7 +100,10 @@ async def require_engine() -> None:
     except DockerError as error:
         reason = error.detail.splitlines()[-1]
         raise SettingsError(f"The Docker engine does not respond ({reason}): start it, {instead}.") from None
-    host = urlsplit((await docker("context", "inspect", "--format", "{{.Endpoints.docker.Host}}")).strip()).hostname
+    address = os.environ.get("DOCKER_HOST", "")
+    with suppress(DockerError):  # Podman has no such contexts.
+        address = (await docker("context", "inspect", "--format", "{{.Endpoints.docker.Host}}")).strip()
+    host = urlsplit(address).hostname
     if host not in (None, "localhost", "127.0.0.1", "::1"):
         raise SettingsError(
             f"The Docker engine is on {host}, whose loopback ports are out of reach: run the check there."

@@ -52,6 +52,8 @@ def _pack(folder: Path, archive: IO[bytes]) -> None:
                 f"The mounted folder {folder} is larger than {FOLDER_LIMIT_BYTES >> 30} GiB: mount less."
             )
         entry.mode = (entry.mode & 0o777) | (0o777 if entry.isdir() else 0o666)
+        entry.uid = entry.gid = 0  # A rootless engine maps only 65,536 ids.
+        entry.uname = entry.gname = ""
         return entry
 
     try:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-import re
+import os
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from retinue.lab.compose.project import Config, Project, head_of, unescaped
+from retinue.errors import SettingsError
+from retinue.lab.compose.project import Config, Project, unescaped
+from retinue.lab.compose.references import references_of
 
 KEPT = frozenset(
     {
@@ -31,29 +33,44 @@ DROPPED = frozenset(
 
 _BUILD_FIELDS = {"context", "dockerfile", "dockerfile_inline", "args", "target", "labels", "tags", "no_cache", "pull"}
 _BUILD_FIELDS |= {"cache_from", "platforms", "shm_size", "extra_hosts", "ulimits"}
-_OTHER_FILES = ((rb"(?m)(^|[{,])\W{0,4}include['\"]? *:",), (rb"\bextends['\"]? *:", rb"\bfile['\"]? *:"))
-"""Compose merges such files without a trace in its output."""
 _CAPABILITIES = {"NET_ADMIN", "NET_RAW", "NET_BIND_SERVICE", "CHOWN", "SETUID", "SETGID", "DAC_OVERRIDE", "FOWNER"}
 
 
 def is_inside(path: Path, root: Path) -> bool:
-    """Whether a path is in the project's folder, after following symbolic links."""
+    """Whether a path is in the project's folder, after following symbolic links.
+
+    Compose cancels `link/..` in some paths before it opens them, and not in others, so both readings must be inside.
+    """
     try:
-        return path.is_absolute() and path.resolve().is_relative_to(root)
+        return path.is_absolute() and all(
+            Path(p).resolve().is_relative_to(root) for p in (path, os.path.normpath(path))
+        )
     except (OSError, RuntimeError, ValueError):
         return False
 
 
+def refuse_unsafe(project: Project, names: Iterable[str] = ()) -> None:
+    """Raise `SettingsError` if there are `unsafe_requests`."""
+    if unsafe := unsafe_requests(project, names):
+        more = f", and {len(unsafe) - 4} more" if unsafe[4:] else ""
+        raise SettingsError(
+            f"Refused, because the project reaches beyond its containers and its folder: {'; '.join(unsafe[:4])}"
+            f"{more}. If you trust it, add --allow-unsafe."
+        )
+
+
 def unsafe_requests(project: Project, names: Iterable[str]) -> list[str]:
-    """What these services ask for that is unsafe, a phrase each."""
-    found = []
-    for name in names:
-        found += [f"{name} {what}" for what in _of_service(project, project.config["services"][name])]
-        found += [f"{name} reads {f}" for f in project.env_files.get(name, ()) if not is_inside(Path(f), project.root)]
+    """What is unsafe in these services, and in the files that Compose reads for any service: a phrase each.
+
+    Raises `SettingsError` if a compose file cannot be read.
+    """
+    found = [f"{name} {what}" for name in names for what in _of_service(project, project.config["services"][name])]
+    for name, files in project.env_files.items():
+        found += [f"{name} reads {file}" for file in files if not is_inside(Path(file), project.root)]
     for file in (project.file, *project.overrides, project.file.parent / ".env"):
         if not is_inside(file, project.root):
             found.append(f"{file.name} is a link to a file outside the folder")
-        elif file.name != ".env" and any(all(re.search(p, head_of(file)) for p in each) for each in _OTHER_FILES):
+        elif file.name != ".env" and file.exists() and references_of(file).merges_files:
             found.append(f"{file.name} includes or extends other files, whose paths cannot be checked")
     return [*dict.fromkeys(found)]
 
@@ -81,7 +98,8 @@ def _of_build(project: Project, build: Config) -> Iterator[str]:
     yield from (f"builds with {field}" for field, value in build.items() if field not in _BUILD_FIELDS and value)
     if build:
         context = build.get("context", "")
-        for path in (context, str(Path(context, build.get("dockerfile", "Dockerfile")))):
+        dockerfile = str(Path(context, build.get("dockerfile", "Dockerfile")))
+        for path in (context, dockerfile, f"{dockerfile}.dockerignore", str(Path(context, ".dockerignore"))):
             if not is_inside(unescaped(path), project.root):
                 yield f"builds from {path} (if that is the project, name that folder)"
                 return

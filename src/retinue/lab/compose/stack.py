@@ -4,23 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import json
-import secrets
 import shlex
 import signal
-import tempfile
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from retinue.errors import ClusterError, SettingsError
+from retinue.errors import ClusterError
 from retinue.lab.compose.containers import Containers, Ports
 from retinue.lab.compose.docker import DockerError, docker
 from retinue.lab.compose.layout import candidate_ports, dialled_ports, find_layout, settings_of
 from retinue.lab.compose.mounts import copy_files, fill_volumes
 from retinue.lab.compose.project import Project, unescaped
 from retinue.lab.compose.rewriting import Copy, with_replicas_expanded, with_settings
-from retinue.lab.compose.safety import unsafe_requests
+from retinue.lab.compose.safety import refuse_unsafe
+from retinue.lab.compose.scratch import COMPOSE_FILE, new_scratch, remove_abandoned
 from retinue.lab.compose.source import read_hints
 from retinue.lab.exercise.nodes import NodeExited
 from retinue.lab.exercise.settings import Variables
@@ -33,6 +32,8 @@ RESTARTS = 2
 """A node that exits is started again so often: it may have needed another to be up."""
 SHARED_PORTS = 3
 """A service that the leader dials on so many ports runs several followers."""
+LOG_HEAD_CHARS, LOG_TAIL_CHARS = 50_000, 200_000
+"""What is kept of a service's output in one start."""
 
 _COMMANDS = {Action.PAUSE: "pause", Action.RESUME: "unpause", Action.KILL: "kill", Action.START: "restart"}
 
@@ -53,15 +54,9 @@ class Stack:
         services = self._services = with_replicas_expanded(project.config)
         layout = self._layout = find_layout(services, options.leader)
         used = {services[name]["x-service"]: services[name] for name in (*layout.nodes, *layout.supports)}
-        if (
-            unsafe := unsafe_requests(project._replace(config=project.config | {"services": used}), used)
-        ) and not options.allow_unsafe:
-            more = f", and {len(unsafe) - 4} more" if unsafe[4:] else ""
-            raise SettingsError(
-                f"Refused, because the project reaches beyond its containers and its folder: {'; '.join(unsafe[:4])}"
-                f"{more}. If you trust it, add --allow-unsafe."
-            )
-        self._copy = Copy(project, services, layout, f"retinue-check-{secrets.token_hex(4)}", scratch)
+        if not options.allow_unsafe:
+            refuse_unsafe(project._replace(config=project.config | {"services": used}), used)
+        self._copy = Copy(project, services, layout, scratch.name, scratch)
         self.containers = Containers(self._copy.name)
         contexts = [unescaped(spec["build"].get("context", "")) for spec in self._copy.builds.values()]
         hints = read_hints(project.file.parent, *self._copy.folders, *filter(Path.is_absolute, contexts))
@@ -81,6 +76,12 @@ class Stack:
         """The service and the port of each node."""
         self._killed: set[str] = set()
         self._first_wave_s = FIRST_WAVE_S
+        self._logs: dict[str, str] = {}
+        self._starts = 0
+        self._log_title = ""
+        """That of the latest start, until its logs have been saved."""
+        self.has_engine_failed = False
+        """Whether a `docker` command failed after the build."""
 
     @property
     def follower_count(self) -> int:
@@ -96,7 +97,7 @@ class Stack:
         return ports if len(ports) >= SHARED_PORTS else []
 
     async def _compose(self, text: str, *arguments: str, timeout_s: float = 120) -> None:
-        file = self._scratch / "compose.json"
+        file = self._scratch / COMPOSE_FILE
         file.write_text(text, encoding="utf-8")
         options = ("--ansi", "never", "--project-name", self._copy.name, "--file", str(file))
         await docker("compose", *options, *arguments, cwd=self._scratch, timeout_s=timeout_s, with_stderr=True)
@@ -114,6 +115,7 @@ class Stack:
                 for image in {each["image"] for each in copy.services.values()}
             }
         except DockerError as error:
+            self._logs = {"build": str(error.fields["output"])} if error.fields else {}
             remedy = "Raise --build-timeout if it needs longer." if "did not end" in error.detail else ""
             raise ClusterError(f"The project does not build. {error.detail} {remedy}".strip()) from None
         for name in self._layout.nodes:
@@ -125,6 +127,22 @@ class Stack:
 
     async def start(self, leader: Mapping[str, str], followers: Mapping[str, str]) -> dict[str, str]:
         """Start all nodes anew, without data, with these variables changed. Return their URLs, the leader first."""
+        await self.logs()
+        self._starts += 1
+        settings = " ".join(f"{name}={text}" for name, text in leader.items()) or "its own settings"
+        self._log_title = f"start {self._starts}, the leader with {settings}"
+        with self._noting_failure():
+            return await self._start(leader, followers)
+
+    @contextmanager
+    def _noting_failure(self) -> Iterator[None]:
+        try:
+            yield
+        except DockerError:
+            self.has_engine_failed = True
+            raise
+
+    async def _start(self, leader: Mapping[str, str], followers: Mapping[str, str]) -> dict[str, str]:
         copy, layout = self._copy, self._layout
         await self.containers.remove_data()
         self._killed.clear()
@@ -180,13 +198,15 @@ class Stack:
         if action is Action.KILL:
             self._killed |= {*services}
         if services:
-            await docker(_COMMANDS[action], *self.containers.names(services))
+            with self._noting_failure():
+                await docker(_COMMANDS[action], *self.containers.names(services))
 
     async def restart(self, node: str) -> str:
         """Kill a node, start it again on its files, and return its URL, which has a new port."""
         service = self._places[node][0]
-        await docker("restart", "--signal", "KILL", *self.containers.names([service]))
-        urls = await self.containers.wait_for_http({service: self._ports[service]}, 2 * FIRST_WAVE_S)
+        with self._noting_failure():
+            await self.containers.restart(service)
+            urls = await self.containers.wait_for_http({service: self._ports[service]}, 2 * FIRST_WAVE_S)
         if not urls:
             raise ClusterError(f"{node} did not respond after a restart.")
         return next(iter(urls[service].values()))
@@ -194,6 +214,17 @@ class Stack:
     async def log(self, node: str) -> str:
         """The last lines of a node's output."""
         return await self.containers.log(self._places[node][0])
+
+    async def logs(self) -> dict[str, str]:
+        """The output of each service in all starts, or that of a build that failed. Call it when a start is over."""
+        if title := self._log_title:
+            self._log_title = ""
+            outputs = await asyncio.gather(*map(self.containers.output, self._copy.services))
+            for service, text in zip(self._copy.services, outputs, strict=True):
+                if (left_out := len(text) - LOG_HEAD_CHARS - LOG_TAIL_CHARS) > 0:
+                    text = f"{text[:LOG_HEAD_CHARS]}\n[{left_out:,} characters left out]\n{text[-LOG_TAIL_CHARS:]}"
+                self._logs[service] = f"{self._logs.get(service, '')}=== {title} ===\n{text}\n"
+        return self._logs
 
     def shell_line(self, action: Action, nodes: Sequence[str]) -> str:
         """The command with which a user does this to the project; `START` is a restart."""
@@ -233,13 +264,19 @@ def _deferring_sigint() -> Iterator[None]:
 @asynccontextmanager
 async def opened(project: Project, options: Options) -> AsyncIterator[Stack]:
     """A stack for the block. It is removed afterwards, however often the user interrupts that."""
-    with tempfile.TemporaryDirectory(prefix="retinue-check-") as scratch:
-        stack = Stack(project, options, Path(scratch))
+
+    async def remove() -> None:
+        await stack.containers.remove()
+        (scratch / COMPOSE_FILE).unlink(missing_ok=True)
+
+    with new_scratch() as scratch:
+        stack = Stack(project, options, scratch)
+        await remove_abandoned()
         try:
             yield stack
         finally:
             with _deferring_sigint():
-                removal = asyncio.ensure_future(stack.containers.remove())
+                removal = asyncio.ensure_future(remove())
                 try:
                     await asyncio.shield(removal)
                 except asyncio.CancelledError:  # The signal came just before.
