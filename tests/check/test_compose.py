@@ -201,7 +201,7 @@ def test_an_escaped_path_and_other_compose_files(tmp_path):
     escaped = str(root).replace("$", "$$")
     project = project_of(root, {"build": {"context": escaped}, "volumes": [bind(f"{escaped}/a$$b")]})
     assert unsafe_requests(project, ["leader"]) == [f"leader mounts {escaped}/a$$b"]
-    for text, count in (("env_file: a\nextends: base", 0), ("include:\n- a.yml", 1), ("extends: {file: a.yml}", 1)):
+    for text, count in (("include: []", 0), ("include:\n- a.yml", 1), ("services: {a: {extends: {file: a.yml}}}", 1)):
         project.file.write_text(text)
         assert len(unsafe_requests(project, [])) == count
 

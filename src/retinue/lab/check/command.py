@@ -1,22 +1,25 @@
 """The options of `retinue check`, and the order of its work and output.
 
-Exit code 7: a solution violates the exercise. Otherwise 1 or 2 if one could not be checked, and else 0.
+Exit code 7: a solution violates the exercise. Otherwise 1 or 2 if one could not be checked, then 8 if one
+is undecided under `--strict`, and else 0.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
+import os
 import sys
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 from msgspec import Meta
 
 from retinue import tokens
-from retinue.errors import EXIT_DONE, EXIT_FAILED, EXIT_VIOLATION, SettingsError
+from retinue.errors import EXIT_DONE, EXIT_FAILED, EXIT_UNDECIDED, EXIT_VIOLATION, SettingsError
 from retinue.lab.experiments import packages_missing
 from retinue.lab.options import Count, parse
 from retinue.lab.reports import folder as folders
@@ -27,6 +30,8 @@ from retinue.links.network import Delay
 from retinue.redaction import redacted_errors
 
 if TYPE_CHECKING:
+    from retinue.lab.check.batch import Batch
+    from retinue.lab.check.grading import Grading
     from retinue.lab.check.result import Checked
     from retinue.lab.check.running import Running
 
@@ -42,8 +47,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add("--plot", action="store_true", help="add the latency plot and the replica comparison; takes minutes")
     add("--json", nargs="?", const=STDOUT, dest="json_file", metavar="FILE", help="print JSON, or write it to a file")
     add("--junit", metavar="FILE", help="write JUnit XML, a case for each probe")
+    add("--csv", metavar="FILE", help="write the table as CSV, a row for each project")
     add("--out", type=Path, metavar="DIR", help="folder for the report (default: results, if outside the project)")
+    add = parser.add_argument_group("grading").add_argument
+    names: dict[str, Any] = {"action": "append", "default": [], "metavar": "FAULT,..."}
+    add("--fail", **names, help='count these notes as faults, such as "versions restart"; or all')
+    add("--ignore", **names, help="do not count these faults, found or undecided; or all that --fail does not name")
+    add("--strict", action="store_true", help="exit with code 8 if nothing failed, but a probe is undecided")
     add = parser.add_argument_group("projects").add_argument
+    add("--again", action="store_true", help="of several projects, also measure those that an earlier run finished")
     add("--leader", default="", metavar="SERVICE", help="the leader's service (default: discovered)")
     add("--quorum-variable", default="", metavar="NAME", help="the variable of the write quorum (default: discovered)")
     add("--build-timeout", default="900", metavar="S", help="the longest that a build may take (900)")
@@ -76,28 +88,25 @@ def _is_project(path: Path) -> bool:
 
 
 def _run(arguments: argparse.Namespace) -> int:
-    from retinue.lab.check import page  # noqa: F401 - a missing package must not cost a whole check
+    from retinue.lab.check import batch  # noqa: F401 - a missing package must not cost a whole check
+    from retinue.lab.check.grading import grading_of
 
     if arguments.plot:
         import retinue.lab.experiments.quorum  # noqa: F401 - likewise
     server = _running(arguments)
-    for option, name in (("--json", arguments.json_file), ("--junit", arguments.junit)):
+    grading = grading_of(arguments.fail, arguments.ignore, arguments.strict)
+    for option, name in (("--json", arguments.json_file), ("--junit", arguments.junit), ("--csv", arguments.csv)):
         if name not in (None, STDOUT) and (Path(name).is_dir() or not Path(name).parent.is_dir()):
             raise SettingsError(f"{option}={name} cannot be written: name a file in a folder that exists.")
     if arguments.out is not None:
         folders.create(arguments.out, "check").rmdir()
-    results: list[Checked] = []
-    try:
-        run_here(_check(arguments, server, results))
-    except (KeyboardInterrupt, asyncio.CancelledError):
-        if results:  # Those that were finished are not lost.
-            _finish(arguments, results)
-        raise KeyboardInterrupt from None
-    _finish(arguments, results)
-    codes = {checked.exit_code for checked in results} - {EXIT_DONE}
-    return (
-        EXIT_VIOLATION if EXIT_VIOLATION in codes else EXIT_FAILED if codes and results[1:] else max(codes, default=0)
-    )
+    results = _check_projects(arguments, grading) if server is None else _check_server(arguments, server, grading)
+    codes = {checked.exit_code for checked in results}
+    if EXIT_VIOLATION in codes:
+        return EXIT_VIOLATION
+    if errors := codes - {EXIT_DONE, EXIT_UNDECIDED}:
+        return EXIT_FAILED if results[1:] else errors.pop()
+    return max(codes)
 
 
 def _running(arguments: argparse.Namespace) -> Running | None:
@@ -109,7 +118,7 @@ def _running(arguments: argparse.Namespace) -> Running | None:
             "Give either a project's folder, as in `retinue check ./project`, or --url and --followers."
         )
     of_server = ("followers", "write_quorum", "max_delay_ms")
-    for name in of_server if arguments.folders else ("leader", "quorum_variable", "allow_unsafe"):
+    for name in of_server if arguments.folders else ("leader", "quorum_variable", "allow_unsafe", "again"):
         if getattr(arguments, name):
             kind = (
                 "a running server, and the check sets up a project itself"
@@ -132,28 +141,58 @@ def _running(arguments: argparse.Namespace) -> Running | None:
     return Running(http_url("--url", arguments.url), followers, quorum, delay_ms, tokens.from_environment())
 
 
-async def _check(arguments: argparse.Namespace, server: Running | None, results: list[Checked]) -> None:
-    from retinue.lab.check.running import check_folder, check_url
+def _check_server(arguments: argparse.Namespace, server: Running, grading: Grading) -> list[Checked]:
+    from retinue.lab.check.page import write_report
+    from retinue.lab.check.running import check_url
     from retinue.lab.check.screen import progress_of
-    from retinue.lab.compose.docker import require_engine
+
+    named = None if arguments.dialect is None else named_dialect(arguments.dialect)
+    with progress_of("") as progress, _interruptible():
+        checked = run_here(check_url(server, named, arguments.plot, progress))
+    checked.grading = grading
+    if checked.findings:
+        checked.report = str(write_report(_report_folder(arguments), [checked]))
+    _show(arguments, [checked])
+    return [checked]
+
+
+@contextmanager
+def _interruptible() -> Iterator[None]:
+    try:
+        yield
+    except asyncio.CancelledError:
+        raise KeyboardInterrupt from None
+
+
+def _check_projects(arguments: argparse.Namespace, grading: Grading) -> list[Checked]:
+    from retinue.lab.check.batch import Batch, Plan
     from retinue.lab.compose.stack import Options
 
     named = None if arguments.dialect is None else named_dialect(arguments.dialect)
-    if server is not None:
-        with progress_of("") as progress:
-            results.append(await check_url(server, named, arguments.plot, progress))
-        return
     timeout_s = parse("--build-timeout", arguments.build_timeout, Annotated[float, Meta(gt=0, le=1e6)])
     options = Options(arguments.leader, arguments.quorum_variable, arguments.allow_unsafe, timeout_s)
-    await require_engine()
-    for number, name in enumerate(arguments.folders, 1):
-        with progress_of(f"{name} ({number} of {len(arguments.folders)})" if arguments.folders[1:] else "") as progress:
-            results.append(await check_folder(Path(name), options, named, arguments.plot, progress))
+    runs = arguments.out or RUNS
+    # In `retinue check *`, the shell also names the results of the run before.
+    if any(runs.glob("*Z-check*")):
+        others = [name for name in arguments.folders if os.path.realpath(name) != os.path.realpath(runs)]
+        arguments.folders = others or arguments.folders
+    plan = Plan(options, named, arguments.plot, grading, runs)
+    batch = Batch([*map(Path, arguments.folders)], plan, lambda: _report_folder(arguments))
+    try:
+        with _interruptible():
+            run_here(batch.check_all(again=arguments.again) if arguments.folders[1:] else batch.check_one())
+    except KeyboardInterrupt:
+        if not all(checked.is_pending for checked in batch.results):
+            _finish(arguments, batch)
+        raise
+    _finish(arguments, batch)
+    return batch.results
 
 
 def _report_folder(arguments: argparse.Namespace) -> Path:
     """A new folder. By default it is never inside a project, which the check must not change."""
     given = [Path(name).resolve() for name in arguments.folders]
+    given = [*filter(_is_project, given)] if given[1:] else given  # `*` may name other files too.
     is_inside = any(RUNS.resolve().is_relative_to(path.parent if path.is_file() else path) for path in given)
     if arguments.out is not None or not is_inside:
         try:
@@ -164,33 +203,47 @@ def _report_folder(arguments: argparse.Namespace) -> Path:
     return Path(tempfile.mkdtemp(prefix="retinue-report-"))
 
 
-def _finish(arguments: argparse.Namespace, results: Sequence[Checked]) -> None:
-    from retinue.lab.check import graders, page, screen
+def _finish(arguments: argparse.Namespace, batch: Batch) -> None:
+    from retinue.lab.check.page import REPORT, write_report
+
+    if batch.results[1:]:
+        write_report(batch.folder, batch.results)
+    for checked in batch.results:
+        checked.report = str(batch.folder / REPORT) if batch.results[1:] or checked.folder else ""
+    _show(arguments, batch.results)
+
+
+def _show(arguments: argparse.Namespace, results: Sequence[Checked]) -> None:
+    from retinue.lab.check import graders, screen
+    from retinue.lab.check.batch import PROJECTS, TABLE
     from retinue.lab.reports.text import print_lines, safe
 
-    is_single = len(arguments.folders) <= 1
-    if not is_single or results[0].findings:
-        report = str(page.write_report(_report_folder(arguments), results))
-        for checked in results:
-            checked.report = report
-    for option, name, render in (
-        ("--json", arguments.json_file, graders.as_json),
-        ("--junit", arguments.junit, graders.as_junit),
+    is_single, done = len(results) == 1, [checked for checked in results if not checked.is_pending]
+    for option, name, text in (
+        ("--json", arguments.json_file, graders.as_json(done)),
+        ("--junit", arguments.junit, graders.as_junit(done)),
+        ("--csv", arguments.csv, graders.as_csv(results)),
     ):
         if name == STDOUT:
-            sys.stdout.write(render(results))
+            sys.stdout.write(text)
         elif name is not None:
             try:
-                Path(name).write_text(render(results), encoding="utf-8")
+                Path(name).write_bytes(text.encode())
             except OSError as error:
                 raise SettingsError(
                     f"{option}={name} cannot be written ({error.strerror}): name another file."
                 ) from None
-    if STDOUT not in (arguments.json_file, arguments.junit):
+    if STDOUT not in (arguments.json_file, arguments.junit, arguments.csv):
         if is_single:
             screen.print_wrapped(screen.screen_of(results[0]))
         else:
+            folder = Path(results[0].report).parent
             print_lines(*screen.table_of(results))
+            remedy = " without --again" if arguments.again else ""
+            if folder.parent != (arguments.out or RUNS):
+                remedy += " with --out, which keeps results from then on"
+            screen.print_wrapped(screen.advice_on(results, remedy))
+            print_lines(f"Table: {folder / TABLE}", f"A folder for each project: {folder / PROJECTS}")
         print_lines(*([f"Report: {results[0].report}"] if results[0].report else []))
     if is_single and results[0].error:
         print("retinue:", "\n  ".join(map(safe, results[0].error.split("\n"))), file=sys.stderr)

@@ -1,29 +1,41 @@
-"""The results as JSON and as JUnit XML."""
+"""The results as JSON, JUnit XML and CSV."""
 
 from __future__ import annotations
 
+import csv
+import io
 import json
+import re
 from collections.abc import Sequence
+from pathlib import Path
 from xml.etree import ElementTree
 
+from retinue.lab.check.grading import Grading
 from retinue.lab.check.result import Checked
+from retinue.lab.check.screen import demand_of
 from retinue.lab.exercise.faults import FAULTS
 from retinue.lab.exercise.findings import Finding
 from retinue.lab.reports.text import safe
 
 FORMAT = 1
 
+# Where the list separator is a semicolon, a spreadsheet may also begin a cell after one.
+_FORMULA = re.compile(r"""(^|;)(?=[\s"]*[=+@\uff1d\uff0b\uff20\uff0d-])""")
 
-def _probe(finding: Finding) -> dict[str, object]:
+
+def _probe(finding: Finding, grading: Grading) -> dict[str, object]:
     fault = FAULTS[finding.fault]
     return {
         "fault": fault.name,
-        "severity": "FAIL" if fault.is_demanded else "NOTE",
+        "severity": "FAIL" if grading.counts(fault.name) else "NOTE",
         "verdict": finding.verdict.value,
         "evidence": finding.evidence,
         "cause": fault.cause,
         "cure": fault.cure,
         "reproduce": finding.reproduce,
+        "expected": fault.expected,
+        "quote": fault.quote,
+        "advice": finding.advice,
     }
 
 
@@ -32,16 +44,22 @@ def as_json(results: Sequence[Checked]) -> str:
     projects = [
         {
             "name": checked.name,
+            "result": checked.result,
+            "compose_file": checked.compose_file or None,
             "exit_code": checked.exit_code,
             "error": checked.error or None,
             "about": checked.about,
-            "faults": [finding.fault for finding in checked.labelled("FAIL")],
-            "notes": [finding.fault for finding in checked.labelled("NOTE")],
-            "probes": [*map(_probe, checked.findings)],
+            "faults": checked.names("FAIL"),
+            "notes": checked.names("NOTE"),
+            "undecided": checked.names("undecided"),
+            "ignored": checked.names("ignored"),
+            "probes": [_probe(finding, checked.grading) for finding in checked.findings],
             "quorums": [dict(zip(table.columns, row, strict=True)) for table in checked.tables for row in table.rows],
             "build_s": checked.build_s,
             "check_s": checked.check_s,
             "report": checked.report or None,
+            "folder": checked.folder or None,
+            "reused": checked.is_reused,
         }
         for checked in results
     ]
@@ -56,14 +74,14 @@ def as_junit(results: Sequence[Checked]) -> str:
         suite = ElementTree.SubElement(root, "testsuite", name=name, time=str(checked.check_s))
         for finding in checked.findings:
             case = ElementTree.SubElement(suite, "testcase", classname=name, name=finding.fault)
-            fault, evidence = FAULTS[finding.fault], safe(finding.evidence)
-            if finding.label == "FAIL":
+            fault, evidence, label = FAULTS[finding.fault], safe(finding.evidence), checked.grading.label(finding)
+            if label == "FAIL":
                 failure = ElementTree.SubElement(case, "failure", message=evidence)
-                failure.text = f"Usually: {fault.cause}.\nCure: {fault.cure}."
-            elif finding.label in ("undecided", "skipped"):
-                ElementTree.SubElement(case, "skipped", message=f"{finding.label}: {evidence}")
+                failure.text = f"{demand_of(fault)}\nUsually: {fault.cause}.\nCure: {fault.cure}."
+            elif label in ("undecided", "skipped", "ignored"):
+                ElementTree.SubElement(case, "skipped", message=f"{label}: {evidence}").text = safe(finding.advice)
             else:
-                ElementTree.SubElement(case, "system-out").text = f"{finding.label}: {evidence}"
+                ElementTree.SubElement(case, "system-out").text = f"{label}: {evidence}"
         if checked.error:
             case = ElementTree.SubElement(suite, "testcase", classname=name, name="the check runs")
             ElementTree.SubElement(case, "error", message=safe(" ".join(checked.error.splitlines())))
@@ -72,3 +90,18 @@ def as_junit(results: Sequence[Checked]) -> str:
             element.set(attribute, str(sum(1 for _ in element.iter(tag))))
     ElementTree.indent(root)
     return ElementTree.tostring(root, encoding="unicode", xml_declaration=False) + "\n"
+
+
+def as_csv(results: Sequence[Checked]) -> str:
+    """A row for each solution, with a column for each probe. Excel needs the byte order mark to read it as UTF-8."""
+    buffer, labels = io.StringIO(), {"faults": "FAIL", "notes": "NOTE", "undecided": "undecided", "ignored": "ignored"}
+    writer = csv.writer(buffer, quoting=csv.QUOTE_ALL)
+    probes = [fault.expected for fault in FAULTS.values()]
+    writer.writerow(["project", "result", *labels, "error", "compose file", "folder", *probes])
+    for checked in results:
+        by_fault = {finding.fault: checked.grading.label(finding) for finding in checked.findings}
+        cells = [checked.name, checked.result, *(", ".join(checked.names(label)) for label in labels.values())]
+        cells += [" ".join(checked.error.splitlines()), checked.compose_file, Path(checked.folder).name]
+        cells += [by_fault.get(name, "") for name in FAULTS]
+        writer.writerow(_FORMULA.sub(r"\1'", safe(cell)) for cell in cells)
+    return f"\ufeff{buffer.getvalue()}"

@@ -12,7 +12,7 @@ import jinja2
 
 from retinue.lab import reports
 from retinue.lab.check.result import Checked
-from retinue.lab.check.screen import tally
+from retinue.lab.check.screen import demand_of, tally
 from retinue.lab.exercise.faults import FAULTS
 from retinue.lab.exercise.findings import Grid, Timeline
 from retinue.lab.reports.folder import write_file
@@ -28,11 +28,8 @@ def write_report(folder: Path, results: Sequence[Checked]) -> Path:
     for number, checked in enumerate(results, 1):
         images.append([])
         for plot in checked.plots:
-            from retinue.lab.reports.figures import png  # loads matplotlib
-
-            image = png(plot.figure)
-            write_file(folder, f"{plot.name}{f'-{number}' if results[1:] else ''}.png", image)
-            images[-1].append({"caption": plot.caption, "base64": base64.b64encode(image).decode("ascii")})
+            write_file(folder, f"{plot.name}{f'-{number}' if results[1:] else ''}.png", plot.png)
+            images[-1].append({"caption": plot.caption, "base64": base64.b64encode(plot.png).decode("ascii")})
     write_file(folder, REPORT, _template().render(results=results, images=images).encode())
     return folder / REPORT
 
@@ -57,5 +54,6 @@ def _template() -> jinja2.Template:
         autoescape=True, undefined=jinja2.StrictUndefined, loader=loader, finalize=_printable
     )
     environment.globals.update(faults=FAULTS, tally=tally, ticks=_ticks, numeric=numeric, format_cells=format_cells)
+    environment.globals.update(demand_of=demand_of, Path=Path)
     environment.tests["grid"] = lambda picture: isinstance(picture, Grid)
     return environment.get_template("check.html.jinja")

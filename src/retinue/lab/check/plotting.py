@@ -8,7 +8,7 @@ from collections.abc import Sequence
 import msgspec
 
 from retinue.errors import RetinueError
-from retinue.lab.check.result import Checked
+from retinue.lab.check.result import Checked, Image
 from retinue.lab.exercise import faults
 from retinue.lab.exercise.findings import Verdict
 from retinue.lab.exercise.settings import Variables
@@ -49,14 +49,14 @@ class _Analysis:
 
     def add_to(self, checked: Checked) -> None:
         from retinue.lab.experiments.quorum import DIVERGED, Quorum
-        from retinue.lab.reports.figures import Panel, Series, plot, points
+        from retinue.lab.reports.figures import Panel, Series, plot, png, points
 
         checked.plot_note = " ".join(self.notes)
         if not self._run.samples:
             return
         summary, plots = Quorum().report(self._settings, self._run.samples)
         table = summary.tables[0]
-        checked.tables, checked.plots = [table], [*plots][:1]
+        checked.tables, shown = [table], [*plots][:1]
         rows = [dict(zip(table.columns, row, strict=True)) for row in table.rows]
         series = [
             Series("right after the last write", points(rows, "quorum", "cells behind"), joined=True),
@@ -68,7 +68,8 @@ class _Analysis:
             panel = Panel(
                 "Copies that differ from the leader", "write quorum", f"copies (of {cells})", series, ticks, top=cells
             )
-            checked.plots.append(plot("replicas", "Whether the replicas match the leader after the writes.", panel))
+            shown.append(plot("replicas", "Whether the replicas match the leader after the writes.", panel))
+        checked.plots = [Image(each.name, each.caption, png(each.figure)) for each in shown]
 
 
 def _writes_work(checked: Checked) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 import time
 import traceback
 from collections.abc import Iterator, Sequence
@@ -13,7 +14,7 @@ from typing import NamedTuple
 from retinue.errors import EXIT_FAILED, ClusterError, RetinueError, SettingsError
 from retinue.lab.check.plotting import plot_project, plot_running
 from retinue.lab.check.result import Checked
-from retinue.lab.compose.project import load
+from retinue.lab.compose.project import Project, load
 from retinue.lab.compose.safety import refuse_unsafe
 from retinue.lab.compose.stack import Options, opened
 from retinue.lab.exercise.findings import Verdict
@@ -61,15 +62,19 @@ async def check_folder(
     folder: Path, options: Options, named: Dialect | None, plots: bool, progress: Progress
 ) -> Checked:
     """Build, start, probe and remove the project in a folder."""
-    checked, subject = Checked(name=str(folder)), Subject(progress)
+    checked, subject = Checked(name=str(folder), measured_at=time.time()), Subject(progress)
     begun_s, plotting_s = time.monotonic(), 0.0
+
+    def guard(project: Project) -> None:
+        checked.compose_file = project.file_names
+        if not options.allow_unsafe:
+            refuse_unsafe(project)
+
     with _recorded(checked, subject):
         progress("reading the compose file")
-        async with opened(
-            await (load(folder) if options.allow_unsafe else load(folder, refuse_unsafe)), options
-        ) as stack:
+        async with opened(await load(folder, guard), options) as stack:
             try:
-                progress("building")
+                progress(f"building {checked.compose_file}")
                 await stack.build()
                 checked.build_s = round(time.monotonic() - begun_s, 1)
                 check = ProjectCheck(subject, stack, named, stack.follower_count // 2 + 1)
@@ -81,6 +86,9 @@ async def check_folder(
                     plotting_s += time.monotonic()
             finally:
                 progress("cleaning up")
+                checked.has_engine_failed = stack.has_engine_failed
+                if not isinstance(sys.exception(), asyncio.CancelledError | KeyboardInterrupt):
+                    checked.logs = await stack.logs()
     checked.check_s = round(time.monotonic() - begun_s - checked.build_s - max(plotting_s, 0), 1)
     return checked
 

@@ -14,14 +14,15 @@ from rich.text import Text
 
 from retinue.checking.diagnosis import counted
 from retinue.lab.check.result import Checked
-from retinue.lab.exercise.faults import FAULTS, LOST_SENDS
+from retinue.lab.exercise.faults import FAULTS, Fault
 from retinue.lab.exercise.findings import Finding
 from retinue.lab.exercise.subject import Progress
 from retinue.lab.reports.text import lines_of, safe
 from retinue.lab.results import Table, TableCell
 
 WIDEST = 120
-SHOWN_UNDECIDED = 3
+INDENT = "     "
+SHOWN_NAMES = 3
 SHOWN_ERROR_CHARS = 160
 
 
@@ -44,14 +45,30 @@ def progress_of(name: str) -> Iterator[Progress]:
         yield lambda stage: status.update(Text(line(stage)))
 
 
-def finding_line(finding: Finding) -> str:
+def finding_line(finding: Finding, label: str = "") -> str:
     """A fault that was found, with its evidence and usual cause."""
-    return f"{finding.label} {finding.fault}: {finding.evidence}. Usually: {FAULTS[finding.fault].cause}."
+    return f"{label or finding.label} {finding.fault}: {finding.evidence}. Usually: {FAULTS[finding.fault].cause}."
+
+
+def demand_of(fault: Fault) -> str:
+    """Why a fault counts."""
+    return (
+        f'The exercise: "{fault.quote}"'
+        if fault.quote
+        else "The exercise allows it, but the grader counts it (--fail)."
+    )
+
+
+def _some(names: Sequence[str]) -> str:
+    more = len(names) - SHOWN_NAMES
+    return ", ".join(names[:SHOWN_NAMES]) + (f", and {more} more" if more > 0 else "")
 
 
 def tally(checked: Checked) -> str:
     """How the probes ended."""
-    counts = {label: len(checked.labelled(label)) for label in ("FAIL", "NOTE", "undecided", "skipped", "ok")}
+    counts = {
+        label: len(checked.labelled(label)) for label in ("FAIL", "NOTE", "ignored", "undecided", "skipped", "ok")
+    }
     words = {"FAIL": counted(counts["FAIL"], "fault"), "NOTE": counted(counts["NOTE"], "note")}
     return ", ".join(
         words.get(label, f"{count} {label}") for label, count in counts.items() if count or label == "FAIL"
@@ -60,13 +77,19 @@ def tally(checked: Checked) -> str:
 
 def screen_of(checked: Checked) -> list[str]:
     """The lines on one solution."""
-    lines = ["; ".join(checked.about.values())] if checked.about else []
-    lines += [finding_line(finding) for label in ("FAIL", "NOTE") for finding in checked.labelled(label)]
-    reasons: dict[str, list[str]] = {}
+    lines = [f"Compose file: {checked.compose_file}"] if checked.compose_file else []
+    lines += ["; ".join(checked.about.values())] if checked.about else []
+    for label in ("FAIL", "NOTE"):
+        for finding in checked.labelled(label):
+            fault = FAULTS[finding.fault]
+            lines += [finding_line(finding, label), *([INDENT + demand_of(fault)] if label == "FAIL" else [])]
+            lines.append(f"{INDENT}Cure: {fault.cure}.")
+    lines += [f"ignored: {', '.join(checked.names('ignored'))}."] if checked.labelled("ignored") else []
+    reasons: dict[tuple[str, str], list[str]] = {}
     for finding in checked.labelled("undecided"):
-        reasons.setdefault(finding.evidence, []).append(finding.fault)
-    lines += [f"undecided {', '.join(names)}: {why}." for why, names in list(reasons.items())[:SHOWN_UNDECIDED]]
-    lines += ["undecided: more in the report."] if len(reasons) > SHOWN_UNDECIDED else []
+        reasons.setdefault((finding.evidence, finding.advice), []).append(f"whether {finding.title}")
+    for (why, advice), questions in reasons.items():
+        lines += [f"undecided {_some(questions)}: {why}.", *([f"{INDENT}What to do: {advice}."] if advice else [])]
     lines += [checked.plot_note] if checked.plot_note else []
     if checked.findings:
         lines.append(f"{len(checked.findings)} probes in {checked.check_s:.0f} s: {tally(checked)}.")
@@ -77,16 +100,32 @@ def table_of(results: Sequence[Checked]) -> list[str]:
     """A row for each solution."""
     rows: list[list[TableCell]] = []
     for checked in results:
-        is_compared = any(each.fault == LOST_SENDS.name for each in checked.labelled("ok"))
-        verdict = (
-            "FAIL" if checked.labelled("FAIL") else "error" if checked.error else "pass" if is_compared else "undecided"
-        )
         error = textwrap.shorten(checked.error, SHOWN_ERROR_CHARS, placeholder=" ...")
-        what = "; ".join([*(finding.fault for finding in checked.labelled("FAIL")), *filter(None, [error])])
+        questions = [f"whether {finding.title}" for finding in checked.labelled("undecided")]
+        is_open = checked.result == "undecided"
+        what = [*checked.names("FAIL"), error, (_some(questions) or "no replicas were compared") if is_open else ""]
         counts = [len(checked.labelled(label)) if checked.findings else None for label in ("NOTE", "undecided")]
-        rows.append([checked.name, verdict, *counts, what])
-    columns = ["project", "result", "notes", "undecided", "faults, or the error"]
+        rows.append([checked.name, checked.result, *counts, "; ".join(filter(None, what))])
+    columns = ["project", "result", "notes", "undecided", "faults, the error, or what is undecided"]
     return lines_of(Table(title=counted(len(results), "project"), columns=columns, rows=rows))
+
+
+def advice_on(results: Sequence[Checked], remedy: str = "") -> list[str]:
+    """The lines below the table: what was not measured in this run, and what is left to do.
+
+    `remedy`: what must change in the command for it to resume.
+    """
+    advised: dict[str, dict[str, None]] = {}
+    for checked in results:
+        for finding in [] if checked.error else checked.labelled("undecided"):
+            advised.setdefault(finding.advice, {})[checked.name] = None
+    lines = [f"Undecided in {_some([*names])}: {advice}." for advice, names in advised.items() if advice]
+    lines += ["To measure some projects anew, name only those and add --again."] if advised else []
+    if reused := sum(checked.is_reused for checked in results):
+        lines.append(f"Skipped {reused} that an earlier run has finished; --again measures them anew.")
+    if left := sum(checked.is_pending or bool(checked.error) or checked.has_engine_failed for checked in results):
+        lines.append(f"{left} not finished: run the command again{remedy}; it skips those that are.")
+    return lines
 
 
 def print_wrapped(lines: Sequence[str]) -> None:
@@ -94,4 +133,4 @@ def print_wrapped(lines: Sequence[str]) -> None:
     width = min(shutil.get_terminal_size().columns, WIDEST)
     for line in map(safe, lines):
         is_wrapped = sys.stdout.isatty() and not line.startswith("Report")
-        print(textwrap.fill(line, width, subsequent_indent="     ", break_on_hyphens=False) if is_wrapped else line)
+        print(textwrap.fill(line, width, subsequent_indent=INDENT, break_on_hyphens=False) if is_wrapped else line)
