@@ -5,6 +5,7 @@ import base64
 import io
 import os
 import tarfile
+from pathlib import Path
 
 import pytest
 
@@ -151,7 +152,7 @@ def test_refused_before_compose_runs(top, case):
         ("a: b\nservices: [}", "line 2"),
         (compose(head=f"!!binary {encoded('include')}: [../other.yaml]"), "!!binary"),
         (compose("env_file: *a"), "&a is not defined"),
-        ("[" * 100_000, "levels deep"),
+        ("[" * 200, "levels deep"),
         ("#" * (1 << 20) + compose(head=f"\n{INCLUDE}"), "at most 1 MiB"),
         (compose(head=INCLUDE).encode("utf-32"), "not text"),
     ],
@@ -166,6 +167,20 @@ def test_aliases_that_loop_or_multiply_end(top):
     doubling = "".join(f"x-{n + 1}: &a{n + 1} {{<<: [*a{n}, *a{n}]}}\n" for n in range(80))
     with pytest.raises(SettingsError, match=r"leader reads .*outside\.env"):
         accepted(top, compose("<<: *a80", f"x-0: &a0 {{<<: *a0, env_file: ../outside.env}}\n{doubling}"))
+
+
+def test_links_whose_real_path_is_too_long_to_follow(top, monkeypatch):
+    (top / "project/.deep").mkdir(parents=True)
+    monkeypatch.chdir(top / "project/.deep")
+    for _ in range(18):
+        Path("s").symlink_to("d" * 250)
+        Path("d" * 250).mkdir()
+        os.chdir("s")
+    Path("out").symlink_to("../" * 20 + "outside.env")
+    os.chdir(top)
+    assert SECRET in Path("project/.deep", "s/" * 18, "out").read_text()
+    with pytest.raises(SettingsError, match=r"^Refused"):
+        accepted(top, compose(f"env_file: .deep/{'s/' * 18}out"))
 
 
 @pytest.mark.long

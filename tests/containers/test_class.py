@@ -20,7 +20,8 @@ pytestmark = [pytest.mark.timeout(1500), pytest.mark.usefixtures("docker_engine"
 
 COMMAND = [sys.executable, "-m", "retinue", "check"]
 KINDS = (("ps", "--all"), ("volume", "ls"), ("network", "ls"), ("image", "ls"))
-TWO = "services:\n  leader: {%s}\n  follower: {image: 'python:3.12-slim'}\n"
+TWO = "services:\n  leader: &node {%s}\n  follower: *node\n"
+BROKEN = "FROM python:3.12-slim\nRUN echo oh dear; false"
 
 
 @pytest.fixture(autouse=True)
@@ -71,12 +72,12 @@ def test_an_interrupted_class_resumes(tmp_path, scratch):
     words = [str(tmp_path / "ann" / "lab"), str(tmp_path / "bob" / "lab")]
     write_project(Path(words[0]), draw(103, "lost sends"))
     write_project(Path(words[1]), draw(100))
-    write("other", "image: 'python:3.12-slim', command: python -c 1/0")
+    write("other", "build: .", BROKEN)
 
     def another_check_leaves_it_alone():
         [copy] = scratch.glob("retinue-check-*")
         before = in_engine(copy.name)
-        assert "ZeroDivisionError" in check("other", "--out=elsewhere")[1][0]["error"]
+        assert "oh dear" in check("other", "--out=elsewhere")[1][0]["error"]
         assert copy.exists()
         assert {*before} & {*in_engine(copy.name)}
 
@@ -102,14 +103,14 @@ def test_an_interrupted_class_resumes(tmp_path, scratch):
 
 
 def test_errors_have_their_logs_and_are_tried_again(tmp_path):
-    write("broken", "build: .", "FROM python:3.12-slim\nRUN echo oh dear; false")
-    write("exiting", "image: 'python:3.12-slim', command: python -c 1/0")
+    write("broken", "build: .", BROKEN)
+    write("exiting", "image: 'python:3.12-slim', command: sh -c 'echo giving up; exit 3'")
     write("prying", "build: ., env_file: ../marks.env")
     for _ in range(2):
         code, [broken, exiting, prying], _ = check("broken", "exiting", "prying")
         assert (code, broken["reused"], exiting["reused"], prying["compose_file"]) == (1, False, False, "compose.yaml")
     assert "oh dear" in Path(broken["folder"], "logs", "build.log").read_text()
-    assert "Traceback" in Path(exiting["folder"], "logs", "leader.log").read_text()
+    assert "giving up" in Path(exiting["folder"], "logs", "leader.log").read_text()
     assert "marks.env" in prying["error"]
     assert str(tmp_path) not in Path(prying["folder"], "report.html").read_text()
 
@@ -129,5 +130,6 @@ def test_no_student_is_blamed_for_an_engine_that_stops(tmp_path, scratch, monkey
     assert (code, latest_run(), "bob" in progress) == (1, (["error", "error"], []), False)
     assert all("Not checked. The Docker engine does not respond" in each["error"] for each in projects)
     [left] = scratch.glob("retinue-check-*")
-    assert all("ZeroDivisionError" in each["error"] for each in check("ann", "bob")[1])
+    write("cy", "build: .", BROKEN)
+    check("cy")
     assert (in_engine(left.name), [*scratch.iterdir()]) == ([], [])

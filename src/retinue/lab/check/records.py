@@ -28,12 +28,15 @@ _NOT_MEASURED = ("name", "grading", "report", "folder", "is_reused")
 
 
 def fingerprint(project: Path, options: object, runs: Path) -> str:
-    """A hash of the project's path and files, these options, and the code that checks it.
+    """A hash of the project's path and files, these options, and the code that checks it; empty if there is none.
 
     The folder `runs` is left out, in case it is inside the project.
     """
     root = project.parent if os.path.isfile(project) else project  # noqa: PTH113 - never raises
-    return _hash([absolute(project), options, _own_code(), *_files(root, runs)])
+    try:
+        return _hash([absolute(project), options, _own_code(), *_files(root, runs)])
+    except RecursionError:  # of os.walk, before Python 3.12
+        return ""
 
 
 def _hash(parts: object) -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import re
 import tempfile
 from collections.abc import Callable, Sequence
@@ -93,10 +92,8 @@ async def load(given: Path, guard: Callable[[Project], None] = lambda _: None) -
     overrides = _overrides(file) if _USUAL.fullmatch(file.name) and given.name != file.name else ()
     project = Project(root, file, {}, {}, overrides)
     guard(project)
-    # With this option, no COMPOSE_ENV_FILES in the project's .env names another file.
-    options = ["--env-file", ".env" if (file.parent / ".env").is_file() else os.devnull]
-    if not re.search(r"[a-z0-9]", file.parent.name.lower()):  # Compose can derive no project name.
-        options += ["--project-name", "project"]
+    # From some folders' names, Compose can derive no project name.
+    options = [] if re.search(r"[a-z0-9]", file.parent.name.lower()) else ["--project-name", "project"]
     project = project._replace(env_files=await _env_files(project, options))
     guard(project)
     options += [word for each in (file, *overrides) for word in ("--file", each.name)]

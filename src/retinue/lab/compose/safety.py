@@ -42,9 +42,9 @@ def is_inside(path: Path, root: Path) -> bool:
     Compose cancels `link/..` in some paths before it opens them, and not in others, so both readings must be inside.
     """
     try:
-        return path.is_absolute() and all(
-            Path(p).resolve().is_relative_to(root) for p in (path, os.path.normpath(path))
-        )
+        # Unless it is strict, `resolve` stops following links where the path grows beyond PATH_MAX.
+        real = [each.resolve(strict=each.exists()) for each in (path, Path(os.path.normpath(path)))]
+        return path.is_absolute() and all(each.is_relative_to(root) for each in real)
     except (OSError, RuntimeError, ValueError):
         return False
 
