@@ -107,9 +107,9 @@ def running(variant, quorum, max_delay_ms):
         yield [f"--url={leader}", f"--followers={','.join(followers)}"]
 
 
-def findings_of(variant):
+def findings_of(variant, **options):
     with processes_of(variant) as nodes:
-        return uvloop.run(ProjectCheck(Subject(lambda _: None), nodes, None, 3).run())
+        return uvloop.run(ProjectCheck(Subject(lambda _: None), nodes, None, 3).run(**options))
 
 
 def check_all(variants, at_once):

@@ -17,6 +17,11 @@ def test_each_fail_quotes_a_whole_sentence_of_the_exercise():
     assert FAULTS.keys() - {fault.name for fault in failing} == {*NOTES}
 
 
+def test_each_fault_is_documented_with_its_severity():
+    failing, _, notes = (DOCS / "check-probes.md").read_text(encoding="utf-8").partition("These are notes")
+    assert [n for n, fault in FAULTS.items() if f"| {n} | " not in (failing if fault.is_demanded else notes)] == []
+
+
 def test_a_verdict_reads_forwards():
     said = [(each.title, each.label) for each in (Finding("writes fail", verdict, "") for verdict in Verdict)]
     assert said[:2] == [("writes succeed", "ok"), ("writes fail", "FAIL")]

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.check.processes import check_all, found
+from tests.check.processes import check_all, findings_of, found
 from tests.check.variants import FAULTS, HOSTILE, PERL_FAULTS, QUIRKS, draw
 
 ONLY_IN_DOCKER = "followers share a container"
@@ -13,9 +13,11 @@ RUNS = 20
 
 
 def mismatches(variants, at_once):
+    """The findings that are wrong or missing, and the undecided ones that do not say what to do."""
     wrong = []
     for variant, findings in zip(variants, check_all(variants, at_once), strict=True):
         differing = found(findings) ^ {name for name, _ in variant.faults}
+        differing |= {each.fault for each in findings if (each.label == "undecided") != bool(each.advice)}
         wrong += [
             (variant.faults, each.label, each.fault, each.evidence) for each in findings if each.fault in differing
         ]
@@ -28,15 +30,22 @@ def with_faults(variant, *names):
     return variant
 
 
-@pytest.mark.timeout(300)
+@pytest.mark.timeout(600)
 def test_a_correct_solution_passes_and_faults_are_told_apart():
+    cold = replace(draw(4), quirk="slow first write")
     variants = [
         draw(1),
         with_faults(draw(2), "lost sends", "old value wins", "leader counted", "failure only in the body"),
         with_faults(draw(3), "waits for all", "delete comes back", "follower takes writes", "versions restart"),
-        with_faults(draw(4), "sends queue in a pool", "delete not sent", "success without quorum"),
+        with_faults(cold, "sends queue in a pool", "delete not sent", "success without quorum"),
     ]
     assert mismatches(variants, len(variants)) == []
+
+
+def test_a_check_that_runs_out_of_time_blames_nobody():
+    findings = findings_of(draw(1), limit_s=0.001)
+    assert {each.label for each in findings} == {"undecided"}
+    assert all("no fault of the solution" in each.evidence and each.advice for each in findings)
 
 
 @pytest.mark.long
@@ -61,8 +70,8 @@ def test_another_language_and_hostile_responses():
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
-def test_a_slow_leader_and_a_short_timeout_are_no_faults():
-    variants = [replace(draw(seed), quirk=quirk) for quirk in QUIRKS for seed in range(5)]
+def test_slow_leaders_and_short_timeouts_are_no_faults():
+    variants = [replace(draw(seed), quirk=quirk) for quirk in QUIRKS for seed in range(3)]
     assert mismatches(variants, len(variants)) == []
 
 

@@ -19,7 +19,7 @@ FAULTS = {
     ),
     "sends queue in a pool": ("pool of 10", "pool of 50", "pool of 100", "queue per follower"),
     "requests queue": ("lock held while replicating", "blocked event loop", "4 server threads", "8 server threads"),
-    "sends one by one": ("in list order",),
+    "sends one by one": ("in list order", "sleeps block the event loop"),
     "waits for all": ("with a timeout", "without a timeout"),
     "waits for too many": ("one more",),
     "waits for fixed followers": ("in list order",),
@@ -43,7 +43,8 @@ PERL_FAULTS = {
     for name in ("lost sends", "leader counted", "failure only in the body", "followers share a container")
 } | {"old value wins": ("no versions",)}
 HOSTILE = ("endless stream", "huge body", "endless headers", "deep nesting", "markup")
-QUIRKS = ("costly sends", "short timeout")  # No faults, but they can look like some.
+# No faults, but they can look like some, or hide some.
+QUIRKS = ("costly sends", "short timeout", "slow first write", "gives up after 2 s")
 
 # The key and the value go in a JSON body unless the route names them.
 COMMON_ROUTES = {

@@ -45,6 +45,7 @@ MIN_DELAY, MAX_DELAY = (
 # Both count from the end of a send's delay, so that no delay makes a write fail.
 SEND_TIMEOUT = 4.0
 RECONNECT_FOR = 1.0
+WRITE_TIMEOUT = {"short timeout": 0.6, "gives up after 2 s": 2.0}.get(QUIRK)
 
 MARKUP = (
     "<script>alert(1)</script><img src=x onerror=alert(2)><h1>&amp; ]]> "
@@ -250,19 +251,27 @@ class Replication:
             for index, delay in enumerate(draw_delays()):
                 spawn(self.send, index, delay)
         with self.changed:
-            self.changed.wait_for(lambda: self.verdict() is not None, 0.6 if QUIRK == "short timeout" else None)
+            self.changed.wait_for(lambda: self.verdict() is not None, WRITE_TIMEOUT)
             succeeded = self.verdict() or "success without quorum" in FAULTS
             self.cancelled = succeeded and "lost sends" in FAULTS and self.update["value"] is not None
+            self.cancelled |= not succeeded and QUIRK == "gives up after 2 s"
             return succeeded, self.outcomes.count(True)
 
     def send_in_turn(self):
+        if FAULTS["sends one by one"] == "sleeps block the event loop":
+            with EVENT_LOOP:
+                time.sleep(sum(draw_delays()))
+            for index in range(len(FOLLOWERS)):
+                spawn(self.send, index, 0)
+            return
         for index, delay in enumerate(draw_delays()):
             time.sleep(delay)
             spawn(self.send, index, 0).join(0.3)  # a short timeout, or a silent follower would hold up the quorum
 
     def send(self, index, delay):
         with FOLLOWERS[index].pool:
-            time.sleep(delay)
+            time.sleep(delay + (2.5 if QUIRK == "slow first write" and not WARM.is_set() else 0))
+        WARM.set()
         if self.cancelled:
             return
         if QUIRK == "costly sends":  # as where an event loop builds a new HTTP client for each
@@ -549,6 +558,7 @@ threading.stack_size(512 * 1024)
 STORE = Store()
 LOCKS = {}
 EVENT_LOOP = threading.Lock()
+WARM = threading.Event()
 OWN_ROUTES = own_routes()
 WORKERS = request_workers()
 FOLLOWERS = connect_followers() if IS_LEADER else []

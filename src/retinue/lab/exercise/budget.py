@@ -1,27 +1,47 @@
-"""The time that a check may take, which decides about the probes that only add to others."""
+"""The limit on the time that the probes of one solution take. No verdict depends on the time that is left."""
 
 from __future__ import annotations
 
-import os
-import time
+import asyncio
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
 
-LIMIT_S = 86.0
-"""From the first start. With the cleanup, a check then ends within 90 s."""
-BUSY_LOAD = 3.0
-"""A machine with this load average per core is busy."""
+LIMIT_S = 600.0
+"""Every probe has its own timeouts. This ends a check that runs into all of them."""
 
 
 class Budget:
-    """Counts down from its creation."""
+    """Ends a block after `limit_s`, without an error. The clock stands still while nodes start."""
 
-    def __init__(self) -> None:
-        self._ends_s = time.monotonic() + LIMIT_S
+    def __init__(self, limit_s: float = LIMIT_S) -> None:
+        self.limit_s = limit_s
+        self.is_spent = False
+        self._timeout: asyncio.Timeout | None = None
 
-    @property
-    def left_s(self) -> float:
-        """The time left; negative after the limit."""
-        return self._ends_s - time.monotonic()
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        """The block to limit."""
+        timeout = self._timeout = asyncio.timeout(self.limit_s)
+        try:
+            async with timeout:
+                yield
+        except TimeoutError:
+            if not timeout.expired():
+                raise
+            self.is_spent = True
+        finally:
+            self._timeout = None
 
-    def allows(self, cost_s: float) -> bool:
-        """Whether to settle an open question. A busy machine misses the limit anyway, and should miss no fault."""
-        return cost_s <= self.left_s or os.getloadavg()[0] > BUSY_LOAD * (os.cpu_count() or 1)
+    @contextmanager
+    def stopped(self) -> Iterator[None]:
+        """A block that does not count."""
+        timeout, loop = self._timeout, asyncio.get_running_loop()
+        if timeout is None or (ends_s := timeout.when()) is None:
+            yield
+            return
+        left_s = ends_s - loop.time()
+        timeout.reschedule(None)
+        try:
+            yield
+        finally:
+            timeout.reschedule(loop.time() + left_s)

@@ -9,34 +9,37 @@ from contextlib import asynccontextmanager
 from retinue.checking.diagnosis import counted
 from retinue.errors import ClusterError
 from retinue.lab.exercise import faults
-from retinue.lab.exercise.findings import Grid, Tone, Verdict
+from retinue.lab.exercise.findings import RUN_AGAIN, Grid, Tone, Verdict
 from retinue.lab.exercise.nodes import Nodes
 from retinue.lab.exercise.subject import Put, Subject
+from retinue.lab.exercise.waiting import MARGIN_MS, PROMPT_MS, Pace, Watched, watch
 from retinue.lab.targets.contract import Action
 
-MARGIN_MS = 1100.0
-"""A write that takes this much longer than the slowest healthy one is waiting for something."""
-LATE_MS = 300.0
-"""A write that ends no more than this after the slowest healthy one has not waited."""
+TRIES = 5
+NOISY_MS = 100.0
+"""From this noise on, a third write must confirm that two have waited."""
 DEGRADED_ROUNDS = 3
 DEGRADED_TIMEOUT_MS = 8000.0
 
 WAITING_FAULTS = (faults.WAITS_FOR_ALL, faults.WAITS_FOR_TOO_MANY, faults.WAITS_FOR_FIXED)
 ALONE_FAULTS = (faults.SUCCESS_WITHOUT_QUORUM, faults.FAILURE_IN_BODY, faults.FAILED_WRITE_VISIBLE)
+_BY_HAND = "stop followers by hand, and see how long a write takes and what it gets"
 
 
 class FailureProbes:
-    """`slowest_ms`: the longest that a write takes while all nodes are up."""
+    """The probes of one solution, which has this `pace` under its first settings."""
 
-    def __init__(self, subject: Subject, nodes: Nodes, slowest_ms: float) -> None:
+    def __init__(self, subject: Subject, nodes: Nodes, pace: Pace) -> None:
         self.holds_lock = False
         """While one write waited for its quorum, another was not sent."""
+        self.had_copies = True
+        """Each write that waited for paused followers had reached the others."""
         self._subject = subject
         self._nodes = nodes
-        self._slowest_ms = slowest_ms
-        self._limit_ms = slowest_ms + MARGIN_MS
+        self._pace = pace
+        self._waited_ms: list[float] = []
         self._degraded_ms = 0.0
-        self._too_few: list[tuple[Put, Sequence[str], Action]] = []
+        self._too_few: list[tuple[Watched, Sequence[str], Action]] = []
         """Writes while one follower less than the quorum ran, and what was done to the others."""
 
     # --- paused followers ---
@@ -49,20 +52,34 @@ class FailureProbes:
         finally:
             await self._nodes.do(Action.RESUME, nodes)
 
-    async def _put_while_paused(self, paused: Sequence[str], limit_ms: float = 0.0) -> Put:
-        """One write. It is abandoned if it waits."""
+    async def _watch(self, down: Sequence[str], pace: Pace | None = None) -> Watched:
+        running = [node for node in self._subject.followers if node not in down]
+        return await watch(self._subject, running, pace or self._pace)
+
+    async def _watch_paused(self, paused: Sequence[str], pace: Pace | None = None) -> Watched:
         async with self._paused(paused):
-            return await self._subject.put(timeout_ms=limit_ms or self._limit_ms)
+            return await self._watch(paused, pace)
 
     async def _waits_for(self, paused: Sequence[str]) -> bool:
-        """Whether two writes in a row wait for these followers, although writes succeed with them."""
-        for _ in range(2):
-            put = await self._put_while_paused(paused)
-            if put.is_acknowledged or put.written.latency_ms < self._slowest_ms + LATE_MS:
+        """Whether writes wait for these followers. Raises `ClusterError` if there is no evidence either way.
+
+        One prompt write shows that they do not. A wait counts only if a write with all followers then takes less.
+        """
+        waits: list[Watched] = []
+        for _ in range(TRIES):
+            watched = await self._watch_paused(paused)
+            if watched.is_prompt:
                 return False
-            if not (await self._subject.put(timeout_ms=self._limit_ms)).is_acknowledged:
-                raise ClusterError("writes are as slow without paused followers")
-        return True
+            control = await self._subject.put()
+            if control.is_acknowledged and control.written.latency_ms + PROMPT_MS < watched.waited_ms:
+                waits += [] if watched.is_acknowledged else [watched]
+            if len(waits) >= 2 + (self._pace.idle_ms > NOISY_MS):
+                self._waited_ms = [each.waited_ms for each in waits]
+                self.had_copies &= all(each.has_copies for each in waits)
+                return True
+        raise ClusterError(
+            f"with {counted(len(paused), 'follower')} paused, writes were slow, but did not clearly wait"
+        )
 
     async def probe_waiting(self, quorum: int, *, responds_early: bool) -> None:
         """Pause the followers that the quorum can spare: the last ones, then the first ones."""
@@ -70,10 +87,10 @@ class FailureProbes:
         spare = len(followers) - quorum
         first, last = followers[:spare], followers[quorum:]
         if subject.has(faults.WAITS_FOR_ALL):
-            put = await self._put_while_paused(last[-1:])
-            if put.is_acknowledged and put.written.latency_ms < self._slowest_ms:
-                subject.withdraw(faults.WAITS_FOR_ALL, Verdict.UNDECIDED, "a paused follower did not delay a write")
-            return subject.conclude(Verdict.SKIPPED, "it waits for all", *WAITING_FAULTS)
+            # A leader with a very short timeout is prompt once by chance.
+            if not ((await self._watch_paused(last)).is_prompt and (await self._watch_paused(last)).is_prompt):
+                return subject.conclude(Verdict.SKIPPED, "it waits for all", *WAITING_FAULTS)
+            subject.withdraw(faults.WAITS_FOR_ALL, Verdict.UNDECIDED, "paused followers did not delay a write")
         blocking = [paused for paused in (last, first) if await self._waits_for(paused)]
         if len(blocking) == 2 and (spare == 1 or await self._waits_for(last[-1:])) and not responds_early:
             self._found_waiting(faults.WAITS_FOR_ALL, last[-1:])
@@ -81,16 +98,16 @@ class FailureProbes:
             self._found_waiting(faults.WAITS_FOR_TOO_MANY, last)
         elif blocking:
             self._found_waiting(faults.WAITS_FOR_FIXED, blocking[-1])
-        evidence = f"quorum {quorum}, {counted(spare, 'follower')} paused: "
-        return subject.conclude(
-            Verdict.OK, evidence + ("see the other finding" if blocking else "no write waited"), *WAITING_FAULTS
-        )
+        if blocking:
+            return subject.conclude(Verdict.SKIPPED, "it waits for the wrong followers", *WAITING_FAULTS)
+        evidence = f"quorum {quorum}, the first or the last {counted(spare, 'follower')} paused: no write waited"
+        return subject.conclude(Verdict.OK, evidence, *WAITING_FAULTS)
 
     def _found_waiting(self, fault: faults.Fault, paused: Sequence[str]) -> None:
         subject = self._subject
         evidence = (
             f"{subject.at_quorum}{' and '.join(paused)} paused, {len(subject.followers) - len(paused)} followers "
-            f"running: 2 of 2 writes were not acknowledged in {self._limit_ms / 1000:.1f} s"
+            f"running: {len(self._waited_ms)} writes were not acknowledged in {min(self._waited_ms) / 1000:.1f} s"
         )
         lines = [self._nodes.shell_line(Action.PAUSE, paused), subject.curl_write("a", "1", options="-m 5")]
         picture = self._picture(paused, Action.PAUSE, "waits", "bad")
@@ -101,47 +118,59 @@ class FailureProbes:
         subject = self._subject
         paused = subject.followers[quorum - 1 :]
         async with self._paused(paused):
-            puts = await asyncio.gather(*(subject.put(timeout_ms=self._limit_ms) for _ in range(2)))
-            sent = [await subject.holds(subject.followers[0], put.key, put.value) for put in puts]
-        self._too_few += [(put, paused, Action.PAUSE) for put in puts]
-        self.holds_lock = {*sent} == {True, False}
+            writes = await asyncio.gather(self._watch(paused), self._watch(paused))
+        self._too_few += [(each, paused, Action.PAUSE) for each in writes]
+        sooner_ms, later_ms = sorted(each.unsent_ms for each in writes)
+        self.holds_lock = later_ms > sooner_ms + self._pace.max_delay_ms + PROMPT_MS + 2 * self._pace.idle_ms
 
     # --- dead followers ---
 
-    async def probe_dead_followers(self, quorum: int) -> bool:
-        """Kill the followers that the quorum can spare. Return whether writes then fail."""
+    async def _write_in_pairs(self) -> list[Put]:
+        puts: list[Put] = []
+        timeout_ms = DEGRADED_TIMEOUT_MS + self._pace.slowest_ms
+        for _ in range(DEGRADED_ROUNDS):
+            puts += await asyncio.gather(*(self._subject.put(timeout_ms=timeout_ms) for _ in range(2)))
+            if sum(put.written.latency_ms for put in puts) > timeout_ms:
+                break
+        return puts
+
+    async def probe_dead_followers(self, quorum: int, *, is_repetition: bool = False) -> bool:
+        """Kill the followers that the quorum can spare. Return whether a write then fails.
+
+        Only a repetition accuses, and only if the same writes all succeed before the kill.
+        """
         subject = self._subject
         dead = subject.followers[: len(subject.followers) - quorum]
+        is_sound = is_repetition and all(put.is_acknowledged for put in await self._write_in_pairs())
         await self._nodes.do(Action.KILL, dead)
-        puts: list[Put] = []
-        for _ in range(DEGRADED_ROUNDS):
-            puts += await asyncio.gather(*(subject.put(timeout_ms=DEGRADED_TIMEOUT_MS) for _ in range(2)))
-            if sum(put.written.latency_ms for put in puts) > DEGRADED_TIMEOUT_MS:
-                break
+        puts = await self._write_in_pairs()
         self._degraded_ms = max((put.written.latency_ms for put in puts if put.is_acknowledged), default=0.0)
         good = sum(put.is_acknowledged for put in puts)
         # Without any success, no response is a failure too: the leader hangs or has crashed.
         counts_silence = not good and not subject.has(faults.WAITS_FOR_ALL)
         failed = [put for put in puts if put.reports_failure or (counts_silence and put.written.response is None)]
         evidence = f"quorum {quorum}, {quorum} followers alive: {good} of {len(puts)} writes acknowledged"
-        if len(failed) >= 2:
+        if len(failed) >= 2 and is_sound:
             lines = [self._nodes.shell_line(Action.KILL, dead), subject.curl_write("a", "1")]
             picture = self._picture(dead, Action.KILL, "fails", "bad")
             subject.found(
                 faults.DEAD_FOLLOWER, f"{evidence}; one failed with: {failed[0].response_text}", picture, *lines
             )
-            return True
-        subject.withdraw(faults.DEAD_FOLLOWER, Verdict.UNDECIDED, evidence)
-        subject.conclude(Verdict.OK if good == len(puts) else Verdict.UNDECIDED, evidence, faults.DEAD_FOLLOWER)
-        return False
+        elif good == len(puts):
+            subject.conclude(Verdict.OK, evidence, faults.DEAD_FOLLOWER)
+        else:
+            evidence += ", but writes fail with all followers too" if is_repetition and not is_sound else ""
+            advice = f"raise the leader's timeouts, or {RUN_AGAIN}"
+            subject.conclude(Verdict.UNDECIDED, evidence, faults.DEAD_FOLLOWER, advice=advice)
+        return good < len(puts)
 
     async def probe_too_few_alive(self, quorum: int) -> None:
         """Kill one follower more."""
         dead = self._subject.followers[: len(self._subject.followers) - quorum + 1]
         await self._nodes.do(Action.KILL, dead)
-        limit_ms = max(self._limit_ms, self._degraded_ms + MARGIN_MS)
-        puts = await asyncio.gather(*(self._subject.put(timeout_ms=limit_ms) for _ in range(2)))
-        self._too_few += [(put, dead, Action.KILL) for put in puts]
+        pace = self._pace._replace(slowest_ms=max(self._pace.slowest_ms, self._degraded_ms) + MARGIN_MS)
+        writes = await asyncio.gather(self._watch(dead, pace), self._watch(dead, pace))
+        self._too_few += [(each, dead, Action.KILL) for each in writes]
 
     async def probe_alone(self, timeout_ms: float) -> None:
         """Kill all followers, and judge the response and the earlier ones with too few followers."""
@@ -160,24 +189,28 @@ class FailureProbes:
             subject.found(faults.FAILURE_IN_BODY, evidence, picture, *lines)
         if put.written.response is None:
             evidence = f"{subject.at_quorum}no follower alive, and {put.response_text}"
+        advice = "give the leader a timeout, after which it responds with an error"
         verdict = Verdict.UNDECIDED if put.written.response is None else Verdict.OK
-        subject.conclude(verdict, evidence, faults.SUCCESS_WITHOUT_QUORUM, faults.FAILURE_IN_BODY)
+        subject.conclude(verdict, evidence, faults.SUCCESS_WITHOUT_QUORUM, faults.FAILURE_IN_BODY, advice=advice)
         self._judge_too_few()
         self._too_few.clear()
         return await self._probe_visible(put, lines)
 
     def _judge_too_few(self) -> None:
         subject = self._subject
-        for put, others, action in reversed(self._too_few):
-            if subject.is_usual_success(put):
+        for watched, others, action in reversed(self._too_few):
+            if (put := watched.put) and subject.is_usual_success(put):
                 running = counted(len(subject.followers) - len(others), "follower")
                 evidence = f"{subject.at_quorum}only {running} running: a write got {put.response_text}"
                 lines = [self._nodes.shell_line(action, others), subject.curl_write("a", "1")]
                 picture = self._picture(others, action, "succeeds", "bad")
                 return subject.found(faults.LEADER_COUNTED, evidence, picture, *lines)
-        if self._too_few:
-            evidence = f"{subject.at_quorum}one follower too few: none of {len(self._too_few)} writes was acknowledged"
-            subject.conclude(Verdict.OK, evidence, faults.LEADER_COUNTED)
+        if copied := sum(watched.has_copies for watched, _, _ in self._too_few):
+            evidence = f"one follower too few: {counted(copied, 'write')} reached the others without a success"
+            subject.conclude(Verdict.OK, subject.at_quorum + evidence, faults.LEADER_COUNTED)
+        elif self._too_few:
+            why = f"{subject.at_quorum}one follower too few: no write reached all the others"
+            subject.conclude(Verdict.UNDECIDED, why, faults.LEADER_COUNTED, advice=_BY_HAND)
         return None
 
     async def _probe_visible(self, put: Put, lines: Sequence[str]) -> None:
@@ -188,23 +221,28 @@ class FailureProbes:
             picture = self._picture(subject.followers, Action.KILL, "has the value", "bad")
             subject.found(fault, f"{what} can be read from the leader", picture, *lines, subject.curl_read("a"))
         elif is_visible is None:
-            subject.conclude(Verdict.UNDECIDED, "the leader serves no reads without its followers", fault)
+            advice = "let the leader serve reads while a write waits"
+            subject.conclude(
+                Verdict.UNDECIDED, "the leader serves no reads without its followers", fault, advice=advice
+            )
         else:
             subject.conclude(Verdict.OK, "a write that failed cannot be read", fault)
 
     # --- another quorum ---
 
-    async def probe_quorum_changed(self, earlier: int, limit_ms: float = 0.0) -> None:
+    async def probe_quorum_changed(self, earlier: int, slowest_ms: float) -> None:
         """At a higher quorum, leave only as many followers running as the `earlier` quorum needed."""
-        subject = self._subject
+        subject, fault = self._subject, faults.QUORUM_IGNORED
         paused = subject.followers[earlier:]
-        put = await self._put_while_paused(paused, limit_ms)
+        watched = await self._watch_paused(paused, self._pace._replace(slowest_ms=slowest_ms))
         evidence = f"{subject.at_quorum}only {counted(earlier, 'follower')} running: "
-        if not subject.is_usual_success(put):
-            return subject.conclude(Verdict.OK, f"{evidence}a write was not acknowledged", faults.QUORUM_IGNORED)
+        if (put := watched.put) is None or not subject.is_usual_success(put):
+            if watched.has_copies:
+                return subject.conclude(Verdict.OK, f"{evidence}a write reached them, and did not succeed", fault)
+            return subject.conclude(Verdict.UNDECIDED, f"{evidence}a write did not reach them", fault, advice=_BY_HAND)
         lines = [self._nodes.shell_line(Action.PAUSE, paused), subject.curl_write("a", "1")]
         picture = self._picture(paused, Action.PAUSE, "succeeds", "bad")
-        return subject.found(faults.QUORUM_IGNORED, f"{evidence}a write got {put.response_text}", picture, *lines)
+        return subject.found(fault, f"{evidence}a write got {put.response_text}", picture, *lines)
 
     def _picture(self, down: Sequence[str], action: Action, result: str, tone: Tone) -> Grid:
         state = "paused" if action is Action.PAUSE else "killed"

@@ -2,18 +2,21 @@
 
 If every send is delayed by the same long time, concurrent sends arrive in one wave, and sends that queue for a
 sleeping worker in several. A busy machine smears a wave, but does not fall silent between two while it serves reads.
+Nor does it stop twice at the same count.
 """
 
 from __future__ import annotations
 
 import asyncio
+import itertools
 import math
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 from retinue.checking.diagnosis import counted
 from retinue.lab.exercise import faults
-from retinue.lab.exercise.findings import Verdict
+from retinue.lab.exercise.findings import RUN_AGAIN, Verdict
 from retinue.lab.exercise.subject import Subject
 from retinue.lab.exercise.tracking import Copy, Tracked, Tracker, by_follower, by_write, ran_between, tracking
 
@@ -26,12 +29,14 @@ STAGGER_S = 0.02
 """Between the writes of the burst, so that they do not overflow a small listen backlog."""
 SECOND_WAVE = 1.65
 """A copy that is still absent after so many delays has waited for another send."""
-SILENCE_MS = 600.0
+SILENCE_SHARE = 0.2
+"""Of the delay."""
 OVERTIME_MS = 2500.0
 EXERCISE_CONCURRENCY = 10
 FEWEST_LATE = 8
 
 QUEUE_FAULTS = (faults.POOL, faults.REQUESTS_QUEUE)
+READ_THE_CODE = f"look in the leader for a thread pool, semaphore or lock around its sends, or {RUN_AGAIN}"
 
 
 class Waves(NamedTuple):
@@ -42,69 +47,62 @@ class Waves(NamedTuple):
     silence_ms: tuple[float, float]
 
 
-def _second_wave_ms(tracker: Tracker) -> float:
+def _second_wave_ms(tracker: Tracker, delay_ms: float) -> float:
     """The earliest that a send can arrive which has waited for another."""
-    return tracker.writes[0].begun_ms + 2 * (DELAY_MS - DELAY_RANGE_MS)
+    return tracker.writes[0].begun_ms + 2 * (delay_ms - DELAY_RANGE_MS)
 
 
-def _arrival_ms(write: Tracked, copy: Copy) -> float:
-    """At the full quorum, a response that has waited shows the copies sooner than the polls of a busy machine do."""
-    has_waited = max(copy.absent_ms, write.begun_ms + DELAY_MS - DELAY_RANGE_MS) < write.acknowledged_ms
-    return min(copy.present_ms, write.acknowledged_ms) if has_waited and copy.has_arrived else copy.present_ms
+def _arrivals(tracker: Tracker, delay_ms: float) -> list[tuple[float, Copy]]:
+    """The copies that arrived, in order, each with an upper bound of its time.
+
+    At the full quorum, a response that has waited shows the copies sooner than the polls of a busy machine do.
+    """
+    waits = not any(map(tracker.subject.has, (faults.SUCCESS_WITHOUT_QUORUM, faults.QUORUM_IGNORED)))
+
+    def arrival_ms(write: Tracked, copy: Copy) -> float:
+        has_waited = max(copy.absent_ms, write.begun_ms + delay_ms - DELAY_RANGE_MS) < write.acknowledged_ms
+        return min(copy.present_ms, write.acknowledged_ms) if waits and has_waited else copy.present_ms
+
+    found = [(arrival_ms(write, copy), copy) for write in tracker.writes for copy in write.copies if copy.has_arrived]
+    return sorted(found, key=lambda each: each[0])
 
 
-def _waves(tracker: Tracker) -> Waves | None:
+def _waves(tracker: Tracker, delay_ms: float) -> Waves | None:
     """Split the copies at a silence of running followers that lasted until a second delay could have ended."""
-    begun_ms = tracker.writes[0].begun_ms
-    second_ms = _second_wave_ms(tracker)
-    arrivals = [(copy, _arrival_ms(write, copy)) for write in tracker.writes for copy in write.copies]
-    first = [copy for copy, ms in arrivals if ms < second_ms]
-    if not first:
-        return None
-    silent_ms = max(ms for _, ms in arrivals if ms < second_ms)
-    late_ms = max(begun_ms + SECOND_WAVE * DELAY_MS, silent_ms + SILENCE_MS)
-    rest = [copy for copy in tracker.copies if copy.absent_ms > late_ms]
-    is_silent = late_ms < second_ms and ran_between(tracker.follower_reads_ms, silent_ms, second_ms)
-    return Waves(first, rest, (silent_ms, second_ms)) if is_silent and any(c.has_arrived for c in rest) else None
+    arrivals = _arrivals(tracker, delay_ms)
+    for size, ((silent_ms, _), (next_ms, _)) in enumerate(itertools.pairwise(arrivals), 1):
+        late_ms = max(tracker.writes[0].begun_ms + SECOND_WAVE * delay_ms, silent_ms + SILENCE_SHARE * delay_ms)
+        if silent_ms < arrivals[0][0] + delay_ms and next_ms >= max(late_ms, _second_wave_ms(tracker, delay_ms)):
+            rest = [copy for copy in tracker.copies if copy.absent_ms > late_ms]
+            if any(copy.has_arrived for copy in rest) and ran_between(tracker.follower_reads_ms, silent_ms, next_ms):
+                return Waves([copy for _, copy in arrivals[:size]], rest, (silent_ms, next_ms))
+    return None
 
 
-async def _await_second_wave(tracker: Tracker) -> None:
-    """Wait until all copies have arrived, or a second wave is over."""
-    begun_ms, copies = tracker.writes[0].begun_ms, tracker.copies
-
-    def is_late(copy: Copy) -> bool:
-        return copy.has_arrived and copy.absent_ms > begun_ms + SECOND_WAVE * DELAY_MS
-
-    def is_complete() -> bool:
-        return all(copy.has_arrived for copy in copies)
-
-    if not await tracker.wait(lambda: any(copy.has_arrived for copy in copies), begun_ms + SECOND_WAVE * DELAY_MS):
-        return
-    await tracker.wait(lambda: is_complete() or any(map(is_late, copies)), begun_ms + 2 * DELAY_MS + OVERTIME_MS)
-    await tracker.wait(is_complete, tracker.subject.target.now_ms() + (1000 if len(tracker.writes) > 1 else 500))
+# --- one write ---
 
 
-async def single_write(subject: Subject) -> Tracker:
-    """One write under the fixed delay."""
+async def single_write(subject: Subject, delay_ms: float) -> Tracker:
+    """One write under a fixed delay, tracked until nothing of it is on its way any more."""
+    now_ms = subject.target.now_ms
     async with tracking(subject) as tracker:
         write = tracker.write()
         tracker.poll([write])
-        await _await_second_wave(tracker)
-        if all(copy.has_arrived for copy in write.copies):
-            await tracker.wait(lambda: write.put is not None, subject.target.now_ms() + 1000)
+
+        def is_over() -> bool:
+            last_ms = max([write.begun_ms, *(copy.present_ms for copy in write.copies if copy.has_arrived)])
+            is_overdue = now_ms() > last_ms + SECOND_WAVE * delay_ms + OVERTIME_MS
+            return write.is_complete or (is_overdue and write.put is not None)
+
+        await tracker.wait(is_over, write.begun_ms + (len(write.copies) + 1) * delay_ms + OVERTIME_MS)
     return tracker
 
 
-def delayed_share(write: Tracked) -> float:
-    """A lower bound of the longest delay of a copy that arrived, as a share of the fixed delay."""
-    return max((copy.absent_ms - write.begun_ms for copy in write.copies if copy.has_arrived), default=0.0) / DELAY_MS
-
-
-def found_delay_in_follower(subject: Subject, undelayed: Tracked, delayed: Tracked) -> None:
+def found_delay_in_follower(subject: Subject, undelayed: Tracked, delayed: Tracked, delay_ms: float) -> None:
     """Report that only the followers' variables delay a write."""
     quick_ms = max(copy.present_ms for copy in undelayed.copies if copy.has_arrived) - undelayed.begun_ms
     evidence = (
-        f"a delay of {DELAY_MS / 1000:g} s has its effect when the followers have it; when only the leader has it, the "
+        f"a delay of {delay_ms / 1000:g} s has its effect when the followers have it; when only the leader has it, the "
         f"copies arrive within {quick_ms:.0f} ms"
     )
     picture = by_write([undelayed, delayed], "Write 1: only the leader has the delay. Write 2: the followers too.")
@@ -112,23 +110,30 @@ def found_delay_in_follower(subject: Subject, undelayed: Tracked, delayed: Track
     subject.found(faults.DELAY_IN_FOLLOWER, evidence, picture, *lines)
 
 
-def judge_single_write(subject: Subject, tracker: Tracker) -> None:
-    """Judge whether the sends of one write are concurrent."""
-    [write], waves = tracker.writes, _waves(tracker)
+def judge_single_write(subject: Subject, tracker: Tracker, delay_ms: float) -> None:
+    """Judge whether the sends of one write are concurrent. That they are not must show in two writes."""
+    [write], waves = tracker.writes, _waves(tracker, delay_ms)
     arrived = sorted(copy.present_ms - write.begun_ms for copy in write.copies if copy.has_arrived)
     times = ", ".join(f"{ms / 1000:.1f}" for ms in arrived)
-    evidence = f"{subject.at_quorum}every delay {DELAY_MS / 1000:g} s, one write: its copies arrived after {times} s"
-    if waves is not None:
-        lacking = len(write.copies) - len(arrived)
-        evidence += f", and {lacking} later still" if lacking else ""
-        picture = by_follower([write], "When the copies of one write arrived.")
-        fault = faults.ONE_BY_ONE if len(waves.first) == 1 else faults.POOL
-        subject.found(fault, evidence, picture, f"time {subject.curl_write('a', '1')}")
-        subject.conclude(Verdict.SKIPPED, "the sends of a single write queue already", faults.ONE_BY_ONE, *QUEUE_FAULTS)
-    elif len(arrived) >= min(2, len(write.copies)) and arrived[-1] < 2 * DELAY_MS * 0.95:
-        subject.conclude(Verdict.OK, evidence, faults.ONE_BY_ONE)
-    else:
-        subject.conclude(Verdict.UNDECIDED, evidence, faults.ONE_BY_ONE)
+    evidence = f"{subject.at_quorum}every delay {delay_ms / 1000:g} s, one write: its copies arrived after {times} s"
+    # Sends that sleep in an event loop without yielding go out together, after the sum of their delays.
+    adds_up = len(write.copies) > 2 and write.delayed_ms > (len(write.copies) - 0.5) * delay_ms
+    if waves is not None or adds_up:
+        fault = faults.POOL if waves is not None and len(waves.first) > 1 else faults.ONE_BY_ONE
+        if fault in subject.suspected:
+            lacking = len(write.copies) - len(arrived)
+            evidence += f", and {lacking} later still" if lacking else ""
+            picture = by_follower([write], "When the copies of one write arrived.")
+            subject.found(fault, evidence, picture, f"time {subject.curl_write('a', '1')}")
+            why = "the sends of a single write queue already"
+            return subject.conclude(Verdict.SKIPPED, why, faults.ONE_BY_ONE, *QUEUE_FAULTS)
+        subject.suspected.add(fault)
+    elif len(arrived) >= min(2, len(write.copies)) and arrived[-1] < 2 * delay_ms * 0.95:
+        return subject.conclude(Verdict.OK, evidence, faults.ONE_BY_ONE)
+    return subject.conclude(Verdict.UNDECIDED, evidence, faults.ONE_BY_ONE, advice=READ_THE_CODE)
+
+
+# --- concurrent writes ---
 
 
 async def _burst(tracker: Tracker) -> list[asyncio.Task[bool | None]]:
@@ -146,64 +151,104 @@ def _burst_line(subject: Subject) -> str:
 
 
 async def _keys_at_leader(subject: Subject, writes: Sequence[Tracked], until_ms: float) -> int | None:
-    """How many of these writes the leader shows; `None` if it does not respond in time."""
-    try:
+    """How many of these writes the leader shows by then; `None` if it does not respond in time."""
+    lacking, count = list(writes), None
+    with suppress(TimeoutError):
         async with asyncio.timeout((until_ms - subject.target.now_ms()) / 1000):
-            return sum([bool(await subject.holds(subject.leader, write.key, write.value)) for write in writes])
-    except TimeoutError:
-        return None
+            while lacking:
+                await asyncio.sleep(0.5)
+                lacking = [w for w in lacking if not await subject.holds(subject.leader, w.key, w.value)]
+                count = len(writes) - len(lacking)
+    return count
 
 
-async def probe_burst(subject: Subject, *, holds_lock: bool) -> None:
-    """Judge whether the sends of concurrent writes wait for each other, under the fixed delay.
+class Bursts:
+    """Judges whether the sends of concurrent writes wait for each other, from one burst or several.
 
     `holds_lock`: a write that waits is known to hold up others. Else the keys on the leader show how many it has begun.
     """
-    async with tracking(subject) as tracker:
-        reads = await _burst(tracker)
-        begun_ms = tracker.writes[0].begun_ms
-        await asyncio.sleep(0.5)
-        at_leader = await _keys_at_leader(subject, tracker.writes, begun_ms + 0.95 * DELAY_MS)
-        if at_leader is None:  # Its threads are all busy: with about as many writes as it served reads.
-            at_leader = max(sum(read.done() for read in reads), 1)
-        await tracker.wait(lambda: False, begun_ms + DELAY_MS + 1000 * WRITES * STAGGER_S)
-        tracker.poll(tracker.writes)
-        await _await_second_wave(tracker)
-    copies, waves = tracker.copies, _waves(tracker)
-    setting = f"{subject.at_quorum}every delay {DELAY_MS / 1000:g} s, {WRITES} writes at once"
-    if waves is not None and len(waves.rest) >= FEWEST_LATE:
-        return _judge_waves(subject, tracker, waves, 1 if holds_lock else at_leader, setting)
-    in_time = sum(
-        _arrival_ms(write, copy) < _second_wave_ms(tracker) for write in tracker.writes for copy in write.copies
-    )
-    evidence = f"{setting}: {in_time} of {len(copies)} copies arrived before a second delay could end"
-    is_one_wave = in_time > len(copies) - FEWEST_LATE
-    if is_one_wave:
-        return subject.conclude(Verdict.OK, evidence, *QUEUE_FAULTS)
-    why = "but not in waves: the leader or the machine is too slow to tell"
-    return subject.conclude(Verdict.UNDECIDED, f"{evidence}, {why}", *QUEUE_FAULTS)
 
+    def __init__(self, subject: Subject, *, holds_lock: bool) -> None:
+        self.is_drained = True
+        """Nothing of the latest burst is on its way."""
+        self.had_waves = False
+        """The latest burst had waves; if it decided nothing, another one may confirm them."""
+        self._subject = subject
+        self._holds_lock = holds_lock
+        self._sizes: list[int] = []
 
-def _judge_waves(subject: Subject, tracker: Tracker, waves: Waves, at_leader: int, setting: str) -> None:
-    followers, size = len(subject.followers), len(waves.first)
-    silent_s = (waves.silence_ms[1] - waves.silence_ms[0]) / 1000
-    evidence = f"{setting}: the copies stood still at {size} of {len(tracker.copies)} for {silent_s:.1f} s"
-    handled = math.ceil(size / followers)
-    is_batched = sum(copy.has_arrived for copy in tracker.copies) > 4 * size
-    picture = by_follower(tracker.writes, "When the copies of concurrent writes arrived. Later waves are not shown.")
-    lines = _burst_line(subject)
-    if is_batched:
-        subject.conclude(Verdict.OK, f"{evidence}; the others followed together, as in a batch", *QUEUE_FAULTS)
-    elif size % followers == 0 and 0 < at_leader < WRITES and abs(at_leader - handled) <= min(handled // 2, 2):
-        evidence += f"; the leader handled {counted(handled, 'write')} at a time"
-        if handled < EXERCISE_CONCURRENCY:
-            subject.found(faults.REQUESTS_QUEUE, evidence, picture, lines)
-        subject.conclude(Verdict.OK, evidence, *QUEUE_FAULTS)
-    elif handled < at_leader < WRITES or ran_between(tracker.leader_reads_ms, *waves.silence_ms):
-        subject.found(faults.POOL, evidence, picture, lines)
-        subject.conclude(Verdict.OK, "the leader took more writes than it sent", faults.REQUESTS_QUEUE)
-    else:
-        subject.conclude(Verdict.UNDECIDED, f"{evidence}, but the leader stood still too", *QUEUE_FAULTS)
+    async def probe(self, delay_ms: float) -> None:
+        """One burst under this fixed delay."""
+        subject = self._subject
+        async with tracking(subject) as tracker:
+            reads = await _burst(tracker)
+            begun_ms = tracker.writes[0].begun_ms
+            at_leader = await _keys_at_leader(subject, tracker.writes, begun_ms + 0.95 * delay_ms)
+            served = sum(read.done() and read.result() is not None for read in reads)
+            await tracker.wait(lambda: False, begun_ms + delay_ms + 1000 * WRITES * STAGGER_S)
+            tracker.poll(tracker.writes)
+            await self._await_second_wave(tracker, delay_ms)
+        copies, waves = tracker.copies, _waves(tracker, delay_ms)
+        self.is_drained = all(write.is_complete for write in tracker.writes)
+        self.had_waves = waves is not None and len(waves.rest) >= FEWEST_LATE
+        setting = f"{subject.at_quorum}every delay {delay_ms / 1000:g} s, {WRITES} writes at once"
+        if waves is not None and self.had_waves:
+            # If its threads are all busy, then with about as many writes as it served reads.
+            begun = 1 if self._holds_lock else max(served, 1) if at_leader is None else at_leader
+            return self._judge_waves(tracker, waves, begun, setting, is_long=delay_ms >= DELAY_MS)
+        in_time = sum(ms < _second_wave_ms(tracker, delay_ms) for ms, _ in _arrivals(tracker, delay_ms))
+        evidence = f"{setting}: {in_time} of {len(copies)} copies arrived before a second delay could end"
+        if in_time > len(copies) - FEWEST_LATE:
+            return subject.conclude(Verdict.OK, evidence, *QUEUE_FAULTS)
+        why = f"{evidence}, but not in waves: the leader or the machine is too slow to tell"
+        return subject.conclude(Verdict.UNDECIDED, why, *QUEUE_FAULTS, advice=READ_THE_CODE)
+
+    async def _await_second_wave(self, tracker: Tracker, delay_ms: float) -> None:
+        """Wait until all copies have arrived, or a second wave is over."""
+        copies, now_ms = tracker.copies, self._subject.target.now_ms
+
+        def is_complete() -> bool:
+            return all(copy.has_arrived for copy in copies)
+
+        await tracker.wait(lambda: any(c.has_arrived for c in copies), now_ms() + delay_ms + OVERTIME_MS)
+        await tracker.wait(lambda: is_complete() or bool(_waves(tracker, delay_ms)), now_ms() + delay_ms + OVERTIME_MS)
+        await tracker.wait(is_complete, now_ms() + min(delay_ms / 2, 2000))
+
+    def _judge_waves(self, tracker: Tracker, waves: Waves, at_leader: int, setting: str, *, is_long: bool) -> None:
+        subject, copies, size = self._subject, tracker.copies, len(waves.first)
+        silent_s = (waves.silence_ms[1] - waves.silence_ms[0]) / 1000
+        evidence = f"{setting}: the copies stood still at {size} of {len(copies)} for {silent_s:.1f} s"
+        handled, arrived = math.ceil(size / len(subject.followers)), sum(copy.has_arrived for copy in copies)
+        picture = by_follower(tracker.writes, "When the copies of concurrent writes arrived, until the second wave.")
+        serves_reads = ran_between(tracker.leader_reads_ms, *waves.silence_ms)
+        is_repeated = any(abs(size - earlier) <= size // 10 for earlier in self._sizes)
+        self._sizes.append(size)
+        limits_requests = 0 < at_leader < WRITES and abs(at_leader - handled) <= min(handled // 2, 2)
+        limits_requests &= size % len(subject.followers) == 0
+        is_plain = is_long and serves_reads and 2 * size <= len(copies) and not limits_requests
+        if arrived > max(4 * size, len(copies) - FEWEST_LATE):
+            subject.conclude(Verdict.OK, f"{evidence}; the others followed together, as in a batch", *QUEUE_FAULTS)
+        elif arrived > 4 * size or not (is_plain or is_repeated):
+            why = f"{evidence}, which a stall of the machine may explain"
+            subject.conclude(Verdict.UNDECIDED, why, *QUEUE_FAULTS, advice=READ_THE_CODE)
+        elif limits_requests:
+            evidence += f"; the leader handled {counted(handled, 'write')} at a time"
+            if handled < EXERCISE_CONCURRENCY:
+                subject.found(faults.REQUESTS_QUEUE, evidence, picture, _burst_line(subject))
+                subject.conclude(Verdict.SKIPPED, "requests queue before their sends can", faults.POOL)
+            else:
+                subject.conclude(Verdict.OK, evidence, *QUEUE_FAULTS)
+        elif serves_reads or handled < at_leader:
+            subject.found(faults.POOL, evidence, picture, _burst_line(subject))
+            if at_leader >= EXERCISE_CONCURRENCY or (serves_reads and not at_leader):
+                subject.conclude(Verdict.OK, "the leader served requests while sends queued", faults.REQUESTS_QUEUE)
+            else:
+                why = f"the leader took only {counted(at_leader, 'write')}, perhaps because its sends queue"
+                advice = "cure the pool, and check again"
+                subject.conclude(Verdict.UNDECIDED, why, faults.REQUESTS_QUEUE, advice=advice)
+        else:
+            why = f"{evidence}, but the leader stood still too"
+            subject.conclude(Verdict.UNDECIDED, why, *QUEUE_FAULTS, advice=READ_THE_CODE)
 
 
 async def probe_random_burst(subject: Subject, longest_ms: float) -> None:
@@ -225,6 +270,9 @@ async def probe_random_burst(subject: Subject, longest_ms: float) -> None:
         picture = by_follower(tracker.writes, "When the copies of concurrent writes arrived.")
         subject.found(faults.POOL, evidence, picture, _burst_line(subject))
     elif late:
-        subject.conclude(Verdict.UNDECIDED, f"{evidence}, which a busy machine may explain", faults.POOL)
+        subject.conclude(
+            Verdict.UNDECIDED, f"{evidence}, which a busy machine may explain", faults.POOL, advice=READ_THE_CODE
+        )
     else:
-        subject.conclude(Verdict.OK, f"{evidence}; only a small pool would show", faults.POOL)
+        why = f"{evidence}, so there is no small pool; a larger one shows only with the project's folder"
+        subject.conclude(Verdict.SKIPPED, why, faults.POOL)

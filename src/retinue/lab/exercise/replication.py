@@ -75,6 +75,8 @@ class ReplicationProbe:
         self._clients = itertools.count(1)
         self._is_writing = False
         self.racers = min(RACERS, self._concurrency)
+        self.fewest_raced = FEWEST_KEYS
+        """The keys that get concurrent writes, and those that get a concurrent delete, even after `phase_ms`."""
 
     def client(self) -> RecordingClient:
         """A new client, whose values are unique."""
@@ -104,12 +106,11 @@ class ReplicationProbe:
                 await self._phase(Kind.LATE_DELETE, min(self._count, LATE_DELETES), self._put)
             await self._phase(Kind.ONCE, self._count, self._put)
             progress(0.3, "keys that are overwritten concurrently")
-            await self._phase(
-                Kind.RACED, self._count, self._race, self.racers, FEWEST_RACED_KEYS if loses else FEWEST_KEYS
-            )
+            fewest = FEWEST_RACED_KEYS if loses else self.fewest_raced
+            await self._phase(Kind.RACED, self._count, self._race, self.racers, fewest)
             if deletes:
                 progress(0.6, "keys that are deleted concurrently")
-                await self._phase(Kind.RACED_DELETE, self._count, self._put_and_delete)
+                await self._phase(Kind.RACED_DELETE, self._count, self._put_and_delete, 1, self.fewest_raced)
                 keys = self.watch.keys = self.keys[Kind.LATE_DELETE]
                 await self.watch.poll()
                 await closed_loop(keys, self._concurrency, lambda key: self.client().delete(key))

@@ -9,10 +9,11 @@ from retinue.lab.exercise import faults
 from retinue.lab.exercise.findings import Grid, Tone, Verdict
 from retinue.lab.exercise.subject import Subject
 
-MARGIN_MS = 1000.0
-READY_MS = 5000.0
+MARGIN_MS = 2000.0
+READY_MS = 10_000.0
 """A restarted leader may refuse writes for this long."""
 POLL_S = 0.1
+BY_HAND = "write a key three times, restart the leader, write it again, and read it at the followers"
 
 
 async def probe_versions(
@@ -22,18 +23,19 @@ async def probe_versions(
     target, fault = subject.target, faults.VERSIONS_RESTART
     holders = {key: [node for node in subject.followers if (await target.read(node, key)).cell] for key in keys[-1:]}
     if not any(holders.values()):
-        return subject.conclude(Verdict.UNDECIDED, "no overwritten key is on a follower", fault)
+        return subject.conclude(Verdict.UNDECIDED, "no overwritten key is on a follower", fault, advice=BY_HAND)
     [(key, followers)] = holders.items()
     await restart()
+    await subject.put()  # The first write of a process is slow.
     ready_ms = subject.target.now_ms() + READY_MS
-    put = await subject.put(key, timeout_ms=longest_ms + 2 * MARGIN_MS)
+    put = await subject.put(key)
     while not await subject.holds(subject.leader, key, put.value):
         if subject.target.now_ms() > ready_ms:
             why = f"after its restart the leader took no write: {put.response_text}"
-            return subject.conclude(Verdict.UNDECIDED, why, fault)
+            return subject.conclude(Verdict.UNDECIDED, why, fault, advice=BY_HAND)
         await asyncio.sleep(0.5)
-        put = await subject.put(key, timeout_ms=longest_ms + 2 * MARGIN_MS)
-    ends_ms = max(subject.target.now_ms(), put.written.begun_ms + longest_ms) + MARGIN_MS
+        put = await subject.put(key)
+    ends_ms = subject.target.now_ms() + longest_ms + put.written.latency_ms + MARGIN_MS
     while True:
         is_last = subject.target.now_ms() > ends_ms
         held = await asyncio.gather(*(subject.holds(node, key, put.value) for node in followers))
@@ -45,7 +47,9 @@ async def probe_versions(
             break
         await asyncio.sleep(POLL_S)
     if None in held or put.written.response is None:
-        return subject.conclude(Verdict.UNDECIDED, "after a restart of the leader a node did not respond", fault)
+        return subject.conclude(
+            Verdict.UNDECIDED, "after a restart of the leader a node did not respond", fault, advice=BY_HAND
+        )
     how = "acknowledged" if put.is_acknowledged else "stored"
     evidence = f"after its restart the leader {how} an overwrite, and {len(followers)} followers kept the old value"
     rows: dict[str, list[tuple[str, Tone]]] = {subject.leader: [("new", "neutral")]}

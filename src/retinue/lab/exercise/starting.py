@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import re
 import time
 from collections.abc import Sequence
 
 from retinue.core.events import Outcome
-from retinue.lab.exercise import faults
+from retinue.errors import ClusterError
+from retinue.lab.exercise import faults, queues
+from retinue.lab.exercise.budget import Budget
 from retinue.lab.exercise.delays import SingleWrites
 from retinue.lab.exercise.findings import Grid, Tone, Verdict
 from retinue.lab.exercise.nodes import NodeExited, Nodes
@@ -22,8 +25,13 @@ from retinue.lab.targets.receipts import Receipts, words_of
 
 MIN_DELAY_MS, MAX_DELAY_MS = 100.0, 800.0
 FIRST_WRITE_TIMEOUT_S = 6.0
+LAST_WRITE_TIMEOUT_S = 15.0
+"""Where a slow write must not pass for a failed one, as under the project's own settings."""
 WARM_UP_S = 6.0
-"""A leader may refuse writes for this long while it finds its followers."""
+"""A leader may refuse writes for this long while it finds its followers. A slow one gets a second try in any case."""
+DISCOVERIES = 3
+SLOW_DISCOVERY_S = 10.0
+"""A discovery that takes longer may have missed a route by a timeout."""
 
 _BAD_INPUT = re.compile(r"(?i)KeyError|ValueError|invalid literal|FormatException|JSONDecodeError|validation")
 """Signs that a server wants other fields or types, and has no better way to say so."""
@@ -49,7 +57,7 @@ async def warm_up(subject: Subject, timeout_s: float = FIRST_WRITE_TIMEOUT_S) ->
     puts: list[Put] = []
     ends_s = time.monotonic() + WARM_UP_S
     while sum(put.is_acknowledged for put in puts) < 2:
-        if time.monotonic() > ends_s:
+        if time.monotonic() > ends_s and len(puts) > 2:
             if any(put.is_acknowledged for put in puts):
                 break
             raise Unhealthy(subject.target.api.dialect.write, puts)
@@ -70,7 +78,8 @@ async def discover_with_retries(subject: Subject, urls: dict[str, str], search: 
     pools = pools_at(urls, token)
     leader, *followers = pools.values()
     ends_s = time.monotonic() + WARM_UP_S
-    while True:
+    for number in itertools.count(1):
+        slow_s = time.monotonic() + SLOW_DISCOVERY_S
         try:
             api = await discover(leader, followers, search)
         except NotDiscovered as error:
@@ -78,21 +87,22 @@ async def discover_with_retries(subject: Subject, urls: dict[str, str], search: 
             # After an acknowledgement the read may be missing; but under a wrong unit the true write may hang.
             has_success = any(_put_of(each).is_acknowledged for each in error.attempts)
             if not failing or (has_success and all(each.response for each in failing)):
-                raise
-            evident = [each for each in failing if search.named or _is_write_route(each, error.attempts)]
-            if time.monotonic() > ends_s:
+                if number > 1 or time.monotonic() < slow_s:
+                    raise
+            elif number > 1 and time.monotonic() > ends_s:
+                evident = [each for each in failing if search.named or _is_write_route(each, error.attempts)]
                 first = (evident or failing)[0]
                 raise Unhealthy(
                     first.route, [_put_of(first)], error, is_evident=bool(evident) and not has_success
                 ) from None
         else:
             subject.connect(pools, api)
-            if api.receipts.has_examples:
-                return await warm_up(subject, search.write_timeout_s)
-            # Its writes have only just begun to work, if they do now: what was learned without them is incomplete.
+            # What was learned while the writes did not work yet, or were slow, is incomplete.
+            has_all = api.dialect.delete is not None and api.is_replicated
+            is_complete = api.receipts.has_examples and (has_all or number > 1 or time.monotonic() < slow_s)
             await warm_up(subject, search.write_timeout_s)
-            if time.monotonic() > ends_s + WARM_UP_S:
-                return None
+            if is_complete or (number >= DISCOVERIES and time.monotonic() > ends_s + WARM_UP_S):
+                return
         await asyncio.sleep(0.5)
 
 
@@ -131,9 +141,8 @@ def judge_unhealthy(subject: Subject, error: Unhealthy, log: str = "", caveat: s
         raise error.undiscovered
     evidence = f"with all nodes up, no write is acknowledged: {error.route.method} {error.route.path} got {error}"
     if caveat or not (last.reports_failure or "no response within" in last.written.detail):
-        subject.conclude(
-            Verdict.UNDECIDED, f"{evidence}; {caveat or 'the response could not be read'}", faults.WRITES_FAIL
-        )
+        advice = caveat or "the response could not be read: send that request with curl, and read the leader's log"
+        subject.conclude(Verdict.UNDECIDED, evidence, faults.WRITES_FAIL, advice=advice)
         return
     lines = [curl(error.route, "$LEADER", "a", "1", "-i"), *(f"# log: {line}" for line in log.splitlines())]
     responses: list[tuple[str, Tone]] = [(str(put.written.status or "none"), "bad") for put in error.puts[-8:]]
@@ -146,10 +155,10 @@ def judge_unhealthy(subject: Subject, error: Unhealthy, log: str = "", caveat: s
 class Starter:
     """Starts the nodes with a setup, and keeps the subject connected to them."""
 
-    def __init__(self, subject: Subject, nodes: Nodes, named: Dialect | None) -> None:
+    def __init__(self, subject: Subject, nodes: Nodes, named: Dialect | None, budget: Budget) -> None:
         self.setup = Setup()
-        """That of the latest start, and in the next field the time that it took."""
-        self.start_s = 0.0
+        """That of the latest start."""
+        self._budget = budget
         self._subject = subject
         self._nodes = nodes
         self._search = Search(named, ("/", *nodes.source_paths), False, FIRST_WRITE_TIMEOUT_S)
@@ -167,9 +176,15 @@ class Starter:
         values = setup.values(variables)
         subject.settings_line = " ".join(f"{name}={text}" for name, text in values.items())
         subject.progress(f"starting with {subject.settings_line or 'its own settings'}")
-        begun_s = time.monotonic()
-        self._urls = await self._nodes.start(values, (followers or setup).values(variables))
-        self.setup, self.start_s = setup, time.monotonic() - begun_s
+        following = (followers or setup).values(variables)
+        with self._budget.stopped():
+            try:
+                self._urls = await self._nodes.start(values, following)
+            except ClusterError as error:
+                if isinstance(error, NodeExited) or not self._urls:
+                    raise
+                self._urls = await self._nodes.start(values, following)  # It has started before.
+        self.setup = setup
         subject.quorum = setup.quorum if variables.quorum else None
         subject.max_delay_ms = setup.max_ms if setup.unit else None
         if self._api is not None:
@@ -178,7 +193,8 @@ class Starter:
     async def restart_leader(self) -> None:
         """Restart the leader alone."""
         assert self._api is not None
-        self._urls[self._subject.leader] = await self._nodes.restart(self._subject.leader)
+        with self._budget.stopped():
+            self._urls[self._subject.leader] = await self._nodes.restart(self._subject.leader)
         self._subject.connect(pools_at(self._urls), self._api)
 
     async def first_start(self, quorum: int) -> SingleWrites:
@@ -199,22 +215,42 @@ class Starter:
                     await self._try(Setup())
                     works = True
                 continue
-            if setup.unit is None or not writes.has_wrong_unit:
+            if setup.unit is None:
                 return writes
+            if not writes.is_clearly_delayed:
+                await writes.run(4)
+            if not writes.has_wrong_unit:
+                # A number of seconds, read as milliseconds, is no delay; but a busy machine may look like one.
+                if writes.is_clearly_delayed or setup.unit.ms < 1000:
+                    return writes
+                if await self._has_effect(setup, writes):
+                    return await self._try(setup)
             works = True
             if not self._subject.target.api.is_replicated:  # The followers could not show how they are read.
                 self._api = None
         return await self._try(Setup())
 
+    async def _has_effect(self, setup: Setup, short: SingleWrites) -> bool:
+        """Whether a long delay in this unit makes the copies later than they were in the `short` writes."""
+        delay_ms = max(queues.DELAY_MS, 2 * short.slowest_ms)
+        await self.start(setup.with_delays(delay_ms - queues.DELAY_RANGE_MS, delay_ms))
+        self._subject.progress("the unit of the delays")
+        for _ in range(2):  # The first write may be slow anyway.
+            [write] = (await queues.single_write(self._subject, delay_ms)).writes
+            if write.arrived_ms - write.begun_ms < short.slowest_ms + delay_ms / 4:
+                return False
+        return True
+
     async def _try(self, setup: Setup) -> SingleWrites:
         subject = self._subject
+        search = self._search._replace(write_timeout_s=LAST_WRITE_TIMEOUT_S) if setup == Setup() else self._search
         await self.start(setup)
         if self._api is None:
             subject.progress("discovering the API")
-            await discover_with_retries(subject, self._urls, self._search)
+            await discover_with_retries(subject, self._urls, search)
             self._api = subject.target.api
         else:
-            await warm_up(subject)
+            await warm_up(subject, search.write_timeout_s)
         writes = SingleWrites(subject, setup.min_ms)
         subject.progress("single writes")
         await writes.run(2)

@@ -48,6 +48,8 @@ class Subject:
         """Those settings, as the project spells them."""
         self.about: dict[str, str] = {}
         """What was discovered, for the report."""
+        self.suspected: set[Fault] = set()
+        """Faults that showed once, in a way that a hiccup of the machine can fake. A second time counts."""
         self._findings: dict[str, Finding] = {}
         self._prefix = f"check{secrets.token_hex(2)}"
         self._numbers = itertools.count(1)

@@ -1,7 +1,7 @@
 """Tracked writes: polling the followers bounds the time at which each copy arrived.
 
 A read that lacks a value began before its arrival, and one that has it ended after. A busy machine widens these
-bounds, but cannot make them wrong.
+bounds, but cannot make them wrong. It can make a copy late, though: reads at the leader are the control for that.
 """
 
 from __future__ import annotations
@@ -21,10 +21,12 @@ T = TypeVar("T")
 POLL_S = 0.03
 POLL_SHARE = 0.04
 """The pause between polls grows to this share of a write's age, which spares the nodes."""
+LONGEST_POLL_S = 0.2
 LEADER_POLL_S = 0.07
 STALL_MS = 120.0
 """A read at the leader that takes longer has found it blocked, or the machine busy."""
-WRITE_TIMEOUT_S = 20.0
+WRITE_TIMEOUT_S = 60.0
+IDLE_READS = 6
 
 
 @dataclass
@@ -53,6 +55,24 @@ class Tracked:
     """`None` while there is no response."""
     stall_ms: float = 0.0
     """For how long the leader served no reads while this was the latest write."""
+    leader_read_ms: float = 0.0
+    """The longest read at the leader in that time, and in the next field at a follower."""
+    follower_read_ms: float = 0.0
+
+    @property
+    def noise_ms(self) -> float:
+        """By how much a leader that did not run may have held a send back."""
+        return max(self.stall_ms, self.leader_read_ms)
+
+    @property
+    def delayed_ms(self) -> float:
+        """A lower bound of the longest time that a copy took which arrived."""
+        return max((copy.absent_ms - self.begun_ms for copy in self.copies if copy.has_arrived), default=0.0)
+
+    @property
+    def arrived_ms(self) -> float:
+        """When all copies had arrived at the latest; infinite while one is missing, or none is tracked."""
+        return max((copy.present_ms for copy in self.copies), default=math.inf)
 
     @property
     def is_complete(self) -> bool:
@@ -82,11 +102,12 @@ class Tracker:
         """The copies of all writes."""
         return [copy for write in self.writes for copy in write.copies]
 
-    def write(self) -> Tracked:
-        """Begin a write to a new key."""
+    def write(self, followers: Sequence[str] | None = None) -> Tracked:
+        """Begin a write to a new key, with copies on these followers, or on all; on none if they cannot be read."""
         subject = self.subject
         now_ms = subject.target.now_ms()
-        copies = [Copy(node, now_ms) for node in subject.followers]
+        nodes = subject.followers if followers is None else followers
+        copies = [Copy(node, now_ms) for node in nodes if subject.target.api.follower_reader is not None]
         write = Tracked(subject.new_name(), subject.new_name(), now_ms, copies)
 
         async def send() -> None:
@@ -102,13 +123,14 @@ class Tracker:
         self._tasks.append(task := asyncio.create_task(coroutine))
         return task
 
-    def poll(self, writes: Sequence[Tracked]) -> None:
+    def poll(self, writes: Sequence[Tracked], *, reads_leader: bool = True) -> None:
         """Begin to poll for these writes, and stop polling for earlier ones."""
         is_first, self._polled = not self._polled, writes
         if is_first:
-            for index in range(len(self.subject.followers)):
+            for index in range(len(writes[0].copies)):
                 self.run(self._poll(index))
-            self.run(self._poll_leader())
+            if reads_leader:
+                self.run(self._poll_leader())
 
     async def wait(self, condition: Callable[[], bool], until_ms: float) -> bool:
         """Wait for a condition, at most until a time. Return whether it holds."""
@@ -120,6 +142,7 @@ class Tracker:
         async def read(write: Tracked) -> None:
             copy = write.copies[index]
             seen = await self.subject.target.read(copy.node, write.key)
+            write.follower_read_ms = max(write.follower_read_ms, seen.ended_ms - seen.begun_ms)
             if seen.cell is not None and seen.cell.value == write.value:
                 copy.present_ms = seen.ended_ms
             elif seen.responded:
@@ -128,21 +151,23 @@ class Tracker:
 
         while True:
             lacking = [write for write in self._polled if not write.copies[index].has_arrived]
-            # Reading them all would slow a small server down. Queues are served in order, so these show a change.
-            chosen = [*lacking[:2], *lacking[2:][-1:]]
+            # Reading them all would slow a small server down. Most queues are served in order, so the first two show a
+            # change; the others take turns.
+            chosen = [*lacking[:2], *sorted(lacking[2:], key=lambda write: write.copies[index].absent_ms)[:1]]
             await asyncio.gather(*map(read, chosen))
             if not any(write.copies[index].has_arrived for write in chosen):
                 age_s = (self.subject.target.now_ms() - self._polled[0].begun_ms) / 1000
-                await asyncio.sleep(max(POLL_S, POLL_SHARE * age_s))
+                await asyncio.sleep(min(max(POLL_S, POLL_SHARE * age_s), LONGEST_POLL_S))
 
     async def _poll_leader(self) -> None:
         key = self.subject.new_name()
         while True:
             seen = await self.subject.target.read(self.subject.leader, key)
+            write, took_ms = self.writes[-1], seen.ended_ms - seen.begun_ms
             if seen.responded:
                 self.leader_reads_ms.append(seen.ended_ms)
-            if (took_ms := seen.ended_ms - seen.begun_ms) > STALL_MS:
-                self.writes[-1].stall_ms += took_ms
+            write.leader_read_ms = max(write.leader_read_ms, took_ms)
+            write.stall_ms += took_ms if took_ms > STALL_MS else 0.0
             await asyncio.sleep(LEADER_POLL_S)
 
     async def close(self) -> None:
@@ -160,6 +185,16 @@ async def tracking(subject: Subject) -> AsyncIterator[Tracker]:
         yield tracker
     finally:
         await tracker.close()
+
+
+async def idle_noise_ms(subject: Subject) -> float:
+    """The control measurement: the longest of a few reads at a leader that has nothing else to do."""
+    key, longest_ms = subject.new_name(), 0.0
+    for _ in range(IDLE_READS):
+        seen = await subject.target.read(subject.leader, key)
+        longest_ms = max(longest_ms, seen.ended_ms - seen.begun_ms)
+        await asyncio.sleep(POLL_S)
+    return longest_ms
 
 
 def ran_between(reads_ms: Iterable[float], begun_ms: float, ended_ms: float) -> bool:
