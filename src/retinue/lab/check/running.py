@@ -17,14 +17,14 @@ from retinue.lab.check.result import Checked
 from retinue.lab.compose.project import Project, load
 from retinue.lab.compose.safety import refuse_unsafe
 from retinue.lab.compose.stack import Options, opened
+from retinue.lab.exercise.budget import LIMIT_S
 from retinue.lab.exercise.findings import Verdict
 from retinue.lab.exercise.procedure import ProjectCheck, check_running
 from retinue.lab.exercise.subject import Progress, Subject, pools_at
 from retinue.lab.targets.dialects import Dialect
 from retinue.lab.targets.http import fetch, is_follower
 
-PROBES_TIMEOUT_S = 300.0
-"""Every probe has its own timeouts. This one ends a check that runs into all of them."""
+PROBES_TIMEOUT_S = LIMIT_S
 
 
 class Running(NamedTuple):
@@ -44,9 +44,6 @@ def _recorded(checked: Checked, subject: Subject) -> Iterator[None]:
         yield
     except RetinueError as error:
         checked.error, checked.error_code = error.detail, error.exit_code
-    except TimeoutError:
-        checked.error = f"The probes did not end within {PROBES_TIMEOUT_S:g} s: see whether the nodes hang."
-        checked.error_code = EXIT_FAILED
     except OSError as error:
         checked.error, checked.error_code = f"The project cannot be read or copied: {error}.", EXIT_FAILED
     except Exception as error:  # One project must not cost a grader the others.
@@ -55,7 +52,7 @@ def _recorded(checked: Checked, subject: Subject) -> Iterator[None]:
         checked.error_code = EXIT_FAILED
     checked.about = subject.about
     if not checked.findings and subject.about:
-        checked.findings = subject.findings(Verdict.UNDECIDED, "the check ended early")
+        checked.findings = subject.findings(Verdict.UNDECIDED, "the check ended early", "see the error")
 
 
 async def check_folder(
@@ -78,8 +75,7 @@ async def check_folder(
                 await stack.build()
                 checked.build_s = round(time.monotonic() - begun_s, 1)
                 check = ProjectCheck(subject, stack, named, stack.follower_count // 2 + 1)
-                async with asyncio.timeout(PROBES_TIMEOUT_S):
-                    checked.findings = await check.run()
+                checked.findings = await check.run(PROBES_TIMEOUT_S)
                 if plots:
                     plotting_s = -time.monotonic()
                     await plot_project(checked, subject, check.starter, stack.variables)
@@ -109,8 +105,7 @@ async def check_url(server: Running, named: Dialect | None, plots: bool, progres
                 raise SettingsError(
                     f"The server at {server.url} reports that it is a follower: give the leader's address."
                 )
-        async with asyncio.timeout(PROBES_TIMEOUT_S + 100 * (server.max_delay_ms or 0) / 1000):
-            checked.findings = await check_running(subject, urls, named, server.token)
+        checked.findings = await check_running(subject, urls, named, server.token, PROBES_TIMEOUT_S)
         checked.check_s = round(time.monotonic() - begun_s, 1)
         if plots:
             await plot_running(checked, subject)
