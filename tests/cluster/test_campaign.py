@@ -40,6 +40,7 @@ def campaign(shared: SharedCluster, seed: int, schedules: int, write_quorum: int
     print(f"{len(load.history)} operations, {load.acknowledged()} acknowledged writes")
 
 
+@pytest.mark.long
 def test_a_short_campaign(shared: SharedCluster) -> None:
     campaign(shared, 2, 3)
 

@@ -43,6 +43,7 @@ def damage(cluster: Cluster, name: str) -> None:
     log.write_bytes(content)
 
 
+@pytest.mark.long
 def test_wiped_followers_come_back_as_learners_and_are_admitted(shared: SharedCluster) -> None:
     cluster = shared.cluster
     for number in range(50):

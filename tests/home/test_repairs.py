@@ -149,6 +149,7 @@ def test_a_database_that_another_program_has_open_stays(tmp_path) -> None:
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.long
 def test_one_machine_moves_then_all_and_a_clone_may_not(machines) -> None:
     three(machines)
     assert "is not an address" in machines.run("b", "move", "b=10.0.0.2", code=2)
@@ -230,6 +231,7 @@ def test_a_refused_move_leaves_the_node_running(machines) -> None:
     machines.run("a", "put", "color", "blue")
 
 
+@pytest.mark.long
 def test_a_wiped_node_at_another_members_old_address_does_not_take_its_name(machines) -> None:
     three(machines)
     machines.run("b", "stop"), machines.kill("c")
