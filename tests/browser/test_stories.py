@@ -47,6 +47,7 @@ def near(median_ms: int, *, theory_ms: int, error_ms: int) -> bool:
     return abs(median_ms - theory_ms) <= 5 * error_ms
 
 
+@pytest.mark.long
 def test_one_is_nearly_always_early_and_one_late(reader: Reader) -> None:
     reader.press("Begin")
     reader.reads("Paint on the leader")
@@ -80,6 +81,7 @@ def test_the_page_pauses_when_a_client_gets_its_response(reader: Reader) -> None
     expect(reader.page.locator("li.behind")).to_have_count(4)
 
 
+@pytest.mark.long
 def test_dead_followers_were_slack(reader: Reader) -> None:
     reader.begin("Slack")
     reader.press("Show me")

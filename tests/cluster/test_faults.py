@@ -9,6 +9,8 @@ import socket
 from contextlib import closing
 from pathlib import Path
 
+import pytest
+
 from retinue.checking.history import Level, OperationOutcome
 from retinue.client.exchange import Response, ResponseLost
 from retinue.cluster.local import Cluster
@@ -121,6 +123,7 @@ async def test_a_session_read_waits_for_a_follower_that_is_behind(shared: Shared
 # --- the leader is lost, or another node is promoted ---
 
 
+@pytest.mark.long
 def test_nodes_are_killed_and_restarted_under_load(shared: SharedCluster) -> None:
     cluster = shared.cluster
     with shared.load() as load:

@@ -6,6 +6,8 @@ import time
 from contextlib import closing
 from typing import Any
 
+import pytest
+
 from retinue.cluster.ports import free_ports
 from retinue.dashboard.restore import GRACE_S
 from tests.dashboard.conftest import Live
@@ -87,6 +89,7 @@ def test_a_quorum_that_cannot_be_changed_now_is_restored_later(healed: Live) -> 
     wait_until(lambda: current_config(healed) == original, "the quorum is restored")
 
 
+@pytest.mark.long
 def test_the_restore_waits_for_a_leader(healed: Live) -> None:
     """A remaining follower reports the write quorum of its settings, not the cluster's current one."""
     wait_until(lambda: current_config(healed)["write_quorum"] == 2, "earlier tests are over")
