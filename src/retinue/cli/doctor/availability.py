@@ -86,6 +86,9 @@ def _own_machine(survey: Survey) -> Iterator[Finding]:
             f"The node on this machine is no member of the cluster at {_reference_url(survey)}.",
             [Cure(leave)],
         )
+    elif status and (others := survivors.unverified(survey)):
+        problem = f"{survey.label(others[0])} and this machine do not trust each other: one of them is out of date."
+        cures = [Cure(leave, "machine_stale")]
     else:
         return
     yield Finding("wrong", "machine", member, problem, cures)
