@@ -176,9 +176,10 @@ run_tests() {
         *) selected+=("$option") ;;
         esac
     done
-    ensure_installed requirements.txt
+    # The first has all packages. Most of their modules are never imported, so compiling them would be wasted.
+    PIP_COMPILE=0 ensure_installed requirements-dev.txt
     ensure_installed requirements-lab.txt
-    ensure_installed requirements-dev.txt
+    ensure_installed requirements.txt
     export PATH=$venv/bin:$PATH
     cd "$checkout"
     if ((${#selected[@]})); then
@@ -187,8 +188,11 @@ run_tests() {
     echo '1 of 3: style, types and import rules'
     ruff check .
     ruff format --check .
+    # Meanwhile, compile the tests once on another core, or each worker would. Their errors are reported below.
+    pytest --collect-only >/dev/null 2>&1 &
     mypy
     lint-imports
+    wait
     echo '2 of 3: the replication protocol, with full branch coverage'
     pytest -q -n 2 --cov --cov-report=term tests/core tests/scenarios
     echo '3 of 3: all other tests, including real clusters (several minutes)'

@@ -195,6 +195,7 @@ def small_checkout(place: Path) -> Path:
     return place
 
 
+@pytest.mark.long
 def test_foreign_environments_and_variables_neither_break_setup_nor_are_modified(tmp_path: Path) -> None:
     checkout = small_checkout(tmp_path / "copy")
     another = tmp_path / "another project"

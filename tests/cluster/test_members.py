@@ -102,6 +102,7 @@ def test_a_dead_machine_is_replaced_under_a_new_address_under_load(operate, tmp_
         verify(cluster, history)
 
 
+@pytest.mark.long
 def test_refusals_change_nothing(operate, start_cluster):
     retinue, other = operate(1, write_quorum=1), start_cluster(0)
     before = retinue.members()

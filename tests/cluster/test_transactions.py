@@ -207,7 +207,7 @@ def run_and_check(shared, prefix, max_delay_ms, faults, writes):
 @pytest.mark.parametrize(
     ("max_delay_ms", "faults", "writes"),
     [
-        (0, 0, 1500),
+        pytest.param(0, 0, 1500, marks=pytest.mark.long),
         (20, 1, 200),
         pytest.param(20, 0, 300, marks=pytest.mark.long),
         pytest.param(0, 1, 400, marks=pytest.mark.long),

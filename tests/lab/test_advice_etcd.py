@@ -112,6 +112,7 @@ async def test_the_prediction_matches_real_writes_and_nothing_is_left(
             await advise(urls[1], 1)
 
 
+@pytest.mark.long
 @in_loop
 async def test_a_member_that_wants_a_certificate_gets_that_of_etcdctl(
     certificate: tuple[Path, object], monkeypatch: pytest.MonkeyPatch
