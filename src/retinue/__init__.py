@@ -29,7 +29,7 @@ __all__ = [
     "WriteReceipt",
     "__version__",
 ]
-__version__ = "0.2.0"
+__version__ = "0.3.0"
 
 _CLIENT_MODULES = {
     "AsyncClient": "asynchronous",
