@@ -127,6 +127,31 @@ def test_the_work_of_a_script_is_the_same_however_long_its_commands_take() -> No
     assert budgets[0].work == budgets[1].work
 
 
+def test_slow_commands_do_not_run_on_until_the_next_report() -> None:
+    calls = []
+
+    def slow(arguments: list[bytes], _version: int) -> bytes:
+        calls.append(arguments)
+        ends_s = time.thread_time() + 0.02
+        while time.thread_time() < ends_s:
+            pass
+        return b":1\r\n"
+
+    assert TIME in evaluate(Sandbox(), "while true do pcall(redis.pcall, 'dbsize') end", call=slow)
+    assert len(calls) <= 8
+
+
+def test_the_hook_may_run_at_any_instruction_of_a_look() -> None:
+    for delay in range(30):
+        script = f"for i = 1, {delay} do end string.format('%s%s', ARGV[1], ARGV[1]) for i = 1, 500 do end return 1"
+        assert evaluate(Sandbox(), script, b"x" * 3000) == b":1\r\n", delay
+
+
+def test_ordinary_numbers_are_cheap_to_format(sandbox: Sandbox) -> None:
+    script = "for i = 1, 2500 do string.format('%d %d %d %d %d %d %d %d', i, i, i, i, i, i, i, i) end return 1"
+    assert evaluate(sandbox, script) == b":1\r\n"
+
+
 def test_only_the_guaranteed_work_is_done_when_an_election_is_near(sandbox: Sandbox) -> None:
     budget = Budget(failover_ms=1e-3)
     assert b"raise that setting" in evaluate(sandbox, "while true do end", budget=budget)

@@ -52,12 +52,14 @@ local function spend(units)
   if work >= REPORT_WORK then report() end
 end
 
--- Charges for the last instructions, and sees what they have allocated.
+-- Charges for the last instructions, and sees what they have allocated. Where a library calls this, the hook can run
+-- between any two instructions and change `heap`, so the growth is computed only once.
 local function look(instructions)
   local now = gcinfo()
   if now ~= heap then
-    if now - heap > longest and not trusted then
-      set_longest(now - heap)
+    local grown = now - heap
+    if grown > longest and not trusted then
+      set_longest(grown)
       sethook(hook, "", step)
     end
     heap = now

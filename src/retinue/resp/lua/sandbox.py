@@ -236,6 +236,8 @@ class Sandbox:
     def _command(self, version: int, *arguments: bytes) -> bytes:
         assert self._call is not None
         reply = self._call(list(arguments), version)
+        if self._spend(0):  # A command can take far longer than its price, and Lua reports only after dozens.
+            raise _aborted(self._exceeded)
         if self._lua.get_memory_used() + len(reply) > self._memory_limit:
             raise _aborted(b"memory")
         return reply

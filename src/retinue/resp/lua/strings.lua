@@ -36,7 +36,8 @@ function library.char(...)
 end
 
 function library.format(...)
-  pay_for_arguments(10, ...) -- a number can take 400 digits
+  -- A number can take 400 digits. Few do, so that is paid in advance only where it could add up to a long call.
+  pay_for_arguments(select("#", ...) > 100 and 10 or 1, ...)
   local text = format(...)
   look()
   return text
