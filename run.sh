@@ -49,7 +49,7 @@ usage() {
   test PATH...              only the tests in these files; options of pytest work too: test tests/core -k quorum
   perf (or analyze) [OPTION...]
                             measure write latency at write quorum 1 to 5 and write a report (a minute or two)
-  check DIR...              find what is wrong with solutions of the exercise (needs Docker; about a minute each)
+  check DIR...              find what is wrong with solutions of the exercise (needs Docker; a few minutes each)
   retinue ARGUMENT...       the retinue command itself, such as: ./run.sh retinue get color
                             more experiments: ./run.sh retinue lab --help, ./run.sh retinue lab throughput --quick
   help                      this text

@@ -79,6 +79,7 @@ PASTED = [
     f"b$ sudo {LINE} --name b",
     f"retinue join <https://{TICKET}>",
     f"http://{TICKET}",
+    f"retinue join --home /srv/r --name b {TICKET}",
     f"Please run this\n\n{LINE}\nand call me",
     f"the ticket is {TICKET}",
     f"> retinue join\n> {TICKET[:9]}\n> {TICKET[9:70]}\r\n> {TICKET[70:]}",

@@ -31,7 +31,9 @@ def with_faults(variant, *names):
 
 
 @pytest.mark.timeout(600)
-def test_a_correct_solution_passes_and_faults_are_told_apart():
+@pytest.mark.long(unless=["common"])
+@pytest.mark.parametrize("chosen", [(0, 3), (1, 2)], ids=["common", "slow to show"])
+def test_a_correct_solution_passes_and_faults_are_told_apart(chosen):
     cold = replace(draw(4), quirk="slow first write")
     variants = [
         draw(1),
@@ -39,7 +41,7 @@ def test_a_correct_solution_passes_and_faults_are_told_apart():
         with_faults(draw(3), "waits for all", "delete comes back", "follower takes writes", "versions restart"),
         with_faults(cold, "sends queue in a pool", "delete not sent", "success without quorum"),
     ]
-    assert mismatches(variants, len(variants)) == []
+    assert mismatches([variants[index] for index in chosen], len(chosen)) == []
 
 
 def test_a_check_that_runs_out_of_time_blames_nobody():

@@ -40,6 +40,7 @@ _TICKET = re.compile(
     rf"{_GAP}/({_HEX}{{64}}){_GAP}\.({_HEX}{{32}})(?!\w)",
     re.ASCII,
 )
+_HOST_AFTER_JOIN = re.compile(r"\bretinue[\s>]+join\s[\s>]*+(\w[\w.\s>\\-]{0,300})(?=:)")
 _PASTED_CHARACTERS = 1 << 16
 
 
@@ -60,7 +61,7 @@ class Ticket:
 def parse_ticket(text: str) -> Ticket:
     """Find the ticket in a text, as pasted from a chat or a mail. Raises `SettingsError`, which does not quote it."""
     # Only after the subcommand is it certain that a break in the host's name is not the end of the word before it.
-    text = re.sub(r"\bretinue[\s>]+join\s([^:]{1,300})", lambda found: f" {_unwrapped(found[1])}", text)
+    text = _HOST_AFTER_JOIN.sub(lambda found: f" {_unwrapped(found[1])}", text)
     match = _TICKET.search(text)
     host, port, digest, key = map(_unwrapped, match.groups()) if match else ("", "0", "", "")
     if not 0 < int(port) <= PORT_MAX:
@@ -134,6 +135,7 @@ def resume(home: Home, ticket: Ticket) -> str:
     if "name" not in granted:  # A leader of an earlier release has not compared the clusters.
         check_same_cluster(home, ticket)
     elif stored.name not in ("", granted["name"]):  # It never was that member, and a name is for good.
+        home.member_name_file.unlink(missing_ok=True)
         shutil.rmtree(home.data_dir.rename(dropped))
     _save(home, identity, granted)
     return ""

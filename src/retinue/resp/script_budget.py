@@ -22,6 +22,7 @@ WORK_LIMIT = 200_000
 GUARANTEED_WORK = 120_000
 
 _BASE_CPU_S, _CPU_S_PER_UNIT = 0.15, 8e-6
+_GUARANTEED_CPU_S_PER_UNIT = 4e-6
 
 
 class Budget:
@@ -50,6 +51,8 @@ class Budget:
         self.work += work
         if self.work > self._limit:
             return b"work"
-        if self.cpu_s + time.thread_time() - self._begun_s > _BASE_CPU_S + self.work * _CPU_S_PER_UNIT:
+        excess_s = self.cpu_s + time.thread_time() - self._begun_s - _BASE_CPU_S
+        if excess_s > self.work * _CPU_S_PER_UNIT:
             return b"time"
-        return b"load" if self.work > GUARANTEED_WORK and time.monotonic() > self._deadline_s else b""
+        is_guaranteed = self.work <= GUARANTEED_WORK and excess_s <= self.work * _GUARANTEED_CPU_S_PER_UNIT
+        return b"load" if not is_guaranteed and time.monotonic() > self._deadline_s else b""

@@ -164,7 +164,8 @@ class Stack:
             ports = ", ".join(map(str, self._ports[late[0]].numbers))
             raise ClusterError(
                 f"{late[0]} did not respond to HTTP on port {ports} within {START_TIMEOUT_S:g} s. It must listen on "
-                f"0.0.0.0, on a port that the compose file names. Its log ends:\n{await self.containers.log(late[0])}"
+                "0.0.0.0, on a port that the compose file names. If it was still starting, check it again when this "
+                f"machine is less busy. Its log ends:\n{await self.containers.log(late[0])}"
             )
         return self._named(urls)
 
