@@ -120,7 +120,18 @@ def test_importing_the_client_imports_no_store_or_server() -> None:
         "print(*sorted(packages), 'sqlite3' in sys.modules, 'uvicorn' in sys.modules, 'starlette' in sys.modules)"
     )
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True, cwd=Path("/"))
-    imported = ["_moved", "client", "core", "errors", "parsing", "platforms", "redaction", "tls", "tokens"]
+    imported = [
+        "_moved",
+        "client",
+        "core",
+        "errors",
+        "parsing",
+        "platforms",
+        "redaction",
+        "text_files",
+        "tls",
+        "tokens",
+    ]
     assert done.stdout.split() == [*imported, "False", "False", "False"]
 
 

@@ -3,7 +3,9 @@
 import asyncio
 import pickle
 import shutil
+import ssl
 import subprocess
+from pathlib import Path
 
 import pytest
 import redis
@@ -14,6 +16,7 @@ from retinue.client.cluster_url import parse_cluster_url
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
 from retinue.errors import BadRequest, NotLeader, SettingsError, Unreachable
+from retinue.tls.contexts import operator_context
 from retinue.tls.identity import ca_hash
 from tests.serving import wait_until
 from tests.tls.encrypted import CA, OTHER_CA, settings_in, wait_for_leader
@@ -93,6 +96,60 @@ def test_an_unknown_ca_is_explained(encrypted, ca, message):
         client.put("a", 1)
     with pytest.raises(Unreachable, match=message):
         asyncio.run(put())
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-be", "utf-8-sig"])
+def test_a_ca_file_as_windows_saves_it(encrypted, tmp_path, encoding):
+    (tmp_path / "ca.pem").write_text(OTHER_CA.rstrip() + CA, encoding, newline="\r\n")
+    with Client(encrypted.http.url, ca=tmp_path / "ca.pem") as client:
+        assert client.put("saved", encoding).committed
+
+
+@pytest.fixture
+def home_made(tmp_path):
+    """A CA without a key usage, and a certificate that it has signed."""
+    new_key = "-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes"
+    script = f"""cd "$0"
+    openssl req -x509 {new_key} -keyout ca.key -out ca.crt -subj /CN=Shop
+    openssl req {new_key} -keyout node.key -out node.csr -subj /CN=node
+    printf 'subjectAltName=IP:127.0.0.1\\nauthorityKeyIdentifier=keyid\\n' > node.ext
+    openssl x509 -req -in node.csr -CA ca.crt -CAkey ca.key -set_serial 2 -extfile node.ext -out node.crt
+    """
+    run("openssl", "version")
+    run("sh", "-ec", script, str(tmp_path))
+    return tmp_path
+
+
+def test_a_ca_that_fails_strict_verification_can_be_reissued(start, home_made, monkeypatch):
+    def as_in_python_3_13(*arguments, **options):
+        context = create(*arguments, **options)
+        context.verify_flags |= ssl.VERIFY_X509_STRICT
+        return context
+
+    served = wait_for_leader(start(tls_cert_file=home_made / "node.crt", tls_key_file=home_made / "node.key"))
+    create = ssl.create_default_context
+    monkeypatch.setattr(ssl, "create_default_context", as_in_python_3_13)
+    with pytest.raises(Unreachable, match=r"key usage.*reissue the CA.*docs/tls.md"):
+        Client(served.http.url, ca=home_made / "ca.crt", retry=False).put("a", 1)
+    manual = (Path(__file__).parents[2] / "docs" / "tls.md").read_text().partition("### Your own certificate")[2]
+    run("sh", "-ec", 'cd "$0"' + manual.split("```")[1], str(home_made))
+    with Client(served.http.url, ca=home_made / "new-ca.crt") as client:
+        assert client.put("a", 1).committed
+
+
+@pytest.mark.parametrize(("encoding", "key_file"), [("ascii", "node.key"), ("utf-16", "all.pem")])
+def test_a_chain_that_was_joined_without_newlines(start, home_made, encoding, key_file):
+    parts = [(home_made / name).read_text().rstrip() for name in ("node.crt", "ca.crt", "node.key")]
+    (home_made / "all.pem").write_text("".join(parts), encoding)
+    served = wait_for_leader(start(tls_cert_file=home_made / "all.pem", tls_key_file=home_made / key_file))
+    assert ssl.get_server_certificate(("127.0.0.1", served.http.port)).rstrip() == parts[0]
+
+
+def test_an_incomplete_chain_is_not_blamed_on_the_key(home_made):
+    chain = home_made / "chain.pem"
+    chain.write_text((home_made / "node.crt").read_text() + CA[:200])
+    with pytest.raises(SettingsError, match=r"^tls_cert_file=\S+ holds a damaged or incomplete certificate"):
+        operator_context(chain, home_made / "node.key")
 
 
 def test_the_wrong_scheme_is_explained(encrypted, alone):

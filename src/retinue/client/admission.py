@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import time
-from types import TracebackType
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
 
 from retinue.errors import RetinueError, Unreachable
+
+T = TypeVar("T")
 
 
 class Admission:
@@ -18,29 +22,58 @@ class Admission:
     """
 
     def __init__(self, limit: int, timeout_s: float) -> None:
-        self._slots = asyncio.Semaphore(limit)
+        self._limit = limit
+        self._running: set[object] = set()
+        self._queued: OrderedDict[object, asyncio.Future[None]] = OrderedDict()
         self._timeout_s = timeout_s
         self._progress_s = 0.0
         self._failure = ""
 
-    async def __aenter__(self) -> None:
-        if not self._slots.locked():
-            await self._slots.acquire()
-            return
+    async def run(self, operation: Callable[..., Awaitable[T]], *arguments: object) -> T:
+        """Run an operation when it is its turn."""
+        ticket = object()
+        try:
+            try:
+                if len(self._running) < self._limit:
+                    self._running.add(ticket)
+                else:
+                    await self._wait(ticket)
+                return await self._observe(operation(*arguments))
+            finally:
+                self._leave(ticket)
+        except BaseException:
+            self._leave(ticket)  # The exception may have interrupted the first call.
+            raise
+
+    async def _wait(self, ticket: object) -> None:
         queued_s = time.monotonic()
-        await self._slots.acquire()
+        admitted = self._queued[ticket] = asyncio.get_running_loop().create_future()
+        await admitted
         if self._failure and time.monotonic() - max(queued_s, self._progress_s) > self._timeout_s:
-            self._slots.release()
             raise Unreachable(
                 f"The request was not sent, because earlier requests have failed for {self._timeout_s:g} s. The last "
                 f"error was: {self._failure}"
             )
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        if isinstance(error, RetinueError) and error.status >= 500:
-            self._failure = error.detail
-        elif error is None or isinstance(error, RetinueError):
-            self._failure, self._progress_s = "", time.monotonic()
-        self._slots.release()
+    async def _observe(self, operation: Awaitable[T]) -> T:
+        try:
+            result = await operation
+        except RetinueError as error:
+            if error.status >= 500:
+                self._failure = error.detail
+            else:
+                self._failure, self._progress_s = "", time.monotonic()
+            raise
+        self._failure, self._progress_s = "", time.monotonic()
+        return result
+
+    def _leave(self, ticket: object) -> None:
+        """Free a slot or a place in the queue. A second call completes one that was interrupted at any line."""
+        self._running.discard(ticket)
+        self._queued.pop(ticket, None)
+        while self._queued and len(self._running) < self._limit:
+            following, admitted = next(iter(self._queued.items()))
+            if not admitted.done():
+                admitted.set_result(None)
+            self._running.add(following)
+            del self._queued[following]

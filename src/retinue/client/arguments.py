@@ -9,12 +9,12 @@ import math
 import re
 import uuid
 from collections.abc import Iterable, Mapping
-from contextlib import suppress
 from datetime import date, timedelta
 from pathlib import PurePath
 from typing import Any
 
 from retinue.client.exchange import Address, is_visible, parse_address
+from retinue.client.interruptions import reraise_interruption, suppress_own
 from retinue.errors import BadRequest, SettingsError
 from retinue.parsing import TTL_LIMIT_S, TTL_MIN_S, switch
 
@@ -53,7 +53,7 @@ def access_token(token: object) -> str:
 
 def seconds(argument: Any) -> float:
     """Validate a `timeout_s`. Raises `SettingsError`."""
-    with suppress(TypeError, ValueError):
+    with suppress_own(TypeError, ValueError):
         if float(argument) >= 0:
             return min(float(argument), MAX_TIMEOUT_S)
     raise SettingsError(f"timeout_s must be a non-negative number of seconds, not {argument!r}.")
@@ -63,7 +63,7 @@ def _duration_s(argument: Any) -> float:
     """A `Duration` in seconds; NaN for anything else."""
     if isinstance(argument, timedelta):
         return argument.total_seconds()
-    with suppress(TypeError, ValueError, OverflowError):
+    with suppress_own(TypeError, ValueError, OverflowError):
         if not isinstance(argument, bool):
             return float(argument)
     return math.nan
@@ -89,14 +89,14 @@ def milliseconds(argument: Any) -> float | None:
     """Validate a `timeout_ms`. The node checks its range."""
     if argument is None or type(argument) is int:
         return argument
-    with suppress(TypeError, ValueError):
+    with suppress_own(TypeError, ValueError):
         return float(argument)
     raise BadRequest(f"timeout_ms must be a number of milliseconds, not {argument!r}.")
 
 
 def whole_number(argument: Any, name: str) -> int:
     """Convert an integer, a string of digits or a float without a fraction to `int`."""
-    with suppress(TypeError, ValueError):
+    with suppress_own(TypeError, ValueError):
         if not isinstance(argument, bool) and (
             isinstance(argument, str) or (math.isfinite(argument) and argument == int(argument))
         ):
@@ -107,7 +107,7 @@ def whole_number(argument: Any, name: str) -> int:
 def flag(argument: object, name: str) -> bool:
     """Convert to `bool`. A string must mean true: `"false"` is refused, because it is truthy in Python."""
     if argument and isinstance(argument, (str, *BYTES_TYPES)):
-        with suppress(ValueError):
+        with suppress_own(ValueError):
             if switch(argument):
                 return True
         raise BadRequest(f"{name} must be True or False, not {argument!r}.")
@@ -121,7 +121,8 @@ def key_text(argument: object, name: str = "A key") -> str:
     try:
         # Encoding validates a string, and yields the value of an enum member instead of its name.
         return (argument.encode() if isinstance(argument, str) else bytes(argument)).decode()
-    except UnicodeError:
+    except UnicodeError as error:
+        reraise_interruption(error)
         raise BadRequest(f"{name} must be UTF-8 text: store binary data in the value.") from None
 
 

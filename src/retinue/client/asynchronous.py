@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterable, Mapping
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from types import TracebackType
 from typing import Any, Self, TypeVar, Unpack
@@ -20,11 +21,12 @@ from retinue.client.exchange import (
     ResponseLost,
 )
 from retinue.client.lease import LockStep, LockSteps, Pause, Read
-from retinue.client.locks import DEFAULT_TTL_S, AsyncLock
+from retinue.client.locks import DEFAULT_TTL_S, AsyncLock, finish_releases
 from retinue.client.loops import PerLoop
 from retinue.client.pool import AsyncEventStream, Pools
 from retinue.client.router import KeyValue, Listing, Router, Steps, WriteOptions, WriteReceipt
 from retinue.client.trust import Ca, Trust
+from retinue.client.wakeup import Wakeup
 from retinue.client.watching import ClientClosed, KeyChange, Watching
 from retinue.errors import SettingsError
 from retinue.tokens import checked
@@ -106,33 +108,15 @@ class AsyncClient:
         """Store `puts` and delete `deletes` atomically, under one version. See `Client.batch`."""
         return await self._write(self._router.batch(puts, deletes, ttl=ttl, **options))
 
-    async def watch(
+    def watch(
         self,
         prefix: str = "",
         *,
         since: int | None = None,
-        timeout: Duration | None = None,  # noqa: ASYNC109 - it ends the iteration, and does not cancel the loop's body
+        timeout: Duration | None = None,
     ) -> AsyncGenerator[KeyChange, None]:
         """Yield the current keys that start with `prefix`, then each change. See `Client.watch`."""
-        pools = (await self._loops.get()).pools
-        watching, stream = Watching(self._router, prefix, since, timeout), AsyncEventStream(pools)
-
-        async def send(request: Request) -> Response:
-            if pools.closed:
-                raise ClientClosed
-            return await stream.send(request)
-
-        try:
-            while not (pools.closed or watching.is_over):
-                for change in await _run(watching.connect(), send):
-                    yield change
-                while (chunk := await stream.read(watching.deadline_s)) and not watching.is_superseded:
-                    for change in watching.feed(chunk):
-                        yield change
-        except (ClientClosed, DeadlinePassed):
-            return
-        finally:
-            stream.close()
+        return _Watch(self._loops, partial(Watching, self._router, prefix, since, timeout))
 
     def lock(
         self,
@@ -160,8 +144,9 @@ class AsyncClient:
         return await run(self._router.request(method, path, body, timeout_s, at_leader))
 
     async def close(self) -> None:
-        """Close the connections and end the watches."""
+        """Close the connections and end the watches. Waits for the releases of locks that were cancelled."""
         self._loops.close()
+        await finish_releases(self._router)
 
     async def __aenter__(self) -> Self:
         return self
@@ -173,15 +158,13 @@ class AsyncClient:
 
     async def _read(self, steps: Steps[T]) -> T:
         state = await self._loops.get()
-        async with state.reads:
-            return await _run(steps, state.pools.send)
+        return await state.reads.run(_run, steps, state.pools.send)
 
     async def _write(self, steps: Steps[T]) -> T:
         state = await self._loops.get()
-        async with state.writes:
-            return await _run(steps, state.pools.send)
+        return await state.writes.run(_run, steps, state.pools.send)
 
-    async def _run_lock(self, steps: LockSteps[T]) -> T:
+    async def _run_lock(self, steps: LockSteps[T], wakeup: Wakeup) -> T:
         """Run the steps of a lock. They bypass `max_in_flight`: a renewal must not wait behind other writes."""
         pools = (await self._loops.get()).pools
         stream = AsyncEventStream(pools)
@@ -191,11 +174,11 @@ class AsyncClient:
                 return await stream.read(step.deadline_s)
             stream.close()
             if isinstance(step, Pause):
-                await asyncio.sleep(step.duration_s)
+                await wakeup.wait_async(step.duration_s)
                 return None
             return await stream.send(step)
 
-        with closing(stream):
+        with closing(stream), closing(stream):  # An exception may interrupt one of them.
             return await _run(steps, perform)
 
 
@@ -208,6 +191,68 @@ class _LoopState:
 
     def close(self) -> None:
         self.pools.close()
+
+
+class _Watch(AsyncGenerator[KeyChange, None]):
+    """A watch that continues in whichever event loop iterates it. A native generator would end with its first loop."""
+
+    def __init__(self, loops: PerLoop[_LoopState], begin: Callable[[], Watching]) -> None:
+        self._loops, self._begin = loops, begin
+        self._watching: Watching | None = None
+        self._changes: deque[KeyChange] = deque()
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._batches: AsyncGenerator[list[KeyChange], None] | None = None
+        """The stream in `_loop`. If it is dropped, that loop closes it."""
+        self._is_running = self._is_over = False
+
+    async def asend(self, value: None) -> KeyChange:
+        """Return the next change. Any exception ends the watch."""
+        if self._is_running:
+            raise RuntimeError("Another task is waiting for this watch: give each task its own.")
+        try:
+            self._is_running = True
+            while not self._changes and not self._is_over:
+                self._changes.extend(await anext(await self._batches_here()))
+            self._is_running = False
+            if self._is_over:
+                raise StopAsyncIteration
+            return self._changes.popleft()
+        except BaseException:
+            self._is_running, self._is_over, self._batches = False, True, None
+            raise
+
+    async def athrow(self, kind: Any, error: Any = None, trace: TracebackType | None = None) -> KeyChange:
+        """End the watch, and raise the exception."""
+        if self._is_running:
+            raise RuntimeError("Another task is waiting for this watch: cancel that task, or close the client.")
+        batches, self._batches, self._is_over = self._batches, None, True
+        if batches is not None and self._loop is asyncio.get_running_loop():
+            await batches.aclose()
+        return await super().athrow(kind, error, trace)  # It only raises.
+
+    async def _batches_here(self) -> AsyncGenerator[list[KeyChange], None]:
+        if self._batches is None or self._loop is not asyncio.get_running_loop():
+            self._watching = self._watching or self._begin()
+            self._batches = _batches(self._watching, (await self._loops.get()).pools)
+            self._loop = asyncio.get_running_loop()
+        return self._batches
+
+
+async def _batches(watching: Watching, pools: Pools) -> AsyncGenerator[list[KeyChange], None]:
+    """Yield the changes of each listing and each chunk, until the watch is over."""
+    stream = AsyncEventStream(pools)
+
+    async def send(request: Request) -> Response:
+        if pools.closed:
+            raise ClientClosed
+        return await stream.send(request)
+
+    # An exception may interrupt one `close`, and the loop would keep the connection open.
+    with closing(stream), closing(stream), suppress(ClientClosed, DeadlinePassed):
+        while not (pools.closed or watching.is_over):
+            yield await _run(watching.connect(), send)
+            while (chunk := await stream.read(watching.deadline_s)) and not watching.is_superseded:
+                yield watching.feed(chunk)
 
 
 async def _run(steps: Generator[Any, Any, T], send: Callable[[Any], Awaitable[object]]) -> T:

@@ -7,13 +7,13 @@ import math
 import os
 import select
 import socket
-import threading
 import time
+import weakref
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing
 from types import TracebackType
-from typing import Any, Self, TypeVar, Unpack
+from typing import Any, NoReturn, Self, TypeVar, Unpack
 
 from msgspec import structs
 
@@ -21,6 +21,7 @@ from retinue.client.arguments import Duration
 from retinue.client.cluster_url import destination
 from retinue.client.deadlines import DeadlinePassed, now_s
 from retinue.client.exchange import (
+    CHUNK_BYTES,
     IDLE_LIMIT_S,
     JSON_LINES,
     Address,
@@ -32,16 +33,18 @@ from retinue.client.exchange import (
     explained,
     parse_address,
     reason_of,
+    upload_failure,
 )
+from retinue.client.interruptions import is_interruption, reraise_interruption, suppress_own
 from retinue.client.lease import LockStep, LockSteps, Pause, Read
 from retinue.client.locks import DEFAULT_TTL_S, Lock
 from retinue.client.router import KeyValue, Listing, Router, WriteOptions, WriteReceipt
 from retinue.client.trust import Ca, Trust, connect
+from retinue.client.wakeup import Wakeup
 from retinue.client.watching import SILENCE_S, ClientClosed, KeyChange, Watching
 from retinue.tokens import checked
 
 DEFAULT_TIMEOUT_S = 10.0
-CHUNK_BYTES = 65_536
 
 T = TypeVar("T")
 
@@ -178,7 +181,8 @@ class Client:
     ) -> Lock:
         """Return a lock on the key `name`, for a `with` statement or for `acquire` and `release`.
 
-        `ttl`: how long the lock outlives a holder that has died. A thread renews it after each third of that time.
+        `ttl`: how long the lock outlives a holder that has died. A thread renews it after each third of that time,
+        while the program refers to the lock object.
         `timeout`: how long to wait for other holders; by default for ever. `with` then raises `LockTimeout`.
         `on_lost`: called with the lock, in that thread, if the lock is lost before its release.
         """
@@ -213,8 +217,8 @@ class Client:
     ) -> None:
         self.close()
 
-    def _run_lock(self, steps: LockSteps[T], released: threading.Event | None = None) -> T:
-        """Run the steps of a lock. `released` ends its pauses."""
+    def _run_lock(self, steps: LockSteps[T], wakeup: Wakeup) -> T:
+        """Run the steps of a lock. `wakeup` ends its pauses."""
         stream = EventStream(self._connections)
 
         def perform(step: LockStep) -> object:
@@ -222,7 +226,7 @@ class Client:
                 return stream.read(step.deadline_s)
             stream.close()
             if isinstance(step, Pause):
-                return (released or threading.Event()).wait(step.duration_s)
+                return wakeup.wait(step.duration_s)
             try:
                 return stream.send(step) if step.is_stream else self._connections.send(step)
             except ClientClosed:
@@ -305,7 +309,7 @@ class Connections:
         self._token = token
         self._headers = {"Authorization": f"Bearer {checked(token)}"} if token else {}
         self._idle: dict[tuple[int, Address], deque[tuple[float, http.client.HTTPConnection]]] = {}
-        self.streams: set[EventStream] = set()
+        self.streams: set[weakref.ref[EventStream]] = set()
 
     def __reduce__(self) -> tuple[object, ...]:
         """A pickled copy is open, and has no connections yet."""
@@ -314,10 +318,15 @@ class Connections:
     def send(self, request: Request) -> Response:
         """Send one request and read the whole response. Raises `NotSent` or `ResponseLost`."""
         connection = self._acquire(request.address, request.timeout_s)
-        with _close_on_error(connection):
-            response = self.begin(connection, request)
-            content = response.read()
+        try:
+            # Left to its finalizer, closing the response would swallow an exception of the application.
+            with self.begin(connection, request) as response:
+                content = response.read()
+        except BaseException as error:
+            _fail(connection, error)
         ended_s = time.perf_counter()
+        if request.is_upload:
+            connection.close()
         if connection.sock is not None:  # None: the server closes the connection after this response
             self._idle.setdefault((os.getpid(), request.address), deque()).append((ended_s, connection))
         if self.closed:
@@ -327,28 +336,33 @@ class Connections:
     def begin(self, connection: http.client.HTTPConnection, request: Request) -> http.client.HTTPResponse:
         """Send a request, and read the response up to the end of its headers."""
         headers = {**self._headers, **request.headers}
-        connection.request(request.method, request.address.prefix + request.path, request.body, headers)
+        path = request.address.prefix + request.path
+        if request.body is not None and request.is_upload:
+            connection.request(request.method, path, None, {**headers, "Content-Length": str(len(request.body))})
+            return _upload(connection.sock, request)
+        connection.request(request.method, path, request.body, headers)
         return connection.getresponse()
 
     def close(self) -> None:
         """Close all connections; one that is in use is closed after its response."""
         self.closed = True
         self._close_idle(math.inf)
-        for stream in self.streams.copy():
-            stream.interrupt()
+        for reference in self.streams.copy():
+            if (stream := reference()) is not None:
+                stream.interrupt()
 
     def _close_idle(self, used_before_s: float) -> None:
         """Close the connections last used before `used_before_s`, and those inherited from a parent process."""
         own_pid = os.getpid()
         for (pid, _), idle in self._idle.copy().items():
-            with suppress(IndexError):  # Empty; another thread may take the last one at any time.
+            with suppress_own(IndexError):  # Empty; another thread may take the last one at any time.
                 while idle[0][0] < used_before_s or pid != own_pid:
                     idle.popleft()[1].close()
 
     def _acquire(self, address: Address, timeout_s: float) -> http.client.HTTPConnection:
         """Return a recently used idle connection, or a new one."""
         self._close_idle(time.perf_counter() - IDLE_LIMIT_S)
-        with suppress(KeyError, IndexError):
+        with suppress_own(KeyError, IndexError):
             while True:
                 _, connection = self._idle[os.getpid(), address].pop()
                 if not _is_dropped(connection.sock):
@@ -376,15 +390,17 @@ class EventStream:
             return self._connections.send(request)
         self.close()
         connection = self._connection = connect(request.address, self._connections.trust, request.timeout_s)
-        with _close_on_error(connection):
+        try:
             self._socket = connection.sock  # The connection drops it on `Connection: close`.
             self._pid = os.getpid()
-            self._connections.streams.add(self)
+            self._connections.streams.add(weakref.ref(self, self._connections.streams.discard))
             response = self._response = self._connections.begin(connection, request)
             head = Response(response.status, _header_dict(response), b"", time.perf_counter())
             if head.is_stream:
                 return head
             return structs.replace(head, body=response.read())
+        except BaseException as error:
+            _fail(connection, error)
 
     def read(self, deadline_s: float = math.inf) -> bytes:
         """Return the next chunk; empty once the stream ends or times out, at the deadline, after `close` or a fork."""
@@ -395,7 +411,8 @@ class EventStream:
         try:
             self._socket.settimeout(min(left_s, SILENCE_S))
             chunk = self._response.read1(CHUNK_BYTES)
-        except (OSError, http.client.HTTPException):
+        except (OSError, http.client.HTTPException) as error:
+            reraise_interruption(error)
             return b""
         return b"" if self._is_over() else chunk
 
@@ -405,13 +422,13 @@ class EventStream:
     def interrupt(self) -> None:
         """Wake a thread blocked in `read`. A forked child must not: a shutdown affects the parent's socket too."""
         if self._socket is not None and self._pid == os.getpid():
-            with suppress(OSError):
+            with suppress_own(OSError):
                 # `SSLSocket.shutdown` would remove the TLS layer under the reading thread.
                 socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
 
     def close(self) -> None:
         """Close the connection."""
-        self._connections.streams.discard(self)
+        self._connections.streams.discard(weakref.ref(self))
         if self._response is not None:
             self._response.close()
         if self._connection is not None:
@@ -427,16 +444,43 @@ def _is_dropped(sock: socket.socket) -> bool:
     return bool(poller.poll(0))
 
 
-@contextmanager
-def _close_on_error(connection: http.client.HTTPConnection) -> Iterator[None]:
-    """Close the connection if the request fails. Network and protocol errors become `ResponseLost`."""
+def _upload(sock: socket.socket, request: Request) -> http.client.HTTPResponse:
+    """Send the body until it ends or the server responds, and read the headers. Each chunk has the timeout."""
+    response = http.client.HTTPResponse(sock, method=request.method)
     try:
-        yield
-    except BaseException as error:
-        connection.close()
-        if isinstance(error, OSError | http.client.HTTPException):
-            raise ResponseLost(reason_of(error)) from None
+        try:
+            for chunk in request.chunks():
+                if _has_begun(response, sock, request.timeout_s):
+                    break
+                sock.sendall(chunk)
+        except OSError as error:
+            reraise_interruption(error)
+            if not _has_begun(response, sock, request.timeout_s):
+                raise upload_failure(reason_of(error)) from None
+        response.begin()
+    except BaseException:
+        response.close()
         raise
+    return response
+
+
+def _has_begun(response: http.client.HTTPResponse, sock: socket.socket, timeout_s: float) -> bool:
+    """Whether a byte of the response has arrived. With TLS, a socket is also readable for other reasons."""
+    sock.settimeout(0)
+    try:
+        with suppress_own(OSError):
+            return bool(response.fp.peek(1))
+        return False
+    finally:
+        sock.settimeout(timeout_s)
+
+
+def _fail(connection: http.client.HTTPConnection, error: BaseException) -> NoReturn:
+    """Close the connection of a failed request. Network and protocol errors become `ResponseLost`."""
+    connection.close()
+    if isinstance(error, OSError | http.client.HTTPException) and not is_interruption(error):
+        raise ResponseLost(reason_of(error)) from None
+    raise error
 
 
 def _header_dict(response: http.client.HTTPResponse) -> dict[str, str]:

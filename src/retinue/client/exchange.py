@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import os
 import ssl
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from functools import cache
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlsplit
 
 import msgspec
 
+from retinue.client.interruptions import reraise_interruption
 from retinue.errors import BadRequest, QuorumTimeout, RetinueError, SettingsError, Unreachable, from_problem
 from retinue.redaction import redact_url
 
@@ -19,6 +20,11 @@ IDLE_LIMIT_S = 1.0
 
 Servers close theirs after two seconds or more, and a request that races with the close is lost.
 """
+
+UPLOAD_BYTES = 4 << 20
+"""A larger body is sent in chunks, until the server responds: it may refuse the request, and close the connection."""
+
+CHUNK_BYTES = 65_536
 
 JSON = "application/json"
 EVENTS = "text/event-stream"
@@ -68,7 +74,8 @@ def parse_address(url: str) -> Address:
     try:
         parts = urlsplit(text if "://" in text else f"http://{text}")
         port = parts.port
-    except ValueError:
+    except ValueError as error:
+        reraise_interruption(error)
         parts, port = urlsplit(""), None
     host, well_formed = parts.hostname or "", is_visible(text) and port != 0
     if parts.scheme not in ("http", "https") or not host or not well_formed or parts.query or parts.fragment:
@@ -101,6 +108,16 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     def is_stream(self) -> bool:
         """Whether this requests a stream."""
         return self.headers.get("Accept") in _STREAMS
+
+    @property
+    def is_upload(self) -> bool:
+        """Whether the body is sent in `chunks`. A part may stay unsent, so the connection is not reused."""
+        return self.body is not None and len(self.body) > UPLOAD_BYTES
+
+    def chunks(self) -> Iterator[memoryview]:
+        """The body, without copying it."""
+        body = memoryview(self.body or b"")
+        return (body[start : start + CHUNK_BYTES] for start in range(0, len(body), CHUNK_BYTES))
 
 
 class Response(msgspec.Struct, frozen=True):
@@ -140,7 +157,8 @@ class Response(msgspec.Struct, frozen=True):
         """The body as a JSON object; empty if it is anything else."""
         try:
             decoded = self.json()
-        except ValueError:
+        except ValueError as error:
+            reraise_interruption(error)
             return {}
         return decoded if isinstance(decoded, dict) else {}
 
@@ -183,6 +201,11 @@ def explained(failure: NotSent | ResponseLost, url: str, method: str) -> Retinue
     if method in ("GET", "HEAD"):
         return Unreachable(f"No complete response from {url} ({failure}): retry.")
     return QuorumTimeout(f"The response from {url} was lost ({failure}): check the outcome before you retry.")
+
+
+def upload_failure(reason: str) -> NotSent:
+    """A connection has failed before the end of the body, so the request had no effect."""
+    return NotSent(f"{reason}, before the whole request was sent", "retry, or send less")
 
 
 def reason_of(error: BaseException | None) -> str:

@@ -22,15 +22,14 @@ import os
 import random
 import secrets
 import socket
-import threading
 from collections.abc import Callable, Generator
-from contextlib import suppress
 from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
 from retinue.client.deadlines import DeadlinePassed, now_s, until
 from retinue.client.exchange import EVENTS, Request
+from retinue.client.interruptions import reraise_interruption, suppress_own
 from retinue.client.results import WriteReceipt
 from retinue.client.router import MAX_BACKOFF_S, MIN_BACKOFF_S, Router, Steps, query_of
 from retinue.client.sse import EventParser
@@ -62,7 +61,7 @@ T = TypeVar("T")
 
 
 class Pause(NamedTuple):
-    """A step: wait, but not beyond the release of the lock."""
+    """A step: wait this long, or until a wakeup."""
 
     duration_s: float
 
@@ -92,7 +91,7 @@ class Lease:
         self._pid = os.getpid()
         self._holder = f"{socket.gethostname()} {self._pid} {secrets.token_hex(8)}"
         self._put_id = _request_id()
-        self._put_in_doubt = False
+        self._put_in_doubt = self._is_abandoned = False
         self._version = 0
         """The last version that this lease is known to have written."""
         self._generation = 0
@@ -100,8 +99,8 @@ class Lease:
         self._start_s = 0.0
         """A time before the TTL of that version started."""
         self._loss = ""
-        self._ended = threading.Lock()
-        """A flag that can be tested and set atomically."""
+        self._ended: dict[str, object] = {}
+        """Who has ended the lease. `setdefault` tests and sets that atomically."""
         self._backoff_s = MIN_BACKOFF_S
 
     @property
@@ -112,12 +111,12 @@ class Lease:
     @property
     def is_released(self) -> bool:
         """Whether `try_end` was called."""
-        return self._ended.locked()
+        return bool(self._ended)
 
     @property
     def may_have_written(self) -> bool:
         """Whether `abandon` has anything to undo."""
-        return self._put_in_doubt or self._version > 0
+        return (self._put_in_doubt or self._version > 0) and not (self._is_abandoned or self.is_inherited)
 
     @property
     def _end_s(self) -> float:
@@ -155,6 +154,7 @@ class Lease:
             try:
                 receipt = yield from self._put()
             except ConditionFailed as taken:
+                reraise_interruption(taken)
                 if now_s() >= deadline_s:
                     return False
                 yield from self._wait(taken.fields.get("current"), deadline_s)
@@ -172,6 +172,7 @@ class Lease:
         try:
             receipt = yield from _conditional(put)
         except RetinueError as error:
+            reraise_interruption(error)
             self._put_in_doubt = error.outcome == UNKNOWN
             raise
         self._version, self._put_in_doubt = receipt.version, False
@@ -183,14 +184,15 @@ class Lease:
         if receipt.answer.get("replayed") or now_s() >= self._renew_s:
             try:
                 yield from self._renew(_request_id(), now_s())
-            except ConditionFailed:
+            except ConditionFailed as error:
+                reraise_interruption(error)
                 return False
         return now_s() < self._end_s
 
     def _wait(self, version: object, deadline_s: float) -> LockSteps[None]:
         """Wait until the key, which had this version, may be free."""
         end_s = min(deadline_s, now_s() + min(max(self._ttl_s, MIN_WATCH_S), MAX_WATCH_S))
-        with suppress(RetinueError, DeadlinePassed):
+        with suppress_own(RetinueError, DeadlinePassed):
             if (yield from self._watch(version, end_s)) or now_s() >= end_s:
                 self._backoff_s = MIN_BACKOFF_S
                 return
@@ -217,14 +219,14 @@ class Lease:
 
     # --- holding ---
 
-    def keep(self) -> LockSteps[bool]:
-        """Renew the lease until it is released or lost. True if it was lost first."""
-        while self._is_held():
+    def keep(self, is_wanted: Callable[[], bool] = lambda: True) -> LockSteps[bool]:
+        """Renew the lease until it is released, lost or no longer wanted. True if it was lost first."""
+        while self._is_held() and is_wanted():
             if (left_s := self._renew_s - now_s()) > 0:
                 yield Pause(min(left_s, CHECK_S))
             else:
                 yield from self._renew_in_time()
-        return not self.is_released
+        return not self.is_released and bool(self._loss)
 
     def _is_held(self) -> bool:
         return not self.is_released and not self.loss()
@@ -248,10 +250,11 @@ class Lease:
 
     # --- releasing ---
 
-    def try_end(self) -> bool:
-        """Stop renewing, and settle whether the lease has lasted. False if it has been ended before."""
+    def try_end(self, caller: object = None) -> bool:
+        """Stop renewing, and settle whether the lease has lasted. False if another caller has ended it before."""
         self.loss()
-        return self._ended.acquire(blocking=False)
+        caller = caller or object()
+        return self._ended.setdefault("by", caller) is caller
 
     def release(self) -> Steps[None]:
         """Delete the key, after `try_end`. This may still discover a loss."""
@@ -260,6 +263,7 @@ class Lease:
         try:
             was_held = yield from until(max(0.0 if self._loss else self._end_s, now_s() + CLEANUP_S), self._delete())
         except (RetinueError, DeadlinePassed) as error:
+            reraise_interruption(error)
             log.warning("Lock %r may stay taken until its ttl of %g s ends: %r", self._name, self._ttl_s, error)
         else:
             if not was_held and not self._loss and now_s() < self._end_s:
@@ -269,7 +273,7 @@ class Lease:
         """Delete the key if it is this holder's. A renewal that is in flight or in doubt may change its version."""
         version = 0 if self._is_of_old_cluster else self._version  # No key has version 0.
         while True:
-            with suppress(ConditionFailed):
+            with suppress_own(ConditionFailed):
                 yield from _conditional(self._router.delete(self._name, if_version=version))
                 return True
             found = yield from self._router.get(self._name, read="strong")
@@ -278,14 +282,17 @@ class Lease:
             version = found.version
 
     def abandon(self) -> Steps[None]:
-        """Undo an acquisition that failed or was interrupted, so that others need not wait for the TTL."""
+        """Delete the key after a failed or interrupted call, so that others need not wait for the TTL."""
+        if not self.may_have_written:
+            return
         deadline_s = now_s() + CLEANUP_S
-        with suppress(RetinueError, DeadlinePassed):
+        with suppress_own(RetinueError, DeadlinePassed):
             if self._put_in_doubt:
                 # A read could overtake the put. Its retry cannot.
                 yield from until(deadline_s, self._put())
             if self._version:
                 yield from until(deadline_s, self._delete())
+        self._is_abandoned = True
 
 
 def _request_id() -> str:

@@ -1,62 +1,62 @@
-"""`Lock` and `AsyncLock`: the API of a lock, and the thread or task that renews it. `lease.py` has the protocol.
+"""`Lock` and `AsyncLock`: the API of a lock, and the thread or task that renews it.
 
-Callers that share a lock object take turns at its mutex, so its state is always that of one holder. Callers that share
-a client take turns at a queue for each name, so only one of them occupies a watcher and competes at each release.
+`lease.py` has the protocol, `claims.py` the order among the callers of one process, and `blocks.py` their `with`
+blocks. The renewal has no strong reference to the lock object, and ends once the program cannot release the lock.
 """
 
 from __future__ import annotations
 
+import _thread
 import asyncio
 import inspect
 import math
 import os
 import threading
 from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from contextvars import ContextVar
+from functools import partial
 from types import MappingProxyType, TracebackType
-from typing import Any, Generic, NoReturn, Protocol, Self, TypeVar
-from weakref import WeakValueDictionary
+from typing import Any, NoReturn, Protocol, Self, TypeVar
 
 from retinue.client import arguments
 from retinue.client.arguments import Duration
+from retinue.client.blocks import Block, tracked_exit
+from retinue.client.claims import Claim, ClaimQueue
 from retinue.client.deadlines import deadline_after, now_s
+from retinue.client.interruptions import suppress_own
 from retinue.client.lease import Lease, LockSteps, log
 from retinue.client.router import Router
+from retinue.client.wakeup import Wakeup
 from retinue.errors import BadRequest, LockError, LockLost, LockTimeout
 
 DEFAULT_TTL_S = 10.0
 
 T = TypeVar("T")
-Mutex = TypeVar("Mutex", threading.Lock, asyncio.Lock)
 
 
 class _Run(Protocol):
-    def __call__(self, steps: LockSteps[T], released: threading.Event | None = None) -> T: ...
+    def __call__(self, steps: LockSteps[T], wakeup: Wakeup) -> T: ...
 
 
 class _AsyncRun(Protocol):
-    def __call__(self, steps: LockSteps[T]) -> Awaitable[T]: ...
+    def __call__(self, steps: LockSteps[T], wakeup: Wakeup) -> Awaitable[T]: ...
 
 
-_queues: WeakValueDictionary[tuple[object, ...], Any] = WeakValueDictionary()
-"""A mutex for each process, event loop, client and name, kept while it is in use."""
+_tasks: dict[asyncio.Task[None], Router | None] = {}
+"""The background tasks, which an event loop references only weakly. Each release has the router of its client."""
 
-_tasks: set[asyncio.Task[None]] = set()
-"""The background tasks of all locks: an event loop references its tasks only weakly."""
-
-_entered: ContextVar[Mapping[object, Lease]] = ContextVar("entered locks", default=MappingProxyType({}))
-"""The lease of each lock whose `with` block the caller is in."""
+_entered: ContextVar[Mapping[Block, Claim]] = ContextVar("entered locks", default=MappingProxyType({}))
+"""The `with` blocks that the caller has entered or was started in, each with its claim. Some may have ended."""
 
 
-class _LockState(Generic[Mutex]):
+class _LockState:
     """What `Lock` and `AsyncLock` have in common."""
 
     def __init__(
         self,
         router: Router,
         is_closed: Callable[[], bool],
-        new_mutex: Callable[[], Mutex],
         name: str,
         *,
         ttl: Duration,
@@ -71,68 +71,58 @@ class _LockState(Generic[Mutex]):
         self._on_lost = on_lost
         self._router = router
         self._is_closed = is_closed
-        self._new_mutex: Callable[[], Mutex] = new_mutex
-        self._mutexes: dict[int, Mutex] = {}
-        """By process: a forked one must not wait for a mutex that was held during the fork."""
-        self._last_lease: Lease | None = None
-        self._acquired_by: object = None
+        self._queues: dict[int, ClaimQueue] = {}
+        """By process: a forked one must not wait for the claims of its parent."""
+        self._last_claim: Claim | None = None
 
     def __reduce__(self) -> NoReturn:
         raise TypeError(f"Lock {self.name!r} cannot be pickled: pass the client and the name, or the fencing token.")
 
+    def _caller(self) -> object:
+        """The running thread or task."""
+        return threading.current_thread()
+
+    def _block(self) -> Block | None:
+        """The caller's block. A task that was started in one stays there: it must not see a later holder's lease."""
+        blocks, caller = _entered.get(), self._caller()
+        own = (block for block in blocks if block.manager() is self)
+        return next((block for block in own if block.is_open or block.caller() is not caller), None)
+
     @property
-    def _lease(self) -> Lease | None:
-        """The caller's lease. A `with` block keeps its own, even if the lock is released and taken again meanwhile."""
-        return _entered.get().get(self, self._last_lease)
-
-    def _hold(self, lease: Lease, caller: object) -> None:
-        self._last_lease, self._acquired_by = lease, (os.getpid(), caller)
-        if self in _entered.get():
-            self._enter()
-
-    def _enter(self) -> Self:
-        assert self._last_lease is not None
-        _entered.set({**_entered.get(), self: self._last_lease})
-        return self
-
-    @contextmanager
-    def _leaving(self, error: BaseException | None) -> Iterator[None]:
-        """End a `with` block. An error of the release does not replace the block's own, such as a cancellation."""
-        try:
-            with suppress(*() if error is None else (LockError,)):
-                yield
-        finally:
-            _entered.set({lock: lease for lock, lease in _entered.get().items() if lock is not self})
+    def _claim(self) -> Claim | None:
+        """The caller's claim. A `with` block keeps its own, even if the lock is released and taken again meanwhile."""
+        block = self._block()
+        return self._last_claim if block is None else _entered.get()[block]
 
     @property
     def fencing_token(self) -> int:
         """A number above that of every earlier holder. Send it with each write to the resource that the lock guards."""
-        if self._lease is None:
+        if (claim := self._claim) is None:
             raise LockError(f"Lock {self.name!r} has no fencing token yet: acquire it first.")
-        return self._lease.fencing_token
+        return claim.lease.fencing_token
 
     @property
     def lost(self) -> bool:
         """Whether the lock was lost since it was last acquired. It sends no request, and is right after a pause too."""
-        return self._lease is not None and bool(self._lease.loss())
+        return (claim := self._claim) is not None and bool(claim.lease.loss())
 
     def check(self) -> None:
         """Raise `LockLost` if the lock is lost, and `LockError` if it is not acquired."""
-        self._raise_if_lost(self._acquired_lease())
+        self._raise_if_lost(self._acquired_claim().lease)
 
-    def _acquired_lease(self) -> Lease:
-        if self._lease is None or self._lease.is_released:
-            if self in _entered.get():
-                self._raise_if_lost(_entered.get()[self])
+    def _acquired_claim(self) -> Claim:
+        claim = self._claim
+        if claim is None or claim.lease.is_released:
+            if claim is not None and self._block() is not None:
+                self._raise_if_lost(claim.lease)
             raise LockError(f"Lock {self.name!r} is not held: acquire it first.")
-        return self._lease
+        return claim
 
-    def _take_lease(self) -> Lease:
-        """The lease to release. Of concurrent callers, only one gets it."""
-        lease = self._acquired_lease()
-        if not lease.try_end():
+    def _end(self, claim: Claim, call: object) -> None:
+        """Begin a release. Of concurrent calls, only one gets through."""
+        if not claim.lease.try_end(call):
             raise LockError(f"Lock {self.name!r} is being released already.")
-        return lease
+        claim.wakeup.set()
 
     def _raise_if_lost(self, lease: Lease) -> None:
         if reason := lease.loss():
@@ -142,29 +132,62 @@ class _LockState(Generic[Mutex]):
             )
 
     @property
-    def _mutex(self) -> Mutex:
-        return self._mutexes.setdefault(os.getpid(), self._new_mutex())
+    def _queue(self) -> ClaimQueue:
+        return self._queues.setdefault(os.getpid(), ClaimQueue(Claim.is_active))
 
-    def _queue(self, deadline_s: float, loop: object = None) -> Mutex:
-        """The mutex to hold while competing for the lock. A caller that does not wait has its own."""
-        if deadline_s <= now_s():
-            return self._new_mutex()
-        queue: Mutex = _queues.setdefault((os.getpid(), loop, self._router, self.name), self._new_mutex())
-        return queue
-
-    def _deadline_s(self, blocking: bool, timeout: Duration | None, caller: object) -> float:
+    def _deadline_s(self, blocking: bool, timeout: Duration | None) -> float:
         """Validate a call of `acquire`, and return its deadline."""
         if not arguments.flag(blocking, "blocking"):
             if timeout is not None:
                 raise BadRequest("A timeout has no meaning with blocking=False: omit one of them.")
             return now_s()
         deadline_s = deadline_after(self._timeout_s if timeout is None else arguments.timeout_seconds(timeout))
-        if deadline_s == math.inf and self._acquired_by == (os.getpid(), caller):
-            raise LockError(f"Lock {self.name!r} is not reentrant: release it before you acquire it again.")
+        if deadline_s == math.inf and self._would_wait_for_itself(self._caller()):
+            raise LockError(
+                f"Lock {self.name!r} is not reentrant: release it before you acquire it again, or give a timeout if "
+                "another thread or task releases it."
+            )
         return deadline_s
 
-    def _new_lease(self) -> Lease:
-        return Lease(self._router, self.name, self._ttl_s, self._is_closed)
+    def _would_wait_for_itself(self, caller: object) -> bool:
+        """Whether the caller has claimed this object, or holds the name in a `with` block of the same client."""
+        for block, claim in _entered.get().items():
+            lock: Any = block.manager()
+            is_same = lock is not None and (lock._router, lock.name) == (self._router, self.name)
+            if is_same and block.encloses(caller) and claim.is_active() and not claim.lease.loss():
+                return True
+        return self._queue.has_claim_of(caller)
+
+    def _new_claim(self, block: Block | None) -> Claim:
+        """A claim for `block`. After a release within a block, the next acquisition belongs to that block too."""
+        caller = self._caller()
+        if block is None and (current := self._block()) is not None and current.encloses(caller):
+            block = current
+        return Claim(self, Lease(self._router, self.name, self._ttl_s, self._is_closed), caller, block)
+
+    def _acquiring(self, claim: Claim, deadline_s: float, loop: object = None) -> LockSteps[bool]:
+        if not (yield from claim.acquire(self._queue, (os.getpid(), loop, self._router, self.name), deadline_s)):
+            return False
+        caller, self._last_claim = self._caller(), claim
+        entered = {
+            other: its_claim
+            for other, its_claim in _entered.get().items()
+            if other.manager() not in (self, None) and (other.is_open or other.caller() is not caller)
+        }
+        _entered.set(entered if claim.block is None else entered | {claim.block: claim})
+        return True
+
+    @contextmanager
+    def _leaving(self, error: BaseException | None) -> Iterator[None]:
+        """End a `with` block. An error of the release does not replace the block's own, such as a cancellation."""
+        # Another thread or task may have entered the block.
+        block = self._block() or (None if self._last_claim is None else self._last_claim.block)
+        try:
+            with suppress_own(*() if error is None else (LockError,)):
+                yield
+        finally:
+            if block is not None:
+                block.close()
 
     def _timed_out(self) -> LockTimeout:
         return LockTimeout(
@@ -172,26 +195,15 @@ class _LockState(Generic[Mutex]):
             key=self.name,
         )
 
-    def _report_loss(self, lease: Lease) -> object:
-        log.warning("Lock %r was lost, because %s.", self.name, lease.loss())
-        return None if self._on_lost is None else self._on_lost(self)
 
-    def _vacate(self, lease: Lease) -> None:
-        """Let the next caller of this object in."""
-        if not lease.is_inherited:
-            self._acquired_by = None
-            self._mutex.release()
-
-
-class Lock(_LockState[threading.Lock]):
+class Lock(_LockState):
     """A distributed lock, as `Client.lock` returns it. Threads may share it; it is not reentrant."""
 
     def __init__(self, router: Router, run: _Run, is_closed: Callable[[], bool], name: str, **options: Any) -> None:
-        super().__init__(router, is_closed, threading.Lock, name, **options)
+        super().__init__(router, is_closed, name, **options)
         if inspect.iscoroutinefunction(self._on_lost):
             raise BadRequest("on_lost cannot be a coroutine function here: pass a plain one, or use AsyncClient.")
         self._run = run
-        self._released = threading.Event()
 
     def acquire(self, blocking: bool = True, timeout: Duration | None = None) -> bool:
         """Take the lock, and return whether that succeeded.
@@ -199,56 +211,54 @@ class Lock(_LockState[threading.Lock]):
         It waits for other holders up to `timeout` (by default that of `Client.lock`), or not at all unless `blocking`.
         If the cluster is unavailable, it raises the error of a write after the client's `timeout_s`.
         """
-        deadline_s = self._deadline_s(blocking, timeout, threading.current_thread())
-        if not _take(self._mutex, deadline_s):
-            return False
-        lease, is_held = self._new_lease(), False
+        return self._acquire(self._deadline_s(blocking, timeout), self._new_claim(None))
+
+    def _acquire(self, deadline_s: float, claim: Claim) -> bool:
         try:
-            if self._compete(lease, deadline_s):
-                self._released = threading.Event()
-                self._hold(lease, threading.current_thread())
-                name = f"retinue lock {self.name}"
-                threading.Thread(target=self._keep, args=(lease, self._released), name=name, daemon=True).start()
+            return self._compete(claim, deadline_s)
+        except BaseException:
+            self._abandon(claim)  # The exception may have come before or within the first attempt at this.
+            raise
+
+    def _compete(self, claim: Claim, deadline_s: float) -> bool:
+        is_held = False
+        try:
+            if self._run(self._acquiring(claim, deadline_s), claim.wakeup):
+                caller = self._caller()
+                if caller is not threading.main_thread() and not (claim.block and claim.block.encloses(caller)):
+                    claim.owner = None  # A pool may give this thread to another job, which has to wait.
+                _start_thread(partial(_keep, self._run, claim, self.name), self.name)
                 is_held = True
         finally:
             if not is_held:
-                lease.try_end()
-                self._vacate(lease)
-                self._run(lease.abandon())
+                self._abandon(claim)
         return is_held
 
-    def _compete(self, lease: Lease, deadline_s: float) -> bool:
-        queue = self._queue(deadline_s)
-        if not _take(queue, deadline_s):
-            return False
-        try:
-            return self._run(lease.acquire(deadline_s))
-        finally:
-            queue.release()
-
-    def _keep(self, lease: Lease, released: threading.Event) -> None:
-        if self._run(lease.keep(), released):
-            try:
-                self._report_loss(lease)
-            except Exception:
-                log.exception("on_lost of lock %r failed", self.name)
+    def _abandon(self, claim: Claim) -> None:
+        claim.lease.try_end()
+        claim.leave()
+        self._run(claim.lease.abandon(), claim.wakeup)
 
     def release(self) -> None:
         """Give the lock up. Raises `LockLost` if it was lost. If no node can be reached, the lock expires instead."""
-        lease = self._take_lease()
+        claim, call = self._acquired_claim(), object()
         try:
-            if not lease.is_inherited:
-                self._released.set()
-            self._run(lease.release())
-        finally:
-            self._vacate(lease)
-        self._raise_if_lost(lease)
+            self._end(claim, call)
+            self._run(claim.lease.release(), claim.wakeup)
+            claim.leave()
+        except BaseException:
+            if claim.lease.try_end(call):
+                self._abandon(claim)
+            raise
+        self._raise_if_lost(claim.lease)
 
     def __enter__(self) -> Self:
-        if not self.acquire():
+        claim = self._new_claim(Block(self, self._caller()))
+        if not self._acquire(self._deadline_s(True, None), claim):
             raise self._timed_out()
-        return self._enter()
+        return self
 
+    @tracked_exit
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
@@ -256,72 +266,89 @@ class Lock(_LockState[threading.Lock]):
             self.release()
 
 
-class AsyncLock(_LockState[asyncio.Lock]):
-    """A distributed lock, as `AsyncClient.lock` returns it. The tasks of one event loop may share it."""
+class AsyncLock(_LockState):
+    """A distributed lock, as `AsyncClient.lock` returns it. Tasks of any event loops may share it."""
 
     def __init__(
         self, router: Router, run: _AsyncRun, is_closed: Callable[[], bool], name: str, **options: Any
     ) -> None:
-        super().__init__(router, is_closed, asyncio.Lock, name, **options)
+        super().__init__(router, is_closed, name, **options)
         self._run = run
-        self._renewing: asyncio.Task[None] | None = None
+
+    def _caller(self) -> object:
+        with suppress_own(RuntimeError):  # No loop is running.
+            return asyncio.current_task() or super()._caller()
+        return super()._caller()
 
     async def acquire(self, blocking: bool = True, timeout: Duration | None = None) -> bool:  # noqa: ASYNC109 - as in Lock
         """Take the lock, and return whether that succeeded. See `Lock.acquire`. Cancelling it leaves the lock free."""
-        deadline_s = self._deadline_s(blocking, timeout, asyncio.current_task())
-        if not await _take_async(self._mutex, deadline_s):
-            return False
-        lease, is_held = self._new_lease(), False
+        return await self._acquire(self._deadline_s(blocking, timeout), self._new_claim(None))
+
+    async def _acquire(self, deadline_s: float, claim: Claim) -> bool:
         try:
-            if await self._compete(lease, deadline_s):
-                self._hold(lease, asyncio.current_task())
-                self._renewing = _in_background(self._keep(lease))
+            return await self._compete(claim, deadline_s)
+        except BaseException:
+            self._abandon(claim)  # The exception may have come before or within the first attempt at this.
+            raise
+
+    async def _compete(self, claim: Claim, deadline_s: float) -> bool:
+        is_held = False
+        try:
+            if await self._run(self._acquiring(claim, deadline_s, asyncio.get_running_loop()), claim.wakeup):
+                keep = partial(_keep_async, self._run, claim, self.name)
+                _in_background(keep()).add_done_callback(partial(_keep_elsewhere, keep, claim, self.name))
                 is_held = True
         finally:
             if not is_held:
-                self._vacate(lease)
-                if lease.may_have_written:
-                    await self._complete(lease.abandon())
+                self._abandon(claim)
+                if claim.cleanup is not None:
+                    await asyncio.shield(claim.cleanup)
         return is_held
 
-    async def _compete(self, lease: Lease, deadline_s: float) -> bool:
-        queue = self._queue(deadline_s, asyncio.get_running_loop())
-        if not await _take_async(queue, deadline_s):
-            return False
+    def _abandon(self, claim: Claim) -> None:
+        claim.lease.try_end()
+        if claim.cleanup is None:
+            claim.leave()
+            if claim.lease.may_have_written:
+                self._start_cleanup(claim, claim.lease.abandon())
+
+    def _start_cleanup(self, claim: Claim, steps: LockSteps[None]) -> asyncio.Task[None]:
+        cleaning = self._clean_up(claim, steps)
+        cleaning.send(None)  # A task that is cancelled before its first step would never enter the `try`.
+        claim.cleanup = _in_background(cleaning, self._router)
+        return claim.cleanup
+
+    async def _clean_up(self, claim: Claim, steps: LockSteps[None]) -> None:
         try:
-            return await self._run(lease.acquire(deadline_s))
+            await asyncio.sleep(0)
+            await self._run(steps, claim.wakeup)
+        except GeneratorExit:
+            raise
+        except BaseException:
+            await self._run(claim.lease.abandon(), claim.wakeup)  # `asyncio.run` cancels all tasks, then awaits them.
+            raise
         finally:
-            queue.release()
-
-    async def _keep(self, lease: Lease) -> None:
-        if await self._run(lease.keep()):
-            self._renewing = None  # A release must not cancel the callback.
-            try:
-                if inspect.isawaitable(called := self._report_loss(lease)):
-                    await called
-            except Exception:
-                log.exception("on_lost of lock %r failed", self.name)
-
-    async def _complete(self, steps: LockSteps[None]) -> None:
-        """Run steps to their end, even if the caller is cancelled."""
-        await asyncio.shield(_in_background(self._run(steps)))
+            claim.leave()
 
     async def release(self) -> None:
         """Give the lock up. See `Lock.release`. It completes in the background if it is cancelled."""
-        lease = self._take_lease()
+        claim, call = self._acquired_claim(), object()
         try:
-            if self._renewing is not None and not lease.is_inherited:
-                self._renewing.cancel()
-            await self._complete(lease.release())
-        finally:
-            self._vacate(lease)
-        self._raise_if_lost(lease)
+            self._end(claim, call)
+            await asyncio.shield(self._start_cleanup(claim, claim.lease.release()))
+        except BaseException:
+            if claim.lease.try_end(call):
+                self._abandon(claim)
+            raise
+        self._raise_if_lost(claim.lease)
 
     async def __aenter__(self) -> Self:
-        if not await self.acquire():
+        claim = self._new_claim(Block(self, self._caller()))
+        if not await self._acquire(self._deadline_s(True, None), claim):
             raise self._timed_out()
-        return self._enter()
+        return self
 
+    @tracked_exit
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
@@ -329,20 +356,65 @@ class AsyncLock(_LockState[asyncio.Lock]):
             await self.release()
 
 
-def _take(mutex: threading.Lock, deadline_s: float) -> bool:
-    left_s = max(0.0, deadline_s - now_s())
-    return mutex.acquire(timeout=left_s if left_s < threading.TIMEOUT_MAX else -1)
+async def finish_releases(router: Router) -> None:
+    """Wait for the releases that the client of this router has in the background of the running loop."""
+    loop = asyncio.get_running_loop()
+    if releases := [task for task, owner in _tasks.copy().items() if owner is router and task.get_loop() is loop]:
+        await asyncio.wait(releases)
 
 
-async def _take_async(mutex: asyncio.Lock, deadline_s: float) -> bool:
-    with suppress(TimeoutError):
-        async with asyncio.timeout(None if deadline_s == math.inf else deadline_s - now_s()):
-            return await mutex.acquire()
-    return False
+def _renewing(claim: Claim, name: str) -> LockSteps[Callable[[], object] | None]:
+    """Renew a lease for as long as the program can release it. After a loss, returns the call of `on_lost`."""
+    if (yield from claim.lease.keep(claim.is_wanted)):
+        log.warning("Lock %r was lost, because %s.", name, claim.lease.loss())
+        lock: Any = claim.lock()
+        return None if lock is None or lock._on_lost is None else partial(lock._on_lost, lock)
+    if claim.lease.try_end():
+        if claim.block is None or claim.block.is_open:  # The program may still be doing the guarded work.
+            log.warning("Lock %r is left to expire, because nothing refers to it: keep it in a variable.", name)
+        else:
+            yield from claim.lease.release()
+        claim.leave()
+    return None
 
 
-def _in_background(work: Awaitable[None]) -> asyncio.Task[None]:
+def _keep(run: _Run, claim: Claim, name: str) -> None:
+    if (on_lost := run(_renewing(claim, name), claim.wakeup)) is not None:
+        try:
+            on_lost()
+        except Exception:
+            log.exception("on_lost of lock %r failed", name)
+
+
+async def _keep_async(run: _AsyncRun, claim: Claim, name: str) -> None:
+    if (on_lost := await run(_renewing(claim, name), claim.wakeup)) is not None:
+        try:
+            if inspect.isawaitable(called := on_lost()):
+                await called
+        except Exception:
+            log.exception("on_lost of lock %r failed", name)
+
+
+def _keep_elsewhere(keep: Callable[[], Any], claim: Claim, name: str, _: object) -> None:
+    """The renewing task has ended. If that was only because its event loop ends, a thread takes over."""
+    if not claim.lease.is_released and not claim.lease.loss():
+        _start_thread(lambda: asyncio.run(keep()), name)
+
+
+def _start_thread(work: Callable[[], object], name: str) -> None:
+    """`Thread.start` waits on a condition, which an exception can corrupt. So it runs where no signal handler does."""
+
+    def start() -> None:
+        try:
+            threading.Thread(target=work, name=f"retinue lock {name}", daemon=True).start()
+        except RuntimeError:  # The process may have no more threads.
+            work()
+
+    _thread.start_new_thread(start, ())
+
+
+def _in_background(work: Awaitable[None], router: Router | None = None) -> asyncio.Task[None]:
     task = asyncio.ensure_future(work)
-    _tasks.add(task)
-    task.add_done_callback(_tasks.discard)
+    _tasks[task] = router
+    task.add_done_callback(_tasks.pop)
     return task

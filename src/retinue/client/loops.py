@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import AsyncGenerator, Callable
-from contextlib import suppress
 from typing import Generic, Protocol, TypeVar
+
+from retinue.client.interruptions import suppress_own
 
 
 class _Closable(Protocol):
@@ -42,10 +43,10 @@ class PerLoop(Generic[Resource]):
                 self._entries.pop((pid, loop), None)
         resource = self._create()
         finalizer = _close_at_shutdown(resource)
+        await anext(finalizer)
         self._entries[key] = resource, finalizer
         if self.closed:
             resource.close()
-        await anext(finalizer)
         return resource
 
     def close(self) -> None:
@@ -58,7 +59,7 @@ class PerLoop(Generic[Resource]):
             if loop is running:
                 resource.close()
             else:
-                with suppress(RuntimeError):  # That loop is closed.
+                with suppress_own(RuntimeError):  # That loop is closed.
                     loop.call_soon_threadsafe(resource.close)
 
 

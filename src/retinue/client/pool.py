@@ -14,12 +14,12 @@ from __future__ import annotations
 import asyncio
 import math
 import time
+import traceback
+import weakref
 from collections import deque
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from functools import partial
-from typing import cast
-from weakref import WeakSet
+from typing import Any, cast
 
 import httptools
 
@@ -35,8 +35,11 @@ from retinue.client.exchange import (
     encoded,
     parse_address,
     reason_of,
+    upload_failure,
 )
+from retinue.client.interruptions import is_interruption, reraise_interruption
 from retinue.client.trust import Trust, dialed_host
+from retinue.client.wakeup import wait_for_event
 from retinue.client.watching import SILENCE_S
 from retinue.tokens import checked
 
@@ -70,6 +73,10 @@ class ServerConnection(asyncio.Protocol):
         self._response: asyncio.Future[Response] | None = None
         self._parser: httptools.HttpResponseParser | None = None
         self._keeps_alive = False
+        self._resumed: asyncio.Future[None] | None = None
+        """Pending while the transport's buffer is full."""
+        self._interruption: BaseException | None = None
+        """An exception of the application that was raised in a callback. The caller gets it."""
         self._begin_message()
 
     @property
@@ -85,13 +92,14 @@ class ServerConnection(asyncio.Protocol):
         assert self._response is None, "one request at a time"
         keep = False
         try:
-            data = self._encode(request)
             transport = await self._connect(request.timeout_s)
-            response = await self._exchange(transport, data, request.timeout_s)
-            keep = self._keeps_alive
+            response = await self._exchange(transport, request)
+            keep = self._keeps_alive and not request.is_upload
         finally:
             if not keep:
                 self.close()
+            if self._interruption is not None:
+                self._raise_interruption()
         self.used_s = response.ended_s
         return response
 
@@ -101,36 +109,67 @@ class ServerConnection(asyncio.Protocol):
             self._transport.abort()
             self._transport = None
 
-    def _encode(self, request: Request) -> bytes:
+    def _raise_interruption(self) -> None:
+        error, self._interruption = self._interruption, None
+        if error is not None:
+            raise error
+
+    def _encode_head(self, request: Request) -> bytes:
         head = f"{request.method} {self.address.prefix}{request.path} HTTP/1.1{self._head}"
         for name, text in request.headers.items():
             head += f"\r\n{name}: {text}"
         if request.body is None:
             length = "" if request.method in ("GET", "HEAD", "OPTIONS") else "\r\nContent-Length: 0"
             return f"{head}{length}\r\n\r\n".encode("latin-1")
-        return f"{head}\r\nContent-Length: {len(request.body)}\r\n\r\n".encode("latin-1") + request.body
+        return f"{head}\r\nContent-Length: {len(request.body)}\r\n\r\n".encode("latin-1")
 
-    async def _exchange(self, transport: asyncio.Transport, data: bytes, timeout_s: float) -> Response:
-        loop = asyncio.get_running_loop()
-        self._response = loop.create_future()
-        timer = loop.call_later(timeout_s, self._fail, f"no response within {timeout_s:g} s")
-        transport.write(data)
+    async def _exchange(self, transport: asyncio.Transport, request: Request) -> Response:
+        loop, timeout_s, timer = asyncio.get_running_loop(), request.timeout_s, None
+        response: asyncio.Future[Response] = loop.create_future()
+        self._response = response
         try:
-            return await self._response
+            if request.is_upload:
+                await self._upload(transport, request, response)
+            else:
+                transport.write(self._encode_head(request) + (request.body or b""))
+            timer = loop.call_later(timeout_s, self._fail, f"no response within {timeout_s:g} s")
+            return await response
         finally:
-            timer.cancel()
             self._response = None
+            if timer is not None:
+                timer.cancel()
+
+    async def _upload(self, transport: asyncio.Transport, request: Request, response: asyncio.Future[Response]) -> None:
+        """Send a request until it ends or the server responds. Each chunk has the request's timeout."""
+        transport.write(self._encode_head(request))
+        for chunk in request.chunks():
+            await asyncio.sleep(0)
+            if self._resumed is not None:
+                awaited: list[asyncio.Future[Any]] = [response, self._resumed]
+                await asyncio.wait(awaited, timeout=request.timeout_s, return_when=asyncio.FIRST_COMPLETED)
+            if self._resumed is not None or transport.is_closing():
+                self._fail("connection lost" if transport.is_closing() else "timed out")
+            if response.done():
+                if (failure := response.exception()) is not None:
+                    raise upload_failure(str(failure))
+                return
+            transport.write(chunk)
 
     async def _connect(self, timeout_s: float) -> asyncio.Transport:
         if not self.connected:
             timeout_s = min(CONNECT_TIMEOUT_S, timeout_s)
+            # An `asyncio.timeout` whose exit is interrupted would cancel the application's task later.
+            opening = asyncio.ensure_future(self._open(timeout_s))
             try:
-                async with asyncio.timeout(timeout_s):
-                    await self._open(timeout_s)
-            except TimeoutError:
-                raise NotSent("connection timed out") from None
+                await asyncio.wait([opening], timeout=timeout_s)
+                if not opening.done():
+                    raise NotSent("connection timed out")
+                opening.result()
             except (OSError, UnicodeError) as error:
+                reraise_interruption(error)
                 raise self._trust.failure(error) from None
+            finally:
+                opening.cancel()
         if self._transport is None:
             raise NotSent("connection closed immediately")
         return self._transport
@@ -154,12 +193,37 @@ class ServerConnection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Start a new parser for the new connection."""
-        self._transport = cast(asyncio.Transport, transport)
         self._parser = httptools.HttpResponseParser(self)
+        self._resumed = None
         self._begin_message()
+        self._transport = cast(asyncio.Transport, transport)
+
+    def pause_writing(self) -> None:
+        """Let an upload wait."""
+        self._resumed = asyncio.get_running_loop().create_future()
+
+    def resume_writing(self) -> None:
+        """Let an upload continue."""
+        resumed, self._resumed = self._resumed, None
+        if resumed is not None:
+            resumed.set_result(None)
 
     def data_received(self, data: bytes) -> None:
         """Parse a chunk of the response."""
+        try:
+            self._parse(data)
+        except BaseException as error:
+            # httptools wraps what its callbacks raise, but loses that if the loop runs within an `except` clause.
+            cause = error.__context__ if isinstance(error, httptools.HttpParserCallbackError) else error
+            self._fail("the response is not HTTP")
+            if cause is None or not (cause is error or _is_from_callback(cause)):
+                return
+            if isinstance(cause, KeyboardInterrupt | SystemExit):
+                raise cause from None  # These end the event loop.
+            if not isinstance(cause, httptools.HttpParserError | httptools.HttpParserUpgrade):
+                self._interruption = cause
+
+    def _parse(self, data: bytes) -> None:
         assert self._parser is not None
         if self._response is None:
             self.close()  # a response without a request
@@ -169,10 +233,7 @@ class ServerConnection(asyncio.Protocol):
         if self._received_bytes > self._limit_bytes:
             self._fail(f"the response is larger than {self._limit_bytes >> 20} MiB")
             return
-        try:
-            self._parser.feed_data(data)
-        except (httptools.HttpParserError, httptools.HttpParserUpgrade):
-            self._fail("the response is not HTTP")
+        self._parser.feed_data(data)
 
     def on_header(self, name: bytes, value: bytes) -> None:
         """Collect a response header."""
@@ -199,6 +260,8 @@ class ServerConnection(asyncio.Protocol):
         """Complete a response that is delimited by the close; fail any other request in flight."""
         self._transport = None
         self._keeps_alive = False
+        if error is not None and is_interruption(error):
+            self._interruption = error
         if self._headers_complete and self._is_close_delimited() and self._parser is not None:
             self._complete(self._parser.get_status_code())
         self._fail(f"connection lost ({reason_of(error)})" if error else "connection closed without a response")
@@ -219,6 +282,10 @@ class ServerConnection(asyncio.Protocol):
         self._begun = False
 
 
+def _is_from_callback(error: BaseException) -> bool:
+    return any(frame.f_globals is globals() for frame, _ in traceback.walk_tb(error.__traceback__))
+
+
 class _EventConnection(ServerConnection):
     """A connection for one response. For an event stream, `send` returns after the headers and `read` continues."""
 
@@ -232,9 +299,8 @@ class _EventConnection(ServerConnection):
         """Return the bytes received since the last call; empty once the stream ends or times out."""
         if not self._unread and self.connected:
             self._readable.clear()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(timeout_s):
-                    await self._readable.wait()
+            await wait_for_event(self._readable, timeout_s)
+        self._raise_interruption()
         chunk = bytes(self._unread)
         self._unread.clear()
         if self._transport is not None:
@@ -245,15 +311,12 @@ class _EventConnection(ServerConnection):
         super().close()
         self._readable.set()
 
-    def data_received(self, data: bytes) -> None:
+    def _parse(self, data: bytes) -> None:
         if not self._is_stream:
-            super().data_received(data)
+            super()._parse(data)
             return
         assert self._parser is not None
-        try:
-            self._parser.feed_data(data)
-        except httptools.HttpParserError:
-            self.close()
+        self._parser.feed_data(data)
 
     def on_headers_complete(self) -> None:
         super().on_headers_complete()
@@ -332,7 +395,7 @@ class Pool:
         self._trust = trust
         self._headers = dict(headers or {})
         self._idle: deque[ServerConnection] = deque()
-        self._streams: WeakSet[_EventConnection] = WeakSet()
+        self._streams: set[weakref.ref[_EventConnection]] = set()
         self._closed = False
         self._reuses = self._headers.get("Connection") != "close"
 
@@ -384,7 +447,7 @@ class Pool:
     def stream(self) -> _EventConnection:
         """Create a dedicated connection for an event stream."""
         connection = _EventConnection(self.address, self._headers, self._trust)
-        self._streams.add(connection)
+        self._streams.add(weakref.ref(connection, self._streams.discard))
         return connection
 
     def close(self) -> None:
@@ -392,8 +455,9 @@ class Pool:
         self._closed = True
         while self._idle:
             self._idle.pop().close()
-        for connection in list(self._streams):
-            connection.close()
+        for reference in self._streams.copy():
+            if (connection := reference()) is not None:
+                connection.close()
 
     def _acquire(self) -> ServerConnection:
         oldest_s = time.perf_counter() - IDLE_LIMIT_S

@@ -48,6 +48,7 @@ from retinue.client.exchange import (
     parse_address,
     quoted,
 )
+from retinue.client.interruptions import reraise_interruption
 from retinue.client.results import KeyValue as KeyValue
 from retinue.client.results import Listing as Listing
 from retinue.client.results import ProvisionalTags, write_receipt
@@ -258,6 +259,7 @@ class Router:
         try:
             response = yield from send(headers | cluster)
         except Conflict as error:
+            reraise_interruption(error)
             if not self.try_restart_session(sent, error):
                 raise
             # A version of the old cluster means nothing here. No key has version 0, so this condition fails.
@@ -287,6 +289,7 @@ class Router:
                 "GET", path, headers=cluster_header(sent.cluster), at_leader=read in ("committed", "strong")
             )
         except KeyNotFound as absent:
+            reraise_interruption(absent)
             _check_key(absent.fields, key)
             return None
         fields, etag = _fields(response, key), response.headers.get("etag", "")
@@ -338,6 +341,7 @@ class Router:
         try:
             return (yield from read(sent))
         except Conflict as error:
+            reraise_interruption(error)
             if not self.try_restart_session(sent, error):
                 raise
         return (yield from read(self.seen.state))
@@ -412,9 +416,9 @@ class Router:
                 if check is not None:
                     check(response)
             except RetinueError as refusal:
+                reraise_interruption(refusal)
                 error = refusal
-                if self._is_avoided(address):
-                    wait_s = min(2 * wait_s, max_wait_s)
+                wait_s = min(2 * wait_s, max_wait_s) if self._is_avoided(address) else wait_s
             else:
                 self._record_success(address, at_leader=at_leader)
                 return response
@@ -620,6 +624,7 @@ def _json(value: object) -> bytes:
     except UnicodeEncodeError:
         raise BadRequest("A key or value is not UTF-8 text: pass binary data as a value of type bytes.") from None
     except (TypeError, ValueError, RecursionError) as error:
+        reraise_interruption(error)
         raise BadRequest(f"The value cannot be encoded as JSON ({error}): pass a JSON value or bytes.") from None
 
 

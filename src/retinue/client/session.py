@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import logging
-import os
-import threading
+from collections.abc import Callable
 from typing import NamedTuple
 
 from retinue.core.origin import supersedes
@@ -12,18 +11,6 @@ from retinue.core.origin import supersedes
 log = logging.getLogger("retinue.client")
 
 CLUSTER_HEADER = "retinue-cluster"
-
-_lock = threading.Lock()
-
-
-def _replace_lock() -> None:
-    """A thread that held the lock during a fork does not exist in the child, and would never release it."""
-    global _lock
-    _lock = threading.Lock()
-
-
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_replace_lock)
 
 
 class SessionState(NamedTuple):
@@ -37,34 +24,64 @@ class SessionState(NamedTuple):
 
 
 class Session:
-    """The session of one client. Thread-safe.
+    """The session of one client. It has no mutex, for which a signal handler or a forked process could wait for ever.
 
     Callers pass the `state` that a request was sent with as `sent`, so that a response which arrives after a restart
     cannot restore the old cluster id or token.
     """
 
     def __init__(self) -> None:
-        self.state = SessionState()
+        self._states = {0: SessionState()}
+        """By revision. The highest one is current."""
+
+    def __getstate__(self) -> dict[str, SessionState]:
+        return {"state": self.state}
+
+    def __setstate__(self, pickled: dict[str, SessionState]) -> None:
+        self._states = {0: pickled["state"]}
+
+    @property
+    def state(self) -> SessionState:
+        """The current state."""
+        states = self._states.copy()
+        return states[max(states)]
 
     def learn(self, sent: SessionState, cluster: str, token: object) -> None:
         """Keep the newest token. A response from another cluster restarts the session there."""
-        with _lock:
-            state = self.state
-            if cluster and state.cluster and cluster != state.cluster:
-                self._restart(sent, cluster, token)
-            elif sent.generation == state.generation or cluster != sent.cluster:
-                newest = newer(state.token, token) if isinstance(token, str) else state.token
-                self.state = SessionState(state.cluster or cluster, newest, state.generation)
+        self._update(_learned, sent, cluster, token if isinstance(token, str) else "")
 
     def restart(self, sent: SessionState, cluster: str, token: object) -> None:
         """Discard the token, whose version no longer exists, and continue in `cluster`."""
-        with _lock:
-            self._restart(sent, cluster, token)
+        self._update(_restarted, sent, cluster, token if isinstance(token, str) else "")
 
-    def _restart(self, sent: SessionState, cluster: str, token: object) -> None:
-        if sent.generation == self.state.generation and not supersedes(self.state.cluster, cluster):
-            self.state = SessionState(cluster, token if isinstance(token, str) else "", sent.generation + 1)
-            log.warning("The cluster was recreated or has lost writes: starting a new session in cluster %s.", cluster)
+    def _update(self, change: Callable[..., SessionState], sent: SessionState, cluster: str, token: str) -> None:
+        """Apply an idempotent change until it is in the current state. `setdefault` is the compare-and-set."""
+        while True:
+            states = self._states.copy()
+            state = states[revision := max(states)]
+            if (changed := change(state, sent, cluster, token)) == state:
+                return
+            is_set = self._states.setdefault(revision + 1, changed) is changed
+            for older in states:
+                self._states.pop(older, None)
+            if is_set and changed.generation != state.generation:
+                log.warning(
+                    "The cluster was recreated or has lost writes: starting a new session in cluster %s.", cluster
+                )
+
+
+def _learned(state: SessionState, sent: SessionState, cluster: str, token: str) -> SessionState:
+    if cluster and state.cluster and cluster != state.cluster:
+        return _restarted(state, sent, cluster, token)
+    if sent.generation == state.generation or cluster != sent.cluster:
+        return SessionState(state.cluster or cluster, newer(state.token, token), state.generation)
+    return state
+
+
+def _restarted(state: SessionState, sent: SessionState, cluster: str, token: str) -> SessionState:
+    if sent.generation == state.generation and not supersedes(state.cluster, cluster):
+        return SessionState(cluster, token, sent.generation + 1)
+    return state
 
 
 def cluster_header(cluster: str) -> dict[str, str]:

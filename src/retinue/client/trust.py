@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import http.client
 import os
+import socket
 import ssl
 from collections.abc import Sequence
-from contextlib import closing, suppress
+from contextlib import closing
 from functools import cached_property
 from pathlib import Path
 
 from retinue.client.exchange import Address, NotSent, reason_of, tls_context
+from retinue.client.interruptions import reraise_interruption, suppress_own
 from retinue.errors import SettingsError
 from retinue.parsing import unquoted
 from retinue.tls.identity import CA_ORGANIZATION, NODE_NAME, ca_hash, parse_hashes, split_certificates
+from retinue.tls.pem import read_pem
 
 CA_LIMIT_BYTES = 65_536
 
@@ -25,6 +28,8 @@ CONNECT_TO: dict[tuple[str, int], str] = {}
 
 _NAME_MISMATCH = (62, 64)  # OpenSSL's codes for a wrong host name and a wrong address
 _OUTSIDE_VALIDITY = (9, 10)
+_UNKNOWN_ISSUER = (2, 7, 18, 19, 20, 21)
+_NOT_STRICTLY_VALID = range(78, 95)  # checked only with VERIFY_X509_STRICT, the default from Python 3.13
 _NOT_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "UNKNOWN_PROTOCOL", "PACKET_LENGTH_TOO_LONG")
 
 
@@ -86,6 +91,13 @@ class Trust:
             remedy = "use a name that is in its certificate"
         elif error.verify_code in _OUTSIDE_VALIDITY:
             remedy = "check the clocks of both machines, and renew the certificate if it has expired"
+        elif error.verify_code in _NOT_STRICTLY_VALID:
+            remedy = (
+                "Python 3.13 and newer check certificates strictly, so reissue the CA or the node's certificate with "
+                'the extensions under "Your own certificate" in docs/tls.md'
+            )
+        elif error.verify_code not in _UNKNOWN_ISSUER:
+            remedy = "reissue the node's certificate or its CA without that fault"
         elif self._source:
             remedy = (
                 "the given CA did not sign its certificate, so check the address, and that the CA is this cluster's"
@@ -100,15 +112,16 @@ class Trust:
         if "-----BEGIN" not in self._source:
             shown = f"{self._name}={self._source}"
             try:
-                pem = Path(self._source).expanduser().read_text("latin-1")
+                pem = read_pem(Path(self._source).expanduser()).decode("latin-1")
             except (OSError, ValueError) as error:
+                reraise_interruption(error)
                 raise SettingsError(
                     f"{shown} cannot be read ({reason_of(error)}): give a PEM file, or a hash of 64 hexadecimal digits."
                 ) from None
         else:
             pem = self._source
         if certificates := "".join(split_certificates(pem)):
-            with suppress(ssl.SSLError):
+            with suppress_own(ssl.SSLError):
                 context = ssl.create_default_context(cadata=certificates)
                 self._source = certificates
                 return context
@@ -127,6 +140,7 @@ def connect(address: Address, trust: Trust, timeout_s: float) -> http.client.HTT
             return _open(address, timeout_s, None, "")
         return _open(address, timeout_s, trust.context(address, timeout_s), trust.server_name(address))
     except (OSError, UnicodeError) as error:
+        reraise_interruption(error)
         raise trust.failure(error) from None
 
 
@@ -141,8 +155,9 @@ def download_cas(address: Address, timeout_s: float) -> dict[str, str]:
             with connection.getresponse() as response:
                 status, pem = response.status, response.read(CA_LIMIT_BYTES).decode("latin-1")
     except (OSError, UnicodeError, http.client.HTTPException) as error:
+        reraise_interruption(error)
         raise _not_connected(error) from None
-    with suppress(ValueError):
+    with suppress_own(ValueError):
         if status == 200 and (certificates := split_certificates(pem)):
             return {ca_hash(certificate): certificate for certificate in certificates}
     raise NotSent(f"/ca.pem has no certificate, status {status}", "check that this is a node with tls=true")
@@ -158,14 +173,39 @@ def _matching(offered: dict[str, str], hashes: Sequence[str]) -> dict[str, str]:
 
 
 def _open(address: Address, timeout_s: float, context: ssl.SSLContext | None, name: str) -> http.client.HTTPConnection:
-    connection = http.client.HTTPConnection(dialed_host(address), address.port, timeout=timeout_s)
-    connection.connect()
-    connection.host = address.host  # for the Host header
-    if context is not None:
-        connection.auto_open = 0  # It would reconnect without TLS.
-        connection.default_port = http.client.HTTPS_PORT
-        connection.sock = context.wrap_socket(connection.sock, server_hostname=name)
+    connection = http.client.HTTPConnection(address.host, address.port, timeout=timeout_s)
+    connection.auto_open = 0  # It would reconnect without TLS.
+    try:
+        connection.sock = _dial(dialed_host(address), address.port, timeout_s)
+        if context is not None:
+            connection.default_port = http.client.HTTPS_PORT
+            connection.sock = context.wrap_socket(connection.sock, server_hostname=name)
+    except BaseException as error:
+        if error.__cause__ is not None:  # Python 3.11 wraps what is raised while it encodes a host name.
+            reraise_interruption(error.__cause__)
+        raise
     return connection
+
+
+def _dial(host: str, port: int, timeout_s: float) -> socket.socket:
+    """Like `socket.create_connection`, which would drop an `OSError` of the application and try the next address."""
+    *others, last = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    for family, _, _, _, target in others:
+        with suppress_own(OSError):
+            return _connected(family, target, timeout_s)
+    return _connected(last[0], last[4], timeout_s)
+
+
+def _connected(family: int, target: tuple[object, ...], timeout_s: float) -> socket.socket:
+    sock = socket.socket(family, socket.SOCK_STREAM)
+    try:
+        sock.settimeout(timeout_s)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        sock.connect(target)
+    except BaseException:
+        sock.close()
+        raise
+    return sock
 
 
 def _not_connected(error: Exception) -> NotSent:

@@ -18,6 +18,7 @@ from retinue.client import arguments
 from retinue.client.arguments import Duration
 from retinue.client.deadlines import deadline_after, now_s, until
 from retinue.client.exchange import EVENTS
+from retinue.client.interruptions import reraise_interruption
 from retinue.client.router import MIN_BACKOFF_S, PAGE_SIZE, KeyValue, Router, Steps, key_value, query_of
 from retinue.client.session import cluster_header, newer
 from retinue.client.sse import EventParser
@@ -92,6 +93,7 @@ class Watching:
                     changes += yield from self._list()
                 yield from self._open()
             except (Compacted, Conflict) as error:
+                reraise_interruption(error)
                 restarted = isinstance(error, Conflict) and self._router.try_restart_session(self._seen, error)
                 if not self._lists or (self._since is None and not restarted):
                     raise

@@ -11,7 +11,7 @@ import socket
 import ssl
 import tempfile
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 
 import psutil
@@ -19,7 +19,8 @@ import psutil
 from retinue.errors import SettingsError
 from retinue.settings import Settings, is_ip_address
 from retinue.tls.certificates import Authority, expiry_s
-from retinue.tls.identity import NODE_NAME
+from retinue.tls.identity import NODE_NAME, split_certificates
+from retinue.tls.pem import read_pem
 
 _EVERY_ADDRESS = ("0.0.0.0", "::", "")  # noqa: S104 - compared, not bound
 
@@ -50,17 +51,23 @@ class NodeContexts:
 
 def operator_context(cert_file: Path, key_file: Path) -> tuple[ssl.SSLContext, float]:
     """A context with the operator's certificate, and when that expires. Raises `SettingsError`."""
-    pem = _read("tls_cert_file", cert_file)
-    is_encrypted = b"ENCRYPTED" in _read("tls_key_file", key_file)
+    pem, key = _read("tls_cert_file", cert_file), _read("tls_key_file", key_file)
+    chain = split_certificates(pem.decode("latin-1"))
     try:
-        expires_s = expiry_s(pem)
+        expires_s = expiry_s("".join(chain).encode())
     except ValueError:
-        raise SettingsError(f"tls_cert_file={cert_file} holds no certificate: give a file in PEM format.") from None
+        chain = []
+    if not chain or len(chain) < pem.count(b"-----BEGIN CERTIFICATE"):
+        found = "a damaged or incomplete" if b"-----BEGIN CERTIFICATE" in pem else "no"
+        raise SettingsError(f"tls_cert_file={cert_file} holds {found} certificate: give a file in PEM format.")
     context = _server_context()
     try:
-        context.load_cert_chain(cert_file, key_file, password=b"")  # Without one, OpenSSL would prompt for it.
+        # The key is copied only if OpenSSL cannot read it where it is.
+        usable_key = nullcontext(key_file) if len(key) == key_file.stat().st_size else _as_file(key)
+        with _as_file("".join(chain).encode()) as chain_path, usable_key as key_path:
+            context.load_cert_chain(chain_path, key_path, password=b"")  # Without one, OpenSSL would prompt for it.
     except OSError as error:
-        reason = "it is encrypted" if is_encrypted else getattr(error, "reason", None) or "it holds no key"
+        reason = "it is encrypted" if b"ENCRYPTED" in key else getattr(error, "reason", None) or "it holds no key"
         raise SettingsError(
             f"tls_key_file={key_file} cannot be used with tls_cert_file={cert_file} ({reason}): give the key of that "
             "certificate, in PEM format and without a password."
@@ -70,7 +77,7 @@ def operator_context(cert_file: Path, key_file: Path) -> tuple[ssl.SSLContext, f
 
 def _read(setting: str, file: Path) -> bytes:
     try:
-        return file.read_bytes()
+        return read_pem(file)
     except OSError as error:
         raise SettingsError(f"{setting}={file} cannot be read: {error.strerror}.") from None
 

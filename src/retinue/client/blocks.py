@@ -1,0 +1,103 @@
+"""The `with` blocks of locks: which ones a caller is in, and whether one has ended without its `__exit__`.
+
+Python may run a signal handler between the end of a block and the first line of `__exit__`, so no code there is sure to
+run. But the statement keeps the bound `__exit__` on its stack for exactly as long as it lasts. A weak reference to that
+shows its end, even if the program or a traceback still refers to the lock.
+"""
+
+from __future__ import annotations
+
+import dis
+import inspect
+import sys
+import weakref
+from collections.abc import Callable
+from contextvars import ContextVar
+from functools import partial
+from types import FrameType, MethodType
+from typing import Any, TypeVar, cast
+
+Method = TypeVar("Method", bound=Callable[..., Any])
+
+_WITH_OPCODES = {dis.opmap.get(name) for name in ("BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL")}
+
+
+class _Statement:
+    """A `with` statement that `frame` is about to run."""
+
+    def __init__(self, manager: object, frame: FrameType) -> None:
+        self.manager_id = id(manager)
+        self.is_in_generator = bool(frame.f_code.co_flags & (inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR))
+        self._on_stack: weakref.ref[Any] | None = None
+
+    @property
+    def is_running(self) -> bool:
+        return (on_stack := self._on_stack) is not None and on_stack() is not None
+
+    def track(self, exit_method: MethodType) -> Callable[..., Any]:
+        """What to put on the stack. Unlike a bound method, a `partial` stays there while it is called."""
+        is_async = inspect.iscoroutinefunction(exit_method)
+        tracked = partial(self._begin_async_exit, exit_method) if is_async else partial(exit_method)
+        self._on_stack = weakref.ref(tracked)
+        return tracked
+
+    def _begin_async_exit(self, exit_method: MethodType, *arguments: object) -> object:
+        """The coroutine takes the place of `__aexit__` on the stack."""
+        try:
+            self._on_stack = weakref.ref(coroutine := exit_method(*arguments))
+            return coroutine
+        except BaseException:
+            self._on_stack = None
+            raise
+
+
+_beginning: ContextVar[_Statement | None] = ContextVar("the with statement that is beginning", default=None)
+
+
+class _TrackedExit:
+    def __init__(self, method: Callable[..., Any]) -> None:
+        self._method = method
+
+    def __get__(self, manager: object, owner: type | None = None) -> Callable[..., Any]:
+        """A `with` statement gets `__exit__` just before it calls `__enter__`."""
+        if manager is None:
+            return self._method
+        bound, frame = MethodType(self._method, manager), sys._getframe(1)
+        if frame.f_code.co_code[frame.f_lasti] not in _WITH_OPCODES:
+            return bound
+        _beginning.set(statement := _Statement(manager, frame))
+        return statement.track(bound)
+
+
+def tracked_exit(method: Method) -> Method:
+    """Decorates `__exit__` or `__aexit__`, so that a `Block` knows its statement."""
+    return cast(Method, _TrackedExit(method))
+
+
+class Block:
+    """One `with` block, created in `__enter__`. It keeps neither the manager nor the calling thread or task alive.
+
+    Entered without a statement, as by `ExitStack`, it is open until `close`.
+    """
+
+    def __init__(self, manager: object, caller: object) -> None:
+        self.manager, self.caller = weakref.ref(manager), weakref.ref(caller)
+        self._is_closed = False
+        statement = _beginning.get()
+        _beginning.set(None)
+        is_own = statement is not None and statement.manager_id == id(manager) and statement.is_running
+        self._statement = statement if is_own else None
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the block has not ended."""
+        return not self._is_closed and (self._statement is None or self._statement.is_running)
+
+    def encloses(self, caller: object) -> bool:
+        """Whether the block cannot end while `caller` waits. That of a generator can: any thread may resume it."""
+        is_bound = self._statement is not None and not self._statement.is_in_generator
+        return is_bound and self.is_open and self.caller() is caller
+
+    def close(self) -> None:
+        """End the block."""
+        self._is_closed = True

@@ -1,0 +1,211 @@
+"""Locks and watches that move between threads and event loops, or that the program drops."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
+import pytest
+
+from retinue import AsyncClient, Client
+from retinue.errors import LockError
+from tests.waiting import in_loop, until, wait_until
+
+LONG_S = 600
+
+
+@pytest.fixture
+def leader(start_leader):
+    return start_leader()
+
+
+@pytest.fixture
+def client(leader):
+    with Client(leader.http.url) as opened:
+        yield opened
+
+
+def is_free(leader):
+    return leader("GET", "/kv/job").status == 404
+
+
+class Worker:
+    """Refers to its lock, which refers back to it."""
+
+    def __init__(self, client, name, ttl):
+        self.lock = client.lock(name, ttl, on_lost=self.stop)
+
+    def stop(self, _):
+        pass
+
+
+def test_a_lock_that_nothing_refers_to_expires(leader, client, caplog):
+    assert Worker(client, "long", LONG_S).lock.acquire()
+    assert Worker(client, "job", 1).lock.acquire()
+    gc.collect()
+    wait_until(lambda: is_free(leader) and "'long' is left to expire" in caplog.text)
+
+
+@in_loop
+async def test_an_asynchronous_lock_that_nothing_refers_to_expires(leader, caplog):
+    async with AsyncClient(leader.http.url) as client:
+        assert await Worker(client, "long", LONG_S).lock.acquire()
+        assert await Worker(client, "job", 1).lock.acquire()
+        gc.collect()
+        await until(lambda: is_free(leader) and "'long' is left to expire" in caplog.text)
+
+
+@contextmanager
+def holding(lock):
+    with lock:
+        yield
+
+
+@pytest.mark.parametrize("way", ["acquire", "enter", "generator"])
+def test_jobs_that_get_the_same_thread_of_a_pool_take_turns(leader, client, way):
+    def job():
+        if way == "acquire":
+            return lock.acquire, lock.release
+        manager = lock if way == "enter" else holding(lock)
+        return manager.__enter__, lambda: manager.__exit__(None, None, None)
+
+    lock = client.lock("job", LONG_S)
+    (begin_first, end_first), (begin_second, end_second) = job(), job()
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(begin_first).result()
+        token, second = lock.fencing_token, pool.submit(begin_second)
+        with pytest.raises(TimeoutError):
+            second.result(0.05)
+        end_first()
+        second.result()
+        pool.submit(lock.check).result()
+        assert lock.fencing_token > token
+        end_second()
+        lock.acquire()
+        pool.submit(lock.release).result()
+    assert is_free(leader)
+
+
+def test_a_caller_that_would_wait_for_itself_is_refused(client):
+    def nest(inner):
+        with lock, pytest.raises(LockError, match="not reentrant"):
+            inner.acquire()
+
+    lock = client.lock("job", LONG_S)
+    with ThreadPoolExecutor(1) as pool:
+        list(pool.map(nest, [lock, client.lock("job")]))
+        lock.acquire()
+        with pytest.raises(LockError, match="give a timeout if another thread"):
+            lock.acquire()
+        pool.submit(lock.release)
+        assert lock.acquire(timeout=60)
+    lock.release()
+
+
+def test_a_block_may_release_its_lock_for_a_while(leader, client):
+    with client.lock("job", LONG_S) as lock:
+        token = lock.fencing_token
+        lock.release()
+        lock.acquire()
+        assert lock.fencing_token > token
+    assert is_free(leader)
+
+
+def test_a_finalizer_may_release_a_lock(leader, client):
+    def work():
+        with client.lock("job", LONG_S):
+            yield
+
+    next(suspended := work())
+    assert not is_free(leader)
+    del suspended
+    assert is_free(leader)
+
+
+@in_loop
+async def test_an_asynchronous_block_keeps_its_own_lease_to_its_end(leader):
+    async def take_over():
+        await lock.release()
+        await lock.acquire()
+
+    async def hold():
+        async with lock:
+            await asyncio.create_task(take_over())
+
+    async with AsyncClient(leader.http.url) as client:
+        lock = client.lock("job", LONG_S)
+        with pytest.raises(LockError, match="not held"):
+            await hold()
+        assert not is_free(leader)
+        await lock.release()
+
+
+def test_a_lock_outlives_the_event_loop_that_acquired_it(leader, client):
+    lock = AsyncClient(leader.http.url).lock("job", ttl=3)
+    assert asyncio.run(lock.acquire())
+    version = client.get("job").version
+    wait_until(lambda: client.get("job").version > version)
+    asyncio.run(lock.release())
+    assert is_free(leader)
+
+
+def test_event_loops_share_a_lock(leader):
+    lock, tokens = AsyncClient(leader.http.url).lock("job", LONG_S), []
+
+    async def work():
+        for _ in range(3):
+            async with asyncio.timeout(60), lock:
+                tokens.append(lock.fencing_token)
+                await asyncio.sleep(0.001)
+                assert tokens[-1] == lock.fencing_token
+
+    with ThreadPoolExecutor(3) as threads:
+        list(threads.map(lambda _: asyncio.run(work()), range(3)))
+    assert len(set(tokens)) == 9
+
+
+@pytest.mark.parametrize("closes", [True, False])
+def test_a_cancelled_release_is_finished(leader, closes):
+    async def hold(client, inside):
+        async with client.lock("job", LONG_S):
+            inside.set()
+            await asyncio.Event().wait()
+
+    async def main():
+        client, inside = AsyncClient(leader.http.url), asyncio.Event()
+        holder = asyncio.create_task(hold(client, inside))
+        await inside.wait()
+        while holder.cancel():  # noqa: ASYNC110 - at each `await`, as a cancel scope of anyio does
+            await asyncio.sleep(0)
+        if closes:
+            await client.close()
+            assert is_free(leader)
+
+    asyncio.run(main())
+    assert is_free(leader)
+
+
+def test_a_watch_continues_in_another_event_loop(leader, client):
+    async def following():
+        return (await anext(changes)).value
+
+    changes = AsyncClient(leader.http.url).watch("moving/")
+    client.batch({"moving/a": 0, "moving/b": 1})
+    for number in range(4):
+        assert asyncio.run(following()) == number
+        client.put("moving/c", number + 2)
+    asyncio.run(changes.aclose())
+    with pytest.raises(StopAsyncIteration):
+        asyncio.run(following())
+    wait_until(lambda: leader.node.watches.count == 0)
+
+
+def test_a_watch_continues_in_another_thread(client):
+    changes = client.watch("moving")
+    for number in range(3):
+        client.put("moving", number)
+        with ThreadPoolExecutor(1) as thread:
+            assert thread.submit(next, changes).result().value == number
+    changes.close()
