@@ -38,6 +38,7 @@ class FailureProbes:
         self._nodes = nodes
         self._pace = pace
         self._waited_ms: list[float] = []
+        self._has_failed_with_dead = False
         self._degraded_ms = 0.0
         self._too_few: list[tuple[Watched, Sequence[str], Action]] = []
         """Writes while one follower less than the quorum ran, and what was done to the others."""
@@ -156,12 +157,16 @@ class FailureProbes:
             subject.found(
                 faults.DEAD_FOLLOWER, f"{evidence}; one failed with: {failed[0].response_text}", picture, *lines
             )
+        elif good == len(puts) and self._has_failed_with_dead:  # Short delays can hide a send that fails slowly.
+            evidence += " under short delays, but writes had failed under longer ones"
+            subject.conclude(Verdict.UNDECIDED, evidence, faults.DEAD_FOLLOWER, advice=RUN_AGAIN)
         elif good == len(puts):
             subject.conclude(Verdict.OK, evidence, faults.DEAD_FOLLOWER)
         else:
             evidence += ", but writes fail with all followers too" if is_repetition and not is_sound else ""
             advice = f"raise the leader's timeouts, or {RUN_AGAIN}"
             subject.conclude(Verdict.UNDECIDED, evidence, faults.DEAD_FOLLOWER, advice=advice)
+        self._has_failed_with_dead = len(failed) >= 2
         return good < len(puts)
 
     async def probe_too_few_alive(self, quorum: int) -> None:
