@@ -254,6 +254,26 @@ def test_a_with_block_keeps_its_own_lease_when_the_lock_is_taken_again(client):
         other.submit(lock.release).result()
 
 
+@in_loop
+async def test_a_thread_that_starts_after_a_block_sees_the_next_lease(client):
+    with client.lock("job", LONG_S) as lock:
+        first = lock.fencing_token
+    assert await asyncio.to_thread(lock.acquire)
+    assert await asyncio.to_thread(lambda: lock.fencing_token) > first
+    await asyncio.to_thread(lock.release)
+    assert client.get("job") is None
+
+
+@in_loop
+async def test_a_task_that_starts_after_a_block_can_release_the_next_lease(leader):
+    async with AsyncClient(leader.http.url) as client:
+        async with client.lock("job", LONG_S) as lock:
+            pass
+        assert await asyncio.create_task(lock.acquire())
+        await asyncio.shield(lock.release())
+        assert await client.get("job") is None
+
+
 def test_a_lock_cannot_be_pickled(client):
     with pytest.raises(TypeError, match="pass the client and the name"):
         pickle.dumps(client.lock("job"))

@@ -188,6 +188,8 @@ class _LockState:
         finally:
             if block is not None:
                 block.close()
+                # A thread or task that starts from now on was not started in the block.
+                _entered.set({other: claim for other, claim in _entered.get().items() if other is not block})
 
     def _timed_out(self) -> LockTimeout:
         return LockTimeout(
