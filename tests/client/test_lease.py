@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 import time
 from contextlib import closing
@@ -101,6 +102,20 @@ def test_a_renewal_in_doubt_neither_loses_nor_leaks_the_lock(leader, is_resolved
     assert run(lease.keep(), lose, lease.try_end if is_resolved else end_and_lose) is False
     run(lease.release())
     assert (lease.loss(), is_free(leader)) == ("", True)
+
+
+def test_a_second_keeper_continues_a_renewal_that_was_cancelled(leader):
+    lease = new_lease(leader, 1.5)
+    assert run(lease.acquire(0))
+
+    def cancel():
+        raise asyncio.CancelledError
+
+    with pytest.raises(asyncio.CancelledError):
+        run(lease.keep(), cancel)
+    served = []
+    run(lease.keep(lambda: not served), lambda: served.append(True))
+    assert lease.loss() == ""
 
 
 def test_a_release_whose_response_was_lost_spares_the_next_holder(leader):

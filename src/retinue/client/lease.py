@@ -98,6 +98,8 @@ class Lease:
         """The client's session at that time. In another one, the same version may be another holder's."""
         self._start_s = 0.0
         """A time before the TTL of that version started."""
+        self._renewal: tuple[int, str, float] | None = None
+        """The version, request id and start of the last renewal. If `keep` is cancelled, its next run repeats that."""
         self._loss = ""
         self._ended: dict[str, object] = {}
         """Who has ended the lease. `setdefault` tests and sets that atomically."""
@@ -232,7 +234,9 @@ class Lease:
         return not self.is_released and not self.loss()
 
     def _renew_in_time(self) -> LockSteps[None]:
-        request_id, start_s, self._backoff_s = _request_id(), now_s(), MIN_BACKOFF_S
+        if self._renewal is None or self._renewal[0] != self._version:
+            self._renewal = self._version, _request_id(), now_s()
+        (_, request_id, start_s), self._backoff_s = self._renewal, MIN_BACKOFF_S
         while self._is_held():
             try:
                 return (yield from until(self._end_s, self._renew(request_id, start_s)))
