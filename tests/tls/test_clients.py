@@ -152,6 +152,13 @@ def test_an_incomplete_chain_is_not_blamed_on_the_key(home_made):
         operator_context(chain, home_made / "node.key")
 
 
+def test_a_signing_request_beside_the_certificate_is_ignored(home_made):
+    certificate, key, joined = home_made / "node.crt", home_made / "node.key", home_made / "joined.pem"
+    run("openssl", "req", "-new", "-key", str(key), "-subj", "/CN=node", "-out", str(joined))
+    joined.write_text(joined.read_text() + certificate.read_text())
+    assert operator_context(joined, key)[1] == operator_context(certificate, key)[1]
+
+
 def test_the_wrong_scheme_is_explained(encrypted, alone):
     with pytest.raises(BadRequest, match="write https://"), Client(f"127.0.0.1:{encrypted.http.port}") as client:
         client.put("a", "x" * 500_000)

@@ -57,8 +57,9 @@ def operator_context(cert_file: Path, key_file: Path) -> tuple[ssl.SSLContext, f
         expires_s = expiry_s("".join(chain).encode())
     except ValueError:
         chain = []
-    if not chain or len(chain) < pem.count(b"-----BEGIN CERTIFICATE"):
-        found = "a damaged or incomplete" if b"-----BEGIN CERTIFICATE" in pem else "no"
+    begun = pem.count(b"-----BEGIN CERTIFICATE") - pem.count(b"-----BEGIN CERTIFICATE REQUEST")
+    if not chain or len(chain) < begun:
+        found = "a damaged or incomplete" if begun else "no"
         raise SettingsError(f"tls_cert_file={cert_file} holds {found} certificate: give a file in PEM format.")
     context = _server_context()
     try:
