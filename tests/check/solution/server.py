@@ -270,7 +270,7 @@ class Replication:
 
     def send(self, index, delay):
         with FOLLOWERS[index].pool:
-            time.sleep(delay + (2.5 if QUIRK == "slow first write" and not WARM.is_set() else 0))
+            time.sleep(delay + (3.5 if QUIRK == "slow first write" and not WARM.is_set() else 0))
         WARM.set()
         if self.cancelled:
             return

@@ -16,6 +16,15 @@ POLL_S = 0.1
 BY_HAND = "write a key three times, restart the leader, write it again, and read it at the followers"
 
 
+async def _warm_up(subject: Subject, followers: Sequence[str]) -> None:
+    """The first write of a process is slow, and so are its sends, for which the response may not wait."""
+    put, ends_ms = await subject.put(), subject.target.now_ms() + READY_MS
+    while put.is_acknowledged and subject.target.now_ms() < ends_ms:
+        if any(await asyncio.gather(*(subject.holds(node, put.key, put.value) for node in followers))):
+            return
+        await asyncio.sleep(POLL_S)
+
+
 async def probe_versions(
     subject: Subject, keys: Sequence[str], restart: Callable[[], Awaitable[None]], restart_line: str, longest_ms: float
 ) -> None:
@@ -26,7 +35,7 @@ async def probe_versions(
         return subject.conclude(Verdict.UNDECIDED, "no overwritten key is on a follower", fault, advice=BY_HAND)
     [(key, followers)] = holders.items()
     await restart()
-    await subject.put()  # The first write of a process is slow.
+    await _warm_up(subject, followers)
     ready_ms = subject.target.now_ms() + READY_MS
     put = await subject.put(key)
     while not await subject.holds(subject.leader, key, put.value):

@@ -97,9 +97,10 @@ async def discover_with_retries(subject: Subject, urls: dict[str, str], search: 
                 ) from None
         else:
             subject.connect(pools, api)
-            # What was learned while the writes did not work yet, or were slow, is incomplete.
-            has_all = api.dialect.delete is not None and api.is_replicated
-            is_complete = api.receipts.has_examples and (has_all or number > 1 or time.monotonic() < slow_s)
+            # What was learned while the writes did not work yet, or they or their sends were slow, is incomplete.
+            has_reads = api.is_replicated or not followers
+            has_all = has_reads and (api.dialect.delete is not None or time.monotonic() < slow_s)
+            is_complete = api.receipts.has_examples and (has_all or number > 1)
             await warm_up(subject, search.write_timeout_s)
             if is_complete or (number >= DISCOVERIES and time.monotonic() > ends_s + WARM_UP_S):
                 return
