@@ -122,6 +122,7 @@ def test_the_local_cluster_from_start_to_stop(shell: Shell) -> None:
     assert "Nothing was running." in shell("stop").stdout
 
 
+@pytest.mark.long
 def test_the_other_subcommands(shell: Shell, tmp_path: Path) -> None:
     usage = shell("help").stdout
     assert "restart [NODE]" in usage

@@ -74,6 +74,7 @@ def write_large(cluster: Cluster, clients: int, until: Callable[[int], bool]) ->
     write_concurrently(cluster, clients, write)
 
 
+@pytest.mark.long
 def test_a_follower_catches_up_on_large_values_while_more_are_written(shared: SharedCluster) -> None:
     """Ranges are limited in bytes: the next must not wait for a timer, or the writers outrun the follower."""
     cluster = shared.cluster
@@ -99,6 +100,7 @@ def check_absent_follower(cluster: Cluster, writes: int, value_bytes: int, max_m
     wait_for_agreement(cluster, 60)
 
 
+@pytest.mark.long
 def test_memory_is_bounded_while_a_follower_is_cut_off_and_it_gets_a_snapshot(start_cluster: StartCluster) -> None:
     cluster = start_cluster(followers=2, write_quorum=1, log_retention=1000, peer_timeout_ms=2000)
     check_absent_follower(cluster, 6000, 20_000, 64)

@@ -98,6 +98,7 @@ def test_a_wiped_leader_does_not_bootstrap_while_the_others_are_down(start_clust
     wait_until(lambda: b"blue" in dump(cluster, "leader"), "the leader replicates everything")
 
 
+@pytest.mark.long
 def test_three_nodes_are_lost_right_after_a_write_and_come_back_with_new_disks(shared: SharedCluster) -> None:
     cluster, lost = shared.cluster, ["leader", "follower4", "follower5"]
     put(cluster, "kept", "blue")

@@ -166,6 +166,7 @@ def test_leadership_transfers_under_load(shared: SharedCluster) -> None:
     assert b"as leader" not in logged
 
 
+@pytest.mark.long
 def test_a_promotion_with_too_few_nodes_is_refused_and_changes_nothing(shared: SharedCluster) -> None:
     cluster, left = shared.cluster, ("follower1", "follower2")
     for name in ("leader", "follower3", "follower4", "follower5"):

@@ -62,6 +62,7 @@ def machine(folder):
         processes.wait([process], 10)
 
 
+@pytest.mark.long
 def test_a_cluster_grows_from_one_to_five_and_loses_its_leader_under_load(operate):
     retinue = operate(0, write_quorum="majority")
     cluster, history = retinue.cluster, []

@@ -11,6 +11,8 @@ import time
 from subprocess import PIPE
 from typing import Any
 
+import pytest
+
 from retinue import Client
 from retinue.checking.history import Operation
 from retinue.client.asynchronous import AsyncClient
@@ -52,6 +54,7 @@ async def watch(cluster: Cluster, first: str, since: int, received: Changes) -> 
                 return
 
 
+@pytest.mark.long
 @in_loop
 async def test_watchers_see_exactly_the_committed_writes(start_cluster: StartCluster) -> None:
     cluster = start_cluster(followers=3, write_quorum=2)

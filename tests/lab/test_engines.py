@@ -49,6 +49,7 @@ def measured(capsys: pytest.CaptureFixture[str], *words: str) -> dict[str, objec
 
 
 @pytest.mark.long(unless=["valkey", "etcd"])
+@pytest.mark.long
 def test_latency_grows_with_the_quorum(
     engine: str, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -19,9 +19,10 @@ def namespaces():
         pytest.skip("only root may mount in namespaces of its own, and not in every container")
 
 
-@pytest.mark.long(unless=["1-lose_majority", "2-new_addresses,wipe"])
+@pytest.mark.long(unless=["1-lose_majority", "3-wipe"])
 @pytest.mark.parametrize(
-    ("seed", "faults"), [(1, "lose_majority"), (2, "new_addresses,wipe"), (3027, "finish_rotation,lose_majority")]
+    ("seed", "faults"),
+    [(1, "lose_majority"), (2, "new_addresses,wipe"), (3, "wipe"), (3027, "finish_rotation,lose_majority")],
 )
 def test_the_printed_advice_repairs(tmp_path, seed, faults):
     done = run_isolated(seed, tmp_path, "--faults", faults)

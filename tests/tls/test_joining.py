@@ -70,6 +70,7 @@ def test_a_machine_whose_addition_needs_a_dead_member_takes_its_place(machines):
     assert "used up" in machines.refused("d", "join", ticket)
 
 
+@pytest.mark.long
 def test_a_join_is_finished_after_a_rotation_and_after_its_ticket_has_expired(machines):
     cluster(machines)
     killed_before_its_start(machines, "b", machines.invite("a"))
