@@ -61,7 +61,7 @@ class Batch:
             checked.folder = str(self.folder)
 
     async def check_all(self, *, again: bool) -> None:
-        """Take over what earlier runs have finished, unless told to measure `again`, and measure the others."""
+        """Take over what earlier runs have finished, unless `again` is set, and measure the others."""
         for index, project in enumerate(() if again else self._projects):
             await asyncio.sleep(0)  # for Ctrl-C
             key = self._fingerprint(project)

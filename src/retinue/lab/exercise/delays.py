@@ -195,7 +195,7 @@ class SingleWrites:
             if self._is_random(control_ms):
                 why = f"{delays}: the times between the copies differ from write to write, by more than {noise}"
                 return subject.conclude(Verdict.OK, why, fault)
-            why = f"{delays}: {len(self.writes)} writes could not be told from {noise}"
+            why = f"{delays}: {len(self.writes)} writes did not stand out from {noise}"
             advice = "read how the leader draws its delays, or " + RUN_AGAIN
             return subject.conclude(Verdict.UNDECIDED, why, fault, advice=advice)
         evidence = f"{delays}: {pattern}"
