@@ -41,7 +41,7 @@ from retinue.errors import EXIT_DONE, ClusterError
 from retinue.lab.options import ExperimentSettings, NetworkConditions
 from retinue.lab.results import Latency
 from retinue.lab.targets.contract import Written
-from retinue.lab.targets.retinue import LocalCluster, local_cluster
+from retinue.lab.targets.retinue import StartedCluster, local_cluster
 from retinue.links.delays import DeadlineTimer
 
 QUORUM, FOLLOWERS = 3, 5
@@ -65,7 +65,7 @@ def measure(
         return runner.run(run())
 
 
-async def _measure(target: LocalCluster, case: Case, seconds: float, pause_ms: float) -> Measured:
+async def _measure(target: StartedCluster, case: Case, seconds: float, pause_ms: float) -> Measured:
     await target.simulate(NetworkConditions(min_delay_ms=case.min_ms, max_delay_ms=case.max_ms))
     delivery_ms = await _deliveries(case, max(1.0, min(seconds, 3.0)))
     from_ms = target.now_ms() + seconds * 1000 * WARM_UP_SHARE

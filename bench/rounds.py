@@ -13,7 +13,7 @@ from bench.goals import SYSTEMS, Goal, Side
 from bench.results import FAILED, MET, NOT_MET, SKIPPED, Outcome
 from bench.systems.contract import System, Tools, Work
 from retinue.errors import RetinueError
-from retinue.lab.targets.programs import ProgramMissing
+from retinue.lab.targets.engines.programs import ProgramMissing
 
 _BUSY = 0.9
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import re
 import shutil
@@ -14,11 +15,13 @@ from typing import Any
 import hypothesis
 import pytest
 
+from tests.fast_forward import FastForwardHost
 from tests.inherited import UMASK, reset_environment, reset_signals
 from tests.serving import Host, Served, StartLeader, lone_leader
 
 reset_environment()
 reset_signals()
+gc.set_threshold(50_000, 50, 50)  # halves the time of collecting the tests, which each worker repeats
 
 # Property tests have no time limits, and draw the same examples in every run; long runs draw new ones.
 hypothesis.settings.register_profile(
@@ -32,6 +35,7 @@ collect_ignore = [] if os.environ.get("RETINUE_CONTAINERS") else ["containers"]
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    gc.freeze()
     if os.environ.get("RETINUE_LONG"):
         return
     skipped = pytest.mark.skip(reason="takes minutes: ./run.sh test --long")
@@ -99,6 +103,23 @@ def certificate(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, ssl.SSL
 @pytest.fixture(scope="session")
 def host() -> Iterator[Host]:
     running = Host()
+    yield running
+    running.close()
+
+
+@pytest.fixture(autouse=True)
+def _no_ttls_left(request: pytest.FixtureRequest) -> Iterator[None]:
+    """An expiry is a write: on a shared node it would change the version and the keys under a later test."""
+    shared = request.getfixturevalue("host") if "host" in request.fixturenames else None
+    yield
+    if shared is not None:
+        shared.delete_expiring_keys()
+
+
+@pytest.fixture
+def fast_forward() -> Iterator[FastForwardHost]:
+    """A host of the test's own, for nodes whose timeouts are under test."""
+    running = FastForwardHost()
     yield running
     running.close()
 

@@ -23,6 +23,8 @@ def reset_environment() -> None:
     # With PYTHONDONTWRITEBYTECODE, every test node would recompile the program, which takes longer than starting it.
     for name in {*own, *SETTINGS, *TERMINAL, *OTHER_PROGRAMS, "PYTHONDONTWRITEBYTECODE"}:
         os.environ.pop(name, None)
+    # numpy's threads spin while they wait for work, on cores that other tests need.
+    os.environ["OPENBLAS_NUM_THREADS"] = "1"
     direct = os.environ.get("no_proxy") or os.environ.get("NO_PROXY")
     if direct != "*":
         hosts = ",".join(filter(None, (direct, "127.0.0.1,localhost,::1")))

@@ -16,6 +16,7 @@ from msgspec import structs
 from retinue.client.blocking import Connections
 from retinue.client.exchange import Request, Response, encoded, parse_address
 from retinue.cluster.ports import free_ports
+from retinue.core.entries import Change, Kind
 from retinue.errors import RetinueError
 from retinue.http.requests import NodeRequest
 from retinue.node.node import Node
@@ -184,6 +185,18 @@ class Host:
         served.client.close()
         self.run(served.server.stop())
 
+    def delete_expiring_keys(self) -> None:
+        """Delete the keys that have a TTL, on every node that leads."""
+
+        async def delete(node: Node) -> None:
+            keys = [key for key, row in node.replica.log.rows.live_items() if row.expires_ms]
+            if keys:
+                await node.write(tuple(Change(Kind.DELETE, key) for key in keys), batch=True)
+
+        for served in self._served:
+            if served.node.replica.serving and len(served.node.expiry):
+                self.run(delete(served.node))
+
     def close(self) -> None:
         for served in list(self._served):
             self.stop(served)
@@ -206,9 +219,9 @@ def lone_leader(host: Host, **changes: Any) -> Served:
 
 
 class Cluster:
-    """A leader and two followers; the write quorum is 2 by default."""
+    """A leader and two followers; the write quorum is 2 by default. `on_leader` has settings for the leader only."""
 
-    def __init__(self, host: Host, **changes: Any) -> None:
+    def __init__(self, host: Host, on_leader: dict[str, Any] | None = None, **changes: Any) -> None:
         self.host = host
         ports = free_ports(3)
         common: dict[str, Any] = {"memory": True} | changes
@@ -217,7 +230,7 @@ class Cluster:
             host.start(Settings(role="follower", port=port, follower_id=str(number), **common))
             for number, port in enumerate(ports[1:], 1)
         ]
-        leader = {"write_quorum": 2} | common
+        leader = {"write_quorum": 2} | common | (on_leader or {})
         self.leader = host.start(Settings(port=ports[0], followers=urls, **leader))
         wait_until(lambda: self.leader("GET", "/leader").status == 200)
         wait_until(lambda: all(follower.node.leader_url() is not None for follower in self.followers))
@@ -226,6 +239,21 @@ class Cluster:
     def states(self) -> dict[str, str]:
         """The followers as the leader sees them."""
         return {follower["name"]: follower["state"] for follower in self.leader("GET", "/status").json()["followers"]}
+
+    @contextlib.contextmanager
+    def holding_back(self, *followers: Served) -> Iterator[None]:
+        """These followers, by default all, read nothing until the block ends. Unlike a delay, no stall outlasts it."""
+        links = [link for each in followers or self.followers for link in list(each.node.driver.peers._links)]
+
+        async def set_reading(enabled: bool) -> None:
+            for link in links:
+                (link._transport.resume_reading if enabled else link._transport.pause_reading)()
+
+        self.host.run(set_reading(False))
+        try:
+            yield
+        finally:
+            self.host.run(set_reading(True))
 
     def stop(self) -> None:
         for served in (self.leader, *self.followers):

@@ -1,4 +1,4 @@
-"""The documentation: links and paths resolve, prose is wrapped, and the README's commands work.
+"""The documentation: links and paths resolve, prose is wrapped, and the commands of README and tutorial work.
 
 The Python examples run in tests/client/test_clients.py, the Valkey procedures in tests/resp/test_pages.py.
 """
@@ -12,6 +12,7 @@ import shutil
 import subprocess
 from collections import Counter
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path, PurePosixPath
 from urllib.parse import unquote
 
@@ -24,6 +25,8 @@ from tests.waiting import wait_until
 
 ROOT = Path(__file__).resolve().parents[1]
 README = (ROOT / "README.md").read_text(encoding="utf-8")
+TUTORIAL = (ROOT / "docs/tutorial.md").read_text(encoding="utf-8")
+LAB = (ROOT / "docs/lab.md").read_text(encoding="utf-8")
 MAX_COLUMNS = 120
 
 FENCE = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.DOTALL | re.MULTILINE)
@@ -132,15 +135,21 @@ def test_the_checks_catch_mistakes() -> None:
     assert list(long_lines(f"```\n{wide}\n```\n| {wide}\n{wide}")) == [5]
 
 
-# --- the README's commands ---
+def test_the_index_has_every_page(pages: dict[str, str]) -> None:
+    linked = {f"docs/{match[1]}" for match in LINK.finditer(pages["docs/README.md"])}
+    assert {name for name in pages if PurePosixPath(name).parent.name == "docs"} - linked == {"docs/README.md"}
 
-COMMANDS = [
-    re.sub(r" +# .*", "", line)
-    for language, code in FENCE.findall(README)
-    if language == "sh"
-    for line in code.splitlines()
-    if line
-]
+
+# --- the commands of the README, the tutorial and the lab's first page ---
+
+
+def commands_of(text: str) -> list[tuple[str, str]]:
+    """Each line of the fenced sh blocks, as its command and its comment."""
+    lines = [line for language, code in FENCE.findall(text) if language == "sh" for line in code.splitlines() if line]
+    return [(command.rstrip(), comment) for command, _, comment in (line.partition(" # ") for line in lines)]
+
+
+COMMANDS = list(dict.fromkeys(command for text in (README, TUTORIAL, LAB) for command, _ in commands_of(text)))
 
 # Parsed in every run, and executed only with the `long` marker.
 SLOW = re.compile(r"\./run\.sh (perf|retinue (simulate|lab (?!advice)))")
@@ -149,7 +158,7 @@ SLOW = re.compile(r"\./run\.sh (perf|retinue (simulate|lab (?!advice)))")
 TESTED_ELSEWHERE = {
     "./run.sh test": "tests/test_run_sh.py",  # The whole suite would run itself.
     "./run.sh retinue up": "tests/cluster/test_up.py",
-    "./run.sh retinue lab advice --url redis://HOST": "tests/lab/test_advice_redis.py",
+    "./run.sh retinue lab advice --url redis://HOST": "tests/lab/advice/test_redis.py",
     "./run.sh check ../my-solution": "tests/containers/test_check.py",
     "docker compose up -d --build --wait": "tests/containers/test_compose.py",
 }
@@ -158,16 +167,20 @@ TESTED_ELSEWHERE = {
 WALKTHROUGH = [command for command in COMMANDS if not SLOW.match(command) and command not in TESTED_ELSEWHERE]
 
 
+def walkthrough_of(text: str) -> list[tuple[str, str]]:
+    return [(command, comment) for command, comment in commands_of(text) if command in WALKTHROUGH]
+
+
 class Terminal:
-    """Runs README commands in a temporary directory, with free ports in place of 8000 to 8005."""
+    """Runs commands in a temporary directory, with free ports in place of 8000 to 8005."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.port = ports_in_a_row(6)
         self.urls = [f"http://127.0.0.1:{self.port + number}" for number in range(6)]
 
-    def run(self, command: str, timeout_s: float = 100) -> str:
-        """Return the standard output; the exit code must be 0."""
+    def run(self, command: str, timeout_s: float = 100, exit_code: int = 0) -> str:
+        """Check the exit code, and return the standard output."""
         script = re.sub(r"(?<=:)800(\d)\b", lambda port: str(self.port + int(port[1])), command)
         script = script.replace("./run.sh", shlex.quote(str(ROOT / "run.sh")))
         environment = {"HOME": os.environ["HOME"], "PATH": os.environ["PATH"]}
@@ -181,11 +194,13 @@ class Terminal:
             timeout=timeout_s,
             check=False,
         )
-        assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"
+        assert done.returncode == exit_code, f"{command}\n{done.stdout}{done.stderr}"
         return done.stdout
 
-    def http_status(self, curl: str) -> int:
-        return int(self.run(f"{curl} --silent --show-error --output /dev/null --write-out '%{{http_code}}'"))
+    def responds(self, curl: str, text: str) -> bool:
+        """Whether the status is 200, and the body has this text."""
+        output = self.run(f"{curl} --silent --show-error --write-out '\\n%{{http_code}}'")
+        return output.endswith("\n200") and text in output
 
 
 @pytest.fixture
@@ -195,38 +210,53 @@ def terminal(tmp_path: Path) -> Iterator[Terminal]:
     opened.run("./run.sh stop")
 
 
-def test_no_readme_command_is_overlooked() -> None:
-    assert {language for language, _ in FENCE.findall(README)} == {"sh", "python", "console"}
-    # These need several machines: tests/home/test_hosts.py runs them from the other page.
-    on_hosts = re.findall(r"^\w+\$ [^#\n]*[^#\s]", README, re.MULTILINE)
-    assert on_hosts
-    assert set(on_hosts) <= set((ROOT / "docs/operate.md").read_text().splitlines())
-    prose = without_fences(README)
+@pytest.mark.parametrize(
+    ("text", "languages"), [(README, {"sh", "python"}), (TUTORIAL, {"sh"})], ids=["readme", "tutorial"]
+)
+def test_no_command_is_overlooked(text: str, languages: set[str]) -> None:
+    assert {language for language, _ in FENCE.findall(text)} == languages
+    prose = without_fences(text)
     assert not re.search(r"^    ", prose, re.MULTILINE), "use a fenced sh block"
-    inline = re.compile(r"(\w+=\S+ )*(\./run\.sh|retinue|curl|docker|pip|python|redis-cli|git|rm) ")
+    inline = re.compile(r"(\w+=\S+ )*(\./run\.sh|retinue|curl|docker|pip|python|redis-cli|git|rm|kill) ")
     assert [span for span in CODE_SPAN.findall(prose) if inline.match(span)] == [], "use a fenced sh block"
+
+
+def test_every_command_has_a_test() -> None:
+    """The README's requests are the tutorial's first steps, so one cluster serves both."""
+    in_readme, in_tutorial = ([command for command, _ in walkthrough_of(text)] for text in (README, TUTORIAL))
+    assert in_readme == in_tutorial[: len(in_readme)]
+    assert set(WALKTHROUGH) == set(in_tutorial)
     for command, tests in TESTED_ELSEWHERE.items():
         assert command in COMMANDS
         assert (ROOT / tests).is_file()
 
 
-def test_the_readme_walkthrough(terminal: Terminal) -> None:
-    assert (WALKTHROUGH[0], WALKTHROUGH[-1]) == ("./run.sh start", "./run.sh stop")
+def test_the_tutorial(terminal: Terminal) -> None:
+    """A comment `prints TEXT` or `exits with CODE` is checked."""
+    steps = walkthrough_of(TUTORIAL)
+    assert (steps[0][0], steps[-1][0]) == ("./run.sh start", "./run.sh stop")
+    output = ""
     with Client(terminal.urls) as client:
-        for command in WALKTHROUGH:
+        for command, comment in steps:
+            text = comment.removeprefix("prints ") if comment.startswith("prints ") else ""
+            code = int(comment.removeprefix("exits with ")) if comment.startswith("exits with ") else 0
             if command.startswith("curl -X"):
-                assert terminal.http_status(command) == 200, command
+                assert terminal.responds(command, text), command
             elif command.startswith("curl"):
                 # A follower outside the write quorum may not have the key yet.
-                wait_until(lambda curl=command: terminal.http_status(curl) == 200, command)
+                wait_until(partial(terminal.responds, command, text), command)
+            elif command == "kill -9 PID":
+                (pid,) = re.findall(r"^ *leader +leader +\S+ +(\d+) ", output, re.MULTILINE)
+                terminal.run(command.replace("PID", pid))
+                # The client retries during the election, which is over before a reader has typed the next command.
+                assert client.put("after", command).committed, "writes continue without the leader"
             else:
-                terminal.run(command)
-            if command.startswith("./run.sh stop "):
-                assert client.put("after", command).committed, "writes continue without one node"
+                output = terminal.run(command, exit_code=code)
+                assert text in output, command
 
 
 @pytest.mark.parametrize("command", [command for command in COMMANDS if command not in WALKTHROUGH])
-def test_the_other_readme_commands_parse(command: str) -> None:
+def test_the_other_commands_parse(command: str) -> None:
     program, subcommand, *arguments = shlex.split(command)
     if program == "docker":
         assert command in (ROOT / "docker-compose.yml").read_text(encoding="utf-8")
@@ -251,5 +281,5 @@ def has_compose() -> bool:
 @pytest.mark.long
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("command", [command for command in COMMANDS if SLOW.match(command)])
-def test_the_slow_readme_commands(terminal: Terminal, command: str) -> None:
+def test_the_slow_commands(terminal: Terminal, command: str) -> None:
     terminal.run(command, timeout_s=1700)

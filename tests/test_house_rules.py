@@ -17,6 +17,10 @@ SOURCES = sorted((ROOT / "src").rglob("*.py"))
 MAX_FUNCTION_LINES = 50
 EMPTY_NAMES = {"utils", "util", "helpers", "helper", "common", "base", "manager", "managers", "misc"}
 
+# Files and functions that read rows, or run for each request, where a property of the view would cost a call.
+MAY_READ_THE_CORE = {"http/app.py", "http/expiry.py", "http/requests.py", "resp/keys.py", "resp/psync.py"}
+MAY_READ_THE_CORE |= {"resp/connection.py", "resp/sentinel.py:poll"}
+
 
 def lines_of_code(function: ast.FunctionDef | ast.AsyncFunctionDef) -> int:
     """Lines of a function without its docstring and its decorators."""
@@ -40,16 +44,38 @@ def test_modules_are_named_by_what_they_do() -> None:
     assert [file for file in files if EMPTY_NAMES & set(file.with_suffix("").parts)] == []
 
 
+def sources_in(*packages: str) -> dict[str, ast.Module]:
+    """The modules of these packages and their subfolders, by path."""
+    paths = {file.relative_to(ROOT / "src" / "retinue").as_posix(): file for file in SOURCES}
+    found = {path: file for path, file in paths.items() if path.partition("/")[0] in packages}
+    assert len(found) > 20
+    return {path: ast.parse(file.read_text(encoding="utf-8")) for path, file in found.items()}
+
+
 def test_the_servers_use_node_and_not_its_parts() -> None:
-    files = [file for file in SOURCES if file.parent.name in ("http", "resp")]
-    assert len(files) > 20
     assert [
-        f"{file.relative_to(ROOT)}:{node.lineno}"
-        for file in files
-        for node in ast.walk(ast.parse(file.read_text(encoding="utf-8")))
+        f"{path}:{node.lineno}"
+        for path, module in sources_in("http", "resp").items()
+        for node in ast.walk(module)
         if (isinstance(node, ast.Attribute) and node.attr in ("driver", "executor"))
         or (isinstance(node, ast.alias) and node.name in ("Write", "SoloWrite"))
     ] == []
+
+
+def test_the_servers_ask_the_view_and_not_the_core() -> None:
+    found = []
+    for path, module in sources_in("http", "resp", "live").items():
+        # The live page traces the writes of one leadership.
+        forbidden = ("replica",) if path.startswith("live/") else ("replica", "leadership")
+        exempt = [each for each in ast.walk(module) if f"{path}:{getattr(each, 'name', '')}" in MAY_READ_THE_CORE]
+        allowed = {node for each in ([module] if path in MAY_READ_THE_CORE else exempt) for node in ast.walk(each)}
+        found += [
+            f"{path}:{node.lineno}"
+            for node in ast.walk(module)
+            if isinstance(node, ast.Attribute) and node.attr in forbidden and node not in allowed
+            if ast.unparse(node) != "admin.replica"  # the handler of GET /replica
+        ]
+    assert found == [], "use node.cluster, and add to node/view.py what it lacks"
 
 
 def test_the_page_of_settings_is_up_to_date() -> None:

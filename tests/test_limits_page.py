@@ -11,8 +11,9 @@ from retinue.core.replica import Limits
 from retinue.core.table import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
 from retinue.http import admin, connection, forwarding, schemas, values
 from retinue.live import feed
-from retinue.node.commands import LISTED_KEYS
-from retinue.resp import commands, keys, parser, psync, replies, script_budget, scripts, sentinel, server
+from retinue.node.writes.commands import LISTED_KEYS
+from retinue.resp import keys, parser, psync, replies, script_budget, scripts, sentinel, server
+from retinue.resp.commands import keyspace
 from retinue.settings import DEFINITIONS, KEY_LIMIT_BYTES, MIB, TIMEOUT_LIMIT_MS, Settings
 from tests.resp.serving import Raw, encoded
 
@@ -51,7 +52,7 @@ def test_the_other_values_are_those_of_the_source():
         "request line": connection.HEADER_LIMIT_BYTES,
         "body of": admin.BODY_LIMIT_BYTES,
         "page": schemas.PAGE_LIMIT,
-        "`COUNT`": commands.SCAN_COUNT_MAX,
+        "`COUNT`": keyspace.SCAN_COUNT_MAX,
         "pattern": keys.PATTERN_LIMIT_BYTES,
         "script": script_budget.WORK_LIMIT,
         "cached scripts": scripts.CACHE_BYTES,
@@ -72,6 +73,7 @@ def test_the_other_values_are_those_of_the_source():
     assert {what: amount(row(what)[1]) for what in expected} == expected
     text = " ".join(PAGE.split())
     assert f"{KEY_OVERHEAD_BYTES} B for each key and {TTL_OVERHEAD_BYTES} B for each TTL" in text
+    assert f"`EXISTS` of {2 * keys.KEYS_PER_SLICE:,} keys or more" in text
     assert f"counts {parser.ARGUMENT_OVERHEAD_BYTES} B more" in text
 
 

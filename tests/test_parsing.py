@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from retinue import tokens
-from retinue.cluster.local import addresses
+from retinue.cluster.lookup import addresses
 from retinue.errors import SettingsError
 from retinue.lab.options import parse
 from retinue.settings import load, named

@@ -21,7 +21,7 @@ import pytest
 
 from retinue import Client
 from retinue.cluster.ports import free_ports
-from retinue.dashboard.process import Record, write
+from retinue.dashboard.process import DashboardRecord, write
 from tests.serving import ports_in_a_row
 
 ROOT = Path(__file__).parents[1]
@@ -78,7 +78,7 @@ def test_the_local_cluster_from_start_to_stop(shell: Shell) -> None:
     # A private port for the dashboard: during the restart, that of another test could take one near 7900.
     data_dir = Path(shell.environment["DATA_DIR"])
     data_dir.mkdir(0o700)
-    write(data_dir, Record(free_ports(1)[0], secrets.token_urlsafe()))
+    write(data_dir, DashboardRecord(free_ports(1)[0], secrets.token_urlsafe()))
     started = shell("start", WRITE_QUORUM=2)
     assert started.returncode == 0, started.stderr
     assert f"curl -X PUT http://127.0.0.1:{port}/kv/color" in started.stdout

@@ -82,6 +82,7 @@ PASTED = [
     f"retinue join --home /srv/r --name b {TICKET}",
     f"Please run this\n\n{LINE}\nand call me",
     f"the ticket is {TICKET}",
+    f"run retinue join with {TICKET}",
     f"> retinue join\n> {TICKET[:9]}\n> {TICKET[9:70]}\r\n> {TICKET[70:]}",
     f"{LINE[:72]} \\\n  {LINE[72:]}",
     f"the ticket is\n{TICKET[:40]}\n{TICKET[40:]}",

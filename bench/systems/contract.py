@@ -16,7 +16,7 @@ import psutil
 from bench.generator import WARM_UP_S, Load, LoadResult
 from bench.generator import run as run_load
 from retinue.errors import ClusterError
-from retinue.lab.targets.servers import Servers
+from retinue.lab.targets.engines.servers import Servers
 
 HOST = "127.0.0.1"
 KEYS, STATE_BYTES = 10_000, 100_000_000  # Large values get fewer keys: a dozen processes hold them all.

@@ -14,7 +14,7 @@ from bench.systems.contract import Tools, Work
 from bench.systems.redis import REPLICAS, Redis
 from bench.systems.retinue import Retinue
 from retinue.cluster.ports import free_ports
-from retinue.lab.targets.valkey import SYNCED, ValkeyServers
+from retinue.lab.targets.engines.valkey import SYNCED, ValkeyServers
 from retinue.tls.certificates import Authority
 
 

@@ -9,7 +9,7 @@ import asyncio
 
 from bench.generator import LoadResult
 from bench.systems.contract import Engine, Tools, Work
-from retinue.lab.targets.etcd import EtcdServers
+from retinue.lab.targets.engines.etcd import EtcdServers
 
 FOLLOWERS = 4
 OPTIONS = {"snapshot-count": "10000000", "quota-backend-bytes": str(8 << 30)}

@@ -17,7 +17,7 @@ import msgspec
 from bench.generator import LoadResult
 from bench.systems.contract import Engine, Tools, Work, result_of
 from retinue.errors import ClusterError
-from retinue.lab.targets.postgres import PostgresServers, PostgresTarget
+from retinue.lab.targets.engines.postgres import PostgresServers, PostgresTarget
 
 STANDBYS = 3
 QUORUM = 2

@@ -19,8 +19,8 @@ from bench.generator import LoadResult
 from bench.systems.contract import HOST, KEYS, Engine, Tools, Work, result_of
 from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError
-from retinue.lab.targets.programs import ProgramMissing
-from retinue.lab.targets.servers import Servers
+from retinue.lab.targets.engines.programs import ProgramMissing
+from retinue.lab.targets.engines.servers import Servers
 
 REQUIREMENT = "pysyncobj==0.3.17"
 NODES = 5

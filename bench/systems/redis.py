@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from bench.generator import LoadResult
 from bench.systems.contract import Engine, Tools, Work
-from retinue.lab.targets.valkey import SYNCED, ValkeyServers
+from retinue.lab.targets.engines.valkey import SYNCED, ValkeyServers
 
 REPLICAS = 5
 

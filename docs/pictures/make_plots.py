@@ -1,4 +1,4 @@
-"""Generate the plots of the lab's docs and README.md: docs/pictures/lab-*.png.
+"""Generate the plots of the lab's docs: docs/pictures/lab-*.png.
 
 Run ./run.sh retinue lab presets once, then: .venv/bin/python docs/pictures/make_plots.py [RUN FOLDER ...]
 

@@ -1,6 +1,6 @@
 """retinue: a key-value store that one leader replicates to its followers, with a write quorum you choose.
 
-The public API is `__all__` and the exceptions of `retinue.errors`; docs/python.md is its reference.
+The public API is `__all__` and the exceptions of `retinue.errors`; docs/python.md and docs/testing.md describe it.
 """
 
 from __future__ import annotations
@@ -17,6 +17,8 @@ if TYPE_CHECKING:
     from retinue.client.locks import AsyncLock, Lock
     from retinue.client.results import KeyValue, Listing, WriteReceipt
     from retinue.client.watching import KeyChange
+    from retinue.embedded.cluster import LocalCluster
+    from retinue.embedded.node import LocalNode
 
 __all__ = [
     "AsyncClient",
@@ -25,28 +27,34 @@ __all__ = [
     "KeyChange",
     "KeyValue",
     "Listing",
+    "LocalCluster",
+    "LocalNode",
     "Lock",
     "WriteReceipt",
     "__version__",
 ]
-__version__ = "0.3.0"
+__version__ = "0.5.0"
 
-_CLIENT_MODULES = {
-    "AsyncClient": "asynchronous",
-    "AsyncLock": "locks",
-    "Client": "blocking",
-    "KeyChange": "watching",
-    "KeyValue": "results",
-    "Listing": "results",
-    "Lock": "locks",
-    "WriteReceipt": "results",
+_MODULES = {
+    "AsyncClient": "client.asynchronous",
+    "AsyncLock": "client.locks",
+    "Client": "client.blocking",
+    "KeyChange": "client.watching",
+    "KeyValue": "client.results",
+    "Listing": "client.results",
+    "LocalCluster": "embedded.cluster",
+    "LocalNode": "embedded.node",
+    "Lock": "client.locks",
+    "WriteReceipt": "client.results",
 }
 
 sys.meta_path.insert(0, OldPathFinder())
 
 
-def __getattr__(name: str) -> object:
-    """Import the client on first use, so that importing the core brings in no sockets."""
-    if name not in _CLIENT_MODULES:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(importlib.import_module(f"retinue.client.{_CLIENT_MODULES[name]}"), name)
+if not TYPE_CHECKING:  # A type checker that saw this function would accept any name.
+
+    def __getattr__(name: str) -> object:
+        """Import a class on first use, so that importing the core brings in no sockets."""
+        if name not in _MODULES:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return getattr(importlib.import_module(f"retinue.{_MODULES[name]}"), name)

@@ -1,7 +1,20 @@
-"""`python -m retinue` is the same as the `retinue` command."""
+"""The entry point of the `retinue` command, and of `python -m retinue`."""
 
+import atexit
+import gc
 import sys
 
-from retinue.cli import main
+GC_THRESHOLD = 50_000
 
-sys.exit(main())
+
+def run() -> int:
+    """Run the command. By default, the garbage collector would take a tenth of a short one, in imports and at exit."""
+    gc.set_threshold(GC_THRESHOLD)
+    atexit.register(gc.freeze)
+    from retinue.cli import main
+
+    return main()
+
+
+if __name__ == "__main__":
+    sys.exit(run())

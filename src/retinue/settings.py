@@ -54,6 +54,8 @@ PREFIX = "RETINUE_"
 PEER_PORT_OFFSET = 1000
 RESP_PORT_OFFSET = 1600
 DEFAULT_WRITE_QUORUM = 3
+HOME_IDENTITY_FILE = "node.json"
+"""The file that makes a directory a node's home."""
 
 MIB = 1 << 20
 VALUE_BYTES_MAX = 64 * MIB
@@ -580,6 +582,12 @@ def named(name: str) -> Setting | None:
     return next((d for d in DEFINITIONS if wanted in d.environment or PREFIX + wanted in d.environment), None)
 
 
+def suggestion_for(name: str, *others: str) -> str:
+    """The advice for a name that is no setting: the closest one, or the closest of `others`."""
+    near = difflib.get_close_matches(name.lower(), [*(definition.name for definition in DEFINITIONS), *others], 1)
+    return f"did you mean {near[0]}?" if near else "see `retinue settings`."
+
+
 def _from_environment(definition: Setting, environ: Mapping[str, str]) -> list[tuple[str, object]]:
     """The variables that define a setting, with their values. An empty one counts as unset."""
     given = [(name, environ[name]) for name in definition.environment if cleaned(environ.get(name, ""))]
@@ -633,9 +641,7 @@ def _read_file(file: Path) -> list[tuple[str, object]]:
                 ) from None
     for name, _ in given:
         if named(name) is None:
-            near = difflib.get_close_matches(name.lower(), [definition.name for definition in DEFINITIONS], 1)
-            hint = f"did you mean {near[0]}?" if near else "see `retinue settings`."
-            raise SettingsError(f"The settings file {file} has {name}, which is not a setting: {hint}")
+            raise SettingsError(f"The settings file {file} has {name}, which is not a setting: {suggestion_for(name)}")
     return [(name, value) for name, value in given if cleaned(value) or not name.isupper()]
 
 

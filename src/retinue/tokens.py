@@ -23,6 +23,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from retinue.errors import SettingsError
+from retinue.files import replace_file
 from retinue.parsing import unquoted
 from retinue.platforms import file_system_type
 from retinue.text_files import encoding_of, read_at_most
@@ -83,6 +84,7 @@ def create(file: Path, role: str) -> str:
     """
     token = secrets.token_urlsafe(TOKEN_BYTES)
     line = f"{role} {hashlib.sha256(token.encode()).hexdigest()}\n"
+    is_new = not os.path.lexists(file)
     try:
         with os.fdopen(os.open(file, os.O_RDWR | os.O_APPEND | os.O_CREAT, 0o600), "r+b", buffering=0) as lines:
             content = read_at_most(lines)
@@ -94,6 +96,10 @@ def create(file: Path, role: str) -> str:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
     except OSError as error:
         raise SettingsError(f"The token file {file} cannot be written: {error.strerror}.") from None
+    finally:
+        with suppress(OSError):
+            if is_new and not file.stat().st_size:
+                file.unlink()
     return token
 
 
@@ -113,14 +119,9 @@ def create_secret(file: Path) -> None:
     """Create a peer secret in `file` with mode 0600, unless the file exists. Raises `SettingsError`."""
     if file.exists():
         return
-    new = file.with_name(f"{file.name}.new")
     try:
-        new.touch(0o600)
-        new.write_bytes(new_secret() + b"\n")
-        new.replace(file)
+        replace_file(file, new_secret() + b"\n")
     except OSError as error:
-        with suppress(OSError):
-            new.unlink()
         raise SettingsError(f"The peer secret {file} cannot be written: {error.strerror}.") from None
 
 

@@ -6,6 +6,7 @@ import shutil
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import pytest
 from msgspec.structs import replace
@@ -13,7 +14,7 @@ from msgspec.structs import replace
 from bench.generator import Load, build, paced_number, run
 from bench.overload import MODES, Plan, measure
 from bench.systems.contract import Tools
-from retinue.cluster.local import Cluster
+from retinue import LocalCluster
 from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError
 from tests.resp.serving import Raw
@@ -29,9 +30,9 @@ def generator(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    settings = {"memory": "true", "write_quorum": "1"}
-    with Cluster(tmp_path_factory.mktemp("cluster"), free_ports(2), settings) as running:
+def cluster() -> Iterator[LocalCluster]:
+    """One for the module, which is cheaper than a reset for each of its tests."""
+    with LocalCluster(2, memory=True) as running:
         yield running
 
 
@@ -40,10 +41,8 @@ def load(mode: str, port: int, *, pipeline: int = 1) -> Load:
 
 
 @pytest.fixture(scope="module")
-def resp_port(cluster: Cluster) -> int:
-    port = cluster.request("leader", "GET", "/config").checked().json()["resp_port"]
-    assert isinstance(port, int)
-    return port
+def resp_port(cluster: LocalCluster) -> int:
+    return cluster.leader.redis_address[1]
 
 
 def test_a_built_generator_is_built_once(generator: Path) -> None:
@@ -53,12 +52,12 @@ def test_a_built_generator_is_built_once(generator: Path) -> None:
 
 
 @pytest.mark.parametrize("mode", ["http-put", "http-put-once", "http-put-bytes"])
-def test_it_writes_values_of_the_configured_size_over_http(generator: Path, cluster: Cluster, mode: str) -> None:
-    result = run(generator, load(mode, cluster.ports[0]))
+def test_it_writes_values_of_the_configured_size_over_http(generator: Path, cluster: LocalCluster, mode: str) -> None:
+    result = run(generator, load(mode, urlsplit(cluster.url).port))
     assert result.count > 0
     assert result.errors == {}
     assert 0 < result.p50_us <= result.p95_us <= result.p99_us
-    stored = cluster.request("leader", "GET", "/kv?prefix=key:&limit=1").checked().json()["items"]
+    stored = cluster.client().request("GET", "/kv?prefix=key:&limit=1")["items"]
     assert isinstance(stored, list)
     assert len(stored[0]["value"]) == 100
 
@@ -80,8 +79,8 @@ def test_it_counts_replies_to_wait(generator: Path, resp_port: int) -> None:
     assert enough.errors == {}
 
 
-def test_refusals_are_counted_as_errors_by_kind(generator: Path, cluster: Cluster) -> None:
-    result = run(generator, load("http-put", cluster.ports[1]))
+def test_refusals_are_counted_as_errors_by_kind(generator: Path, cluster: LocalCluster) -> None:
+    result = run(generator, load("http-put", urlsplit(cluster.followers[0].url).port))
     assert result.count == 0
     assert list(result.errors) == ["403"]
 

@@ -120,6 +120,7 @@ def test_a_fire_loses_a_write_that_one_follower_had_and_none_that_three_had(read
     reader.reads("Each write waits for the third of five.")
 
 
+@pytest.mark.long
 def test_an_abandoned_story_does_not_continue_in_the_next(reader: Reader) -> None:
     reader.begin("Fire")
     reader.reads("Then the room burns")

@@ -10,9 +10,9 @@ from retinue.checking.history import Operation, OperationKind, OperationOutcome
 from retinue.checking.replicas import (
     Cell,
     Difference,
+    DifferenceKind,
     NodeFacts,
     Settled,
-    State,
     compare,
     difference,
     known_from,
@@ -31,17 +31,17 @@ def test_every_kind_of_difference_is_named_in_the_order_of_keys() -> None:
     leader = {"a": Cell("1", 5), "b": Cell("2", 6), "c": Cell("3", 7), "d": Cell("4", 8), "f": Cell("6", 9)}
     node = {"f": Cell("6", 9), "e": Cell("5", 2), "d": Cell("x", 8), "c": Cell("3", 17), "b": Cell("2", 3)}
     assert compare(leader, node) == [
-        Difference("a", State.MISSING, Cell("1", 5), None),
-        Difference("b", State.OLDER, Cell("2", 6), Cell("2", 3)),
-        Difference("c", State.NEWER, Cell("3", 7), Cell("3", 17)),
-        Difference("d", State.DIFFERENT, Cell("4", 8), Cell("x", 8)),
-        Difference("e", State.EXTRA, None, Cell("5", 2)),
+        Difference("a", DifferenceKind.MISSING, Cell("1", 5), None),
+        Difference("b", DifferenceKind.OLDER, Cell("2", 6), Cell("2", 3)),
+        Difference("c", DifferenceKind.NEWER, Cell("3", 7), Cell("3", 17)),
+        Difference("d", DifferenceKind.DIFFERENT, Cell("4", 8), Cell("x", 8)),
+        Difference("e", DifferenceKind.EXTRA, None, Cell("5", 2)),
     ]
 
 
 def test_without_versions_only_values_are_compared() -> None:
     assert difference(Cell("1", 0), Cell("1", 0)) is None
-    assert difference(Cell("1", 0), Cell("2", 0)) is State.DIFFERENT
+    assert difference(Cell("1", 0), Cell("2", 0)) is DifferenceKind.DIFFERENT
     assert difference(Cell("1", 7), Cell("1", 0)) is None
     assert difference(None, None) is None
 

@@ -16,7 +16,8 @@ import pytest
 from retinue import cli, errors, tokens
 from retinue.cli import output
 from retinue.cli.local import ClusterOptions
-from retinue.cluster.local import Cluster, read_end
+from retinue.cluster.local import Cluster
+from retinue.cluster.logs import read_end
 from retinue.cluster.ports import free_ports
 
 

@@ -7,40 +7,32 @@ import re
 import ssl
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from retinue import AsyncClient, Client
+from retinue import AsyncClient, Client, LocalCluster, LocalNode
 from retinue.client.exchange import tls_context
-from retinue.cluster.local import Cluster
-from retinue.cluster.ports import free_ports
 from retinue.errors import ConditionFailed, KeyNotFound, Unreachable
 
 
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("cluster"), free_ports(3), {"write_quorum": "1"}) as started:
-        yield started
-
-
-def nodes_of(cluster: Cluster, first: str = "leader") -> str:
+def urls_from(first: LocalNode, cluster: LocalCluster) -> str:
     """All addresses, with this node first."""
-    return ",".join(cluster.url(name) for name in sorted(cluster.names, key=lambda name: name != first))
+    return ",".join(sorted(cluster.urls, key=lambda url: url != first.url))
 
 
-@pytest.mark.parametrize("value", ["blue", "", None, 12345678901234567890, 1.5, {"a": ["\u00e9", True]}, b"\x00\xff"])
-def test_values_round_trip(cluster: Cluster, value: object) -> None:
-    with Client(nodes_of(cluster, "follower1")) as client:
-        receipt = client.put("a/b c", value)
-        found = client.get("a/b c")
-        assert found is not None
-        assert (found.key, found.value, found.version) == ("a/b c", value, receipt.version)
+def test_values_round_trip(retinue_cluster: LocalCluster) -> None:
+    urls = urls_from(retinue_cluster.followers[0], retinue_cluster)
+    for value in ("blue", "", None, 12345678901234567890, 1.5, {"a": ["\u00e9", True]}, b"\x00\xff"):
+        with Client(urls) as client:
+            receipt = client.put("a/b c", value)
+            found = client.get("a/b c")
+            assert found is not None, value
+            assert (found.key, found.value, found.version) == ("a/b c", value, receipt.version)
 
 
-def test_conditions_batches_and_lists(cluster: Cluster) -> None:
-    with Client(nodes_of(cluster)) as client:
+def test_conditions_batches_and_lists(retinue_cluster: LocalCluster) -> None:
+    with retinue_cluster.client() as client:
         first = client.put("list/a", 1, if_absent=True)
         client.put("list/a", 2, if_version=first.version)
         with pytest.raises(ConditionFailed):
@@ -56,35 +48,35 @@ def test_conditions_batches_and_lists(cluster: Cluster) -> None:
         assert client.status()["role"] == "leader"
 
 
-def test_read_your_writes_on_a_follower(cluster: Cluster) -> None:
-    delays = {"min_delay_ms": 30, "max_delay_ms": 60}
-    cluster.request("leader", "PATCH", "/config", delays).checked()
+def test_read_your_writes_on_a_follower(retinue_cluster: LocalCluster) -> None:
+    retinue_cluster.configure(min_delay_ms=30, max_delay_ms=60)
+    follower = retinue_cluster.followers[-1]
 
     async def write_and_read() -> None:
-        async with AsyncClient(nodes_of(cluster, "follower2")) as client:
+        async with AsyncClient(urls_from(follower, retinue_cluster)) as client:
             for number in range(5):
                 await client.put("own", number)
                 found = await client.get("own")
                 assert found is not None
-                assert (found.value, found.answer["node"]) == (number, "follower2")
+                assert (found.value, found.answer["node"]) == (number, follower.name)
                 assert [item.value for item in await client.scan("own")] == [number]
 
     asyncio.run(write_and_read())
-    cluster.request("leader", "PATCH", "/config", dict.fromkeys(delays, 0)).checked()
 
 
-def test_clients_follow_a_promotion(cluster: Cluster) -> None:
-    with Client(nodes_of(cluster)) as client:
+def test_clients_follow_a_promotion(retinue_cluster: LocalCluster) -> None:
+    leader, successor = retinue_cluster.leader, retinue_cluster.followers[0]
+    with retinue_cluster.client() as client:
         client.put("color", "blue")
-        cluster.kill("leader")
-        with Client(cluster.url("leader"), retry=False) as alone, pytest.raises(Unreachable):
+        leader.kill()
+        with leader.client(retry=False) as alone, pytest.raises(Unreachable):
             alone.put("color", "red")
-        cluster.request("follower1", "POST", "/promote", {}, timeout_s=30).checked()
+        successor.client().request("POST", "/promote", {}, timeout_s=30)
         written = client.put("color", "green")
         assert written.answer["epoch"] > 1
         found = client.get("color", read="strong")
         assert found is not None
-        assert (found.value, found.answer["node"]) == ("green", "follower1")
+        assert (found.value, found.answer["node"]) == ("green", successor.name)
 
 
 def test_tls_servers_are_verified(certificate: tuple[Path, ssl.SSLContext], monkeypatch: pytest.MonkeyPatch) -> None:
@@ -125,6 +117,7 @@ def test_importing_the_client_imports_no_store_or_server() -> None:
         "client",
         "core",
         "errors",
+        "files",
         "parsing",
         "platforms",
         "redaction",
@@ -135,17 +128,16 @@ def test_importing_the_client_imports_no_store_or_server() -> None:
     assert done.stdout.split() == [*imported, "False", "False", "False"]
 
 
-@pytest.mark.parametrize(("page", "printed"), [("README.md", "blue\n"), ("docs/python.md", "blue\n10\n")])
 def test_the_programs_of_the_documentation_run(
-    cluster: Cluster, capsys: pytest.CaptureFixture[str], page: str, printed: str
+    retinue_cluster: LocalCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    text = (Path(__file__).parents[2] / page).read_text(encoding="utf-8")
-    for port, name in zip((8000, 8001, 8002), cluster.names, strict=True):
-        text = text.replace(f"http://127.0.0.1:{port}", cluster.url(name))
+    text = (Path(__file__).parents[2] / "docs/python.md").read_text(encoding="utf-8")
+    for port, url in zip((8000, 8001, 8002), retinue_cluster.urls, strict=True):
+        text = text.replace(f"http://127.0.0.1:{port}", url)
     names: dict[str, object] = {}
     for program in re.findall(r"```python\n(.*?)```", text, re.DOTALL):
         exec(program, names)
-    assert capsys.readouterr().out == printed
+    assert capsys.readouterr().out == "blue\n10\n"
     client = names["client"]
     assert isinstance(client, Client)
     client.close()

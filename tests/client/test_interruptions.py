@@ -58,11 +58,6 @@ def _collect_garbage():
     gc.collect()
 
 
-@pytest.fixture
-def leader(start_leader):
-    return start_leader()
-
-
 def raising(error):
     def action():
         raise error

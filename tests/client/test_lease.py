@@ -17,11 +17,6 @@ from retinue.errors import LockError, QuorumTimeout
 from tests.waiting import wait_until
 
 
-@pytest.fixture
-def leader(start_leader):
-    return start_leader()
-
-
 def new_lease(leader, ttl_s=600, retry=True):
     return Lease(Router(leader.http.url, has_token=False, timeout_s=20, retry=retry), "job", ttl_s, lambda: False)
 
@@ -91,9 +86,10 @@ def test_an_acquisition_in_doubt_is_undone(leader):
 
 
 @pytest.mark.parametrize("is_resolved", [True, False])
-def test_a_renewal_in_doubt_neither_loses_nor_leaks_the_lock(leader, is_resolved):
-    lease = new_lease(leader, 1.5, retry=False)
+def test_a_renewal_in_doubt_neither_loses_nor_leaks_the_lock(leader, pass_time, is_resolved):
+    lease = new_lease(leader, retry=False)
     assert run(lease.acquire(0))
+    pass_time(200)
 
     def end_and_lose():
         lease.try_end()
@@ -104,9 +100,10 @@ def test_a_renewal_in_doubt_neither_loses_nor_leaks_the_lock(leader, is_resolved
     assert (lease.loss(), is_free(leader)) == ("", True)
 
 
-def test_a_second_keeper_continues_a_renewal_that_was_cancelled(leader):
-    lease = new_lease(leader, 1.5)
+def test_a_second_keeper_continues_a_renewal_that_was_cancelled(leader, pass_time):
+    lease = new_lease(leader)
     assert run(lease.acquire(0))
+    pass_time(200)
 
     def cancel():
         raise asyncio.CancelledError

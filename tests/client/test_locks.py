@@ -22,17 +22,6 @@ from tests.waiting import in_loop, until, wait_until
 LONG_S = 600
 
 
-@pytest.fixture
-def leader(start_leader):
-    return start_leader()
-
-
-@pytest.fixture
-def client(leader):
-    with Client(leader.http.url) as opened:
-        yield opened
-
-
 def test_a_lock_excludes_others_until_its_release(client):
     first, second = client.lock("job", LONG_S), client.lock("job", LONG_S, timeout=0.02)
     with first:
@@ -68,10 +57,14 @@ def test_misuse_is_an_error(client):
             call()
 
 
-def test_a_lock_outlives_its_ttl_with_one_token(client):
-    with client.lock("job", ttl=1) as lock:
-        token, first_expiry_ms = lock.fencing_token, client.get("job").expires_ms
-        wait_until(lambda: time.time() * 1000 > first_expiry_ms)
+def test_a_lock_outlives_its_ttl_with_one_token(client, pass_time):
+    with client.lock("job", LONG_S) as lock:
+        token = lock.fencing_token
+        for _ in range(4):
+            expires_ms = client.get("job").expires_ms
+            time.sleep(0.002)  # The node's clock must advance too.
+            pass_time(LONG_S / 3)
+            wait_until(lambda earlier_ms=expires_ms: client.get("job").expires_ms > earlier_ms, "a renewal")
         lock.check()
         assert client.get("job").version > lock.fencing_token == token
 

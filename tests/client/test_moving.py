@@ -5,26 +5,15 @@ from __future__ import annotations
 import asyncio
 import gc
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import asynccontextmanager, contextmanager
 
 import pytest
 
-from retinue import AsyncClient, Client
+from retinue import AsyncClient
 from retinue.errors import LockError
 from tests.waiting import in_loop, until, wait_until
 
 LONG_S = 600
-
-
-@pytest.fixture
-def leader(start_leader):
-    return start_leader()
-
-
-@pytest.fixture
-def client(leader):
-    with Client(leader.http.url) as opened:
-        yield opened
 
 
 def is_free(leader):
@@ -102,6 +91,22 @@ def test_a_caller_that_would_wait_for_itself_is_refused(client):
         pool.submit(lock.release)
         assert lock.acquire(timeout=60)
     lock.release()
+
+
+def test_a_block_within_a_context_manager_encloses_its_caller(leader, client):
+    @holding(lock := client.lock("job", LONG_S))
+    def decorated():
+        nest()
+
+    def nest():
+        with holding(lock), holding(lock):
+            pass
+
+    with ThreadPoolExecutor(1) as pool:
+        for job in nest, decorated:
+            with pytest.raises(LockError, match="not reentrant"):
+                pool.submit(job).result(60)
+    assert is_free(leader)
 
 
 def test_a_block_may_release_its_lock_for_a_while(leader, client):
@@ -209,3 +214,19 @@ def test_a_watch_continues_in_another_thread(client):
         with ThreadPoolExecutor(1) as thread:
             assert thread.submit(next, changes).result().value == number
     changes.close()
+
+
+@in_loop
+async def test_an_asynchronous_lock_is_not_reentrant_behind_a_context_manager(leader):
+    async with AsyncClient(leader.http.url) as client:
+
+        @asynccontextmanager
+        async def exclusively():
+            async with client.lock("job"):
+                yield
+
+        async with exclusively(), asyncio.timeout(30):
+            with pytest.raises(LockError, match="reentrant"):
+                async with exclusively():
+                    pass
+    assert is_free(leader)

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, closing
+from itertools import count
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -132,20 +135,23 @@ def test_a_watch_relists_after_compaction(own_cluster: Cluster, start_watch: Wat
         next(only_changes)
 
 
-def test_watch_errors_are_raised(host: Host, start_watch: Watch) -> None:
+def test_watch_errors_are_raised(host: Host, start_watch: Watch, monkeypatch: pytest.MonkeyPatch) -> None:
     leader = lone_leader(host)
     with pytest.raises(Conflict):
         next(start_watch(leader.http.url, since=10_000))
     put(leader, "k", 1)
-    changes = start_watch(leader.http.url, timeout_s=0.5)
+    changes = start_watch(leader.http.url)
     assert next(changes).key == "k"
     host.stop(leader)
+    # A second passes with each look at the clock, so the retries end soon.
+    monkeypatch.setattr("retinue.client.router.time", SimpleNamespace(monotonic=count(time.monotonic()).__next__))
     with pytest.raises(Unreachable):
         next(changes)
 
 
-def test_closing_a_client_ends_its_watches(start_leader: StartLeader) -> None:
-    leader = start_leader(idle_timeout_s=0.3)
+def test_closing_a_client_ends_its_watches(start_leader: StartLeader, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("retinue.node.watches.BOOKMARK_S", 0.1)
+    leader = start_leader()
     put(leader, "k", 1)
     client = Client(leader.http.url)
     changes = client.watch()

@@ -9,7 +9,8 @@ from collections.abc import Awaitable, Callable
 import psutil
 import pytest
 
-from retinue.client.asynchronous import AsyncClient
+from retinue import AsyncClient, LocalCluster
+from retinue.client.blocking import call
 from retinue.cluster.local import Cluster
 from tests.cluster.conftest import StartCluster
 from tests.cluster.shared import SharedCluster
@@ -23,17 +24,17 @@ def resident_mib(cluster: Cluster, name: str) -> float:
     return psutil.Process(cluster.pid(name)).memory_info().rss / MIB
 
 
-def write_concurrently(cluster: Cluster, clients: int, write: Callable[[AsyncClient, int], Awaitable[None]]) -> None:
+def write_concurrently(url: str, clients: int, write: Callable[[AsyncClient, int], Awaitable[None]]) -> None:
     """Run `write` concurrently in `clients` tasks that share one client."""
 
     async def run() -> None:
-        async with AsyncClient(cluster.url("leader"), retry=False) as client:
+        async with AsyncClient(url, retry=False) as client:
             await asyncio.gather(*(write(client, number) for number in range(clients)))
 
     asyncio.run(run())
 
 
-def write_many(cluster: Cluster, count: int, value_bytes: int = 100) -> None:
+def write_many(url: str, count: int, value_bytes: int = 100) -> None:
     """Write this many times, 32 at a time."""
     numbers = iter(range(count))
 
@@ -41,24 +42,27 @@ def write_many(cluster: Cluster, count: int, value_bytes: int = 100) -> None:
         for number in numbers:
             await client.put(f"key{number % 1000}", "x" * value_bytes)
 
-    write_concurrently(cluster, 32, write)
+    write_concurrently(url, 32, write)
 
 
 @pytest.mark.long(unless=["killed"])
 @pytest.mark.parametrize("fault", ["killed", "cut off"])
-def test_a_follower_catches_up_by_ranges(shared: SharedCluster, fault: str) -> None:
-    cluster = shared.cluster
+def test_a_follower_catches_up_by_ranges(retinue_cluster: LocalCluster, fault: str) -> None:
+    cluster, absent = retinue_cluster, retinue_cluster.followers[-1]
     if fault == "killed":
-        cluster.kill("follower5")
+        absent.kill()
     else:
-        cluster.cut_off("leader", ["follower5"])
-    write_many(cluster, 3000)
-    assert status(cluster, "leader")["floor"] == 0
+        cluster.isolate(absent)
+    write_many(cluster.url, 3000)
+    assert cluster.leader.client().status()["floor"] == 0
     if fault == "killed":
-        cluster.launch(["follower5"])
+        absent.start()
     else:
-        cluster.heal("leader")
-    wait_for_agreement(cluster, 60)
+        cluster.heal()
+    statuses = [node.client().status() for node in cluster.nodes]
+    assert len({(each["last_version"], each["trusted"], each["chain"]) for each in statuses}) == 1
+    assert statuses[0]["last_version"] == statuses[0]["trusted"]
+    assert len({call(url, "GET", "/dump").checked().body for url in cluster.urls}) == 1
 
 
 def write_large(cluster: Cluster, clients: int, until: Callable[[int], bool]) -> None:
@@ -71,7 +75,7 @@ def write_large(cluster: Cluster, clients: int, until: Callable[[int], bool]) ->
             await client.put(f"large{number}", "x" * 900_000, timeout_ms=20_000)
             written += 1
 
-    write_concurrently(cluster, clients, write)
+    write_concurrently(cluster.url("leader"), clients, write)
 
 
 @pytest.mark.long
@@ -87,11 +91,11 @@ def test_a_follower_catches_up_on_large_values_while_more_are_written(shared: Sh
 
 def check_absent_follower(cluster: Cluster, writes: int, value_bytes: int, max_mib: float) -> None:
     """Partition a follower, write a lot, and heal: the leader's memory stays bounded, and the follower catches up."""
-    write_many(cluster, 2000, value_bytes)
+    write_many(cluster.url("leader"), 2000, value_bytes)
     before_mib = resident_mib(cluster, "leader")
     cluster.cut_off("leader", cluster.names[-1:])
     missing = status(cluster, "leader")["trusted"]
-    write_many(cluster, writes, value_bytes)
+    write_many(cluster.url("leader"), writes, value_bytes)
     grown_mib = resident_mib(cluster, "leader") - before_mib
     print(f"{writes} writes without a follower: the leader grew by {grown_mib:.1f} MiB from {before_mib:.0f} MiB")
     assert grown_mib <= max_mib

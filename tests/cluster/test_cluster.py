@@ -13,7 +13,8 @@ import psutil
 import pytest
 
 from retinue.cli import main
-from retinue.cluster.local import Cluster, addresses
+from retinue.cluster.local import Cluster
+from retinue.cluster.lookup import addresses
 from retinue.cluster.ports import free_ports
 from retinue.cluster.processes import started_s
 from retinue.cluster.state import STATE_FILE
@@ -164,7 +165,7 @@ def test_nodes_are_stopped_if_the_state_file_cannot_be_written(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     port = free_ports(1)[0]
-    obstacle = tmp_path / f"{STATE_FILE}.new"
+    obstacle = tmp_path / f".{STATE_FILE}.new"
     obstacle.mkdir()
     command = ["start", "--data-dir", str(tmp_path), "--port", str(port), "--follower-count", "0"]
     assert main(command) == EXIT_FAILED

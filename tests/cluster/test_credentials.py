@@ -56,7 +56,7 @@ def test_a_token_holds_on_all_nodes_until_it_is_revoked(start_cluster, retinue, 
     cluster.kill("follower2")
     page = retinue(cluster, "token", "create", "--role", "read", "--name", "page")
     assert page["behind"] == ["follower2"]
-    cluster.renew("follower2")
+    cluster.wipe("follower2")
     cluster.start()
     wait_until(lambda: statuses(page["token"]) == {200}, "the new disk has the token")
 
@@ -77,11 +77,11 @@ def test_a_token_holds_on_all_nodes_until_it_is_revoked(start_cluster, retinue, 
 
 
 def test_a_rotation_under_load_with_a_failover(start_cluster, retinue, monkeypatch):
-    cluster, history = start_cluster(2, write_quorum=1, tls=True, leader_returns=False), []
+    cluster, history = start_cluster(2, write_quorum=1, tls=True, leader_returns=False, failover_ms="1m"), []
     monkeypatch.setenv("RETINUE_CA", str(cluster.ca_file))
     old = tokens.read_secret(secret_file(cluster))
     assert "No rotation" in retinue(cluster, "rotate", "--finish", code=1)["detail"]
-    with Load(cluster, history, "a", clients=4) as load:
+    with Load(cluster, history, "a", clients=4, retry_s=0) as load:
         load.wait_for_writes(20)
         hashes = retinue(cluster, "rotate")["ca_hashes"]
         load.wait_for_writes(20)
@@ -93,7 +93,7 @@ def test_a_rotation_under_load_with_a_failover(start_cluster, retinue, monkeypat
     led(cluster)
     wait_for_agreement(cluster)
     assert retinue(cluster, "rotate")["ca_hashes"] == hashes
-    with Load(cluster, history, "b", clients=4) as load:
+    with Load(cluster, history, "b", clients=4, retry_s=0) as load:
         load.wait_for_writes(20)
         assert retinue(cluster, "rotate", "--finish")["ca_hashes"] == hashes[1:]
         load.wait_for_writes(20)

@@ -80,6 +80,7 @@ def test_a_wiped_leader_does_not_bootstrap_over_its_followers_and_reports_why(sh
     assert reason_of(cluster, "leader") == ""
 
 
+@pytest.mark.long
 def test_a_wiped_leader_does_not_bootstrap_while_the_others_are_down(start_cluster: StartCluster) -> None:
     """With a write quorum of all followers one promise is enough to lead, so the leader's own proves nothing."""
     cluster = start_cluster(followers=2, write_quorum=2)
@@ -179,6 +180,7 @@ def test_a_lone_node_continues_with_its_remaining_data_when_the_operator_accepts
     assert get(cluster, "color") == "blue"
 
 
+@pytest.mark.long
 def test_the_directory_of_another_member_or_cluster_is_refused(start_cluster: StartCluster) -> None:
     cluster, other = start_cluster(followers=2, write_quorum=1, failover_ms=0), start_cluster(followers=1)
     put(cluster, "color", "blue")

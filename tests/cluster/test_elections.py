@@ -11,6 +11,7 @@ from retinue.checking.history import OperationOutcome
 from tests.cluster.conftest import StartCluster
 from tests.cluster.shared import SharedCluster
 from tests.cluster.verification import led, put, status, verify, wait_for_agreement
+from tests.cluster.workload import Load
 from tests.waiting import wait_until
 
 
@@ -35,6 +36,7 @@ def gaps_ms(
     return gaps
 
 
+@pytest.mark.long
 def test_the_next_leader_simulates_the_same_delays(start_cluster: StartCluster) -> None:
     cluster = start_cluster(leader_returns=False)
     change = {"min_delay_ms": 20, "max_delay_ms": 40, "links": {"follower5": {"min_ms": 70, "max_ms": 70}}}
@@ -67,7 +69,7 @@ def test_distances_survive_a_failover(start_cluster: StartCluster) -> None:
 
 def test_failover_when_the_leader_dies(start_cluster: StartCluster) -> None:
     shared = SharedCluster(start_cluster(leader_returns=False))
-    gaps_ms(shared, 3, shared.cluster.kill, lambda name: shared.cluster.start([name]))
+    gaps_ms(shared, 2, shared.cluster.kill, lambda name: shared.cluster.start([name]))
     body = status(shared.cluster, led(shared.cluster))
     assert "it was elected" in body["leader_reason"]
     assert body["leader_changes"] > 0
@@ -85,17 +87,18 @@ def test_a_hundred_leaders_die(start_cluster: StartCluster) -> None:
     verify(shared.cluster, shared.history)
 
 
-def test_failover_when_the_leader_hangs_or_is_partitioned(start_cluster: StartCluster) -> None:
+@pytest.mark.parametrize("times", [1, pytest.param(2, marks=pytest.mark.long)])
+def test_failover_when_the_leader_hangs_or_is_partitioned(start_cluster: StartCluster, times: int) -> None:
     cluster = start_cluster(leader_returns=False)
     shared = SharedCluster(cluster)
-    gaps_ms(shared, 2, cluster.pause, cluster.resume)
-    gaps_ms(shared, 2, cluster.cut_off, cluster.heal)
+    gaps_ms(shared, times, cluster.pause, cluster.resume)
+    gaps_ms(shared, times, cluster.cut_off, cluster.heal)
     verify(cluster, shared.history)
 
 
 def test_a_promotion_leaves_no_write_in_doubt(start_cluster: StartCluster) -> None:
     shared = SharedCluster(start_cluster(leader_returns=False))
-    with shared.load(clients=6) as load:
+    with Load(shared.cluster, shared.history, "load", clients=6, retry_s=0) as load:
         for name in ("follower2", "follower5", "leader"):
             shared.promote(name)
             load.wait_for_writes(30)

@@ -7,6 +7,7 @@ import os
 import random
 import socket
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -67,8 +68,9 @@ async def test_three_paused_followers_leave_a_write_unknown_until_they_resume(sh
     assert (await client.request("leader", "GET", "/kv/unseen")).status == 404
     assert (await client.request("leader", "GET", "/kv/paused?read=strong&timeout_ms=300")).status == 503
     assert (await client.read("paused")).observed == first.value
-    write = (await client.request("leader", "GET", f"/writes/{version}")).json_object
-    assert (write["state"], write["acks"]) == ("pending", 2)
+    write = partial(cluster.request, "leader", "GET", f"/writes/{version}")
+    await until(lambda: write().json_object["acks"] == 2, "the two others have it")
+    assert write().json_object["state"] == "pending"
     client.timeout_ms = 200
     trying = asyncio.create_task(client.put("paused", retry_ms=15_000))
     await asyncio.sleep(0.5)
@@ -265,6 +267,7 @@ def processes_of(cluster: Cluster) -> list[int]:
     return found
 
 
+@pytest.mark.long
 def test_a_stop_under_load_is_clean_and_leaves_nothing_behind(shared: SharedCluster) -> None:
     cluster = shared.cluster
     assert len(processes_of(cluster)) == 6

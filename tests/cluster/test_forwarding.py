@@ -7,19 +7,23 @@ import subprocess
 import pytest
 
 from retinue import cli
+from retinue.client.blocking import call
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
-from tests.cluster.verification import led, status
 from tests.releases.recorded import source_of
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl")
+pytestmark = [
+    pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl"),
+    pytest.mark.retinue(forward_writes=True),
+]
+PATIENT = pytest.mark.retinue(failover_ms=0, max_connections=12, peer_timeout_ms=60_000)
+"""Nodes that never give up on their leader. Consecutive tests with this marker share their processes."""
 
 
-def begin(cluster, name, path, *options):
-    ca = ["--cacert", cluster.ca_file] if cluster.ca_file else []
-    command = ["curl", "-sS", "--noproxy", "*", "-m", "60", *ca, "-X", "PUT", "-d", "blue", *options]
-    return subprocess.Popen([*command, cluster.url(name) + path], stdout=subprocess.PIPE)
+def begin(url, *options):
+    command = ["curl", "-sS", "--noproxy", "*", "-m", "60", "-X", "PUT", "-d", "blue", *options, url]
+    return subprocess.Popen(command, stdout=subprocess.PIPE)
 
 
 def end(process):
@@ -30,74 +34,65 @@ def curl(*arguments):
     return end(begin(*arguments))
 
 
-def forwarding(folder, **settings):
-    return Cluster(folder, free_ports(3), {"forward_writes": "true", "write_quorum": "1"} | settings)
+def test_a_leader_that_is_killed_leaves_an_unknown_outcome_which_a_retry_resolves(retinue_cluster):
+    leader, (near, far) = retinue_cluster.leader, retinue_cluster.followers
+    slow = {"links": {far.name: {"min_ms": 50_000, "max_ms": 50_000}}}
+    leader.client().request("PATCH", "/config", slow, timeout_s=30)
+    once = ("-H", "Idempotency-Key: once")
+    waiting = begin(f"{near.url}/kv/color?w=all&timeout_ms=50000", *once)
+    wait_until(lambda: call(near.url, "GET", "/kv/color").json().get("committed"))
+    leader.kill()
+    lost = end(waiting)
+    assert (lost["status"], lost["outcome"], lost["key"]) == (504, "unknown", "color")
+    assert "same Idempotency-Key" in lost["detail"]
+
+    def retry_is_replayed():
+        responses = [curl(f"{node.url}/kv/color", *once) for node in (near, far)]
+        return all(response.get("replayed") for response in responses)
+
+    wait_until(retry_is_replayed, timeout_s=60)
 
 
-def wait_for_followers(cluster):
-    wait_until(lambda: all(cluster.request(name, "GET", "/readyz").status == 200 for name in cluster.names))
+@PATIENT
+def test_a_removed_node_does_not_forward(retinue_cluster):
+    leader, removed = retinue_cluster.leader, retinue_cluster.followers[-1]
+    leader.client().request("DELETE", f"/members/{removed.name}", timeout_s=30)
+    wait_until(lambda: removed.client().status()["removed"], "it learns of its removal")
+    assert curl(f"{removed.url}/kv/color")["outcome"] == "not_written"
+    assert leader.client().get("color") is None
 
 
-def test_a_leader_that_is_killed_leaves_an_unknown_outcome_which_a_retry_resolves(tmp_path):
-    with forwarding(tmp_path) as cluster:
-        wait_for_followers(cluster)
-        slow = {"links": {"follower2": {"min_ms": 50_000, "max_ms": 50_000}}}
-        cluster.request("leader", "PATCH", "/config", slow, timeout_s=30).checked()
-        once = ("-H", "Idempotency-Key: once")
-        waiting = begin(cluster, "follower1", "/kv/color?w=all&timeout_ms=50000", *once)
-        wait_until(lambda: cluster.request("follower1", "GET", "/kv/color").json().get("committed"))
-        cluster.kill("leader")
-        lost = end(waiting)
-        assert (lost["status"], lost["outcome"], lost["key"]) == (504, "unknown", "color")
-        assert "same Idempotency-Key" in lost["detail"]
-
-        def retry_is_replayed():
-            responses = [curl(cluster, name, "/kv/color", *once) for name in ("follower1", "follower2")]
-            return all(response.get("replayed") for response in responses)
-
-        wait_until(retry_is_replayed, timeout_s=60)
+@PATIENT
+def test_a_hung_leader_costs_bounded_time_and_connections(retinue_cluster):
+    leader, follower = retinue_cluster.leader, retinue_cluster.followers[0]
+    leader.pause()
+    callers = [begin(f"{follower.url}/kv/{number}?timeout_ms=2000") for number in range(5)]
+    responses = [end(caller) for caller in callers]
+    leader.resume()
+    outcomes = sorted((response["status"], response["outcome"]) for response in responses)
+    assert outcomes == [(429, "not_written")] * 2 + [(504, "unknown")] * 3
+    assert curl(f"{follower.url}/kv/after")["outcome"] == "committed"
+    for refused in (response for response in responses if response["status"] == 429):
+        assert leader.client().get(refused["key"]) is None
+    leader.kill()
+    wait_until(lambda: "no link" in curl(f"{follower.url}/kv/after")["detail"])
 
 
-def test_a_hung_leader_costs_bounded_time_and_connections(tmp_path):
-    with forwarding(tmp_path, failover_ms="0", max_connections="12", peer_timeout_ms="60000") as cluster:
-        wait_for_followers(cluster)
-        cluster.pause("leader")
-        try:
-            callers = [begin(cluster, "follower1", f"/kv/{number}?timeout_ms=2000") for number in range(5)]
-            responses = [end(caller) for caller in callers]
-        finally:
-            cluster.resume("leader")
-        outcomes = sorted((response["status"], response["outcome"]) for response in responses)
-        assert outcomes == [(429, "not_written")] * 2 + [(504, "unknown")] * 3
-        assert curl(cluster, "follower1", "/kv/after")["outcome"] == "committed"
-        for refused in (response for response in responses if response["status"] == 429):
-            assert cluster.request("leader", "GET", f"/kv/{refused['key']}").status == 404
-        cluster.kill("leader")
-        wait_until(lambda: "no link" in curl(cluster, "follower1", "/kv/after")["detail"])
+@pytest.mark.retinue(tls=True, failover_ms=0)
+def test_forwarding_with_tls_follows_a_rotation_and_a_new_leader(retinue_cluster, monkeypatch):
+    def outcome(node, key):
+        return curl(f"{node.url}/kv/{key}", "--cacert", retinue_cluster.ca_file)["outcome"]
 
-
-def test_forwarding_with_tls_follows_a_rotation_and_a_new_leader(tmp_path, monkeypatch):
-    monkeypatch.setenv("DATA_DIR", str(tmp_path))
-    with forwarding(tmp_path, tls="true", failover_ms="0") as cluster:
-        wait_for_followers(cluster)
-        assert curl(cluster, "follower1", "/kv/before")["outcome"] == "committed"
-        for words in (["rotate"], ["rotate", "--finish"]):
-            assert cli.main(words) == 0
-            assert curl(cluster, "follower1", "/kv/rotated")["outcome"] == "committed"
-        cluster.request("follower2", "POST", "/promote", {}, timeout_s=30).checked()
-        assert led(cluster) == "follower2"
-        for name in ("leader", "follower1"):
-            assert curl(cluster, name, "/kv/promoted")["outcome"] == "committed"
-
-
-def test_a_removed_node_does_not_forward(tmp_path):
-    with forwarding(tmp_path, failover_ms="0") as cluster:
-        wait_for_followers(cluster)
-        url = cluster.url("follower2")
-        cluster.request("leader", "DELETE", "/members/follower2", timeout_s=30).checked()
-        wait_until(lambda: status(cluster, "follower2")["removed"], url)
-        assert curl(cluster, "follower2", "/kv/color")["outcome"] == "not_written"
-        assert cluster.request("leader", "GET", "/kv/color").status == 404
+    monkeypatch.setenv("DATA_DIR", str(retinue_cluster.directory))
+    first, follower, successor = retinue_cluster.nodes
+    assert outcome(follower, "before") == "committed"
+    for words in (["rotate"], ["rotate", "--finish"]):
+        assert cli.main(words) == 0
+        assert outcome(follower, "rotated") == "committed"
+    successor.client().request("POST", "/promote", {}, timeout_s=30)
+    assert retinue_cluster.wait_for_leader() is successor
+    for node in (first, follower):
+        assert outcome(node, "promoted") == "committed"
 
 
 @pytest.mark.parametrize(("release", "outcome"), [("a018815", "committed"), ("e345ee1", "not_written")])
@@ -108,8 +103,8 @@ def test_an_older_leader_gets_writes_only_if_it_knows_ttls(release, outcome, tmp
             patched.setenv("PYTHONPATH", str(source_of(release, tmp_path)))
             cluster.launch(["leader"])
         cluster.start()
-        wait_for_followers(cluster)
-        response = curl(cluster, "follower1", "/kv/color?ttl=600")
+        wait_until(lambda: all(cluster.request(name, "GET", "/readyz").status == 200 for name in cluster.names))
+        response = curl(cluster.url("follower1") + "/kv/color?ttl=600")
         assert response["outcome"] == outcome
         assert "expires_ms" in response or response["status"] == 403
     finally:

@@ -12,9 +12,7 @@ from multiprocessing.connection import wait
 import psutil
 import pytest
 
-from retinue import Client
 from tests.cluster.lock_worker import work
-from tests.cluster.verification import led
 from tests.waiting import wait_until
 
 WORKERS = 5
@@ -107,16 +105,14 @@ def paused_holder(counter):
 
 
 @pytest.mark.parametrize("kills", [1, pytest.param(10, marks=(pytest.mark.long, pytest.mark.timeout(600)))])
-def test_a_fenced_resource_sees_no_stale_write(start_cluster, kills):
-    cluster = start_cluster(followers=2, write_quorum=1, leader_returns=False)
-
+def test_a_fenced_resource_sees_no_stale_write(retinue_cluster, kills):
     def kill_leader():
-        leader = led(cluster)
-        cluster.kill(leader)
+        leader = retinue_cluster.wait_for_leader()
+        leader.kill()
         counter.wait_for_writes(10)
         return leader
 
-    with Client([cluster.url(name) for name in cluster.names], timeout_s=60) as client, contended(client) as counter:
+    with retinue_cluster.client(timeout_s=60) as client, contended(client) as counter:
         counter.wait_for_writes(10)
         for number in range(kills):
             # The leader dies under a paused holder, under one that must renew, or amid acquisitions and releases.
@@ -128,7 +124,7 @@ def test_a_fenced_resource_sees_no_stale_write(start_cluster, kills):
                     counter.tell_next_holder("linger")
                 killed = kill_leader()
             if number + 1 < kills:
-                cluster.start([killed])
+                killed.start()
     print(f"{len(counter.accepted)} writes accepted, {len(counter.refused)} refused; {len(counter.lost)} locks lost")
     assert counter.errors == []
     assert len(set(counter.grants)) == len(counter.grants)

@@ -157,6 +157,7 @@ def test_a_node_that_was_removed_while_it_was_down_does_not_block_a_start(start_
     assert b"key" in dump(cluster, "follower1")
 
 
+@pytest.mark.long
 def test_a_cluster_with_fixed_distances_can_be_managed_after_a_change(operate):
     retinue = operate(2, write_quorum=1, distances_ms="1,2")
     retinue("member", "remove", "follower1", "--write-quorum", "1")

@@ -9,6 +9,7 @@ from contextlib import closing, suppress
 import pytest
 
 from retinue import tokens
+from retinue.client.blocking import call
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
 from retinue.core.entries import Configuration, Entry, Kind
@@ -18,8 +19,8 @@ from retinue.links.handshake import (
     HANDSHAKE_LIMIT_BYTES,
     Challenge,
     HandshakeFrame,
-    Identity,
     Member,
+    PeerIdentity,
     Refusal,
     Welcome,
     decode_handshake,
@@ -43,11 +44,11 @@ class Intruder:
             for payload in self.reader.feed(self.socket.recv(65536)):
                 return decode_handshake(payload)
 
-    def introduce(self, name: str, members: tuple[str, ...], secret: bytes) -> HandshakeFrame:
+    def introduce(self, name: str, members: tuple[str, ...], secret: bytes, node_id: str = "spy") -> HandshakeFrame:
         challenge = self.receive()
         assert isinstance(challenge, Challenge)
         listed = tuple(Member(member, "127.0.0.1:1", "http://127.0.0.1:1") for member in members)
-        identity = Identity(name, "spy", "", 1, "http://x")
+        identity = PeerIdentity(name, node_id, "", 1, "http://x")
         self.socket.sendall(encode_frame(make_hello(challenge, identity, self.target, listed, secret)))
         return self.receive()
 
@@ -87,15 +88,19 @@ def test_invalid_peer_messages_do_not_stop_a_node(guarded: Cluster) -> None:
         SnapshotHead(1, Snapshot(1, 1, huge, 0, Configuration(1), 0)),
     ]
     for name, caller in (("leader", "follower1"), ("follower1", "leader")):
+        # Under another id, it would be refused whenever the real leader has its link.
+        node_id = call(guarded.url(caller), "GET", "/status", token=tokens.operator_token(secret)).json_object[
+            "node_id"
+        ]
         for members in (("leader", "follower1", "x"), ("follower1", "leader", "follower2")):
             intruder = Intruder(guarded, name)
             with closing(intruder.socket):
-                assert isinstance(intruder.introduce(caller, members, secret), Refusal)
+                assert isinstance(intruder.introduce(caller, members, secret, node_id), Refusal)
         for message in invalid:
             intruder = Intruder(guarded, name)
             # A node that closes the connection before reading the ping resets it.
             with closing(intruder.socket), suppress(ConnectionResetError):
-                assert isinstance(intruder.introduce(caller, guarded.names, secret), Welcome)
+                assert isinstance(intruder.introduce(caller, guarded.names, secret, node_id), Welcome)
                 intruder.socket.sendall(encode_frame(message) + encode_frame(Ping(1)))
                 while intruder.socket.recv(65536) and not isinstance(message, Ack):
                     pass

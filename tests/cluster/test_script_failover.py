@@ -8,9 +8,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 from redis.sentinel import Sentinel
 
-from retinue.settings import RESP_PORT_OFFSET
-from tests.cluster.conftest import StartCluster
-from tests.cluster.verification import led
+from retinue import LocalCluster
 from tests.waiting import wait_until
 
 BRIEF = {"retry": Retry(NoBackoff(), 0), "socket_timeout": 5}
@@ -23,15 +21,13 @@ def responds(client: redis.Redis) -> bool:
         return False
 
 
-def test_a_lock_and_a_rate_limit_survive_a_failover(start_cluster: StartCluster) -> None:
-    cluster = start_cluster(followers=2, write_quorum=1, leader_returns=False)
-    nodes = [("127.0.0.1", port - RESP_PORT_OFFSET) for port in cluster.ports]
+def test_a_lock_and_a_rate_limit_survive_a_failover(retinue_cluster: LocalCluster) -> None:
+    nodes = retinue_cluster.sentinels
     sentinel = Sentinel(nodes, sentinel_kwargs=BRIEF, **BRIEF)
     url = f"redis+sentinel://{','.join([f'{host}:{port}' for host, port in nodes])}/mymaster"
     storage = limits.storage.storage_from_string(url, sentinel_kwargs=BRIEF, **BRIEF)
     limiter, limit = limits.strategies.FixedWindowRateLimiter(storage), limits.parse("3/day")
     with sentinel.master_for("mymaster") as leader:
-        wait_until(lambda: responds(leader), "a leader")
         lock = leader.lock("lock", timeout=100)
         assert lock.acquire()
         assert lock.extend(100)
@@ -39,7 +35,7 @@ def test_a_lock_and_a_rate_limit_survive_a_failover(start_cluster: StartCluster)
         shas = lock.lua_extend.sha, storage.lua_incr_expire.sha
         assert leader.script_exists(*shas) == [True, True]
 
-        cluster.kill(led(cluster))
+        retinue_cluster.leader.kill()
         wait_until(lambda: responds(leader) and responds(storage.get_connection()), "a new leader")
         assert leader.script_exists(*shas) == [False, False]
 

@@ -20,7 +20,7 @@ def test_a_leader_transfers_the_leadership_before_it_stops(
     wait_until(lambda: [each["state"] for each in status(cluster, "leader")["followers"]] == ["live", "live"])
     assert status(cluster, "leader")["failures_survivable"] == whole
     history: list[Operation] = []
-    with Load(cluster, history, "load") as load:
+    with Load(cluster, history, "load", retry_s=3) as load:
         load.wait_for_writes(50)
         cluster.stop(["leader"])
         load.wait_for_writes(50)

@@ -19,7 +19,7 @@ from retinue import Client
 from retinue.checking.transactions import KeyEvent, Transaction, check_transactions
 from retinue.client.blocking import call
 from retinue.errors import RetinueError
-from retinue.node.commands import LARGE_BYTES
+from retinue.node.writes.commands import LARGE_BYTES
 from retinue.settings import RESP_PORT_OFFSET
 from tests.cluster.verification import status
 from tests.waiting import wait_until

@@ -7,9 +7,9 @@ import json
 import signal
 import subprocess
 import sys
-import time
 from subprocess import PIPE
 from typing import Any
+from urllib.request import urlopen
 
 import pytest
 
@@ -116,9 +116,9 @@ def test_a_watched_node_stops_promptly(start_cluster: StartCluster) -> None:
         cluster.request("leader", "DELETE", "/kv/color").checked()
         assert changes.stdout.readline() == f"{version + 1}\tdelete\tcolor\t\n"
         assert json.loads(everything.stdout.readline())["event"] == "delete"
-        started_s = time.monotonic()
-        stop_cleanly(cluster)
-        assert time.monotonic() - started_s < 3
+        with urlopen(f"{cluster.url('follower1')}/watch?since={version}", timeout=60) as stream:
+            stop_cleanly(cluster)
+            assert b"color" in stream.read()  # A stream that the stop had to wait for, and cut, raises here.
         for process in (changes, everything):
             process.send_signal(signal.SIGINT)
             assert process.communicate(timeout=20) == ("", "retinue: Interrupted.\n")

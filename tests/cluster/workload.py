@@ -126,16 +126,21 @@ class NodesClient(RecordingClient):
 class Load:
     """Clients that read and write a few keys in a background thread, until the `with` block ends.
 
-    They find the leader themselves, and every second one retries for a long time. They record into `history`. Client
-    and key names start with `name`.
+    They find the leader themselves, and record into `history`. Client and key names start with `name`.
+
+    Every second one retries for a long time, the others for `retry_s`. With the default, a stall of the machine makes
+    their operations fail. With 0 they wait for seconds but never retry, so each failure that they record is a node's.
     """
 
-    def __init__(self, cluster: Cluster, history: list[Operation], name: str, clients: int = 8) -> None:
+    def __init__(
+        self, cluster: Cluster, history: list[Operation], name: str, clients: int = 8, retry_s: float = 0.5
+    ) -> None:
         self.cluster = cluster
         self.history = history
         self.name = name
         self.ended = False
         self._clients = clients
+        self._retry_s = retry_s
         self._error: BaseException | None = None
         self._thread = threading.Thread(target=self._run, name="load")
 
@@ -172,7 +177,8 @@ class Load:
 
     async def _drive(self, number: int) -> None:
         names = self.cluster.names
-        client = NodesClient(f"{self.name}c{number}", self.cluster, self.history, names, 0.5 if number % 2 else 10)
+        retry_s = self._retry_s if number % 2 else 10
+        client = NodesClient(f"{self.name}c{number}", self.cluster, self.history, names, retry_s)
         levels = (Level.STRONG, Level.STRONG, Level.COMMITTED)
         mix = OperationMix(levels, put_share=0.45, conditional_share=0.15, pause_ms=5)
         try:

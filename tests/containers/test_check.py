@@ -8,9 +8,9 @@ import time
 
 import pytest
 
-from tests.check.variants import FAULTS, draw, write_project
 from tests.containers.compose import docker
 from tests.containers.engine import ROOT
+from tests.exercise.variants import FAULTS, draw, write_project
 
 pytestmark = pytest.mark.timeout(1500)
 

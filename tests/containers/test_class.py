@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.check.variants import draw, write_project
 from tests.containers.compose import docker
+from tests.exercise.variants import draw, write_project
 
 pytestmark = [pytest.mark.timeout(1500), pytest.mark.usefixtures("docker_engine")]
 

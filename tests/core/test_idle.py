@@ -10,7 +10,7 @@ from tests.core.cluster import Cluster
 from tests.core.parts import F1, F2, L, write
 
 
-def settled(**limits):
+def idle_cluster(**limits):
     nodes = Cluster(2, 1, Limits(**{"failover_ms": 1500} | limits))
     nodes.advance(100, 2)
     return nodes
@@ -21,13 +21,13 @@ def settled(**limits):
     [({}, 100, 200), ({"failover_ms": 0}, 100, 200), ({"heartbeat_ms": 3000, "failover_ms": 0}, 1000, 1000)],
 )
 def test_an_idle_cluster_needs_ticks_only_for_heartbeats(limits, leader_ms, follower_ms):
-    nodes = settled(**limits)
+    nodes = idle_cluster(**limits)
     assert idle_ms(nodes[L], nodes.now) == leader_ms + TIMER_SLACK_MS
     assert idle_ms(nodes[F1], nodes.now) == follower_ms
 
 
 def test_a_leader_is_not_idle_until_every_linked_follower_knows_of_a_commit():
-    nodes = settled()
+    nodes = idle_cluster()
     nodes.stop(F2)
     nodes.hold_appends(F1)
     nodes.propose(write(1))
@@ -46,10 +46,10 @@ def test_a_node_is_not_idle_while_a_request_waits_or_something_has_failed():
         (F1, SessionRead(call_id=1, key="k", epoch=1, version=9, deadline=1e9)),
         (F1, InboundLinkDown(L)),
     ]:
-        nodes = settled()
+        nodes = idle_cluster()
         nodes.step(name, event)
         assert not idle_ms(nodes[name], nodes.now), event
-    nodes = settled()
+    nodes = idle_cluster()
     nodes.hold_appends(F2)
     nodes.propose(write(1))
     nodes.configure(2, 2)
@@ -57,14 +57,14 @@ def test_a_node_is_not_idle_while_a_request_waits_or_something_has_failed():
 
 
 def test_an_idle_follower_ticks_before_it_would_doubt_its_leader():
-    nodes = settled()
+    nodes = idle_cluster()
     nodes.cut(L)
     nodes.advance(100, 3)
     assert idle_ms(nodes[F1], nodes.now + 100) == 100
 
 
 def test_idle_time_counts_as_run_time_and_a_pause_does_not():
-    nodes = settled()
+    nodes = idle_cluster()
     election = nodes[F1].election
     election.next_idle_ms = 200
     nodes.advance(50)
@@ -75,7 +75,7 @@ def test_idle_time_counts_as_run_time_and_a_pause_does_not():
 
 
 def test_an_idle_follower_campaigns_three_ticks_after_a_heartbeat_if_the_link_closes():
-    nodes = settled()
+    nodes = idle_cluster()
     election = nodes[F1].election
     election.next_idle_ms = 200
     nodes.step(F1, Tick())

@@ -24,7 +24,7 @@ def test_a_restart_at_any_point_of_a_checkpoint_gives_the_same_state(seed):
         contents = {f"k{rng.randrange(40)}": rng.choice([f"v{version}", f"w{version}", None]) for _ in range(2)}
         entry = encode_batch(contents).at(version, 1)
         log.accept(entry)
-        log.settle()
+        log.trust_next()
         saves = compaction.step()
         disk.commit([SaveEntries([entry]), *saves, SaveState(HardState("d.1", trusted=version, floor=log.floor))])
         assert Log(disk.as_of_now().load()).rows == log.rows

@@ -92,12 +92,12 @@ class LogModel(RuleBasedStateMachine):
             del self.naive.entries[version]
 
     @rule(content=contents, many=st.integers(1, 3))
-    def settle(self, content: tuple[Change, str], many: int) -> None:
+    def trust(self, content: tuple[Change, str], many: int) -> None:
         for _ in range(many):
             version = self.naive.trusted + 1
             if version not in self.naive.entries:
                 self.put_in(version, 1, content)
-            assert self.log.settle() == self.naive.entries[version]
+            assert self.log.trust_next() == self.naive.entries[version]
             self.naive.trusted = version
 
     @rule(times=st.integers(1, 4))
@@ -234,7 +234,7 @@ def test_a_stale_entry_above_does_not_hide_where_a_request_is_trusted() -> None:
 
 def test_a_request_id_that_was_given_again_after_the_leader_forgot_it_is_known_at_its_later_version() -> None:
     log = Log(member_image("d.1", put(1, 1, request_id="x"), put(2, 1, request_id="x"), trusted=1))
-    log.settle()
+    log.trust_next()
     log.forget_requests(1)
     assert log.requests["x"][0] == 2
     log.forget_requests(2)
@@ -248,7 +248,7 @@ def test_the_last_change_of_a_batch_that_touches_a_key_counts() -> None:
     twice = batch(1, 1, Change(Kind.PUT, "k", b"1"), Change(Kind.PUT, "k", b"2"))
     log = Log(member_image("d.1", twice))
     before = log.newest("k")
-    log.settle()
+    log.trust_next()
     assert before == log.newest("k") == Row(1, 1, b"2")
 
 
@@ -296,7 +296,7 @@ def test_no_checkpoint_is_saved_while_it_would_be_larger_than_what_it_replaces()
     assert compaction.step() == []
     for version, key in enumerate(keys, 11):
         log.accept(put(version, 1, key, bytes(1000)))
-        log.settle()
+        log.trust_next()
     assert log.rows.size_bytes == 10 * 1002
     assert only(compaction.step(), SaveSlice)
 

@@ -386,7 +386,7 @@ def test_numbers_run_out():
     cluster.assert_refused(3, Reason.NO_NUMBER_LEFT)
 
 
-def test_a_change_that_does_not_settle_has_an_unknown_outcome():
+def test_a_change_that_does_not_propagate_has_an_unknown_outcome():
     cluster = Growing(3, 1)
     cluster.hide_commits()
     cluster.remove(2, F3, 1, timeout_ms=100)

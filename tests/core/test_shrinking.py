@@ -27,7 +27,7 @@ class Node:
     def write(self, keys, value):
         entry = encode_batch({f"k{key}": value for key in keys}).at(self.log.trusted + 1, 1)
         self.log.accept(entry)
-        self.log.settle()
+        self.log.trust_next()
         self.disk.commit([SaveEntries([entry])])
 
     def fill(self, keys=200):

@@ -19,7 +19,7 @@ from tests.waiting import wait_until
 class Live:
     """A cluster, its dashboard, and an authenticated client."""
 
-    def __init__(self, cluster: Cluster, record: process.Record) -> None:
+    def __init__(self, cluster: Cluster, record: process.DashboardRecord) -> None:
         self.cluster = cluster
         self.record = record
         self.client = Client(record.port)

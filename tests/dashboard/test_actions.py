@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+import pytest
+
 from retinue.cluster.local import Cluster
 from retinue.dashboard.actions import ACTIONS, DONE
 from retinue.errors import Unreachable
@@ -37,12 +39,14 @@ def test_each_action_is_published_at_once(healed: Live) -> None:
     assert set(DONE) == set(ACTIONS)
 
 
-def test_a_node_that_is_renewed_keeps_its_old_data_aside(healed: Live) -> None:
+@pytest.mark.parametrize("action", ["wipe", "renew"])
+def test_a_node_that_is_wiped_keeps_its_old_data_aside(healed: Live, action: str) -> None:
     healed("PUT", "/kv/kept", {"value": "blue"}).checked()
     place = healed.cluster.node_dir("follower2")
     (place / "mark").touch()
-    healed.action("follower2", "renew")
-    (aside,) = place.parent.glob("follower2.aside-*")
+    earlier = set(place.parent.glob("follower2.aside-*"))
+    healed.action("follower2", action)
+    (aside,) = set(place.parent.glob("follower2.aside-*")) - earlier
     assert (aside / "mark").exists()
     assert (aside / "retinue.db").exists()
     assert not (place / "mark").exists()

@@ -46,9 +46,9 @@ def dashboard(*options: str, **environment: str) -> Iterator[tuple[int, str]]:
             assert running.wait(20) == 0
 
 
-def start_apart(data_dir: Path) -> process.Record:
+def start_apart(data_dir: Path) -> process.DashboardRecord:
     """Start a dashboard on a private port: other tests' dashboards take any free port near 7900."""
-    process.write(data_dir, process.Record(free_ports(1)[0], secrets.token_urlsafe()))
+    process.write(data_dir, process.DashboardRecord(free_ports(1)[0], secrets.token_urlsafe()))
     return process.start(data_dir)
 
 
@@ -175,6 +175,7 @@ def test_it_keeps_its_address_and_ends_with_its_cluster(
         wait_until(lambda: not processes.alive(found), "the dashboard has ended")
 
 
+@pytest.mark.long
 def test_without_options_it_starts_a_temporary_cluster(tmp_path: Path) -> None:
     with dashboard(TMPDIR=str(tmp_path)) as (port, token), closing(Watching(port, token)) as page:
         tick = page.until(lambda tick: all(node["state"] == "up" for node in tick["nodes"]))

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from retinue.client.pool import Pools
-from retinue.dashboard.nodes import Nodes
+from retinue.dashboard.nodes import PolledNodes
 from retinue.dashboard.pictures import PICTURES
 from retinue.dashboard.writes import Writes
 from retinue.live.assets import PAGE
@@ -75,7 +75,7 @@ def test_events_match_the_schemas_of_nodes(live: Live) -> None:
 @in_loop
 async def test_writes_may_complete_while_a_new_leader_is_checked(live: Live) -> None:
     with closing(Pools("")) as pools:
-        nodes = Nodes(pools, {"leader": live.cluster.url("leader")})
+        nodes = PolledNodes(pools, {"leader": live.cluster.url("leader")})
         while nodes.leader is None:
             await nodes.poll()
         writes = Writes(pools, nodes)
@@ -111,10 +111,10 @@ def test_a_write_lost_with_its_only_replicas_is_reported(healed: Live) -> None:
         # Start them last: the old leader may take the leadership back, and writes are refused meanwhile.
         healed.action("leader", "start")
         healed.action("follower1", "start")
-        # The two have a write that the others never had. Renew any node that is quarantined for it.
-        settled = page.until(lambda tick: set(states(tick).values()) <= {"up", "quarantined"})
-        for name in [name for name, state in states(settled).items() if state == "quarantined"]:
-            healed.action(name, "renew")
+        # The two have a write that the others never had. Wipe any node that is quarantined for it.
+        recovered = page.until(lambda tick: set(states(tick).values()) <= {"up", "quarantined"})
+        for name in [name for name, state in states(recovered).items() if state == "quarantined"]:
+            healed.action(name, "wipe")
         page.until(lambda tick: set(states(tick).values()) == {"up"})
 
 

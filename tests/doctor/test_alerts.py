@@ -7,10 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from retinue import __version__
+from retinue import LocalCluster, __version__
 from retinue.client.blocking import call
-from retinue.cluster.local import Cluster
-from retinue.cluster.ports import free_ports
 
 HERE = Path(__file__).parent
 RULES = HERE.parents[1] / "examples" / "alerts.yml"
@@ -28,9 +26,9 @@ def test_every_rule_has_a_case():
     assert set(re.findall(r"alert: (\w+)", RULES.read_text())) == set(cases)
 
 
-def test_a_node_exports_every_metric_of_the_rules(tmp_path):
-    with Cluster(tmp_path, free_ports(1), {"tls": "true"}) as cluster:
-        text = call(cluster.url("leader"), "GET", "/metrics", ca=str(cluster.ca_file)).body.decode()
+def test_a_node_exports_every_metric_of_the_rules():
+    with LocalCluster(tls=True) as cluster:
+        text = call(cluster.url, "GET", "/metrics", ca=str(cluster.ca_file)).body.decode()
     assert set(re.findall(r"retinue_\w+", RULES.read_text())) <= set(re.findall(r"^\w+", text, re.MULTILINE))
     assert f'version="{__version__}"}} 1.0' in text
     assert "retinue_writable 1.0" in text

@@ -4,12 +4,15 @@ import json
 import os
 import re
 import shutil
+import socket
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
 import msgspec
 import pytest
 
+from retinue import LocalCluster
 from retinue.cli import main
 from retinue.cli.doctor.diagnosis import diagnose
 from retinue.cli.doctor.gathering import survey_cluster
@@ -194,17 +197,17 @@ def test_a_silent_leader_a_wrong_port_a_full_disk_and_another_cluster(start_clus
 
 @pytest.mark.long
 @pytest.mark.parametrize("tls", [True, False])
-def test_a_read_token_goes_to_listed_members_only_over_tls(start_cluster, doctor, tmp_path, monkeypatch, tls):  # noqa: F811
+def test_a_read_token_goes_to_listed_members_only_over_tls(doctor, tmp_path, monkeypatch, tls):
     file = tmp_path / "tokens"
     command = [sys.executable, "-m", "retinue", "token", "create", "--role", "read", "--file", file, "--json"]
     token = json.loads(subprocess.run(command, capture_output=True, check=True).stdout)["token"]
-    cluster = start_cluster(2, write_quorum=1, tls=tls, token_file=file)
-    if tls:
-        monkeypatch.setenv("RETINUE_CA", os.fspath(cluster.ca_file))
-    assert "Set RETINUE_TOKEN" in doctor(cluster.url("leader"))[1]
-    monkeypatch.setenv("RETINUE_TOKEN", token)
-    assert doctor(",".join(map(cluster.url, cluster.names)), "--wait", "20")[0] == 0
-    assert (", encrypted; 1 may fail" if tls else "only to the addresses in --url") in doctor(cluster.url("leader"))[1]
+    with LocalCluster(3, tls=tls, token_file=file) as cluster:
+        if tls:
+            monkeypatch.setenv("RETINUE_CA", os.fspath(cluster.ca_file))
+        assert "Set RETINUE_TOKEN" in doctor(cluster.url)[1]
+        monkeypatch.setenv("RETINUE_TOKEN", token)
+        assert doctor(",".join(cluster.urls), "--wait", "20")[0] == 0
+        assert (", encrypted; 1 may fail" if tls else "only to the addresses in --url") in doctor(cluster.url)[1]
 
 
 @pytest.mark.long
@@ -218,3 +221,23 @@ def test_a_rolling_upgrade_is_not_held_up_by_its_mixed_releases(start_cluster, o
         cluster.restart(name)
         code, text = doctor(url, "--wait", "20")
         assert (code, "The releases differ" in text) == (0, name != "leader")
+
+
+def test_a_wait_finds_a_local_cluster_that_starts_meanwhile(tmp_path, monkeypatch):
+    def start_once_asked():
+        with default:
+            default.accept()[0].close()
+        cluster.launch()
+
+    cluster, default = Cluster(tmp_path, free_ports(1)), socket.create_server(("127.0.0.1", 0))
+    default.settimeout(30)
+    monkeypatch.setenv("DATA_DIR", str(tmp_path))
+    monkeypatch.setattr("retinue.cluster.lookup._CHECKOUT", tmp_path)
+    for module in "cluster.lookup", "cli.doctor":
+        monkeypatch.setattr(f"retinue.{module}.DEFAULT_URL", f"http://127.0.0.1:{default.getsockname()[1]}")
+    try:
+        with ThreadPoolExecutor() as pool:
+            pool.submit(start_once_asked)
+            assert main(["doctor", "--wait", "30"]) == 0
+    finally:
+        cluster.stop()

@@ -16,7 +16,7 @@ import pytest
 
 from retinue import Client
 from retinue.cli import build_parser, main
-from retinue.cli.home_choice import chosen_home
+from retinue.cli.destination import chosen_home
 from retinue.cluster import processes
 from retinue.cluster.ports import free_ports
 from retinue.errors import Conflict
@@ -175,8 +175,8 @@ def test_a_machine_joins_during_a_rotation_which_then_voids_tickets(machines) ->
     machines.create("b", "join", ticket)
     machines.run("b", "rotate", "--finish")
     address, _, key = ticket.rpartition(".")
-    renewed = f"{address.partition('/')[0]}/{machines.run('b', 'ca', '--hash').strip()}.{key}"
-    assert "did not issue" in machines.refused("c", "join", renewed)
+    with_new_hash = f"{address.partition('/')[0]}/{machines.run('b', 'ca', '--hash').strip()}.{key}"
+    assert "did not issue" in machines.refused("c", "join", with_new_hash)
     assert "c has joined: 3 nodes" in machines.create("c", "join", machines.invite("b"))
 
 

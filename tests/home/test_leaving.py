@@ -63,7 +63,7 @@ def test_members_leave_down_to_the_last(machines, monkeypatch) -> None:
     assert not leave(machines, "c")["removed"]
     machines.kill("a")
     with monkeypatch.context() as patched:
-        patched.setattr(leaving, "SETTLE_S", 0.1)
+        patched.setattr(leaving, "SURVEY_TIMEOUT_S", 0.1)
         machines.kill("b")
         assert "leave --force" in machines.run("b", "leave", "--yes", code=4)
         assert "only replica" in machines.run("b", "resync", "--yes", code=4)
@@ -92,3 +92,15 @@ def test_a_home_that_cannot_be_renamed_is_emptied_also_after_an_interruption(mac
     second = Path(leave(machines, "a", "--force")["aside"])
     assert {each.name for each in disk.iterdir()} == {"lost+found", first.name, second.name}
     assert all((each / name).exists() for each in (first, second) for name in ("node.json", "data/retinue.db"))
+
+
+def test_a_start_finishes_setting_the_data_aside(machines) -> None:
+    machines.create("a", "init")
+    machines.run("a", "stop")
+    data = machines.home("a").data_dir
+    old = (data / "retinue.db").read_bytes()
+    (data / ".retinue-aside").mkdir()
+    (data / "retinue.db").rename(data / ".retinue-aside/retinue.db")
+    machines.run("a", "start")
+    assert not aside.is_interrupted(data)
+    assert [file.read_bytes() for file in data.glob("retinue.aside-*/retinue.db")] == [old]

@@ -134,8 +134,9 @@ def test_failed_and_killed_writes_leave_no_file(tmp_path) -> None:
     home.members_file.mkdir()
     with pytest.raises(DataDirError):
         home.write(home.members_file, "")
-    kept = {home.members_file, tmp_path / f"members.{os.getppid()}.new", tmp_path / "notes.my.new"}
-    for file in (*kept, tmp_path / "ca.pem.9999999.new", tmp_path / ".retinue-unfinished"):
+    kept = {home.members_file, tmp_path / "notes.my.new", tmp_path / ".new", tmp_path / ".notes.new"}
+    strays = (".retinue-unfinished", ".secret.new", ".secret.rotation.new", ".ca.pem.new", "secret.4000000.new")
+    for file in (*kept, *map(tmp_path.joinpath, strays)):
         file.touch()
     home.remove_strays()
     assert {*tmp_path.iterdir()} == kept

@@ -244,3 +244,13 @@ def test_a_wiped_node_at_another_members_old_address_does_not_take_its_name(mach
     machines.run("c", "move", "--address", "127.0.0.3")
     machines.run("b", "move")
     assert "3 of 3 nodes" in machines.run("b", "doctor", "--wait", "60")
+
+
+@pytest.mark.long
+def test_the_advice_names_the_machine_that_is_to_leave(machines) -> None:
+    three(machines)
+    machines.run("c", "leave", "--force", "--yes")
+    machines.create("c", "init")
+    found = findings(machines, "a")
+    assert "If this machine is a clone" in found["machine"]["message"]
+    assert "If c is a clone" in found["node"]["message"]

@@ -22,6 +22,7 @@ from hypothesis import strategies as st
 from retinue.http import server
 from retinue.http.connection import HttpConnection
 from retinue.http.fast_path import parse_cached
+from tests.fast_forward import FastForwardHost, is_silent
 from tests.serving import Cluster, Host, Served, StartLeader, lone_leader, read_all, wait_until
 
 HEAD = b"PUT /kv/limits HTTP/1.1\r\nHost: localhost\r\n"
@@ -32,6 +33,18 @@ GET = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n"
 def connected(served: Served) -> Iterator[socket.socket]:
     with socket.create_connection(("127.0.0.1", served.http.port), timeout=20) as raw:
         yield raw
+
+
+@contextlib.contextmanager
+def accepted(served: Served) -> Iterator[tuple[socket.socket, HttpConnection]]:
+    """Both ends of a new connection."""
+    with connected(served) as raw:
+
+        def far_ends() -> list[HttpConnection]:
+            return [each for each in list(served.http.connections) if each.client == raw.getsockname()]
+
+        wait_until(far_ends, poll_s=0.001)
+        yield raw, far_ends()[0]
 
 
 def status_of(response: bytes) -> int:
@@ -61,10 +74,8 @@ def values_stored(served: Served, host: Host, chunks: list[bytes]) -> list[bytes
             connection.data_received(chunk)
             await asyncio.sleep(0)
 
-    with connected(served) as raw:
-        own = raw.getsockname()
-        wait_until(lambda: any(each.client == own for each in list(served.http.connections)))
-        host.run(give(next(each for each in list(served.http.connections) if each.client == own)))
+    with accepted(served) as (raw, connection):
+        host.run(give(connection))
         raw.shutdown(socket.SHUT_WR)
         return [json.loads(value).encode() for value in re.findall(rb'"value":("[^"]*")', read_all(raw))]
 
@@ -157,62 +168,54 @@ def test_pipelined_heads_do_not_count_towards_one_limit(alone: Served) -> None:
         HEAD + b"Transfer-Encoding: chunked\r\n\r\n",
     ],
 )
-def test_slow_requests_time_out(start_leader: StartLeader, sent: bytes) -> None:
-    served = start_leader(header_timeout_s=0.3, idle_timeout_s=0.5)
-    started_s = time.monotonic()
-    response = served.client.send_raw(sent)
-    assert status_of(response) == 408
-    assert time.monotonic() - started_s > 0.29
+def test_slow_requests_time_out(fast_forward: FastForwardHost, sent: bytes) -> None:
+    served = lone_leader(fast_forward, header_timeout_s=300, idle_timeout_s=500)
+    with accepted(served) as (raw, _):
+        raw.sendall(sent)
+        fast_forward.pass_time(1)  # The timeout of a body starts after a brief wait for its first packet.
+        fast_forward.pass_time(250)
+        assert is_silent(raw)
+        fast_forward.pass_time(251)
+        assert status_of(raw.recv(65_536)) == 408
+        fast_forward.pass_time(501)
+        read_all(raw)
 
 
-def test_a_drip_of_headers_does_not_extend_the_deadline(start_leader: StartLeader) -> None:
-    served = start_leader(header_timeout_s=0.5)
-    with connected(served) as raw:
+def test_a_drip_of_headers_does_not_extend_the_deadline(fast_forward: FastForwardHost) -> None:
+    served = lone_leader(fast_forward, header_timeout_s=500)
+    with accepted(served) as (raw, _):
+        raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         raw.sendall(GET)
-        raw.settimeout(0.05)
-        for _ in range(100):
+        for _ in range(5):
+            assert is_silent(raw)
             raw.sendall(b"X-A: b\r\n")
-            with contextlib.suppress(TimeoutError):
-                assert status_of(raw.recv(65_536)) == 408
-                return
-    pytest.fail("the deadline of 0.5 s has not ended the connection within 5 s")
+            fast_forward.pass_time(101)
+        assert status_of(raw.recv(65_536)) == 408
 
 
-def test_idle_connections_are_closed(start_leader: StartLeader) -> None:
-    served = start_leader(idle_timeout_s=0.3)
-    with connected(served) as raw:
+def test_idle_connections_are_closed(fast_forward: FastForwardHost) -> None:
+    served = lone_leader(fast_forward, idle_timeout_s=300)
+    with accepted(served) as (raw, _):
+        fast_forward.pass_time(301)
         assert read_all(raw) == b""
     with connected(served) as raw:
         raw.sendall(GET + b"\r\n")
-        assert read_all(raw).startswith(b"HTTP/1.1 200 OK")
+        assert raw.recv(65_536).startswith(b"HTTP/1.1 200 OK")
+        fast_forward.pass_time(301)
+        read_all(raw)
     wait_until(lambda: not served.http.connections)
 
 
-class FastForwardLoop(asyncio.SelectorEventLoop):
-    """An event loop whose clock a test can advance."""
-
-    ahead_s = 0.0
-
-    def time(self) -> float:
-        return super().time() + self.ahead_s
-
-    async def pass_time(self, seconds: float) -> None:
-        self.ahead_s += seconds
-        # Timers that are now due run first.
-        await asyncio.sleep(0.01)
-
-
-def test_a_connection_may_idle_for_two_minutes_between_requests() -> None:
+def test_a_connection_may_idle_for_two_minutes_between_requests(fast_forward: FastForwardHost) -> None:
     """Proxies keep connections for a minute. If the node closed first, they would return occasional 502s."""
-    loop = FastForwardLoop()
-    with contextlib.closing(Host(loop)) as host:
-        served = lone_leader(host)
-        (kept,) = served.http.connections
+    served = lone_leader(fast_forward)
+    with accepted(served) as (raw, kept):
         for _ in range(2):
-            assert served("GET", "/livez").status == 200
-            host.run(loop.pass_time(119))
-            assert served.http.connections == {kept}
-        host.run(loop.pass_time(2))
+            raw.sendall(b"HEAD /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")
+            assert status_of(raw.recv(65_536)) == 200
+            fast_forward.pass_time(115)
+            assert kept in served.http.connections
+        fast_forward.pass_time(6)
         assert not served.http.connections
 
 
@@ -334,16 +337,15 @@ def test_an_absolute_url(alone: Served) -> None:
 
 
 def test_a_truncated_body_changes_nothing(alone: Served) -> None:
-    before, held = alone.last_version, len(alone.http.connections)
-    with connected(alone) as raw:
+    before = alone.last_version
+    with accepted(alone) as (raw, connection):
         raw.sendall(HEAD + b"Content-Length: 10\r\n\r\nabc")
-        wait_until(lambda: len(alone.http.connections) > held)
-    wait_until(lambda: len(alone.http.connections) == held)
+    wait_until(lambda: connection not in alone.http.connections)
     assert alone.last_version == before
 
 
 def test_too_many_connections(start_leader: StartLeader) -> None:
-    served = start_leader(max_connections=3)
+    served = start_leader(max_connections=3, header_timeout_s=60)
     served.client.close()
     wait_until(lambda: not served.http.connections)
     with contextlib.ExitStack() as stack:
@@ -361,17 +363,20 @@ def test_too_many_connections(start_leader: StartLeader) -> None:
         for _ in range(60):
             stack.enter_context(connected(served))
         wait_until(lambda: len(served.http.connections) == 35)
+    wait_until(lambda: not served.http.connections)
     assert served("GET", "/health").status == 200
 
 
-def test_idle_reserve_connections_do_not_block_health_checks(start_leader: StartLeader) -> None:
-    served = start_leader(max_connections=3, header_timeout_s=0.5)
+def test_idle_reserve_connections_do_not_block_health_checks(fast_forward: FastForwardHost) -> None:
+    served = lone_leader(fast_forward, max_connections=3, header_timeout_s=60)
     served.client.close()
+    wait_until(lambda: not served.http.connections)
     with contextlib.ExitStack() as stack:
         for _ in range(50):
             stack.enter_context(connected(served))
-        wait_until(lambda: len(served.http.connections) > 3)
-        wait_until(lambda: len(served.http.connections) <= 3)
+        wait_until(lambda: len(served.http.connections) == 35)
+        fast_forward.pass_time(61)
+        wait_until(lambda: len(served.http.connections) == 3)
         assert served("GET", "/health").status == 200
 
 
@@ -389,69 +394,52 @@ def test_too_many_bytes_in_bodies(start_leader: StartLeader) -> None:
     wait_until(lambda: served.http.app.held_bytes == 0)
 
 
-def test_a_client_that_does_not_read_is_dropped(start_leader: StartLeader) -> None:
-    served = start_leader(idle_timeout_s=0.5)
+def leave_unread(host: FastForwardHost, served: Served, requests: bytes) -> None:
+    """Send requests and read nothing, until the node drops the connection."""
+    with accepted(served) as (raw, connection):
+        raw.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        raw.sendall(requests)
+        wait_until(lambda: connection.flow.write_paused)
+        wait_until(lambda: host.pass_time(served.node.settings.idle_timeout_s) or not served.http.connections)
+
+
+def test_a_client_that_does_not_read_is_dropped(fast_forward: FastForwardHost) -> None:
+    served = lone_leader(fast_forward)
     for number in range(30):
         served("PUT", f"/kv/{number}", b"a" * 1_000_000)
-    served.client.close()
-    with connected(served) as raw:
-        raw.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-        raw.sendall(b"GET /dump HTTP/1.1\r\nHost: localhost\r\n\r\n")
-        wait_until(lambda: len(served.http.connections) > 0)
-        wait_until(lambda: not served.http.connections)
+    leave_unread(fast_forward, served, b"GET /dump HTTP/1.1\r\nHost: localhost\r\n\r\n")
 
 
-class JumpingLoop(asyncio.SelectorEventLoop):
-    """An event loop whose clock a test moves forward."""
+def test_a_client_that_reads_for_longer_than_the_limit_gets_everything(fast_forward: FastForwardHost) -> None:
+    size, limit_s = 24_000_000, 600
+    served = lone_leader(fast_forward, idle_timeout_s=limit_s, value_limit_bytes=size, max_pending_bytes=3 * size)
+    assert served("PUT", "/kv/large", b"a" * size).status == 200
+    with accepted(served) as (raw, connection):
+        raw.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65_536)
+        raw.sendall(b"GET /kv/large HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+        received = bytearray(raw.recv(65_536))
 
-    ahead_s = 0.0
+        async def unsent():
+            return connection.transport.get_write_buffer_size()
 
-    def time(self):
-        return super().time() + self.ahead_s
-
-    async def jump(self, seconds):
-        """Advance the clock, and return after the timers that became due have run."""
-        self.ahead_s += seconds
-        await asyncio.sleep(0.001)
-
-
-def test_a_client_that_reads_for_longer_than_the_limit_gets_everything():
-    size, limit_s, loop = 24_000_000, 600, JumpingLoop()
-    with contextlib.closing(Host(loop)) as host:
-        served = lone_leader(host, idle_timeout_s=limit_s, value_limit_bytes=size, max_pending_bytes=3 * size)
-        assert served("PUT", "/kv/large", b"a" * size).status == 200
-        with connected(served) as raw:
-            raw.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65_536)
-            raw.sendall(b"GET /kv/large HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
-            received = bytearray(raw.recv(65_536))
-            (connection,) = (each for each in list(served.http.connections) if each.client == raw.getsockname())
-
-            async def unsent():
-                return connection.transport.get_write_buffer_size()
-
-            wait_until(lambda: host.run(unsent()) > 0)
-            for _ in range(3):
-                before = host.run(unsent())
-                while host.run(unsent()) == before:
-                    if select.select([raw], [], [], 0.01)[0]:
-                        received += raw.recv(1 << 20)
-                host.run(loop.jump(limit_s + 1))
-                assert host.run(unsent()) > 0, "the response was dropped"
-            received += read_all(raw)
+        wait_until(lambda: fast_forward.run(unsent()) > 0)
+        for _ in range(3):
+            before = fast_forward.run(unsent())
+            while fast_forward.run(unsent()) == before:
+                if select.select([raw], [], [], 0.01)[0]:
+                    received += raw.recv(1 << 20)
+            fast_forward.pass_time(limit_s + 1)
+            assert fast_forward.run(unsent()) > 0, "the response was dropped"
+        received += read_all(raw)
     assert received.count(b"a") >= size
 
 
 def test_a_client_that_pipelines_and_does_not_read_is_dropped_without_an_error_log(
-    start_leader: StartLeader, caplog: pytest.LogCaptureFixture
+    fast_forward: FastForwardHost, caplog: pytest.LogCaptureFixture
 ) -> None:
-    served = start_leader(idle_timeout_s=0.5)
+    served = lone_leader(fast_forward)
     served("PUT", "/kv/large", b"a" * 1_000_000)
-    served.client.close()
-    with connected(served) as raw:
-        raw.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-        raw.sendall(b"GET /kv/large HTTP/1.1\r\nHost: localhost\r\nX-Way: long\r\n\r\n" * 12)
-        wait_until(lambda: len(served.http.connections) > 0)
-        wait_until(lambda: not served.http.connections)
+    leave_unread(fast_forward, served, b"GET /kv/large HTTP/1.1\r\nHost: localhost\r\nX-Way: long\r\n\r\n" * 12)
     assert caplog.records == []
 
 
@@ -485,12 +473,14 @@ def test_requests_behind_an_unread_response_use_little_memory(host: Host, start_
     ],
     ids=["fast path read", "fast path write", "through uvicorn"],
 )
+@pytest.mark.long(unless=["fast path read", "through uvicorn"])
 def test_a_long_pipeline_is_read_no_faster_than_it_is_served(start_leader: StartLeader, sent: bytes) -> None:
     served, count = start_leader(), 1000
     served("PUT", "/kv/limits", b"a")
     pipeline = sent % (b"X-Pad: " + b"a" * 1500 + b"\r\n") * count + b"\r\n" * 10_000_000
     pipeline += GET + b"Connection: close\r\n\r\n"
     with connected(served) as raw, ThreadPoolExecutor(1) as pool:
+        raw.settimeout(100)  # It limits the whole of `sendall`, not each of its steps.
         tracemalloc.start()
         try:
             pool.submit(raw.sendall, pipeline)

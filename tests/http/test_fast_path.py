@@ -79,7 +79,7 @@ async def awaits_a_future(request):
 
 @pytest.mark.parametrize(("handler", "status"), [(sleeps_zero, 500), (uses_a_timeout, 500), (awaits_a_future, 200)])
 def test_a_handler_that_needs_a_task_fails_with_the_rule(host, alone, caplog, handler, status):
-    server = HttpServer(alone.node, Settings(port=0), (HttpRoute("GET", "/kv/{key}", Role.READ, handler),))
+    server = HttpServer(alone.node, Settings(port=0), (HttpRoute("GET", "/kv/{key}", Role.READ, handler, str),))
     host.run(server.start())
     client = Client(server.port)
     try:

@@ -94,11 +94,14 @@ def test_a_write_is_traced_from_the_leader_to_all_followers(slow: Cluster) -> No
 def test_a_write_is_published_again_when_the_last_follower_has_it(slow: Cluster) -> None:
     delays(slow.leader, links={"follower2": {"min_ms": 250, "max_ms": 250}}, write_quorum=1)
     with viewing(slow.leader) as viewer:
-        paint(slow.leader, "canvas/0,0", 1)
-        events = [viewer.next(WriteEvent, lambda event: event.mine) for _ in range(3)]
+        with slow.holding_back(slow.followers[1]):
+            paint(slow.leader, "canvas/0,0", 1)
+            events = [viewer.next(WriteEvent, lambda event: event.mine) for _ in range(2)]
+        events.append(viewer.next(WriteEvent, lambda event: event.mine))
     assert [event.outcome for event in events] == ["pending", "committed", "committed"]
     assert [len(event.acked) for event in events] == [0, 1, 2]
-    assert (events[1].took or 0) < 250 <= events[2].acked["follower2"]
+    assert (list(events[1].acked), events[1].took) == (["follower1"], events[2].took)
+    assert events[2].acked["follower2"] >= 250
 
 
 @pytest.mark.parametrize("quorum", [0, 1])
@@ -169,14 +172,14 @@ def test_without_a_canvas_the_keys_written_last_are_shown(own_cluster: Cluster) 
         assert event.cell == tick.keys.index("1")
 
 
-def test_latencies_are_ignored_while_a_config_change_settles(slow: Cluster) -> None:
+def test_latencies_are_ignored_in_the_warm_up_after_a_config_change(slow: Cluster) -> None:
     leader = slow.leader
     with viewing(leader) as viewer:
         first = viewer.next(TickEvent)
-        paint(leader, "k", 1, "")
+        receipt = paint(leader, "k", 1, "")
         tick = viewer.next(TickEvent, lambda tick: tick.took.count == 1)
         assert tick.since == first.since
-        assert 20 <= tick.took.ms[0] < 2000
+        assert 20 <= tick.took.ms[0] <= receipt["total_time_ms"] + 0.01  # Both are rounded.
         delays(leader, max_delay_ms=200, write_quorum=1)
         assert viewer.next(NoteEvent).text in ("quorum 1", "delay 20 to 200 ms")
         tick = viewer.next(TickEvent, lambda tick: tick.config.max_delay_ms == 200)
@@ -190,9 +193,9 @@ def test_latencies_are_ignored_while_a_config_change_settles(slow: Cluster) -> N
 def test_write_outcomes_are_counted(own_cluster: Cluster) -> None:
     leader = own_cluster.leader
     with viewing(leader) as viewer:
-        delays(leader, min_delay_ms=300, max_delay_ms=300)
-        assert leader("PUT", "/kv/k?timeout_ms=50", {"value": 1}).status == 504
-        tick = viewer.next(TickEvent, lambda tick: tick.tally.unknown == 1)
+        with own_cluster.holding_back():
+            assert leader("PUT", "/kv/k?timeout_ms=50", {"value": 1}).status == 504
+            tick = viewer.next(TickEvent, lambda tick: tick.tally.unknown == 1)
         assert tick.tally.unknown_saved == 0
         viewer.next(TickEvent, lambda tick: tick.tally.unknown_saved == 1)
         assert leader("PUT", "/kv/k", {"value": 1}, {"If-None-Match": "*"}).status == 412

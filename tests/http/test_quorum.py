@@ -3,41 +3,42 @@
 from __future__ import annotations
 
 import socket
-import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 
-from tests.serving import Client, Cluster, Reply, wait_until
+import pytest
+
+from tests.serving import WAIT_S, Client, Cluster, Host, wait_until
 
 
 def test_receipts_count_acknowledgements(cluster: Cluster) -> None:
     receipt = cluster.leader("PUT", "/kv/counted", {"value": 1}).json()
     assert (receipt["acks"], receipt["replicated_to"], receipt["required_quorum"]) == (2, 2, 2)
     assert {acked["node"] for acked in receipt["acked_by"]} == {"follower1", "follower2"}
-    assert all(0 <= acked["ms"] < 10_000 for acked in receipt["acked_by"])
+    assert all(0 <= acked["ms"] <= receipt["total_time_ms"] for acked in receipt["acked_by"])
     assert receipt["total_time_ms"] >= receipt["replication_time_ms"] > 0
     assert "delays_ms" not in receipt
 
 
 def test_fewer_acknowledgements_than_the_quorum(own_cluster: Cluster) -> None:
     leader = own_cluster.leader
-    assert leader("PATCH", "/config", {"min_delay_ms": 300, "max_delay_ms": 300}).status == 200
-    receipt = leader("PUT", "/kv/early?w=0", {"value": 1}).json()
-    assert (receipt["outcome"], receipt["committed"], receipt["acks"]) == ("accepted", False, 0)
-    assert receipt["message"] == "Write accepted, not committed yet"
-    version = receipt["version"]
-    assert leader("GET", f"/writes/{version}").json()["state"] == "pending"
+    with own_cluster.holding_back():
+        receipt = leader("PUT", "/kv/early?w=0", {"value": 1}).json()
+        assert (receipt["outcome"], receipt["committed"], receipt["acks"]) == ("accepted", False, 0)
+        assert receipt["message"] == "Write accepted, not committed yet"
+        version = receipt["version"]
+        assert leader("GET", f"/writes/{version}").json()["state"] == "pending"
     wait_until(lambda: leader("GET", f"/writes/{version}").json()["state"] == "committed")
 
 
-def test_too_few_followers_fail_a_write_at_once(own_cluster: Cluster) -> None:
+def test_too_few_followers_fail_a_write_at_once(host: Host, request: pytest.FixtureRequest) -> None:
+    # A write that waited for its timeout would get no response before the client gives up.
+    own_cluster = Cluster(host, write_timeout_ms=3000 * WAIT_S)
+    request.addfinalizer(own_cluster.stop)
     leader = own_cluster.leader
     own_cluster.host.stop(own_cluster.followers[0])
     wait_until(lambda: leader("PUT", "/kv/a?timeout_ms=1000", {"value": 1}).status == 503)
     before = leader.last_version
-    started_s = time.monotonic()
     response = leader("PUT", "/kv/a", {"value": 1})
-    assert time.monotonic() - started_s < 1
     assert response.status == 503
     problem = response.json()
     assert (problem["outcome"], problem["required_quorum"], problem["key"]) == ("not_written", 2, "a")
@@ -68,8 +69,8 @@ def test_a_stream_that_a_follower_cannot_serve_is_refused(cluster: Cluster) -> N
 
 def test_a_timeout_leaves_the_outcome_unknown(own_cluster: Cluster) -> None:
     leader = own_cluster.leader
-    assert leader("PATCH", "/config", {"min_delay_ms": 400, "max_delay_ms": 400}).status == 200
-    response = leader("PUT", "/kv/late?timeout_ms=50", {"value": 1})
+    with own_cluster.holding_back():
+        response = leader("PUT", "/kv/late?timeout_ms=50", {"value": 1})
     assert response.status == 504
     problem = response.json()
     assert (problem["outcome"], problem["required_quorum"]) == ("unknown", 2)
@@ -91,17 +92,15 @@ def test_a_write_completes_after_its_client_disconnects(own_cluster: Cluster) ->
 
 def test_stop_lets_writes_in_flight_finish(own_cluster: Cluster) -> None:
     leader = own_cluster.leader
-    assert leader("PATCH", "/config", {"min_delay_ms": 300, "max_delay_ms": 300}).status == 200
     before = leader.last_version
-    responses: list[Reply] = []
     client = Client(leader.http.port)
-    writing = threading.Thread(target=lambda: responses.append(client("PUT", "/kv/stop", {"value": 1})))
-    writing.start()
-    wait_until(lambda: leader.last_version > before)
-    own_cluster.host.run(leader.http.stop())
-    writing.join()
-    assert [response.status for response in responses] == [200]
-    assert responses[0].headers["Connection"] == "close"
+    with ThreadPoolExecutor() as pool, own_cluster.holding_back():
+        writing = pool.submit(client, "PUT", "/kv/stop", {"value": 1})
+        wait_until(lambda: leader.last_version > before)
+        stopping = pool.submit(own_cluster.host.run, leader.http.stop())
+        wait_until(lambda: not any(each.cycle.keep_alive for each in list(leader.http.connections)), "the stop begins")
+    stopping.result()
+    assert (writing.result().status, writing.result().headers["Connection"]) == (200, "close")
     client.close()
 
 

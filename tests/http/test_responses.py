@@ -80,7 +80,9 @@ def test_an_internal_error_hides_its_details(host: Host, alone: Served, caplog: 
         request.key_in_path()
         raise RuntimeError("a fault with a secret in it")
 
-    server = HttpServer(alone.node, Settings(port=0), (*ROUTES, HttpRoute("PUT", "/broken/{key}", Role.WRITE, fail)))
+    server = HttpServer(
+        alone.node, Settings(port=0), (*ROUTES, HttpRoute("PUT", "/broken/{key}", Role.WRITE, fail, str))
+    )
     host.run(server.start())
     client = Client(server.port)
     response = client("PUT", "/broken/a", {"value": 1})

@@ -73,7 +73,7 @@ def test_the_tag_of_a_lost_write_does_not_name_its_successor(host: Host) -> None
 
 @pytest.mark.parametrize("reads_again", [False, True])
 def test_the_version_of_a_lost_batch_names_no_other_write(host, reads_again):
-    cluster = Cluster(host, write_quorum=1, failover_ms=0, write_timeout_ms=200)
+    cluster = Cluster(host, write_quorum=1, failover_ms=0, on_leader={"write_timeout_ms": 200})
     old, new = cluster.leader, cluster.followers[0]
     try:
         old("PATCH", "/config", {"min_delay_ms": 50_000, "max_delay_ms": 50_000}).checked()
@@ -118,7 +118,7 @@ def test_a_follower_accepts_the_tag_of_a_commit_that_it_does_not_know_of_yet(clu
 
 
 def test_a_replaced_leader_does_not_deny_a_committed_version(host: Host) -> None:
-    cluster = Cluster(host, write_quorum=1, failover_ms=0, write_timeout_ms=200)
+    cluster = Cluster(host, write_quorum=1, failover_ms=0, on_leader={"write_timeout_ms": 200})
     old, new = cluster.leader, cluster.followers[0]
     try:
         replace_leader(cluster, new)

@@ -23,7 +23,8 @@ from retinue.http.routes import ROUTES
 from retinue.http.watch import _encoded
 from retinue.node.watches import RECENT_BYTES, WatchUpdate
 from retinue.settings import Settings
-from tests.serving import PEER_SECRET, Cluster, EventReader, Host, Served, StartLeader, event_stream
+from tests.fast_forward import FastForwardHost
+from tests.serving import PEER_SECRET, Cluster, EventReader, Host, Served, StartLeader, event_stream, lone_leader
 from tests.waiting import wait_until
 
 
@@ -178,25 +179,25 @@ def test_a_snapshot_ends_the_watches_of_a_follower(host: Host) -> None:
     cluster.stop()
 
 
-def test_a_change_is_sent_once_it_is_durable(start_leader: StartLeader, tmp_path: Path) -> None:
+def test_a_change_is_sent_once_it_is_durable(
+    start_leader: StartLeader, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """With write quorum 0 a leader trusts a write before it is on disk. Here an SQLite lock blocks the disk."""
-    leader = start_leader(memory=False, data_dir=tmp_path, write_timeout_ms=200)
-    with closing(sqlite3.connect(tmp_path / "retinue.db", isolation_level=None)) as shell, ThreadPoolExecutor() as pool:
+    leader = start_leader(memory=False, data_dir=tmp_path)
+    put(leader, "slow", 1)
+    monkeypatch.setattr("retinue.node.driver.commits.SLOW_MS", -1)  # Commits run in a thread, and block no request.
+    with (
+        closing(sqlite3.connect(tmp_path / "retinue.db", isolation_level=None)) as shell,
+        ThreadPoolExecutor() as pool,
+        watching(leader) as watcher,
+    ):
         shell.execute("BEGIN IMMEDIATE")
-        first = pool.submit(put, leader, "slow", 1)
+        assert leader("PUT", "/kv/slow?timeout_ms=200", {"value": 2}).status == 504
+        events = pool.submit(watcher.events, 1)
         time.sleep(0.2)
+        assert not events.done()
         shell.execute("ROLLBACK")
-        first.result()
-        with watching(leader) as watcher:
-            shell.execute(
-                "BEGIN IMMEDIATE"
-            )  # From now on the node commits in a thread, so its event loop keeps running.
-            assert leader("PUT", "/kv/slow", {"value": 2}).status == 504
-            events = pool.submit(watcher.events, 1)
-            time.sleep(0.2)
-            assert not events.done()
-            shell.execute("ROLLBACK")
-            assert events.result()[0][:3] == ("put", "slow", 2)
+        assert events.result()[0][:3] == ("put", "slow", 2)
 
 
 def test_a_watch_from_a_compacted_version_is_410(start_leader: StartLeader) -> None:
@@ -258,26 +259,29 @@ def test_watchers_are_counted_and_limited(start_leader: StartLeader, monkeypatch
         assert watcher.events(1)[0][:3] == ("put", "k", 2)
 
 
-def test_timeouts_do_not_end_a_watch(start_leader: StartLeader) -> None:
-    leader = start_leader(idle_timeout_s=0.3, header_timeout_s=0.3)
+def test_timeouts_do_not_end_a_watch(fast_forward: FastForwardHost, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("retinue.node.watches.BOOKMARK_S", 0.05)
+    leader = lone_leader(fast_forward, idle_timeout_s=300, header_timeout_s=300)
     with watching(leader, "?prefix=quiet") as watcher:
         last = put(leader, "other", 1)
-        ends_s = time.monotonic() + 1
-        while time.monotonic() < ends_s:
-            bookmark = watcher.block()
-            assert bookmark.keys() == {"id"}
-        assert bookmark == {"id": str(last)}
+        leader.client.close()
+        for _ in range(3):
+            fast_forward.pass_time(301)
+            while (bookmark := watcher.block()) != {"id": str(last)}:
+                assert bookmark.keys() == {"id"}
         put(leader, "quiet", 1)
         assert watcher.events(1)[0][:3] == ("put", "quiet", 1)
 
 
-def test_a_node_that_stops_ends_its_watches_at_once(host: Host, start_leader: StartLeader) -> None:
-    leader = start_leader()
+def test_a_node_that_stops_ends_its_watches_at_once(
+    host: Host, start_leader: StartLeader, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # No timer wakes the watcher.
+    monkeypatch.setattr("retinue.node.watches.BOOKMARK_S", 3600)
+    leader = start_leader(idle_timeout_s=3600)
     with watching(leader) as watcher:
-        begun_s = time.monotonic()
         host._loop.call_soon_threadsafe(leader.node.watches.stop)
         assert watcher.block() == {}
-        assert time.monotonic() - begun_s < 1
         refused = leader("GET", "/watch")
         assert (refused.status, "is stopping" in refused.json()["detail"]) == (503, True)
 
@@ -292,12 +296,15 @@ def test_quarantine_ends_a_watch_with_an_error(start_leader: StartLeader) -> Non
         assert watcher.block() == {}
 
 
-def test_a_revoked_token_ends_its_watches(start_leader: StartLeader, tmp_path: Path) -> None:
+def test_a_revoked_token_ends_its_watches(
+    start_leader: StartLeader, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("retinue.node.watches.BOOKMARK_S", 0.1)
     token_file, peer_secret = tmp_path / "tokens", tmp_path / "peers"
     peer_secret.write_text(PEER_SECRET)
     peer_secret.chmod(0o600)
     token = tokens.create(token_file, "read")
-    leader = start_leader(token_file=token_file, peer_secret_file=peer_secret, idle_timeout_s=0.3)
+    leader = start_leader(token_file=token_file, peer_secret_file=peer_secret)
     assert leader("GET", "/watch").status == 401
     with watching(leader, Authorization=f"Bearer {token}") as watcher:
         token_file.write_text("")

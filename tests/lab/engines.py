@@ -11,8 +11,8 @@ from typing import TypeVar
 
 import pytest
 
-from retinue.lab.advice import advise
-from retinue.lab.targets.programs import ProgramMissing
+from retinue.lab.advice.quorums import advise
+from retinue.lab.targets.engines.programs import ProgramMissing
 from retinue.links.network import LinkPatch, Network, NetworkPatch
 
 T = TypeVar("T")

@@ -15,9 +15,9 @@ from retinue.errors import ClusterError, Unauthorized
 from retinue.lab.options import ExperimentSettings
 from retinue.lab.targets import deprecated
 from retinue.lab.targets.dialects import DIALECTS
-from retinue.lab.targets.discovery import Search, discover
+from retinue.lab.targets.foreign.discovery import DiscoveryOptions, discover
+from retinue.lab.targets.foreign.receipts import Receipts, words_of
 from retinue.lab.targets.opening import Where, open_target
-from retinue.lab.targets.receipts import Receipts, words_of
 from tests.lab.serving import responding, serving, store_routes
 from tests.waiting import in_loop
 
@@ -25,7 +25,7 @@ from tests.waiting import in_loop
 def api_at(url, **search):
     async def run():
         with closing(Pools()) as servers:
-            return await discover(servers.at(url), [], Search(**search))
+            return await discover(servers.at(url), [], DiscoveryOptions(**search))
 
     return asyncio.run(run())
 

@@ -17,7 +17,7 @@ from retinue.core.events import Outcome
 from retinue.errors import ClusterError
 from retinue.lab.loss import Successor
 from retinue.lab.options import ENGINES, PROMOTING, Delivery, ExperimentSettings
-from retinue.lab.targets import etcd, postgres, valkey
+from retinue.lab.targets.engines import etcd, postgres, valkey
 from retinue.lab.theory import delay_dist, latency_dist
 from tests.lab.engines import started
 from tests.waiting import in_loop, until, wait_until
@@ -71,7 +71,8 @@ def test_latency_grows_with_the_quorum(
     assert not [path for path in out.iterdir() if path.name.startswith("retinue-engine")]
 
 
-@pytest.mark.parametrize("engine", ["valkey", pytest.param("postgres", marks=pytest.mark.long), "etcd"])
+@pytest.mark.long(unless=["valkey"])
+@pytest.mark.parametrize("engine", ["valkey", "postgres", "etcd"])
 def test_each_replica_has_its_distance(engine: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     options = ["--distances-ms", "200,5", "--writes", "5", "--concurrency", "1", "--memory", "--out", str(tmp_path)]
     document = measured(capsys, "quorum", "--on", engine, *options)
@@ -96,10 +97,10 @@ def test_the_quorum_of_etcd_cannot_be_chosen(tmp_path: Path, capsys: pytest.Capt
 KILLED = """
 import asyncio, importlib, os, pathlib, psutil, signal, sys
 from retinue.lab.options import ExperimentSettings
-from retinue.lab.targets.programs import ProgramMissing
+from retinue.lab.targets.engines.programs import ProgramMissing
 
 async def main():
-    engine = importlib.import_module(f"retinue.lab.targets.{sys.argv[1]}")
+    engine = importlib.import_module(f"retinue.lab.targets.engines.{sys.argv[1]}")
     async with engine.cluster(ExperimentSettings(followers=1, memory=True), pathlib.Path(sys.argv[2])) as target:
         assert (await target.write("key", "value", 1)).detail == ""
         print(target._servers.folder, *(each.pid for each in psutil.Process().children(recursive=True)), flush=True)

@@ -130,6 +130,7 @@ def test_late_and_missing_responses_show_over_links_of_both_kinds(cluster: Clust
     assert found == {"writes_acknowledged": "no", "latency_as_theory": "no"}
 
 
+@pytest.mark.long
 def test_a_proxy_that_drops_session_tokens_shows(cluster: Cluster, tmp_path: Path) -> None:
     options = ["--quorums=1", "--writes=50", "--writes-per-s=100", "--at-ms=0", "--max-delay-ms=400"]
     with proxy(cluster.url("follower1"), edit=lambda path: path.partition("?min_version")[0]) as follower:
@@ -205,7 +206,7 @@ def bad_server(fates: str) -> Iterator[list[str]]:
         yield [f"--url={url}", f"--followers={other}", "--dialect=set", "--write-quorum=1", "--delivery=independent"]
 
 
-@pytest.mark.long(unless=["quorum: failed", "consistency: kept", "faults: kept lost"])
+@pytest.mark.long(unless=["quorum: failed", "faults: kept lost"])
 @pytest.mark.parametrize("bad", BAD, ids=lambda bad: f"{bad.experiment}: {bad.fates}")
 def test_a_bad_server_fails_its_verdicts(bad: Bad, tmp_path: Path) -> None:
     with bad_server(bad.fates) as where:

@@ -262,6 +262,7 @@ def test_ctrl_c_and_kill_keep_what_was_measured(number: signal.Signals, cluster:
     assert "interrupted after" in (only_folder(tmp_path / "out") / "report.html").read_text()
 
 
+@pytest.mark.long
 def test_a_cluster_that_dies_half_way_leaves_partial_results(cluster: Cluster, tmp_path: Path) -> None:
     process = endless_run(cluster, tmp_path / "out")
     for node in cluster.names:

@@ -11,7 +11,7 @@ import pytest
 from retinue.errors import ClusterError, SettingsError
 from retinue.lab.loads import closed_loop, open_loop
 from retinue.lab.options import NetworkConditions
-from retinue.lab.settling import GRACE_MS, Snapshot, replicas_after
+from retinue.lab.settling import GRACE_MS, ReplicaDumps, replicas_after
 from retinue.lab.targets.contract import Action, Target, Written
 from retinue.lab.targets.simulated import SimulatedTarget
 from retinue.simulator.virtual_time import run_virtually
@@ -118,7 +118,7 @@ def test_a_loop_that_is_cancelled_or_fails_leaves_nothing_running(load: Load) ->
 
 
 def test_replicas_that_still_differ_in_the_last_snapshot_get_more_time() -> None:
-    async def scenario(target: SimulatedTarget) -> list[Snapshot]:
+    async def scenario(target: SimulatedTarget) -> list[ReplicaDumps]:
         await target.write("other", "value")
         written = await target.write("key", "value")
         return [snapshot async for snapshot in replicas_after(target, {"key"}, written.ended_ms, (0, 10))]

@@ -65,10 +65,8 @@ def run_faults(cluster: Naive, out: Path, capsys: pytest.CaptureFixture[str], *o
     return json.loads(capsys.readouterr().out)
 
 
-@pytest.mark.timeout(300)
-def test_the_command_finds_the_faults_and_names_what_was_lost(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+@pytest.mark.long
+def test_the_quorum_experiment_finds_unequal_replicas_and_promises_nothing(tmp_path: Path) -> None:
     with naive_cluster(quorum=3) as cluster:
         load = ["--write-quorum=3", f"--max-delay-ms={DELAY_MS}", "--writes=20", f"--out={tmp_path / 'quorum'}"]
         assert main(["lab", "quorum", *cluster.where, *load]) == EXIT_VIOLATION
@@ -78,6 +76,11 @@ def test_the_command_finds_the_faults_and_names_what_was_lost(
         promised = re.search("surviv|one disk", json.dumps(summary))
         assert not promised, "it keeps everything in memory, and nothing was stopped"
 
+
+@pytest.mark.timeout(300)
+def test_the_command_finds_the_faults_and_names_what_was_lost(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     with naive_cluster(quorum=3, delay_ms=LONG_DELAY_MS) as cluster:
         document = run_faults(cluster, tmp_path, capsys, "--probe-keys=48")
         assert {name: verdict["answer"] for name, verdict in document["summary"]["verdicts"].items()} == {

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from retinue.lab.targets import programs
-from retinue.lab.targets.programs import ProgramMissing, program
+from retinue.lab.targets.engines import programs
+from retinue.lab.targets.engines.programs import ProgramMissing, program
 
 
 @pytest.fixture(autouse=True)

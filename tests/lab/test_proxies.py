@@ -6,7 +6,7 @@ import asyncio
 import time
 from contextlib import closing
 
-from retinue.lab.targets.proxies import HOST, DelayProxy
+from retinue.lab.targets.engines.proxies import HOST, DelayProxy
 from tests.lab.engines import at_distances
 from tests.waiting import in_loop
 

@@ -17,7 +17,7 @@ from retinue.lab import results
 from retinue.lab.experiments.quorum import WRITE, QuorumSample, QuorumSettings
 from retinue.lab.reports import folder, page, text
 from retinue.lab.reports.figures import Panel, Series, new_figure, plot
-from retinue.lab.results import NO, UNDECIDED, YES, Plot, Summary, Table, Verdict
+from retinue.lab.results import NO, UNDECIDED, YES, Plot, ResultTable, Summary, Verdict
 
 EVIL = "</pre><script>alert(1)</script>\x1b[31m"
 SAMPLES = [
@@ -26,7 +26,7 @@ SAMPLES = [
 ]
 
 
-def record(**changes: Any) -> folder.Record:
+def record(**changes: Any) -> folder.RunRecord:
     fields: dict[str, Any] = {
         "experiment": "quorum",
         "title": "A title",
@@ -43,7 +43,7 @@ def record(**changes: Any) -> folder.Record:
         "versions": {"python": "3.11"},
         "host": {"cores": 2},
     }
-    return folder.Record(**(fields | changes))
+    return folder.RunRecord(**(fields | changes))
 
 
 class Page(HTMLParser):
@@ -135,7 +135,7 @@ def test_the_page_needs_nothing_but_itself(tmp_path: Path) -> None:
 
 
 def test_text_from_a_server_is_escaped(tmp_path: Path) -> None:
-    table = Table(title=EVIL, columns=[EVIL], rows=[[EVIL]], notes=[EVIL])
+    table = ResultTable(title=EVIL, columns=[EVIL], rows=[[EVIL]], notes=[EVIL])
     evil = {"title": EVIL, "target": EVIL, "command": EVIL, "note": EVIL, "state": folder.FAILED, "host": {EVIL: EVIL}}
     html = report(tmp_path, Summary(tables=[table], reading=[EVIL], violations=[EVIL]), **evil)
     assert Page(html).all("script") == []
@@ -154,7 +154,7 @@ def test_alerts_come_before_the_plot(tmp_path: Path) -> None:
 
 
 def test_numbers_of_a_column_have_as_many_decimals_as_its_largest_needs() -> None:
-    table = Table(
+    table = ResultTable(
         title="T",
         columns=["a", "b (ms)", "c", "d"],
         rows=[[1, 2.345, 1234567.5, "x"], [12345, None, 1.0, None], [0, 0.1, 0.0, "y"]],
@@ -175,7 +175,7 @@ def test_numbers_of_a_column_have_as_many_decimals_as_its_largest_needs() -> Non
 
 def test_a_run_prints_one_screen_of_80_columns_and_splits_no_number() -> None:
     columns = ["quorum", *(f"figure {number} (ms)" for number in range(20))]
-    table = Table(title="T", columns=columns, rows=[[quorum, *[1234.5] * 20] for quorum in range(99)])
+    table = ResultTable(title="T", columns=columns, rows=[[quorum, *[1234.5] * 20] for quorum in range(99)])
     verdicts = {f"number_{number}": Verdict(NO, "Because of much. " * 20) for number in range(9)}
     summary = Summary(
         tables=[table], reading=[], conclusion="It is so. " * 30, verdicts=verdicts, violations=["Lost. " * 40]
@@ -191,7 +191,7 @@ def test_a_run_prints_one_screen_of_80_columns_and_splits_no_number() -> None:
 @pytest.mark.parametrize("count", [1, 2, 3, 4, 9])
 @pytest.mark.parametrize("words", [1, 25, 40, 1000])
 def test_a_printed_violation_ends_with_its_cause(count: int, words: int) -> None:
-    table = Table(title="T", columns=["quorum"], rows=[[quorum] for quorum in range(9)])
+    table = ResultTable(title="T", columns=["quorum"], rows=[[quorum] for quorum in range(9)])
     violations = [f"fault {number}: {'evidence ' * words}: cause-{number}." for number in range(count)]
     lines = text.brief(Summary(tables=[table], reading=[], violations=violations), ["Seed", "Report"])
     printed = " ".join(lines)
@@ -242,5 +242,5 @@ def test_theory_shows_where_only_one_quorum_was_measured() -> None:
 
 def test_a_long_title_wraps() -> None:
     subject, setup = "Write latency by write quorum:", "5 followers, random delay 0 to 200 ms, links in order"
-    table = Table(title=f"{subject} {setup}", columns=["quorum"], rows=[[1]])
+    table = ResultTable(title=f"{subject} {setup}", columns=["quorum"], rows=[[1]])
     assert text.lines_of(table, 80)[:2] == [subject, setup]

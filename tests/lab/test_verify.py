@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from retinue.checking.history import Operation, OperationKind, OperationOutcome, save_history
-from retinue.checking.replicas import Cell, Difference, Settled, State
+from retinue.checking.replicas import Cell, Difference, DifferenceKind, Settled
 from retinue.cli import main
 from retinue.cluster.local import Cluster
 from retinue.errors import EXIT_DONE, EXIT_FAILED, EXIT_NOT_WRITTEN, EXIT_USAGE, EXIT_VIOLATION
@@ -26,6 +26,7 @@ def put(**fields: object) -> Operation:
     return Operation(client="c", kind=OperationKind.PUT, key="never-written", value="gone", invoked_ms=10, **fields)  # type: ignore[arg-type]
 
 
+@pytest.mark.long
 def test_the_history_of_an_experiment_is_kept(cluster: Cluster, tmp_path: Path) -> None:
     quick = ["--duration-s=0.5", "--clients=4", "--probe-keys=20", "--max-delay-ms=40"]
     assert main(["lab", "faults", f"--url={cluster.url('leader')}", *quick, f"--out={tmp_path}"]) == EXIT_DONE
@@ -117,9 +118,9 @@ def test_a_file_that_is_no_history_is_refused(
 
 def test_the_table_shows_both_sides_and_the_total() -> None:
     differences = [
-        Difference("a", State.OLDER, Cell("new", 7), Cell("old", 3)),
-        Difference("b", State.MISSING, Cell("x" * 100, 8), None),
-        *(Difference(f"c{number}", State.EXTRA, None, Cell("1", 1)) for number in range(30)),
+        Difference("a", DifferenceKind.OLDER, Cell("new", 7), Cell("old", 3)),
+        Difference("b", DifferenceKind.MISSING, Cell("x" * 100, 8), None),
+        *(Difference(f"c{number}", DifferenceKind.EXTRA, None, Cell("1", 1)) for number in range(30)),
     ]
     table = differences_table(Settled(leader="leader", dumps={}, differences={"follower1": differences}, waited_ms=0))
     assert table.title == "Differences from leader (32)"

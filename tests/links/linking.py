@@ -12,7 +12,7 @@ from retinue.core.entries import Entry, Kind
 from retinue.core.events import Event, LinkUp, Received
 from retinue.core.messages import Append, Message
 from retinue.links.frames import FrameReader, encode_frame
-from retinue.links.handshake import Hello, Identity, Member, decode_handshake, make_welcome, new_challenge
+from retinue.links.handshake import Hello, Member, PeerIdentity, decode_handshake, make_welcome, new_challenge
 from retinue.links.network import LinkConditions, Network, NetworkPatch
 from retinue.links.peers import Peers
 from retinue.tls.credentials import Credentials
@@ -52,9 +52,9 @@ class LinkedNode:
             on_delays=lambda caller, delays: self.delays.update({caller: delays}),
         )
 
-    def _identity(self) -> Identity:
+    def _identity(self) -> PeerIdentity:
         self.identity_calls += 1
-        return Identity(self.name, f"id-{self.name}", self.cluster_id, 7, "http://x")
+        return PeerIdentity(self.name, f"id-{self.name}", self.cluster_id, 7, "http://x")
 
     def _on_received(self, received: list[Received]) -> None:
         self.events += received
@@ -129,7 +129,7 @@ async def impostor(name: str, sends: bytes = b"") -> AsyncIterator[tuple[Member,
         (payload,) = FrameReader(2**16).feed(await reader.read(2**16))
         hello = decode_handshake(payload)
         assert isinstance(hello, Hello)
-        writer.write(encode_frame(make_welcome(challenge, hello, Identity(name, "id", "", 7, ""), SECRET)) + sends)
+        writer.write(encode_frame(make_welcome(challenge, hello, PeerIdentity(name, "id", "", 7, ""), SECRET)) + sends)
         await reading.wait()
         with suppress(ConnectionError):
             await reader.read(-1)

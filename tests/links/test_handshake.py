@@ -9,8 +9,8 @@ from retinue.links.frames import FrameError
 from retinue.links.handshake import (
     Challenge,
     Hello,
-    Identity,
     Member,
+    PeerIdentity,
     decode_handshake,
     make_hello,
     make_welcome,
@@ -24,12 +24,12 @@ from retinue.links.handshake import (
 )
 
 SECRET = b"s" * 32
-LEADER = Identity("leader", "node-a", "cluster-1", 1, "http://127.0.0.1:8000")
-FOLLOWER = Identity("follower1", "node-b", "cluster-1", 1, "http://127.0.0.1:8001")
+LEADER = PeerIdentity("leader", "node-a", "cluster-1", 1, "http://127.0.0.1:8000")
+FOLLOWER = PeerIdentity("follower1", "node-b", "cluster-1", 1, "http://127.0.0.1:8001")
 MEMBERS = (Member("leader", "127.0.0.1:9000", "http://127.0.0.1:8000"), Member("follower1", "[::1]:9001", "http://x"))
 
 
-def hello(challenge: Challenge, identity: Identity = LEADER, secret: bytes = SECRET) -> Hello:
+def hello(challenge: Challenge, identity: PeerIdentity = LEADER, secret: bytes = SECRET) -> Hello:
     return make_hello(challenge, identity, "follower1", MEMBERS, secret)
 
 

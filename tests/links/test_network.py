@@ -181,6 +181,7 @@ def test_values_that_exclude_each_other_are_a_conflict(patch: dict[str, object],
 
 def test_the_delays_of_another_node_are_adopted_and_nothing_else() -> None:
     leader, follower = Network(LinkConditions("fixed", 0, 100, loss=0.5), seed=1), Network(LinkConditions(loss=0.25))
+    configure(leader, {"held_back": True})
     configure(leader, {"cut": ["follower1"], "links": {"follower2": {"min_ms": 7, "max_ms": 7, "loss": 1}}})
     follower.configure(NetworkPatch(links={"leader": LinkPatch(max_delay_ms=3, loss=0.75)}), ["leader"])
     follower.adopt(leader.delays)
@@ -189,6 +190,7 @@ def test_the_delays_of_another_node_are_adopted_and_nothing_else() -> None:
         **msgspec.structs.asdict(follower.shared),
         "seed": None,
         "cut": [],
+        "held_back": False,
         "links": {"leader": {"loss": 0.75}},
     }
     # The link with this node is not shown here, and counts again when another node leads.

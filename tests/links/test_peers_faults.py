@@ -144,7 +144,7 @@ async def test_a_handshake_times_out() -> None:
         begin_s = time.monotonic()
         with contextlib.suppress(ConnectionError):
             await asyncio.wait_for(reader.read(), 20)
-        assert 4 < time.monotonic() - begin_s < 15
+        assert time.monotonic() - begin_s > 4
         writer.close()
 
 

@@ -8,9 +8,10 @@ from itertools import islice
 import pytest
 
 from retinue.core.table import SMALL_KEYS
+from retinue.node.driver.loading import LoadingTable
 from retinue.node.jobs import Jobs
-from retinue.node.loading import LoadingTable
-from retinue.node.node import MAX_SNAPSHOTS, PAGE_EXPIRED_KEYS
+from retinue.node.node import PAGE_EXPIRED_KEYS
+from retinue.node.reads import MAX_SNAPSHOTS
 from tests.resp.serving import Raw, encoded
 from tests.serving import Cluster, lone_leader
 from tests.waiting import wait_until
@@ -21,7 +22,7 @@ KEYS = [f"k{number:05}" for number in range(SMALL_KEYS + 1000)]
 def fill(served, value):
     for start in range(0, len(KEYS), 1000):
         writes = [{"key": key, "value": value} for key in KEYS[start : start + 1000]]
-        served("POST", "/batch", {"writes": writes}).checked()
+        served("POST", "/batch?timeout_ms=20000", {"writes": writes}).checked()
 
 
 def test_jobs_take_turns_and_end_with_their_future():

@@ -114,3 +114,22 @@ def test_syncs_flush_the_cache_of_the_drive(tmp_path: Path) -> None:
     with closing(sqlite3.connect(tmp_path / "db")) as db:
         configure(db, "db", "FULL")
         assert [db.execute(f"PRAGMA {name}").fetchone() for name in ("fullfsync", "checkpoint_fullfsync")] == [(1,)] * 2
+
+
+ROTATION = """
+import fcntl, os, pathlib
+from retinue.tls import secret_files
+
+def flush(descriptor, command):
+    assert command == fcntl.F_FULLFSYNC
+    print(*(path.name for path in (folder, *folder.iterdir()) if os.path.samestat(path.stat(), os.fstat(descriptor))))
+
+fcntl.F_FULLFSYNC, fcntl.fcntl = 51, flush
+folder = pathlib.Path("home")
+folder.mkdir()
+secret_files.save(folder / "secret", b"new", secret_files.Rotation(b"old", b"new", {}))
+"""
+
+
+def test_a_rotation_flushes_each_file_and_then_its_directory(macos: System) -> None:
+    assert macos.python("-c", ROTATION).stdout.split() == [".secret.rotation.new", "home", ".secret.new", "home"]

@@ -115,6 +115,7 @@ def main() -> int:
         done = run_isolated(seed, folder, *options, quiet=parsed.count > 1)
         (folder / "schedule.log").write_text(done.stdout or "")
         if parsed.logs:
+            parsed.logs.mkdir(parents=True, exist_ok=True)
             shutil.copy(folder / "schedule.log", parsed.logs / f"{seed}.log")
         last = (done.stdout or "\n").splitlines()[-1][:300]
         print(f"{seed}: {f'FAILED, see {folder}' if done.returncode else 'passed'} {last}", flush=True)

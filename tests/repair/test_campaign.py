@@ -1,4 +1,4 @@
-"""Schedules of the repair campaign: a few in every run, and a hundred with `--long`."""
+"""Schedules of the repair campaign: one in every run, and a hundred with `--long`."""
 
 import shutil
 import subprocess
@@ -19,7 +19,7 @@ def namespaces():
         pytest.skip("only root may mount in namespaces of its own, and not in every container")
 
 
-@pytest.mark.long(unless=["1-lose_majority", "3-wipe"])
+@pytest.mark.long(unless=["3-wipe"])
 @pytest.mark.parametrize(
     ("seed", "faults"),
     [(1, "lose_majority"), (2, "new_addresses,wipe"), (3, "wipe"), (3027, "finish_rotation,lose_majority")],
@@ -30,7 +30,7 @@ def test_the_printed_advice_repairs(tmp_path, seed, faults):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(1000, 1100))
+@pytest.mark.parametrize("seed", [*range(1000, 1100), 5059, 5097])
 def test_a_random_schedule(tmp_path, seed):
     done = run_isolated(seed, tmp_path)
     assert done.returncode == 0, done.stdout

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 
 from retinue.resp.lua import Sandbox
 from retinue.resp.replies import CommandError, bulk, error
-from retinue.resp.script_budget import Budget
+from retinue.resp.script_budget import ScriptBudget
 
 
 def echo(arguments: list[bytes], _version: int) -> bytes:
@@ -22,7 +22,7 @@ def evaluate(
     keys: Sequence[bytes] = (),
     call: Callable[[list[bytes], int], bytes] = echo,
     protocol: int = 2,
-    budget: Budget | None = None,
+    budget: ScriptBudget | None = None,
 ) -> bytes:
     """The reply that a client would get."""
     source = script.encode() if isinstance(script, str) else script

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 import redis
 
-from retinue.lab.targets.programs import ProgramMissing, program
-from retinue.lab.targets.valkey import ValkeyServers
+from retinue.lab.targets.engines.programs import ProgramMissing, program
+from retinue.lab.targets.engines.valkey import ValkeyServers
 
 VALKEY, REDIS = "valkey-server", "redis-server"
 

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from retinue.core.entries import Change, Kind
-from retinue.node.commands import Lane
+from retinue.node.writes.commands import Lane
 from retinue.resp.parser import first_chunk, leading_sets
 from retinue.resp.replies import REPLY_LIMIT_BYTES
 from retinue.resp.scheduler import WINDOW

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from retinue.resp.commands import COMMANDS, SUBCOMMANDS, Command
+from retinue.resp.commands import COMMANDS, SUBCOMMANDS, CommandSpec
 from retinue.resp.server import NO_TOKENS
 from tests.resp.psync import VALKEY, external_server, port_of
 from tests.resp.serving import Connect, Raw
@@ -318,8 +318,7 @@ def test_role_time_and_clients(conn: Raw, alone: Served) -> None:
     conn("SET", "role", "1")
     version = alone.last_version
     assert conn("ROLE") == b"*3\r\n$6\r\nmaster\r\n:%d\r\n*0" % version
-    seconds = int(conn("TIME").split(b"\r\n")[2])
-    assert abs(seconds - time.time()) < 60
+    assert int(time.time()) <= int(conn("TIME").split(b"\r\n")[2]) <= time.time()
     number = int(conn("CLIENT", "ID")[1:])
     assert f"id={number} addr=127.0.0.1:".encode() in conn("CLIENT", "LIST")
     shown = dict(word.split(b"=", 1) for word in conn("CLIENT", "INFO").split()[1:])
@@ -345,7 +344,7 @@ EVERY_COMMAND = [known for table in (COMMANDS, *SUBCOMMANDS.values()) for known 
 
 
 @pytest.mark.parametrize("known", EVERY_COMMAND, ids=lambda known: known.full_name)
-def test_a_wrong_number_of_arguments_is_an_error(conn: Raw, known: Command) -> None:
+def test_a_wrong_number_of_arguments_is_an_error(conn: Raw, known: CommandSpec) -> None:
     words = known.full_name.split("|")
     fewest = abs(known.arity) - len(words)
     for count in {fewest - 1, fewest + 1 if known.arity > 0 else fewest - 1} - {-1}:

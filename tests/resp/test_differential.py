@@ -22,8 +22,8 @@ from tests.resp.serving import Raw, encoded
 from tests.serving import Cluster, Host
 
 STEPS = 30
-DEFAULT_SEEDS = range(40)
-LONG_SEEDS = [range(first, first + 500) for first in range(1000, 5000, 500)]
+DEFAULT_SEEDS = range(20)
+LONG_SEEDS = [range(20, 40), *(range(first, first + 500) for first in range(1000, 5000, 500))]
 CLOCK_TOLERANCE_S = 100
 
 NOT_DATA_COMMANDS = {

@@ -192,7 +192,7 @@ def test_pipelined_counters_do_not_starve_an_http_read_that_waits_for_the_disk(t
             await asyncio.sleep(0.01)
         before = store.commits
         for _ in range(3):
-            while not store.node.is_unsettled():  # noqa: ASYNC110
+            while not store.node.is_syncing():  # noqa: ASYNC110
                 await asyncio.sleep(0.001)
             await store.node.read("0", None)
         for flooder in flooders:
@@ -206,7 +206,7 @@ def test_a_long_read_sleeps_until_its_snapshot_is_durable(tmp_path: Path) -> Non
     async def work(store: SlowStore, port: int) -> None:
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.write(encoded("SET", "k", "new"))
-        while not store.node.is_unsettled():  # noqa: ASYNC110 - the node has no event
+        while not store.node.is_syncing():  # noqa: ASYNC110 - the node has no event
             await asyncio.sleep(0)
         pauses, seen = [], []
 

@@ -8,7 +8,7 @@ import pytest
 
 from retinue import Client
 from retinue.cluster.ports import free_ports
-from retinue.node.commands import LISTED_KEYS
+from retinue.node.writes.commands import LISTED_KEYS
 from tests.resp.serving import encoded, in_threads
 from tests.serving import event_stream, lone_leader
 from tests.waiting import wait_until

@@ -14,7 +14,7 @@ from retinue.resp.lua import Sandbox, ScriptAborted
 from retinue.resp.lua.bytecode import without_tail_calls
 from retinue.resp.lua.sandbox import INPUT_LIMIT, MEMORY_LIMIT_BYTES, SOURCE_LIMIT_BYTES
 from retinue.resp.replies import CommandError, array, bulk
-from retinue.resp.script_budget import GUARANTEED_WORK, Budget
+from retinue.resp.script_budget import GUARANTEED_WORK, ScriptBudget
 from tests.resp.lua_scripts import evaluate
 
 WORK, TIME, MEMORY = b"units of work", b"CPU time", b"of memory"
@@ -92,7 +92,7 @@ def sandbox() -> Sandbox:
 @pytest.mark.parametrize("script", RUNAWAYS, ids=lambda script: script[-60:])
 @pytest.mark.parametrize("limit", [{"limit": 40_000}, pytest.param({}, marks=pytest.mark.long)], ids=["small", "real"])
 def test_a_runaway_is_stopped(sandbox: Sandbox, script: str, limit: dict) -> None:
-    reply = evaluate(sandbox, script, budget=Budget(**limit))
+    reply = evaluate(sandbox, script, budget=ScriptBudget(**limit))
     assert reply.startswith(b"-ERR The script ")
     assert b"Nothing was written" in reply
     assert evaluate(sandbox, "return redis.call('echo', 'well')") == bulk(b"well")
@@ -121,7 +121,7 @@ def test_the_work_of_a_script_is_the_same_however_long_its_commands_take() -> No
             pass
         return b":1\r\n"
 
-    script, budgets = "for i = 1, 1000 do redis.call('incr', 'k' .. i) end return 1", (Budget(), Budget())
+    script, budgets = "for i = 1, 1000 do redis.call('incr', 'k' .. i) end return 1", (ScriptBudget(), ScriptBudget())
     for call, budget in zip((slow, lambda *_: b":1\r\n"), budgets, strict=True):
         assert evaluate(Sandbox(), script, call=call, budget=budget) == b":1\r\n"
     assert budgets[0].work == budgets[1].work
@@ -153,7 +153,7 @@ def test_ordinary_numbers_are_cheap_to_format(sandbox: Sandbox) -> None:
 
 
 def test_only_the_guaranteed_work_is_done_when_an_election_is_near(sandbox: Sandbox) -> None:
-    budget = Budget(failover_ms=1e-3)
+    budget = ScriptBudget(failover_ms=1e-3)
     assert b"raise that setting" in evaluate(sandbox, "while true do end", budget=budget)
     assert GUARANTEED_WORK < budget.work < GUARANTEED_WORK * 1.02
 

@@ -2,7 +2,6 @@
 
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 
 import pytest
 
@@ -16,19 +15,6 @@ def cluster(host):
     running = Cluster(host, failover_ms=0, peer_timeout_ms=60_000, write_timeout_ms=60_000)
     yield running
     running.stop()
-
-
-@contextmanager
-def no_acknowledgements(cluster):
-    async def set_reading(enabled):
-        for link in [link for follower in cluster.followers for link in follower.node.driver.peers._links]:
-            (link._transport.resume_reading if enabled else link._transport.pause_reading)()
-
-    cluster.host.run(set_reading(False))
-    try:
-        yield
-    finally:
-        cluster.host.run(set_reading(True))
 
 
 def send(conn, *commands):
@@ -45,7 +31,7 @@ def watched(served, since, count):
 def test_a_pipeline_keeps_its_order_while_another_client_changes_its_first_key(cluster, connect):
     leader = cluster.leader
     other, writer, since = connect(leader), connect(leader), leader.last_version
-    with no_acknowledgements(cluster):
+    with cluster.holding_back():
         send(other, "INCR data")
         wait_until(lambda: leader.last_version > since)
         send(writer, "SET data 5", "SET flag 1")
@@ -57,7 +43,7 @@ def test_a_pipeline_keeps_its_order_while_another_client_changes_its_first_key(c
 def test_a_pipeline_of_large_values_does_not_take_a_round_trip_for_each(cluster, connect):
     leader = cluster.leader
     conn, since = connect(leader), leader.last_version
-    with no_acknowledgements(cluster):
+    with cluster.holding_back():
         conn.send(b"".join([encoded("SET", f"large{number}", "x" * 20_000) for number in range(30)]))
         wait_until(lambda: sum(len(connection.slots) for connection in list(leader.resp.connections.values())) == 30)
     assert [conn.reply() for _ in range(30)] == [b"+OK\r\n"] * 30
@@ -67,7 +53,7 @@ def test_a_pipeline_of_large_values_does_not_take_a_round_trip_for_each(cluster,
 def test_commands_that_undo_each_other_wait_for_the_quorum_and_are_watched(cluster, connect):
     leader = cluster.leader
     conn, since = connect(leader), leader.last_version
-    with no_acknowledgements(cluster):
+    with cluster.holding_back():
         send(conn, "SET lock 1 NX", "SET job 1", "SET job 2", "DEL lock")
         wait_until(lambda: leader.last_version > since)
         assert [slot.reply for connection in leader.resp.connections.values() for slot in connection.slots] == [
@@ -111,7 +97,7 @@ def test_a_value_whose_renewal_is_pending_is_never_seen_expired(cluster, connect
         expires_ms = int(time.time() * 1000) + ttl_ms
         assert conn("SET", "lease", "old", "PXAT", expires_ms) == b"+OK"
         version = leader.last_version
-        with ThreadPoolExecutor() as pool, no_acknowledgements(cluster):
+        with ThreadPoolExecutor() as pool, cluster.holding_back():
             if protocol == "redis":
                 renewal = pool.submit(conn, "PEXPIRE", "lease", 600_000)
             else:

@@ -102,8 +102,9 @@ def test_while_the_leader_changes_nodes_name_the_old_or_the_new_one(cluster: Clu
 def test_a_deposed_leader_replies_to_requests_in_flight_and_closes(cluster: Cluster, connect: Connect) -> None:
     idle, writing, reader = connect(cluster.leader), connect(cluster.leader), connect(cluster.followers[1])
     assert idle("PING") == reader("PING") == b"+PONG"
+    before = cluster.leader.last_version
     writing.send(encoded("SET", "k", "v"))
-    wait_until(lambda: cluster.leader.last_version == cluster.leader.node.replica.log.trusted + 1)
+    wait_until(lambda: cluster.leader.last_version > before)
     promote(cluster.followers[0])
     assert writing.rest() == b"+OK\r\n"
     assert idle.rest() == b""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import sqlite3
 import subprocess
@@ -20,6 +21,7 @@ from retinue.core.events import DropLog, SaveEntries, SaveEpoch, SaveState
 from retinue.errors import DataDirError, DiskFull
 from retinue.storage.directory import Database, connect_sqlite
 from retinue.storage.store import Store
+from tests.programs import fetched
 from tests.storage.samples import batch, load, numbers, parts, put, puts, tamper, write
 
 
@@ -298,6 +300,16 @@ def test_the_shell_reads_a_store_that_is_open(tmp_path: Path) -> None:
         shown = subprocess.run([*command, query], capture_output=True, text=True, check=True, timeout=60).stdout
         assert shown.startswith("a|gr\u00fc\u00df\nb|three\nn|42\n")
         assert '"promised":7' in shown
+
+
+@pytest.mark.long
+def test_the_oldest_shell_that_the_manual_names_reads_the_views(tmp_path: Path) -> None:
+    manual = (Path(__file__).parents[2] / "docs" / "settings.md").read_text()
+    [oldest] = re.findall(r"The views need SQLite ([\d.]+) or newer", manual)
+    write(tmp_path, SaveEntries(SHOWN))
+    shell = [fetched("sqlite3", "sqlite", f"{oldest}.3"), "-readonly", tmp_path / "retinue.db"]
+    shown = subprocess.check_output([*shell, "SELECT * FROM kvstore; SELECT count(*) FROM log"], text=True, timeout=60)
+    assert shown == "a|gr\u00fc\u00df\nb|three\nn|42\n7\n"
 
 
 def test_the_views_of_another_release_are_replaced_and_the_last_write_of_a_batch_counts(tmp_path: Path) -> None:

@@ -301,10 +301,11 @@ def campaign(directory: Path, seeds: range, synchronous: str) -> tuple[int, int,
     return torn, lost, failing_seeds
 
 
-def test_no_power_cut_loses_a_commit_that_returned(tmp_path: Path) -> None:
-    torn, _, failing_seeds = campaign(tmp_path, range(60), "FULL")
+@pytest.mark.parametrize("seeds", [range(20), pytest.param(range(20, 60), marks=pytest.mark.long)], ids=str)
+def test_no_power_cut_loses_a_commit_that_returned(tmp_path: Path, seeds: range) -> None:
+    torn, _, failing_seeds = campaign(tmp_path, seeds, "FULL")
     assert failing_seeds == []
-    assert torn > 30
+    assert torn > len(seeds) / 2
 
 
 @pytest.mark.long

@@ -14,7 +14,7 @@ import pytest
 from retinue.core.entries import HardState, Slice
 from retinue.core.events import DropLog, Install, SaveEntries, SaveSlice, SaveState
 from retinue.errors import SyncFailed
-from retinue.node.commits import GroupCommit
+from retinue.node.driver.commits import GroupCommit
 from retinue.storage.directory import Database, connect_sqlite
 from retinue.storage.space import KEPT_BYTES, STEP_BYTES
 from retinue.storage.store import Store

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import sqlite3
 import tempfile
@@ -229,7 +230,10 @@ class AgainstASimulatedDisk(RuleBasedStateMachine):
 
 TestAgainstASimulatedDisk = AgainstASimulatedDisk.TestCase
 TestAgainstASimulatedDisk.settings = settings(
-    max_examples=40, stateful_step_count=20, deadline=None, suppress_health_check=[HealthCheck.too_slow]
+    max_examples=40 if os.environ.get("RETINUE_LONG") else 15,
+    stateful_step_count=20,
+    deadline=None,
+    suppress_health_check=[HealthCheck.too_slow],
 )
 
 

@@ -7,6 +7,7 @@ import sys
 import time
 
 import pytest
+from cryptography.hazmat.backends.openssl import backend
 
 from retinue import Client
 from retinue.client.blocking import call
@@ -21,6 +22,12 @@ DAY_S = 86_400
 
 def test_the_ca_of_a_secret_never_changes():
     assert ca_hash(CA) == "ff988959f9b20b1f693fa237122b762feb464800cd7f206e1cba93ef9f0d166a"
+
+
+def test_an_openssl_without_deterministic_signatures_is_named(tmp_path, monkeypatch):
+    monkeypatch.setattr(type(backend), "ecdsa_deterministic_supported", lambda _: False)
+    with pytest.raises(SettingsError, match=r"OpenSSL before 3\.2.*pip install"):
+        Credentials(SECRET, settings_in(tmp_path))
 
 
 def test_the_certificate_has_every_name_of_the_node(start):

@@ -11,7 +11,7 @@ from retinue import Client
 from retinue.http.connection import RESERVE_CONNECTIONS
 from retinue.links.peers import UNAUTHENTICATED_LIMIT
 from tests.serving import read_all, wait_until
-from tests.tls.encrypted import CA, is_closed, plain, secure, wait_for_leader
+from tests.tls.encrypted import CA, is_closed, plain, secure, settings_in, wait_for_leader
 
 PING = b"GET /ping HTTP/1.1\r\nHost: localhost\r\n\r\n"
 
@@ -74,33 +74,41 @@ def test_unread_replies_are_counted_and_survive_a_close(host, start):
         assert read_all(connection) == b"*16\r\n" + b"$1048576\r\n%b\r\n" % value * 16 + b"+OK\r\n"
 
 
-def test_a_client_that_does_not_read_is_closed(start):
-    served = wait_for_leader(start(idle_timeout_s=0.3))
+def test_a_client_that_does_not_read_is_closed(fast_forward, tmp_path):
+    served = wait_for_leader(fast_forward.start(settings_in(tmp_path, idle_timeout_s=300)))
     with Client(served.http.url, ca=CA) as client:
         client.put("large", "x" * 1_000_000)
     with secure(served.http.port) as connection:
         connection.sendall(b"GET /kv/large HTTP/1.1\r\nHost: localhost\r\n\r\n" * 30)
         wait_until(lambda: served.http.app.limits.unread)
-        wait_until(lambda: not served.http.connections)
+        wait_until(lambda: fast_forward.pass_time(300) or not served.http.connections)
 
 
-def test_a_close_does_not_wait_for_the_client(start):
-    served = wait_for_leader(start(idle_timeout_s=0.2))
+def test_a_close_does_not_wait_for_the_client(fast_forward, tmp_path):
+    served = wait_for_leader(fast_forward.start(settings_in(tmp_path, idle_timeout_s=300)))
+    wait_until(lambda: not served.http.connections)
     with secure(served.http.port) as idle:
+        wait_until(lambda: served.http.connections)
+        fast_forward.pass_time(301)
         wait_until(lambda: not served.http.connections)
         assert read_all(idle) == b""
 
 
-def test_connections_in_the_handshake_count_towards_the_limits(start):
-    served = start(max_connections=2)
+def test_connections_in_the_handshake_count_towards_the_limits(start, monkeypatch):
+    monkeypatch.setattr("retinue.links.peers.HANDSHAKE_TIMEOUT_S", 60)
+    served = start(max_connections=2, header_timeout_s=60)
     limits = {served.http.port: 2 + RESERVE_CONNECTIONS, served.resp.port: 2}
     limits[served.node.settings.peer_port] = UNAUTHENTICATED_LIMIT
     with contextlib.ExitStack() as stack:
-        held = {port: [stack.enter_context(plain(port)) for _ in range(limit + 40)] for port, limit in limits.items()}
-        for connections in held.values():
-            for connection in connections:
-                with contextlib.suppress(OSError):
-                    connection.sendall(b"\x16")
+
+        def begin_handshake(port):
+            """Send the first byte at once: a silent client would be taken for one without TLS."""
+            connection = stack.enter_context(plain(port))
+            with contextlib.suppress(OSError):
+                connection.sendall(b"\x16")
+            return connection
+
+        held = {port: [begin_handshake(port) for _ in range(limit + 40)] for port, limit in limits.items()}
         wait_until(lambda: all(sum(map(is_closed, connections)) == 40 for connections in held.values()))
 
 

@@ -44,7 +44,7 @@ class Header(msgspec.Struct, frozen=True):
     """The operator's name for that member."""
 
 
-class Record(msgspec.Struct, omit_defaults=True, gc=False):
+class KeyRecord(msgspec.Struct, omit_defaults=True, gc=False):
     """One key. Exactly one of `text`, `json` and `base64` is its value."""
 
     key: Annotated[str, msgspec.Meta(min_length=1)]
@@ -104,11 +104,11 @@ class Encoder:
         return lines
 
 
-def _record(key: str, row: Row) -> Record:
+def _record(key: str, row: Row) -> KeyRecord:
     try:
         text = row.value.decode()
     except UnicodeDecodeError:
-        return Record(key, row.version, UNSET, UNSET, row.value, row.expires_ms)
+        return KeyRecord(key, row.version, UNSET, UNSET, row.value, row.expires_ms)
     if row.encoding == _JSON:
-        return Record(key, row.version, UNSET, text, UNSET, row.expires_ms)
-    return Record(key, row.version, text, UNSET, UNSET, row.expires_ms)
+        return KeyRecord(key, row.version, UNSET, text, UNSET, row.expires_ms)
+    return KeyRecord(key, row.version, text, UNSET, UNSET, row.expires_ms)

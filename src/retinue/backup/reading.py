@@ -20,7 +20,7 @@ from typing import TextIO
 
 import msgspec
 
-from retinue.backup.format import FORMAT, FORMAT_VERSION, BackupError, Header, Record, Trailer
+from retinue.backup.format import FORMAT, FORMAT_VERSION, BackupError, Header, KeyRecord, Trailer
 from retinue.core.entries import Row
 from retinue.settings import MIB, VALUE_BYTES_MAX
 from retinue.text_files import encoding_of
@@ -49,7 +49,7 @@ _OTHER_FORMATS = {
     b"Salted__": "encrypted with OpenSSL: decrypt it first",
 }
 
-_decode_record = msgspec.json.Decoder(Record).decode
+_decode_record = msgspec.json.Decoder(KeyRecord).decode
 
 
 class Summary(msgspec.Struct, frozen=True):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import shutil
 import time
 import uuid
 from collections.abc import Iterator, Mapping
@@ -11,7 +13,7 @@ import msgspec
 
 from retinue.backup.format import BackupError, Header
 from retinue.backup.reading import OnProgress, Reader, open_backup
-from retinue.backup.seeding import MAX_BASE_VERSION, seed, staged_store
+from retinue.backup.seeding import MAX_BASE_VERSION, STAGING_NAME, seed, staged_store
 from retinue.core.entries import Configuration, Row
 from retinue.core.origin import BASE_STEP, base_version, restored_cluster_id
 from retinue.errors import DataDirError, DiskFull, SettingsError
@@ -35,6 +37,18 @@ class Restored(msgspec.Struct, frozen=True):
 def has_data(data_dir: Path) -> bool:
     """Whether a node's data directory has a database, or what is left of one."""
     return any(data_dir.glob(f"{DATABASE_NAME}*"))
+
+
+def check_no_partial_restore(data_dir: Path) -> None:
+    """Raise `DataDirError` if a restore has begun here without finishing. Deletes what a finished one has left."""
+    if not os.path.isdir(staging := data_dir / STAGING_NAME):  # noqa: PTH112 - never raises
+        return
+    if not has_data(data_dir):
+        raise DataDirError(
+            f"A restore into {data_dir} is running or was interrupted, so the cluster would have no keys: wait for it, "
+            "or repeat `retinue restore`. To start without them, move that directory away."
+        )
+    shutil.rmtree(staging, ignore_errors=True)
 
 
 def restore_into(

@@ -1,4 +1,4 @@
-"""Fault diagnosis: maps observed divergence to a named fault, its likely cause and its fix.
+"""Defect diagnosis: maps observed divergence to a named defect, its likely cause and its fix.
 
 The causes are the usual ones of single-leader stores with a write quorum. An observation proves that something is
 wrong, and its pattern suggests why.
@@ -60,11 +60,11 @@ _EXPLANATIONS = {
         "send to all followers at once, delay with timers and not with threads, and measure with --concurrency 1",
     ),
 }
-"""The likely cause of each fault, and its fix."""
+"""The likely cause of each defect, and its fix."""
 
 
-class NamedFault(msgspec.Struct, frozen=True):
-    """A diagnosed fault."""
+class NamedDefect(msgspec.Struct, frozen=True):
+    """A diagnosed defect."""
 
     name: str
     seen: str
@@ -82,7 +82,7 @@ class NamedFault(msgspec.Struct, frozen=True):
 
     @property
     def summary(self) -> str:
-        """The fault, its evidence and its cause, as one line for a list of violations."""
+        """The defect, its evidence and its cause, as one line for a list of violations."""
         return f"{self.name}: {self.seen}: {self.cause}."
 
 
@@ -102,9 +102,9 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     """The number of keys whose last acknowledged write is on fewer followers than the quorum."""
 
 
-def diagnose(facts: Facts) -> list[NamedFault]:
-    """All faults that these facts show, the worst first; empty for a correct cluster."""
-    return [NamedFault(name, seen) for name, seen in _observations(facts)]
+def diagnose(facts: Facts) -> list[NamedDefect]:
+    """All defects that these facts show, the worst first; empty for a correct cluster."""
+    return [NamedDefect(name, seen) for name, seen in _observations(facts)]
 
 
 def _observations(facts: Facts) -> Iterator[tuple[str, str]]:
@@ -151,11 +151,11 @@ def _missing(facts: Facts, missing: Mapping[str, int]) -> str:
     )
 
 
-def slower_than_all(quorum: int, mean_ms: float, all_ms: float) -> NamedFault | None:
+def slower_than_all(quorum: int, mean_ms: float, all_ms: float) -> NamedDefect | None:
     """Diagnose writes that are slower than waiting for every follower, which takes `all_ms` on average."""
     if mean_ms <= CLEARLY_SLOWER * all_ms:
         return None
-    return NamedFault(
+    return NamedDefect(
         MORE_THAN_WAITING,
         f"writes at quorum {quorum} take at least {mean_ms:.0f} ms on average, although waiting for every follower "
         f"would take only {all_ms:.0f} ms",

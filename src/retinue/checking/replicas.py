@@ -26,7 +26,7 @@ Dump = Mapping[str, Cell]
 """All cells of one node, by key."""
 
 
-class State(enum.Enum):
+class DifferenceKind(enum.Enum):
     """How a follower's cell differs from the leader's."""
 
     MISSING = "missing"
@@ -45,20 +45,20 @@ class Difference(NamedTuple):
     """One key on which a follower (`node`) does not agree with the leader; `None` is an absent key."""
 
     key: str
-    state: State
+    state: DifferenceKind
     leader: Cell | None
     node: Cell | None
 
 
-def difference(leader: Cell | None, node: Cell | None) -> State | None:
+def difference(leader: Cell | None, node: Cell | None) -> DifferenceKind | None:
     """How a follower's cell differs from the leader's under one key; `None` when they agree."""
     if leader is None or node is None:
         if leader is node:
             return None
-        return State.EXTRA if leader is None else State.MISSING
+        return DifferenceKind.EXTRA if leader is None else DifferenceKind.MISSING
     if leader.version and node.version and leader.version != node.version:
-        return State.OLDER if node.version < leader.version else State.NEWER
-    return None if leader.value == node.value else State.DIFFERENT
+        return DifferenceKind.OLDER if node.version < leader.version else DifferenceKind.NEWER
+    return None if leader.value == node.value else DifferenceKind.DIFFERENT
 
 
 def compare(leader_dump: Dump, node_dump: Dump) -> list[Difference]:
@@ -166,8 +166,8 @@ def node_facts(
     """Count the differences of one node. `changes`: the cells that the node had under each key, in order."""
     seen = {each.key: [cell.value if cell else None for cell in changes.get(each.key, [])] for each in differences}
     had = {key for key in seen if any(seen[key]) or key in known.deleted or key in known.confirmed}
-    undeleted = [each.key for each in differences if each.state is State.EXTRA]
-    missing = [each.key for each in differences if each.state is State.MISSING and each.key not in had]
+    undeleted = [each.key for each in differences if each.state is DifferenceKind.EXTRA]
+    missing = [each.key for each in differences if each.state is DifferenceKind.MISSING and each.key not in had]
     outdated = [key for key in seen if key not in {*undeleted, *missing}]
     had_final = {each.key for each in differences if each.leader and each.leader.value in seen[each.key][:-1]}
     return NodeFacts(

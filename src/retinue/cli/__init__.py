@@ -18,6 +18,7 @@ from retinue.cli import (
     access,
     backup,
     dashboard,
+    destination,
     doctor,
     home,
     info,
@@ -31,7 +32,7 @@ from retinue.cli import (
     tls,
     up,
 )
-from retinue.cli.options import Parser
+from retinue.cli.options import Parser, Subparsers
 from retinue.cluster.processes import restore_signals
 from retinue.errors import EXIT_DONE, EXIT_FAILED, RetinueError
 from retinue.platforms import IS_WINDOWS, require_posix
@@ -42,9 +43,19 @@ SHELLS = ("bash", "zsh", "fish")
 # Windows reports a closed pipe as EINVAL.
 _OUTPUT_ERRNOS = (errno.EPIPE, errno.ENOSPC, errno.EDQUOT, errno.EFBIG, *([errno.EINVAL] if IS_WINDOWS else []))
 
+HEADINGS = {
+    "Try it on this machine": ("start", "stop", "restart", "nodes", "logs", "up", "dashboard"),
+    "Read and write keys": ("put", "get", "delete", "scan", "watch"),
+    "Run it on several machines": ("init", "join", "invite", "leave", "serve", "member", "token", "rotate", "ca"),
+    "Operate it": ("status", "doctor", "config", "promote", "verify", "settings", "version"),
+    "Back up and repair": ("backup", "restore", "resync", "move", "recover"),
+    "Learn and measure": ("check", "lab", "simulate", "bench"),
+}
+"""Every subcommand under its heading, in the order of `retinue --help` and docs/subcommands.md."""
+
 LABORATORY = {
     "simulate": ("retinue.simulator.command", "run whole clusters on virtual time and check every guarantee"),
-    "check": ("retinue.lab.check.command", "find what is wrong with a solution of the leader-and-followers exercise"),
+    "check": ("retinue.exercise.command", "find what is wrong with a solution of the leader-and-followers exercise"),
     "verify": ("retinue.lab.verify", "compare every node of a running cluster with its leader"),
     "lab": ("retinue.lab.command", "experiments: what a write quorum costs, and what it saves"),
     "bench": ("retinue.cli.bench", "measure latency and throughput of a cluster; see also `lab throughput`"),
@@ -56,7 +67,7 @@ def build_parser(laboratory: Collection[str] = ()) -> argparse.ArgumentParser:
     """Build the parser. Laboratory subcommands are slow to import, so only those in `laboratory` get their options."""
     parser = Parser(
         prog="retinue",
-        description="A replicated key-value store with a write quorum you choose.",
+        description="A replicated key-value store with a write quorum you choose. Each subcommand has its own --help.",
         epilog="Exit codes: 0 done, 1 failed, 2 bad usage or settings, 3 not found, 4 no leader or no quorum (nothing "
         "written), 6 outcome unknown, 7 a check found a violation, 8 `check --strict` has undecided probes.",
     )
@@ -76,7 +87,16 @@ def build_parser(laboratory: Collection[str] = ()) -> argparse.ArgumentParser:
             module = importlib.import_module(module_name)
             module.add_arguments(subparser)
             subparser.set_defaults(run=module.run)
+    _list_under_headings(parser, subcommands)
     return parser
+
+
+def _list_under_headings(parser: Parser, subcommands: Subparsers[Parser]) -> None:
+    """Replace the one list of subcommands in the help by a list for each heading. Parsing does not change."""
+    lines = {line.dest: line for line in subcommands._choices_actions}
+    parser._action_groups = [group for group in parser._action_groups if subcommands not in group._group_actions]
+    for heading, names in HEADINGS.items():
+        parser.add_argument_group(heading)._group_actions.extend(lines[name] for name in names)
 
 
 def _completion(shell: str) -> str:
@@ -132,7 +152,7 @@ def _run(argv: list[str]) -> int:
         if parsed.subcommand is None:
             parser.print_help()
             return EXIT_DONE
-        with tls.resolved_cluster(parsed):
+        with destination.resolved_cluster(parsed):
             return int(parsed.run(parsed))
     except RetinueError as error:
         output.print_error(error, as_json=bool(getattr(parsed, "json", False)))

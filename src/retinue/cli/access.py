@@ -3,31 +3,19 @@
 from __future__ import annotations
 
 import argparse
-import os
+import shlex
 import uuid
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
 
 from retinue import tokens
-from retinue.cli import output
+from retinue.cli import destination, output
 from retinue.cli.changes import REQUEST_TIMEOUT_S, ask_leader
 from retinue.cli.options import Subparsers, add_subcommand, add_url_option
-from retinue.client.blocking import Client
 from retinue.client.cluster_url import ClusterUrl
 from retinue.client.exchange import quoted
-from retinue.cluster.local import addresses
-from retinue.errors import SettingsError
+from retinue.errors import Conflict, SettingsError
 from retinue.platforms import require_posix
-
-
-class _TokenFileOption(argparse.Action):
-    """`--file` needs no cluster. Without the attribute `url`, none is looked for."""
-
-    def __call__(self, _: argparse.ArgumentParser, parsed: argparse.Namespace, value: Any, *__: Any) -> None:
-        parsed.file = value
-        if getattr(parsed, "url", "") is None:
-            del parsed.url
 
 
 def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
@@ -40,9 +28,7 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     )
     place = create.add_mutually_exclusive_group(required=True)
     place.add_argument("--name", help="create it for the whole cluster, under this name")
-    place.add_argument(
-        "--file", type=Path, action=_TokenFileOption, help="append its hash to this file, see token_file"
-    )
+    place.add_argument("--file", type=Path, help="append its hash to this file, see token_file")
     listing = add_subcommand(actions, "list", _list, "show the tokens of the whole cluster")
     revoke = add_subcommand(actions, "revoke", _revoke, "revoke a token of the whole cluster")
     revoke.add_argument("name", metavar="NAME")
@@ -56,16 +42,15 @@ def _token_help(parser: argparse.ArgumentParser) -> int:
     parser.error("missing subcommand: create, list or revoke")
 
 
-def _client(parsed: argparse.Namespace) -> Client:
-    return Client(",".join(addresses(parsed.url, os.environ)), token=tokens.from_environment())
-
-
 def _create(parsed: argparse.Namespace) -> int:
     if parsed.file is not None:
         return _create_in_file(parsed)
     body = {"name": parsed.name, "role": parsed.role, "request_id": uuid.uuid4().hex}
-    with _client(parsed) as client:
-        created = ask_leader(client, "POST", "/tokens", body)
+    with destination.resolve(parsed).client() as client:
+        try:
+            created = ask_leader(client, "POST", "/tokens", body)
+        except Conflict as error:
+            raise Conflict(_for_same_cluster(parsed, error.detail), **error.fields) from None
     if created["ca_hashes"]:
         created["url"] = ClusterUrl(tuple(created["urls"]), created["token"], tuple(created["ca_hashes"])).with_token()
 
@@ -76,8 +61,19 @@ def _create(parsed: argparse.Namespace) -> int:
     return output.result(parsed, created, show)
 
 
+def _for_same_cluster(parsed: argparse.Namespace, detail: str) -> str:
+    """Complete a node's advice to revoke a token: without this command's options, it might reach another cluster."""
+    revoke = f"retinue token revoke {parsed.name}"
+    if f"`{revoke}`" not in detail:
+        return detail
+    home = f" --home {shlex.quote(parsed.home)}" if parsed.home else ""
+    url = " with the same --url" if parsed.url else ""  # It may contain a token.
+    advice = "If an interrupted command has made it, revoke it and run this again."
+    return f"{detail.replace(f'`{revoke}`', f'`{revoke}{home}`{url}')} {advice}"
+
+
 def _create_in_file(parsed: argparse.Namespace) -> int:
-    if hasattr(parsed, "url"):
+    if parsed.url is not None:
         raise SettingsError("--url does not go with --file: for a token of the whole cluster, give --name instead.")
     require_posix("retinue token create")  # Nodes accept the file only with the permissions of POSIX.
     token = tokens.create(parsed.file, parsed.role)
@@ -90,7 +86,7 @@ def _create_in_file(parsed: argparse.Namespace) -> int:
 
 
 def _list(parsed: argparse.Namespace) -> int:
-    with _client(parsed) as client:
+    with destination.resolve(parsed).client() as client:
         listed = client.request("GET", "/tokens", timeout_s=REQUEST_TIMEOUT_S)
     rows = [
         [each["name"], each["role"], f"{datetime.fromtimestamp(each['created_ms'] / 1000, UTC):%Y-%m-%d %H:%M} UTC"]
@@ -101,13 +97,13 @@ def _list(parsed: argparse.Namespace) -> int:
 
 def _revoke(parsed: argparse.Namespace) -> int:
     path, done = f"/tokens/{quoted(parsed.name)}", f"The token {parsed.name} is revoked."
-    with _client(parsed) as client:
+    with destination.resolve(parsed).client() as client:
         revoked = ask_leader(client, "DELETE", path, if_gone=done) | {"name": parsed.name}
     return output.result(parsed, revoked, lambda: output.print_line(revoked["message"]))
 
 
 def _rotate(parsed: argparse.Namespace) -> int:
-    with _client(parsed) as client:
+    with destination.resolve(parsed).client() as client:
         rotated = ask_leader(client, "POST", "/rotation", {"stage": "finish" if parsed.finish else "begin"})
 
     def show() -> None:

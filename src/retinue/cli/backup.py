@@ -11,15 +11,15 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from retinue import tokens
 from retinue.backup import reading, saving
 from retinue.backup.format import Header
-from retinue.cli import home, local, output
-from retinue.cli.home_choice import names_local_cluster
+from retinue.cli import destination, home, local, output
+from retinue.cli.changes import waiting_for
+from retinue.cli.destination import names_local_cluster
 from retinue.cli.options import Subparsers, add_home_option, add_subcommand, add_url_option, given_settings
 from retinue.cli.progress import key_progress, spinner
-from retinue.client.blocking import Client
-from retinue.cluster.local import START_TIMEOUT_S, Cluster, addresses
+from retinue.cluster.health import START_TIMEOUT_S
+from retinue.cluster.local import Cluster
 from retinue.cluster.processes import interruptible
 from retinue.errors import (
     BadRequest,
@@ -39,6 +39,7 @@ if TYPE_CHECKING:
 
 START_KEYS_PER_S = 5000
 """A restored cluster gets another second to start for each so many keys."""
+_READING = "the end of the backup"
 
 
 def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
@@ -93,8 +94,8 @@ def _check(file: Path) -> reading.Summary:
 
 
 def _save(parsed: argparse.Namespace, file: Path, on_kept: Callable[[Path], None]) -> reading.Summary:
-    nodes, sink = addresses(parsed.url, os.environ), sys.stdout.buffer  # The progress bar replaces sys.stdout.
-    with Client(nodes, token=tokens.from_environment()) as client, key_progress() as stage, interruptible():
+    sink = sys.stdout.buffer  # The progress bar replaces sys.stdout.
+    with destination.resolve(parsed).client() as client, key_progress() as stage, interruptible():
         try:
             if file == reading.STDIN:
                 return saving.stream(client, sink, stale=parsed.stale, progress=stage("sending"))
@@ -119,13 +120,17 @@ def _restore(parsed: argparse.Namespace) -> int:
         return _restore_home(parsed)
     options = local.read_options(parsed, os.environ)
     cluster = options.cluster()
-    with key_progress() as stage, interruptible():
+    with (
+        key_progress() as stage,
+        interruptible(),
+        waiting_for(f"{_READING}, or for another command in {cluster.data_dir}"),
+    ):
         restored = cluster.restore(_file(parsed), stage("restoring"))
     if default_home().exists():
         place = shlex.quote(str(cluster.data_dir))
         output.note(f"This is a local cluster beside this machine's node: `retinue stop --data-dir {place}` ends it.")
     document = _announce(parsed, restored)
-    with spinner(f"starting {len(cluster.names)} nodes"):
+    with spinner(f"starting {len(cluster.names)} nodes"), waiting_for("every node to have the data"):
         started = _start(cluster, restored.version, START_TIMEOUT_S + restored.keys / START_KEYS_PER_S)
     return local.show_started(parsed, cluster, started, document)
 
@@ -148,7 +153,7 @@ def _restore_home(parsed: argparse.Namespace) -> int:
         raise SettingsError(f"{min(others)} is for the local cluster: a home has its settings in retinue.toml.")
     target, file = home.home_of(parsed), _file(parsed)
     if target.exists():
-        with reading.open_backup(file) as reader:
+        with waiting_for(_READING), reading.open_backup(file) as reader:
             if _origin(reader.header) != target.identity().backup:
                 raise SettingsError(
                     f"{target.path} has a node, which a restore never overwrites: run `retinue leave` first, or "
@@ -157,8 +162,8 @@ def _restore_home(parsed: argparse.Namespace) -> int:
             if file == reading.STDIN:
                 reader.verify()  # The other end of the pipe must not fail.
         output.note("This backup was restored here before. The data stays as it is now.")
-        return home.start(parsed, target, lambda: home.started(target))
-    with key_progress() as stage:
+        return home.start(parsed, target, lambda: home.initialized(target))
+    with key_progress() as stage, waiting_for(_READING):
         restored = founding.create_home(
             target,
             new_identity(parsed.name, parsed.address, parsed.port),
@@ -186,7 +191,8 @@ def _start(cluster: Cluster, version: int, timeout_s: float) -> list[str]:
         started = cluster.start(timeout_s=timeout_s)
         cluster.wait_replicated(version, timeout_s)
     except ClusterError as error:
-        raise ClusterError(f"{error.detail} The data is restored: continue with `start`.") from None
+        start = f"retinue start --data-dir {shlex.quote(str(cluster.data_dir))}"
+        raise ClusterError(f"{error.detail} The data is restored: continue with `{start}`.") from None
     return started
 
 

@@ -11,6 +11,8 @@ from typing import Any
 from retinue.cli import output
 from retinue.client.blocking import Client
 from retinue.errors import Conflict, NoLeader, NotFound, NotLeader, QuorumTimeout, RetinueError, Unreachable
+from retinue.home import process
+from retinue.home.files import Home
 
 REQUEST_TIMEOUT_S = 30.0
 SILENCE_S = 3.0
@@ -41,6 +43,19 @@ def waiting_for(what: str) -> Iterator[None]:
         yield
     finally:
         done.set()
+
+
+def start_node(home: Home, *, background: bool = False, as_unit: bool = False) -> str:
+    """As `process.start`, but not in silence."""
+    limit, logs = f"at most {process.START_TIMEOUT_S:g} s", process.command_for(home, "logs")
+    with waiting_for(f"{home.identity().name} to load its data and listen, {limit}; `{logs}` shows how far it is"):
+        return process.start(home, background=background, as_unit=as_unit)
+
+
+def stop_node(home: Home) -> bool:
+    """As `process.stop`, but not in silence."""
+    with waiting_for(f"the node in {home.path} to stop; it is killed if it does not"):
+        return process.stop(home)
 
 
 def ask_leader(client: Client, method: str, path: str, body: object = None, *, if_gone: str = "") -> dict[str, Any]:

@@ -14,14 +14,15 @@ from retinue.cli import output
 from retinue.cli.local import DEFAULT_FOLLOWERS
 from retinue.cli.options import Subparsers, add_subcommand
 from retinue.cluster import processes
-from retinue.cluster.local import Cluster, addresses
+from retinue.cluster.local import Cluster
+from retinue.cluster.lookup import addresses
 from retinue.cluster.ports import free_ports
 from retinue.errors import EXIT_DONE, ClusterError, SettingsError
 from retinue.parsing import switch
 from retinue.settings import PORT_MAX, names_of
 
 if TYPE_CHECKING:
-    from retinue.dashboard.process import Record
+    from retinue.dashboard.process import DashboardRecord
 
 
 def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
@@ -48,7 +49,7 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
 
 def _dashboard(parsed: argparse.Namespace) -> int:
     from retinue.dashboard import process
-    from retinue.dashboard.server import Plan, run
+    from retinue.dashboard.server import DashboardOptions, run
 
     port, published_port = parsed.port, parsed.published_port
     for option, number in (("--port", port), ("--published-port", published_port)):
@@ -59,7 +60,7 @@ def _dashboard(parsed: argparse.Namespace) -> int:
     if parsed.url:
         urls = addresses(parsed.url, {})
         run(
-            Plan(dict(zip(names_of(len(urls) - 1), urls, strict=True)), None, False, port, published_port),
+            DashboardOptions(dict(zip(names_of(len(urls) - 1), urls, strict=True)), None, False, port, published_port),
             _print_address,
         )
     elif parsed.data_dir is None:
@@ -75,11 +76,11 @@ def _dashboard(parsed: argparse.Namespace) -> int:
         needs_token = cluster.settings.get("token_file") or switch(cluster.settings.get("require_token", "false"))
         if needs_token and not tokens.from_environment():
             raise SettingsError("The nodes require a token: set RETINUE_TOKEN to one with the role admin, and retry.")
-        run(Plan(_urls(cluster), cluster, parsed.allow_faults, port), _print_address)
+        run(DashboardOptions(_urls(cluster), cluster, parsed.allow_faults, port), _print_address)
     return EXIT_DONE
 
 
-def _report_running(running: Record, *, allow_faults: bool, port: int | None) -> None:
+def _report_running(running: DashboardRecord, *, allow_faults: bool, port: int | None) -> None:
     """Print the address of the running dashboard, and warn if it allows faults that were not requested.
 
     Raises `ClusterError` if it does not match the options.
@@ -96,7 +97,7 @@ def _report_running(running: Record, *, allow_faults: bool, port: int | None) ->
 
 def _show_new_cluster(port: int | None) -> None:
     """Run a temporary cluster. It is stopped and deleted when the dashboard exits, or the terminal is closed."""
-    from retinue.dashboard.server import Plan, run
+    from retinue.dashboard.server import DashboardOptions, run
 
     signals = [number for number in processes.TERMINATION_SIGNALS if signal.getsignal(number) is not signal.SIG_IGN]
     for number in signals:
@@ -105,7 +106,7 @@ def _show_new_cluster(port: int | None) -> None:
         cluster = Cluster(Path(folder), free_ports(DEFAULT_FOLLOWERS + 1))
         try:
             cluster.launch()
-            run(Plan(_urls(cluster), cluster, allow_faults=True, port=port), _print_address)
+            run(DashboardOptions(_urls(cluster), cluster, allow_faults=True, port=port), _print_address)
         finally:
             for number in signals:
                 signal.signal(number, signal.SIG_IGN)  # A second Ctrl-C would leave nodes behind.

@@ -14,12 +14,10 @@ from typing import Any
 
 import msgspec
 
-from retinue import tokens
-from retinue.cli import output
-from retinue.cli.changes import ask_leader, await_change, waiting_for
-from retinue.cli.options import Subparsers, add_home_option, add_subcommand, add_url_option
+from retinue.cli import destination, output
+from retinue.cli.changes import ask_leader, await_change, start_node, waiting_for
+from retinue.cli.options import Subparsers, add_home_option, add_subcommand, add_url_option, option_value
 from retinue.client.blocking import Client, call
-from retinue.cluster.local import addresses
 from retinue.errors import EXIT_DONE, ClusterError, RetinueError, SettingsError
 from retinue.home import joining, process
 from retinue.home.addresses import DEFAULT_PORT, check_ports, new_identity, parsed_address, parsed_port
@@ -80,18 +78,18 @@ def home_of(parsed: argparse.Namespace) -> Home:
 def _init(parsed: argparse.Namespace) -> int:
     home = home_of(parsed)
     if home.exists():
-        return start(parsed, home, lambda: _initialized(home))
+        return start(parsed, home, lambda: initialized(home))
     from retinue.home import founding  # not at the top: Windows has no store
 
     founding.create_home(home, new_identity(parsed.name, parsed.address, parsed.port), founding.bootstrap, lambda _: "")
     return start(parsed, home, lambda: first_ticket(home))
 
 
-def _initialized(home: Home) -> Report:
-    """As `started`. An interrupted `init` may not have printed its ticket."""
+def initialized(home: Home) -> Report:
+    """As `started`. An interrupted `init` or `restore` may not have printed its ticket."""
     fields, lines = started(home)
     if len(home.member_urls()) == 1:
-        output.note("It has no other members yet: `retinue invite` prints a ticket for one.")
+        output.note(f"It has no other members yet: `{process.command_for(home, 'invite')}` prints a ticket for one.")
     return fields, lines
 
 
@@ -139,9 +137,7 @@ def start(parsed: argparse.Namespace, home: Home, then: Callable[[], Report]) ->
     if getattr(parsed, "foreground", False):
         return _serve(home, lambda: report("Ctrl-C stops it."))
     background, as_unit = getattr(parsed, "background", False), getattr(parsed, "systemd", False)
-    with waiting_for(f"{identity.name} to load its data and listen; `retinue logs` shows how far it is"):
-        how = process.start(home, background=background, as_unit=as_unit)
-    report(how)
+    report(start_node(home, background=background, as_unit=as_unit))
     return EXIT_DONE
 
 
@@ -178,8 +174,12 @@ def started(home: Home) -> Report:
     """Finish the join of a node that has started, if that is still open."""
     identity = home.identity()
     if not identity.is_joining:
-        health = call(process.own_url(home), "GET", "/health", ca=home.ca_file)
-        return {}, [] if health.status == 200 else [f"It is not healthy yet: {health.json_object.get('detail')}"]
+        with waiting_for(f"{identity.name} to report its health"):
+            health = call(process.own_url(home), "GET", "/health", ca=home.ca_file)
+        if health.status == 200:
+            return {}, []
+        advice = f"It keeps running and trying: `{process.command_for(home, 'doctor')}` says what to do."
+        return {}, [f"It is not healthy yet: {health.json_object.get('detail')} {advice}"]
     try:
         admitted = _admit(home)
     except RetinueError as error:
@@ -209,11 +209,8 @@ def _admit(home: Home) -> dict[str, Any]:
 def _invite(parsed: argparse.Namespace) -> int:
     body: dict[str, object] = {"replaces": parsed.replace}
     for option, field, parse in (("ttl", "ttl_s", seconds(0.001, 7 * 86_400)), ("uses", "uses", integer(1, 16))):
-        try:
-            body[field] = parse(getattr(parsed, option))
-        except ValueError as error:
-            raise SettingsError(f"--{option}={getattr(parsed, option)} is not allowed: {error}.") from None
-    with Client(addresses(parsed.url, os.environ), token=tokens.from_environment()) as client:
+        body[field] = option_value(f"--{option}", getattr(parsed, option), parse)
+    with destination.resolve(parsed).client() as client:
         fields, lines = _ticket(client, body, quiet=parsed.json)
     return output.result(parsed, fields, lambda: output.print_line(lines[0]))
 

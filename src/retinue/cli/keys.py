@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import errno
 import json
-import os
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import nullcontext, suppress
@@ -13,14 +12,12 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
-from retinue import tokens
-from retinue.cli import output
+from retinue.cli import destination, output
 from retinue.cli.changes import waiting_for
-from retinue.cli.options import Subparsers, add_subcommand, add_url_option
+from retinue.cli.options import Subparsers, add_subcommand, add_url_option, given_quorum
 from retinue.client.blocking import Client, call
 from retinue.client.router import KeyValue, WriteReceipt
 from retinue.client.watching import KeyChange
-from retinue.cluster.local import addresses
 from retinue.errors import EXIT_DONE, BadRequest, KeyNotFound, TooLarge, Unreachable
 from retinue.parsing import SECONDS, quantity
 from retinue.settings import MIB, VALUE_BYTES_MAX, named
@@ -90,15 +87,15 @@ def _client(parsed: argparse.Namespace, *, retry: bool = False, any_node: bool =
 
     Without `any_node` the request is meant for the first address, even if that is silent.
     """
-    urls = addresses(parsed.url, os.environ)
-    return Client(",".join(_responsive_first(urls) if any_node else urls), token=tokens.from_environment(), retry=retry)
+    to = destination.resolve(parsed)
+    return to.client(_responsive_first(to.urls, to.ca) if any_node else (), retry=retry)
 
 
-def _responsive_first(urls: tuple[str, ...]) -> tuple[str, ...]:
+def _responsive_first(urls: tuple[str, ...], ca: str | None = None) -> tuple[str, ...]:
     """Move leading nodes that do not respond to the end: a write sent to one would time out with an unknown outcome."""
     for index, url in enumerate(urls[:-1]):
         with suppress(Unreachable):
-            call(url, "GET", "/livez", timeout_s=PROBE_TIMEOUT_S)
+            call(url, "GET", "/livez", ca=ca, timeout_s=PROBE_TIMEOUT_S)
             return urls[index:] + urls[:index]
     return urls[-1:] + urls[:-1]
 
@@ -116,7 +113,7 @@ def _put(parsed: argparse.Namespace) -> int:
             if_absent=parsed.if_absent,
             ttl=None if parsed.ttl is None else _ttl_seconds(parsed.ttl),
             if_version=parsed.if_version,
-            w=parsed.w,
+            w=given_quorum(parsed.w, "--w"),
             timeout_ms=parsed.timeout_ms,
             request_id=parsed.id,
         )
@@ -133,7 +130,11 @@ def _ttl_seconds(text: str) -> float:
 def _delete(parsed: argparse.Namespace) -> int:
     with _client(parsed) as client:
         receipt = client.delete(
-            parsed.key, if_version=parsed.if_version, w=parsed.w, timeout_ms=parsed.timeout_ms, request_id=parsed.id
+            parsed.key,
+            if_version=parsed.if_version,
+            w=given_quorum(parsed.w, "--w"),
+            timeout_ms=parsed.timeout_ms,
+            request_id=parsed.id,
         )
     return _show_receipt(parsed, receipt)
 

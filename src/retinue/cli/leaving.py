@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import argparse
 import time
-from pathlib import Path
+from dataclasses import replace
 
-from retinue.cli import members, output, tls
-from retinue.cli.options import Subparsers, add_home_option, add_subcommand
+from retinue.cli import destination, members, output
+from retinue.cli.changes import start_node, stop_node
+from retinue.cli.options import Subparsers, add_home_option, add_subcommand, given_quorum
 from retinue.client.blocking import call
 from retinue.errors import ClusterError, Conflict, NoLeader, NotFound, RetinueError, Unreachable
 from retinue.home import addresses, aside, process, systemd
 from retinue.home.files import Home, default_home, named_home
-from retinue.home.standing import Standing, survey
+from retinue.home.standing import MemberSurvey, survey
 
-SETTLE_S = 10.0
+SURVEY_TIMEOUT_S = 10.0
 """How long to wait for an election, or for a node that has just started."""
 RESYNC_S = 60.0
 """How long a node may fetch nothing before `resync` stops waiting for it."""
@@ -34,9 +35,9 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
         add_home_option(parser)
 
 
-def _settled(home: Home) -> Standing:
-    deadline, has_waited = time.monotonic() + SETTLE_S, False
-    while not (standing := survey(home)).is_settled and time.monotonic() < deadline:
+def _conclusive_survey(home: Home) -> MemberSurvey:
+    deadline, has_waited = time.monotonic() + SURVEY_TIMEOUT_S, False
+    while not (standing := survey(home)).is_conclusive and time.monotonic() < deadline:
         if not has_waited:
             output.note("Waiting for a leader.")
         has_waited = True
@@ -45,6 +46,7 @@ def _settled(home: Home) -> Standing:
 
 
 def _leave(parsed: argparse.Namespace) -> int:
+    given_quorum(parsed.write_quorum)  # before any question or change
     home = named_home(parsed.home) or default_home()
     process.check_owner(home)
     was_removed, sentences = False, []
@@ -55,7 +57,7 @@ def _leave(parsed: argparse.Namespace) -> int:
         systemd.uninstall(home)
         nothing = f"{home.path} has no node: nothing to leave."
         return output.result(parsed, {"removed": False, "aside": None}, lambda: output.print_line(nothing))
-    process.stop(home)
+    stop_node(home)
     systemd.uninstall(home)
     with process.kept_stopped(home):
         place = aside.set_aside(home.path, home.identity_file.name)
@@ -74,12 +76,12 @@ def _leave_cluster(parsed: argparse.Namespace, home: Home) -> tuple[bool, str]:
     if home.identity().is_joining and not home.data_dir.exists():
         output.confirm(f"{name} has not finished joining. {clean_up}", yes=parsed.yes)
         return False, f"{name} has not finished joining, so no member was removed."
-    standing = _settled(home)
+    standing = _conclusive_survey(home)
     if reason := standing.why_not_member or _why_in_doubt(standing):
         output.confirm(f"{name} {reason}. {clean_up}", yes=parsed.yes)
-        if not standing.identity.is_joining or standing.member or not process.stop(home):
+        if not standing.identity.is_joining or standing.member or not stop_node(home):
             return False, f"{name} {reason}, so no member was removed."
-        standing = _settled(home)  # It may have been admitted just before it stopped.
+        standing = _conclusive_survey(home)  # It may have been admitted just before it stopped.
         if not standing.member:
             return False, f"{name} {reason}, so no member was removed."
     else:
@@ -89,9 +91,9 @@ def _leave_cluster(parsed: argparse.Namespace, home: Home) -> tuple[bool, str]:
     return True, f"{name} has left the cluster."
 
 
-def _why_in_doubt(standing: Standing) -> str:
+def _why_in_doubt(standing: MemberSurvey) -> str:
     """Why the member that the leader lists may be another machine."""
-    if standing.leader and not standing.is_settled:
+    if standing.leader and not standing.is_conclusive:
         return "has no contact with the leader, while another machine responds as that member"
     if standing.leader and addresses.is_address_gone(standing.identity):
         return (
@@ -101,7 +103,7 @@ def _why_in_doubt(standing: Standing) -> str:
     return ""
 
 
-def _check_may_leave(standing: Standing) -> None:
+def _check_may_leave(standing: MemberSurvey) -> None:
     name = standing.identity.name
     if len((standing.leader or standing.own).get("members") or standing.urls) == 1:
         raise Conflict(
@@ -114,12 +116,11 @@ def _check_may_leave(standing: Standing) -> None:
         )
 
 
-def _remove(parsed: argparse.Namespace, home: Home, standing: Standing) -> None:
-    urls = ",".join(dict.fromkeys([standing.leader["leader_url"], *standing.urls]))
-    removal = argparse.Namespace(url=urls, member=standing.member, write_quorum=parsed.write_quorum)
+def _remove(parsed: argparse.Namespace, home: Home, standing: MemberSurvey) -> None:
+    urls = tuple(dict.fromkeys([standing.leader["leader_url"], *standing.urls]))
+    removal = argparse.Namespace(member=standing.member, write_quorum=parsed.write_quorum)
     try:
-        with tls.as_operator_of(home):
-            output.note(members.remove_member(removal)["message"])
+        output.note(members.remove_member(removal, replace(destination.of_home(home), urls=urls))["message"])
     except NotFound:
         pass  # Another command was faster.
     except RetinueError as error:
@@ -130,31 +131,25 @@ def _resync(parsed: argparse.Namespace) -> int:
     home = named_home(parsed.home) or default_home()
     name = home.identity().name
     process.check_startable(home)
-    _check_may_resync(_settled(home))
+    _check_may_resync(_conclusive_survey(home))
     output.confirm(f"Stop {name}, set {home.data_dir} aside, and fetch the data from the leader?", yes=parsed.yes)
     is_ours = process.supervisor(home) != "other"
-    process.stop(home)
+    stop_node(home)
     try:
-        _check_may_resync(_settled(home))  # The question may have been open for long.
+        _check_may_resync(_conclusive_survey(home))  # The question may have been open for long.
         with process.kept_stopped(home):
-            place = _set_data_aside(home)
+            place = home.set_data_aside()
         if place is not None:
             output.note(f"The old data is now in {place}: delete it when you no longer need it.")
     finally:
-        output.note(process.start(home) if is_ours else "Start the node again with its supervisor.")
+        output.note(start_node(home) if is_ours else "Start the node again with its supervisor.")
     if is_ours:
         _await_data(home)
     document = {"name": name, "aside": place and str(place), "caught_up": is_ours}
     return output.result(parsed, document, lambda: output.print_line(f"{name} has caught up.") if is_ours else None)
 
 
-def _set_data_aside(home: Home) -> Path | None:
-    from retinue.storage.directory import DATABASE_NAME  # not at the top: Windows has no store
-
-    return aside.set_aside(home.data_dir, DATABASE_NAME)
-
-
-def _check_may_resync(standing: Standing) -> None:
+def _check_may_resync(standing: MemberSurvey) -> None:
     name = standing.identity.name
     if reason := standing.why_not_member:
         cure = "`retinue start`" if standing.identity.is_joining else "`retinue leave`, and join anew"

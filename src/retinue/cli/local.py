@@ -15,9 +15,10 @@ from pathlib import Path
 
 from retinue import tokens
 from retinue.cli import output
+from retinue.cli.changes import stop_node
+from retinue.cli.destination import chosen_home, note_passed_over
 from retinue.cli.home import start as start_home
 from retinue.cli.home import started as home_started
-from retinue.cli.home_choice import chosen_home, note_passed_over
 from retinue.cli.options import (
     Subparsers,
     add_home_option,
@@ -28,15 +29,11 @@ from retinue.cli.options import (
 )
 from retinue.cli.progress import spinner
 from retinue.client.blocking import Client
-from retinue.cluster.local import (
-    DEFAULT_DATA_DIR,
-    PER_NODE,
-    START_TIMEOUT_S,
-    Cluster,
-    NodeStatus,
-    data_dir_from,
-    read_end,
-)
+from retinue.cluster.health import START_TIMEOUT_S, NodeStatus
+from retinue.cluster.layout import PER_NODE
+from retinue.cluster.local import Cluster
+from retinue.cluster.logs import read_end
+from retinue.cluster.lookup import DEFAULT_DATA_DIR, data_dir_from
 from retinue.cluster.state import STATE_FILE
 from retinue.dashboard import process as dashboard
 from retinue.errors import EXIT_DONE, EXIT_FAILED, ClusterError, RetinueError, SettingsError
@@ -251,7 +248,7 @@ def new_cluster(options: ClusterOptions, before: Cluster | None) -> Cluster:
     if options.followers is None:
         options = replace(options, followers=_followers_of_data(before))
     cluster = options.cluster()
-    _check_size(before, cluster)
+    _check_data(before, cluster)
     return cluster
 
 
@@ -263,8 +260,11 @@ def _followers_of_data(before: Cluster | None) -> int | None:
     return len(before.names) - 1 if data.is_dir() and any(data.iterdir()) else None
 
 
-def _check_size(before: Cluster | None, cluster: Cluster) -> None:
-    """The number of nodes is part of the data. Raises `SettingsError` before anything is stopped or started."""
+def _check_data(before: Cluster | None, cluster: Cluster) -> None:
+    """Before anything is stopped or started, raise if the data is half restored, or for another number of nodes."""
+    from retinue.backup.restoring import check_no_partial_restore  # not at the top: Windows has no store
+
+    check_no_partial_restore(cluster.node_dir(cluster.names[0]))
     count, known = len(cluster.names) - 1, _followers_of_data(before)
     if known not in (None, count):
         raise SettingsError(
@@ -279,7 +279,7 @@ def _restart(parsed: argparse.Namespace) -> int:
     options = read_options(parsed, os.environ)
     before = Cluster.load(options.data_dir)
     cluster = options.cluster(before)
-    _check_size(before, cluster)
+    _check_data(before, cluster)
     if parsed.node and before is not None and options.difference(before):
         raise SettingsError("The nodes of a cluster share their settings: restart all of them to change one.")
     with spinner("restarting"):
@@ -297,13 +297,13 @@ def _restart_home(parsed: argparse.Namespace, home: Home) -> int:
             f"{home.identity().name} runs in a terminal or under another supervisor: restart it there, or take it over "
             "with --systemd or --background."
         )
-    process.stop(home)
+    stop_node(home)
     return start_home(parsed, home, lambda: home_started(home))
 
 
 def _stop(parsed: argparse.Namespace) -> int:
     if (home := _home(parsed)) is not None:
-        stopped = [home.identity().name] if process.stop(home) else []
+        stopped = [home.identity().name] if stop_node(home) else []
         if systemd.is_installed(home):
             output.note(f"Its unit starts it again at boot. `{process.command_for(home, 'leave')}` ends it for good.")
         return _show_stopped(parsed, stopped)
@@ -336,7 +336,7 @@ def _nodes(parsed: argparse.Namespace) -> int:
     return output.result(parsed, {"nodes": nodes, "dashboard": _dashboard_fields(page)}, show)
 
 
-def _dashboard_fields(page: dashboard.Record | None) -> dict[str, object] | None:
+def _dashboard_fields(page: dashboard.DashboardRecord | None) -> dict[str, object] | None:
     return None if page is None else {"address": page.address, "pid": page.pid}
 
 
@@ -408,7 +408,7 @@ def _directory(value: object) -> Path:
         raise SettingsError(f"DATA_DIR={value} is not allowed: {error}.") from None
 
 
-def _start_dashboard(cluster: Cluster) -> dashboard.Record | None:
+def _start_dashboard(cluster: Cluster) -> dashboard.DashboardRecord | None:
     """Start the dashboard. The nodes run without it, so a failure is only reported."""
     try:
         return dashboard.start(cluster.data_dir)

@@ -7,14 +7,14 @@ import os
 from collections.abc import Mapping
 from typing import Any
 
-from retinue import tokens
-from retinue.cli import output
+from retinue.cli import destination, output
 from retinue.cli.changes import REQUEST_TIMEOUT_S, ask_leader, await_change, waiting_for
-from retinue.cli.options import Subparsers, add_subcommand, add_url_option
-from retinue.client.blocking import Client
+from retinue.cli.destination import ChosenCluster
+from retinue.cli.options import Subparsers, add_subcommand, add_url_option, given_quorum
 from retinue.client.exchange import quoted
 from retinue.client.router import query_of
-from retinue.cluster.local import Cluster, addresses, running_cluster
+from retinue.cluster.local import Cluster
+from retinue.cluster.lookup import running_cluster
 from retinue.errors import Conflict, SettingsError
 
 
@@ -43,12 +43,8 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
         add_url_option(each)
 
 
-def _client(parsed: argparse.Namespace, urls: str = "") -> Client:
-    return Client(urls or ",".join(addresses(parsed.url, os.environ)), token=tokens.from_environment())
-
-
 def _list(parsed: argparse.Namespace) -> int:
-    with _client(parsed) as client:
+    with destination.resolve(parsed).client() as client:
         listed = client.request("GET", "/members")
 
     def show() -> None:
@@ -63,61 +59,62 @@ def _list(parsed: argparse.Namespace) -> int:
 
 
 def _add(parsed: argparse.Namespace) -> int:
-    quorum = parsed.write_quorum
-    body = {"label": parsed.name, "write_quorum": int(quorum) if _is_number(quorum) else quorum}
+    body = {"label": parsed.name, "write_quorum": given_quorum(parsed.write_quorum)}
+    to = destination.resolve(parsed)
     response: dict[str, Any] = {}
 
     def admit(url: str) -> None:
-        with _client(parsed) as client:
+        with to.client() as client:
             response.update(await_change(client, "POST", "/members", body | {"url": url}))
 
     if parsed.address is not None:
         admit(parsed.address)
-    elif (cluster := _local_cluster(parsed)) is not None:
+    elif (cluster := _local_cluster(to)) is not None:
         cluster.add(admit)
     else:
         raise SettingsError("Give the URL of the new node, or run `retinue invite`: this is not a local cluster.")
-    return _report(parsed, response)
+    return _report(parsed, to, response)
 
 
-def _local_cluster(parsed: argparse.Namespace) -> Cluster | None:
+def _local_cluster(to: ChosenCluster) -> Cluster | None:
     """The cluster of `retinue start`, if the subcommand is addressed to it."""
     cluster = running_cluster(os.environ)
-    own = set() if cluster is None else set(map(cluster.url, cluster.names))
-    return cluster if own.intersection(addresses(parsed.url, os.environ)) else None
-
-
-def _is_number(text: str | None) -> bool:
-    return text is not None and text.isascii() and text.isdecimal()
+    if cluster is None or {*to.urls}.isdisjoint(map(cluster.url, cluster.names)):
+        return None
+    cluster.token = to.token
+    return cluster
 
 
 def _replace(parsed: argparse.Namespace) -> int:
-    with _client(parsed) as client:
-        return _report(parsed, await_change(client, "PUT", _path(parsed), {"url": parsed.address}))
+    to = destination.resolve(parsed)
+    with to.client() as client:
+        return _report(parsed, to, await_change(client, "PUT", _path(parsed), {"url": parsed.address}))
 
 
 def _remove(parsed: argparse.Namespace) -> int:
-    return _report(parsed, remove_member(parsed))
+    to = destination.resolve(parsed)
+    return _report(parsed, to, remove_member(parsed, to))
 
 
-def remove_member(parsed: argparse.Namespace) -> dict[str, Any]:
-    """Remove `member` at `url`, with `write_quorum` from then on. A leader first hands its role to another."""
-    path = _path(parsed) + query_of({"write_quorum": parsed.write_quorum})
+def remove_member(parsed: argparse.Namespace, to: ChosenCluster | None = None) -> dict[str, Any]:
+    """Remove `member`, with `write_quorum` from then on. A leader first hands its role to another."""
+    to = to or destination.resolve(parsed)
+    path = _path(parsed) + query_of({"write_quorum": given_quorum(parsed.write_quorum)})
     removed = f"{parsed.member} was removed, and may be switched off."
-    with _client(parsed) as client:
+    with to.client() as client:
         try:
             return ask_leader(client, "DELETE", path, if_gone=removed)
         except Conflict as refused:
             if not refused.fields.get("leads"):
                 raise
             leader = refused.fields["leads"]
-    with _client(parsed, str(leader)) as client:
-        successor = _promote_another(parsed, client.request("GET", "/status"))
-    with _client(parsed, successor) as client:
+    with to.client([str(leader)]) as client:
+        successor = _promote_another(to, client.request("GET", "/status"))
+    with to.client([successor]) as client:
         return ask_leader(client, "DELETE", path, if_gone=removed)
 
 
-def _promote_another(parsed: argparse.Namespace, status: Mapping[str, Any]) -> str:
+def _promote_another(to: ChosenCluster, status: Mapping[str, Any]) -> str:
     """Transfer the leadership to the follower that lacks least, and return its URL."""
     called = {each["name"]: each.get("label") or each["name"] for each in status["members"]}
     leader = called[status["node"]]
@@ -126,7 +123,7 @@ def _promote_another(parsed: argparse.Namespace, status: Mapping[str, Any]) -> s
         raise Conflict(f"{leader} leads, and no follower can take over: start or add one first.")
     chosen = min(able, key=lambda each: each["lag_versions"])
     output.note(f"{leader} leads: promoting {called[chosen['name']]} first.")
-    with _client(parsed, chosen["url"]) as client, waiting_for("the take-over"):
+    with to.client([chosen["url"]]) as client, waiting_for("the take-over"):
         client.request("POST", "/promote", {}, timeout_s=REQUEST_TIMEOUT_S)
     return str(chosen["url"])
 
@@ -135,8 +132,8 @@ def _path(parsed: argparse.Namespace) -> str:
     return f"/members/{quoted(parsed.member)}"
 
 
-def _report(parsed: argparse.Namespace, response: Mapping[str, Any]) -> int:
-    if (cluster := _local_cluster(parsed)) is not None:
+def _report(parsed: argparse.Namespace, to: ChosenCluster, response: Mapping[str, Any]) -> int:
+    if (cluster := _local_cluster(to)) is not None:
         for name in cluster.follow_members():
             output.note(f"Stopped the local process of {name}. Its data is still in {cluster.data_dir / name}.")
     return output.result(parsed, response, lambda: output.print_line(str(response["message"])))

@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from retinue.cli import output
+from retinue.cli.changes import start_node, stop_node
 from retinue.cli.doctor.gathering import Survey, survey_home
 from retinue.cli.doctor.reports import Report
 from retinue.cli.options import Subparsers, add_home_option, add_subcommand
@@ -49,9 +50,9 @@ def _move(parsed: argparse.Namespace) -> int:
         if process.supervisor(home) == "other" and process.running(home):
             raise Conflict(f"Another supervisor runs {old.name}: stop it there, and run this command again.")
         _change_identity(home, identity)
-    output.note(f"{identity.name} serves {identity.url}. {process.start(home)}")
+    output.note(f"{identity.name} serves {identity.url}. {start_node(home)}")
     if identity.host != identity.address:
-        output.note(f"It listens on all addresses: make sure that {identity.address} leads to this machine.")
+        output.note(f"It listens on all addresses: if {identity.address} does not lead here, give --address.")
     survey, pending = _announce(home, hints)
     absent = sorted(survey.label(each.name) for each in survey.members if each.name not in survey.nodes)
     lines = [f"{survey.label(name)} is at {report.status.own_url}." for name, report in survey.nodes.items()]
@@ -69,13 +70,13 @@ def _move(parsed: argparse.Namespace) -> int:
 
 def _change_identity(home: Home, identity: Identity) -> None:
     """Stop the node and store its new address. If that fails, a node that was running starts again."""
-    was_running = process.stop(home)  # first, because it may hold the ports itself
+    was_running = stop_node(home)  # first, because it may hold the ports itself
     try:
         addresses.check_ports(identity, with_redis=False, option="--address")
         home.write_identity(identity)
     except RetinueError:
         if was_running and not addresses.is_address_gone(home.identity()):
-            output.note(f"{identity.name} keeps its address. {process.start(home)}")
+            output.note(f"{identity.name} keeps its address. {start_node(home)}")
         raise
 
 

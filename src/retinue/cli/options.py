@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Callable, Container, Iterable, Mapping
-from typing import Any
+from typing import Any, TypeVar
 
 from retinue.cli import output
-from retinue.cluster.local import DEFAULT_URL
+from retinue.cluster.lookup import DEFAULT_URL
+from retinue.errors import SettingsError
+from retinue.parsing import quorum
 from retinue.redaction import RedactingParser
 from retinue.settings import DEFINITIONS, unknown_variables
 
 Subparsers = argparse._SubParsersAction
 Run = Callable[[argparse.Namespace], int]
+T = TypeVar("T")
 
 
 class Parser(RedactingParser):
@@ -89,6 +92,19 @@ def add_setting_options(parser: argparse.ArgumentParser, exclude: Container[str]
         else:
             metavar = definition.unit.upper() or "VALUE"
             group.add_argument(definition.flag, default=None, metavar=metavar, help=help_text)
+
+
+def option_value(flag: str, text: str, parse: Callable[[object], T]) -> T:
+    """Parse the value of an option. Raises `SettingsError`."""
+    try:
+        return parse(text)
+    except ValueError as error:
+        raise SettingsError(f"{flag}={text} is not allowed: {error}.") from None
+
+
+def given_quorum(text: str | None, flag: str = "--write-quorum") -> int | str | None:
+    """The write quorum of an option, if it was given. Raises `SettingsError`."""
+    return None if text is None else option_value(flag, text, quorum)
 
 
 def given_settings(parsed: argparse.Namespace) -> dict[str, object]:

@@ -6,6 +6,7 @@ import argparse
 import time
 
 from retinue.cli import output
+from retinue.cli.changes import start_node, stop_node
 from retinue.cli.doctor import survivors
 from retinue.cli.doctor.gathering import Survey, survey_home
 from retinue.cli.doctor.reports import Report
@@ -38,7 +39,7 @@ def _recover(parsed: argparse.Namespace) -> int:
     name = home.identity().name
     process.check_startable(home)
     output.note("Looking for the other members.")
-    process.start(home)  # Its report is compared with theirs.
+    start_node(home)  # Its report is compared with theirs.
     survey, own = _checked(home, force=parsed.force)
     if _is_alone(own):
         output.note(f"{name} is the only member already, so nothing was changed.")
@@ -50,11 +51,11 @@ def _recover(parsed: argparse.Namespace) -> int:
     if not parsed.yes:
         _checked(home, force=parsed.force)  # The question may have been open for long.
     is_ours = process.supervisor(home) != "other"
-    process.stop(home)
+    stop_node(home)
     try:
         recovered = recover(home, own.status.cluster_id)
     finally:
-        output.note(process.start(home) if is_ours else "Start the node again with its supervisor.")
+        output.note(start_node(home) if is_ours else "Start the node again with its supervisor.")
     message = (
         f"{name} is now a cluster of one, with {recovered.keys} key{'s' * (recovered.keys != 1)}. On each earlier "
         "member that still exists, run `retinue leave --force`; it can then join like a new machine. The lost "

@@ -18,7 +18,8 @@ from retinue.cli import output
 from retinue.cli.local import add_cluster_options, new_cluster, read_options
 from retinue.cli.options import Subparsers, add_subcommand
 from retinue.cluster import processes
-from retinue.cluster.local import Cluster, NodeStatus
+from retinue.cluster.health import NodeStatus
+from retinue.cluster.local import Cluster
 from retinue.errors import EXIT_DONE, ClusterError, RetinueError
 
 REFRESH_S = 0.25

@@ -192,7 +192,7 @@ class Client:
         )
 
     def status(self) -> dict[str, Any]:
-        """Return `GET /status` of the first node that responds. docs/http.md describes the fields."""
+        """Return `GET /status` of the first node that responds. `retinue.status.Status` describes the fields."""
         return self.request("GET", "/status")
 
     def request(

@@ -7,6 +7,7 @@ shows its end, even if the program or a traceback still refers to the lock.
 
 from __future__ import annotations
 
+import contextlib
 import dis
 import inspect
 import sys
@@ -20,6 +21,22 @@ from typing import Any, TypeVar, cast
 Method = TypeVar("Method", bound=Callable[..., Any])
 
 _WITH_OPCODES = {dis.opmap.get(name) for name in ("BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL")}
+_AWAIT_ENTER = bytes([dis.opmap["GET_AWAITABLE"], 1])
+
+
+def _is_beginning_with(frame: FrameType) -> bool:
+    """Whether a statement is calling `__enter__`, or awaiting `__aenter__`. From 3.14, the call follows the lookup."""
+    code, at = frame.f_code.co_code, frame.f_lasti
+    is_awaiting = _AWAIT_ENTER in (code[at - 4 : at - 2], code[at - 6 : at - 4])  # the latter on 3.12
+    return is_awaiting or not _WITH_OPCODES.isdisjoint(code[max(at - 2, 0) : at + 1 : 2])
+
+
+def _is_bound_to_caller(frame: FrameType) -> bool:
+    """Whether only the caller runs this frame. Any thread may resume a generator that no `with` statement drives."""
+    if not frame.f_code.co_flags & (inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR):
+        return True
+    driver = frame.f_back.f_back if frame.f_back and frame.f_back.f_globals is vars(contextlib) else None
+    return driver is not None and _is_beginning_with(driver) and _is_bound_to_caller(driver)
 
 
 class _Statement:
@@ -27,7 +44,7 @@ class _Statement:
 
     def __init__(self, manager: object, frame: FrameType) -> None:
         self.manager_id = id(manager)
-        self.is_in_generator = bool(frame.f_code.co_flags & (inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR))
+        self.is_bound = _is_bound_to_caller(frame)
         self._on_stack: weakref.ref[Any] | None = None
 
     @property
@@ -94,8 +111,8 @@ class Block:
         return not self._is_closed and (self._statement is None or self._statement.is_running)
 
     def encloses(self, caller: object) -> bool:
-        """Whether the block cannot end while `caller` waits. That of a generator can: any thread may resume it."""
-        is_bound = self._statement is not None and not self._statement.is_in_generator
+        """Whether the block cannot end while `caller` waits."""
+        is_bound = self._statement is not None and self._statement.is_bound
         return is_bound and self.is_open and self.caller() is caller
 
     def close(self) -> None:

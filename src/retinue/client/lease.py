@@ -255,7 +255,7 @@ class Lease:
     # --- releasing ---
 
     def try_end(self, caller: object = None) -> bool:
-        """Stop renewing, and settle whether the lease has lasted. False if another caller has ended it before."""
+        """Stop renewing, and decide whether the lease has lasted. False if another caller has ended it before."""
         self.loss()
         caller = caller or object()
         return self._ended.setdefault("by", caller) is caller

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import itertools
+import os
 import random
 import socket
-from collections.abc import Iterator, Sequence
+from collections import deque
+from collections.abc import Sequence
 from contextlib import closing
 from functools import cache
 
@@ -47,24 +48,54 @@ def next_free_port(host: str, after: int) -> int:
 def free_ports(count: int, host: str = "127.0.0.1") -> list[int]:
     """Return free HTTP ports whose Redis and peer ports are free too.
 
-    While this process lives, no other gets them from this function, even before a node listens there. This process gets
-    a port again only after all others of its block. Raises `ClusterError` if there are not enough.
+    While this process lives, no other gets them from this module, even before a node listens there. This process gets
+    a port again only after all its others. Raises `ClusterError` if there are not enough.
     """
+    found = reserve_ports(count, host)
+    release_ports(found)
+    return found
+
+
+def reserve_ports(count: int, host: str = "127.0.0.1") -> list[int]:
+    """Like `free_ports`, but this process does not get them again before `release_ports`."""
+    if taken_port(host, (0,)) is not None:
+        raise ClusterError(f"Cannot find {count} free ports on {host}: use an address of this machine.")
+    unreserved = _unreserved(os.getpid())
     found: list[int] = []
-    for port in itertools.islice(_own_ports(), BLOCK - 1):
-        if taken_port(host, (port - RESP_PORT_OFFSET, port, port + PEER_PORT_OFFSET)) is None:
-            found.append(port)
-        if len(found) == count:
-            return found
-    raise ClusterError(f"Cannot find {count} free ports on {host}: use an address of this machine, or fewer ports.")
+    taken: list[int] = []
+    try:
+        while len(found) < count:
+            try:
+                port = unreserved.popleft()
+            except IndexError:
+                unreserved.extend(_claim_block())
+                continue
+            is_free = taken_port(host, (port - RESP_PORT_OFFSET, port, port + PEER_PORT_OFFSET)) is None
+            (found if is_free else taken).append(port)
+    except ClusterError:
+        unreserved.extend(found)
+        raise
+    finally:
+        unreserved.extend(taken)
+    return found
+
+
+def release_ports(ports: Sequence[int]) -> None:
+    """Undo `reserve_ports`."""
+    _unreserved(os.getpid()).extend(ports)
 
 
 @cache
-def _own_ports() -> Iterator[int]:
-    """Claim a free block, and cycle through its ports."""
+def _unreserved(pid: int) -> deque[int]:
+    """The ports that this process may hand out, the least recently used first. A forked child claims its own."""
+    return deque()
+
+
+def _claim_block() -> range:
+    """Claim a free block, and return its other ports."""
     bands = range(FREE_FROM + RESP_PORT_OFFSET, FREE_UPTO - PEER_PORT_OFFSET, _BAND_PERIOD)
     blocks = [first for band in bands for first in range(band, band + _BAND, BLOCK)]
-    for first in random.sample(blocks, len(blocks)):
+    for first in random.SystemRandom().sample(blocks, len(blocks)):  # An application may have seeded `random`.
         claim = socket.socket()
         try:
             claim.bind(("127.0.0.1", first))
@@ -72,5 +103,5 @@ def _own_ports() -> Iterator[int]:
             claim.close()
             continue
         claim.detach()  # It stays bound until this process ends.
-        return itertools.cycle(range(first + 1, first + BLOCK))
+        return range(first + 1, first + BLOCK)
     raise ClusterError(f"There are not enough free ports between {FREE_FROM} and {FREE_UPTO}: stop other programs.")

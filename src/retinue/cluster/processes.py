@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import functools
 import os
+import select
 import shutil
 import signal
 import subprocess
 import sys
 import threading
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -22,7 +23,8 @@ import psutil
 
 from retinue.platforms import IS_MACOS
 
-_POLL_S = 0.01
+_POLL_S = 0.003
+_PARENT_POLL_S = 0.25
 _EXIT_TIMEOUT_S = 10.0
 
 
@@ -128,12 +130,23 @@ def send(processes: Sequence[psutil.Process], number: signal.Signals) -> None:
             process.send_signal(number)
 
 
-def wait(processes: Sequence[psutil.Process], timeout_s: float) -> list[psutil.Process]:
-    """Wait for these processes to exit, and return those still alive after `timeout_s`."""
+def wait(
+    processes: Sequence[psutil.Process], timeout_s: float, lasts: Callable[[psutil.Process], bool] = alive
+) -> list[psutil.Process]:
+    """Wait for these processes to exit, or until `lasts` is false. Returns those that remain after `timeout_s`."""
     deadline = time.monotonic() + timeout_s
-    while (remaining := [process for process in processes if alive(process)]) and time.monotonic() < deadline:
+    while (remaining := list(filter(lasts, processes))) and time.monotonic() < deadline:
         time.sleep(_POLL_S)
     return remaining
+
+
+def terminate(processes: Sequence[psutil.Process], timeout_s: float) -> list[psutil.Process]:
+    """Stop these processes, also paused ones, with SIGKILL after `timeout_s`. Returns those that even that leaves."""
+    send(processes, signal.SIGTERM)
+    send(processes, signal.SIGCONT)
+    remaining = wait(processes, timeout_s)
+    send(remaining, signal.SIGKILL)
+    return wait(remaining, _EXIT_TIMEOUT_S)
 
 
 def restore_signals() -> None:
@@ -183,39 +196,43 @@ def raise_open_file_limit(wanted: int = OPEN_FILES) -> int:
 
 
 class Keeper:
-    """A watchdog that stops processes and removes their directory, on `end` or when this program is killed.
+    """A watchdog that stops processes and removes their `folder`, if any, on `end` or when this program is killed.
 
-    A separate process reads pids from a pipe; each line has the full list. The pipe closes however this program exits.
-    That process then sends `signal_name` to each process group. It does not wait for zombies: in a container they may
-    never be reaped.
+    A separate process reads a pipe, on which each line lists all processes. It acts when the pipe closes or has the
+    line "end", or when it gets another parent: a forked child may keep the pipe open. It then sends `signal_name` to
+    each process group. It does not wait for zombies: in a container they may never be reaped.
     """
 
     _PROGRAM = "import sys; from retinue.cluster.processes import _keep; _keep(*sys.argv[1:])"
 
-    def __init__(self, folder: Path, signal_name: str = "KILL") -> None:
-        self._processes: list[psutil.Process] = []
+    def __init__(self, folder: Path | None, signal_name: str = "KILL") -> None:
+        self._processes: dict[psutil.Process, float] = {}
         self._watchdog = subprocess.Popen(
-            [sys.executable, "-Pc", self._PROGRAM, signal_name, str(folder)],
+            [sys.executable, "-Pc", self._PROGRAM, signal_name, str(folder or ""), str(os.getpid())],
+            bufsize=0,
             stdin=subprocess.PIPE,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
             start_new_session=True,  # so that Ctrl-C does not kill it first
-            text=True,
         )
 
     def keep(self, process: psutil.Process) -> None:
         """Watch a process that `spawn` has just started."""
-        self._processes.append(process)
-        self._send_pids()
+        self._processes[process] = started_s(process)
+        self._send_processes()
 
     def release(self, process: psutil.Process) -> None:
         """Forget a process that has exited as intended."""
-        self._processes.remove(process)
-        self._send_pids()
+        del self._processes[process]
+        self._send_processes()
 
-    def _send_pids(self) -> None:
+    def _send_processes(self) -> None:
+        self._send(" ".join(f"{process.pid}:{started}" for process, started in self._processes.items()))
+
+    def _send(self, line: str) -> None:
         assert self._watchdog.stdin is not None
-        print(*(process.pid for process in self._processes), file=self._watchdog.stdin, flush=True)
+        with suppress(BrokenPipeError, ValueError):  # The watchdog was killed, or `end` has closed its pipe.
+            self._watchdog.stdin.write(f"{line}\n".encode())
 
     @property
     def ended(self) -> bool:
@@ -225,19 +242,30 @@ class Keeper:
     def end(self) -> None:
         """Stop the processes, and wait until the cleanup is complete."""
         assert self._watchdog.stdin is not None
+        self._send("end")
         self._watchdog.stdin.close()
-        wait(self._processes, _EXIT_TIMEOUT_S)  # reap them
+        wait(list(self._processes), _EXIT_TIMEOUT_S)  # reap them
         self._watchdog.wait()
 
 
-def _keep(signal_name: str, folder: str) -> None:
+def _keep(signal_name: str, folder: str, parent: str) -> None:
     """The program of a `Keeper`'s process."""
-    lines = sys.stdin.read().splitlines()
+    received = b"\n"
+    while not received.endswith(b"end\n"):
+        is_orphan = os.getppid() != int(parent)
+        if select.select([0], [], [], 0 if is_orphan else _PARENT_POLL_S)[0]:
+            received += os.read(0, 1 << 16) or b"end\n"
+        elif is_orphan:
+            break
     kept = []
-    for pid in map(int, lines[-1].split() if lines else ()):
-        with suppress(psutil.NoSuchProcess):
-            kept.append(psutil.Process(pid))
+    for listed in received.removesuffix(b"end\n").splitlines()[-1].decode().split():
+        pid, started = int(listed.partition(":")[0]), float(listed.partition(":")[2])
+        if process := find(pid, started):
+            kept.append(process)
+        elif psutil.pid_exists(pid):  # Another process has its number by now.
+            continue
         with suppress(ProcessLookupError, PermissionError):  # macOS gives the latter for a group of zombies
             os.killpg(pid, signal.Signals[f"SIG{signal_name}"])
     wait(kept, _EXIT_TIMEOUT_S)
-    shutil.rmtree(folder, ignore_errors=True)
+    if folder:
+        shutil.rmtree(folder, ignore_errors=True)

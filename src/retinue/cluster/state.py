@@ -10,6 +10,7 @@ from pathlib import Path
 import msgspec
 
 from retinue.errors import ClusterError, SettingsError
+from retinue.files import replace_file
 
 STATE_FILE = "cluster.json"
 LOCK_FILE = "cluster.lock"
@@ -67,11 +68,8 @@ def read(data_dir: Path) -> ClusterState | None:
 
 def write(data_dir: Path, state: ClusterState) -> None:
     """Replace the state file atomically. Raises `ClusterError`."""
-    temporary = data_dir / f"{STATE_FILE}.new"
     try:
-        temporary.touch(_FILE_MODE)
-        temporary.write_bytes(msgspec.json.format(msgspec.json.encode(state), indent=2) + b"\n")
-        temporary.replace(data_dir / STATE_FILE)
+        replace_file(data_dir / STATE_FILE, msgspec.json.format(msgspec.json.encode(state), indent=2) + b"\n")
     except OSError as error:
         raise ClusterError(f"{data_dir / STATE_FILE} cannot be written: {error.strerror}.") from None
 

@@ -22,6 +22,9 @@ fills the holes. For each version it takes the entry with the highest accept epo
 ignores entries that a later leader has proved uncommitted. It commits everything it recovered again before it commits
 or exposes anything new. A follower trusts only entries that its current leader has sent and declared committed.
 
+`k` and `N` can change. A change is an entry in the log, and while it is undecided, the quorums of both the old and the
+new configuration apply.
+
 None of this depends on a clock. Time decides only when a message is retransmitted, when a request times out, and when a
 node tries to replace a silent leader. Promises decide whether it may.
 
@@ -67,9 +70,11 @@ Reading order
 6. `waits`: the requests in flight on a leader, and why a strong read needs a round.
 7. `takeover`: from the first link to leadership. `Merge` reconciles what the other nodes hold.
 8. `election`: which node tries to lead, and when. `transfer`: leadership transfer.
-9. `reconfiguration`: changing the write quorum, and admitting a replaced node as a voter.
+9. `reconfiguration`: changing the write quorum, and admitting a replaced node as a voter. `membership` and
+   `member_changes`: adding, removing and replacing members.
 10. `replica`: a node's role, its durable state, and what a read may return.
 11. `standing`: how a node finds that it is not the member that it takes itself for.
+12. `compaction`: checkpoints. `origin`: the first version of a restored cluster. `idle`: when few ticks are enough.
 
 Non-goals
 ---------

@@ -175,10 +175,10 @@ class Follower:
         for entry in message.entries:
             if log.trusted < entry.version <= horizon:
                 accepted.append(entry.version)
-                renewed = entry if entry.epoch == message.epoch else self.as_accepted(entry, message.epoch)
-                if log.above.get(entry.version) != renewed:
-                    log.accept(renewed)
-                    fresh.append(renewed)
+                in_epoch = entry if entry.epoch == message.epoch else self.as_accepted(entry, message.epoch)
+                if log.above.get(entry.version) != in_epoch:
+                    log.accept(in_epoch)
+                    fresh.append(in_epoch)
         replica.save_entries(fresh, [], message.epoch, message.start)
         self._extend_contiguous()
         self._advance(sender, message.commit)
@@ -208,7 +208,7 @@ class Follower:
             entry = log.above.get(log.trusted + 1)
             if entry is None or not self.may_trust(entry):
                 break
-            log.settle()
+            log.trust_next()
             self._compare(sender)
         if log.trusted > before:
             self.contiguous = max(self.contiguous, log.trusted)

@@ -5,7 +5,7 @@ needs the write quorum of the old roster and of the new one. Around that entry:
 
 * *Copy first.* A new member is only in the leader's memory until it has caught up, so a wrong address changes nothing.
 * *Cover.* The entry gets its version when the write quorum of the new roster holds all that was assigned before.
-* *Settle.* The change is reported when that quorum trusts the entry. No take-over needs the old roster from then on.
+* *Propagate.* The change is reported when that quorum trusts the entry. Then no take-over needs the old roster.
 
 A replacement keeps the name. The leader dials the new location, and treats the node there like a new disk: the entry
 that admits it carries the location. Several may wait at once, so that an accepted loss can admit them together.
@@ -19,6 +19,7 @@ The simulator's mutants override methods of `MemberChanges`, to show that the te
 from __future__ import annotations
 
 from collections.abc import Iterable
+from operator import attrgetter
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -55,13 +56,13 @@ class MemberChanges:
         self.joining: Newcomer | None = None
         """The node to add, until its entry is proposed."""
         self.replacing: dict[str, Newcomer] = {}
-        self.settling: tuple[int, float] | None = None
-        """The call id and deadline of a change that is trusted, but not settled."""
+        self.propagating: tuple[int, float] | None = None
+        """The call id and deadline of a change that is trusted here, but not yet by the write quorum."""
 
     @property
     def is_busy(self) -> bool:
         """Whether a request waits here."""
-        return bool(self.joining or self.replacing or self.settling)
+        return bool(self.joining or self.replacing or self.propagating)
 
     # --- requests ---
 
@@ -102,7 +103,7 @@ class MemberChanges:
             return Reason.STILL_ANSWERS if progress.reachable or is_other else None
         if not leadership.recovered:
             return Reason.RECOVERING
-        if self.is_busy or reconfiguration.change or leadership.transfer.transferee or not self.is_settled():
+        if self.is_busy or reconfiguration.change or leadership.transfer.transferee or not self.is_propagated():
             return Reason.BUSY
         if not request.name and self._next_number >= MAX_MEMBERS:
             return Reason.NO_NUMBER_LEFT
@@ -146,13 +147,13 @@ class MemberChanges:
     # --- progress ---
 
     def advance(self) -> None:
-        """Report the changes that have settled, and propose the next one. No other change may be in flight."""
+        """Report the changes that have propagated, and propose the next one. No other change may be in flight."""
         reconfiguration, joining = self.reconfiguration, self.joining
-        if not self.leadership.recovered or not self.is_settled():
+        if not self.leadership.recovered or not self.is_propagated():
             return
         trusted = reconfiguration.trusted
-        if self.settling is not None:
-            (call_id, _), self.settling = self.settling, None
+        if self.propagating is not None:
+            (call_id, _), self.propagating = self.propagating, None
             reconfiguration.report(call_id, self.leadership.log.configuration_version)
         for name, each in list(self.replacing.items()):
             if _votes(each.progress) and trusted.roster.get(name) == each.progress.new_location:
@@ -188,12 +189,14 @@ class MemberChanges:
             self.reconfiguration.admit_connected(None)
             leadership.recount()
 
-    def is_settled(self) -> bool:
+    def is_propagated(self) -> bool:
         """Whether the write quorum trusts the roster in force."""
         trusted, version = self.reconfiguration.trusted, self.leadership.log.configuration_version
         followers = [self.leadership.progress[name] for name in self.reconfiguration.followers_in(trusted)]
         informed = sum(progress.voter and progress.trusted >= version for progress in followers)
         return not trusted.roster or informed >= trusted.write_quorum
+
+    is_settled, settling = is_propagated, property(attrgetter("propagating"))  # the earlier names
 
     def tick(self) -> None:
         """Enforce the timeouts, and stop replicating to nodes that are not needed and have nothing to learn."""
@@ -207,8 +210,8 @@ class MemberChanges:
             self._give_up(self.joining, Reason.NO_QUORUM)
         if leadership.accept_loss and leadership.call_id is None:
             self._admit_after_loss()
-        if self.settling is not None and now >= self.settling[1]:
-            self._end_settling(Reason.TIMEOUT)
+        if self.propagating is not None and now >= self.propagating[1]:
+            self._end_propagating(Reason.TIMEOUT)
         if self.is_busy:
             self.reconfiguration.advance()
         for name, progress in list(leadership.progress.items()):
@@ -221,7 +224,7 @@ class MemberChanges:
         """End of the leadership: the operator asks the next leader again."""
         for each in self._newcomers():
             self._give_up(each, reason)
-        self._end_settling(reason)
+        self._end_propagating(reason)
 
     def _newcomers(self) -> list[Newcomer]:
         return [*self.replacing.values(), *filter(None, [self.joining])]
@@ -240,7 +243,7 @@ class MemberChanges:
         if self.replacing.pop(newcomer.progress.name, None) is None:
             self.joining = None
 
-    def _end_settling(self, reason: Reason) -> None:
-        if self.settling is not None:
-            (call_id, _), self.settling = self.settling, None
+    def _end_propagating(self, reason: Reason) -> None:
+        if self.propagating is not None:
+            (call_id, _), self.propagating = self.propagating, None
             self.leadership.reply(call_id, Result(Outcome.UNKNOWN, reason, self.leadership.log.configuration_version))

@@ -231,8 +231,8 @@ class Reconfiguration:
         was_joint = self.is_joint
         self._reconsider()
         if done is not None and done.call_id is not None:
-            if was_joint and not self.members.is_settled():
-                self.members.settling = done.call_id, done.deadline
+            if was_joint and not self.members.is_propagated():
+                self.members.propagating = done.call_id, done.deadline
             else:
                 self.report(done.call_id, entry.version)
 

@@ -87,7 +87,7 @@ class Merge:
         for version in range(self.base + 1, max(found, default=self.base) + 1):
             alive = [entry for entry in found.get(version, ()) if not self.is_ghost(entry)]
             chosen.append(self.choose(alive) if alive else self.fill(version))
-        return self.renew(self.one_version_per_request(chosen))
+        return self.reaccept(self.one_version_per_request(chosen))
 
     def is_ghost(self, entry: Entry) -> bool:
         """Whether a later epoch proves that no leader ever committed this entry."""
@@ -132,9 +132,11 @@ class Merge:
                     repeated.add(entry.version)
         return [self.fill(entry.version) if entry.version in repeated else entry for entry in entries]
 
-    def renew(self, entries: list[Entry]) -> list[Entry]:
+    def reaccept(self, entries: list[Entry]) -> list[Entry]:
         """The same entries, accepted in the new epoch."""
         return [msgspec.structs.replace(entry, epoch=self.epoch) for entry in entries]
+
+    renew = reaccept  # the earlier name
 
 
 class Mode(enum.Enum):

@@ -25,7 +25,7 @@ HEADERS = {**PAGE_HEADERS, "x-content-type-options": "nosniff", "cache-control":
 """Headers of every response."""
 
 
-class Guard:
+class AccessMiddleware:
     """ASGI middleware that checks each request, and sets `scope["has_token"]` if it is authenticated.
 
     `port` is the port that browsers connect to.

@@ -28,7 +28,7 @@ ACTIONS: dict[str, Callable[[Cluster, str, Mapping[str, Any]], object]] = {
     "resume": lambda cluster, name, _: cluster.resume(name),
     # Not `Cluster.start`: a node in quarantine never becomes healthy.
     "start": lambda cluster, name, _: cluster.launch([name]),
-    "renew": lambda cluster, name, _: cluster.renew(name),
+    "wipe": lambda cluster, name, _: cluster.wipe(name),
     "cut": lambda cluster, name, _: cluster.cut_off(name),
     "heal": lambda cluster, name, _: cluster.heal(name),
     "promote": _promote,
@@ -39,12 +39,14 @@ DONE = {
     "pause": "was paused",
     "resume": "goes on",
     "start": "was started",
-    "renew": "was started without its data",
+    "wipe": "was started without its data",
     "cut": "was cut off",
     "heal": "is connected again",
     "promote": "was promoted",
 }
 """The text of the note that follows each action."""
+
+ACTIONS["renew"], DONE["renew"] = ACTIONS["wipe"], DONE["wipe"]  # the earlier name, which the page sends
 
 
 async def perform(cluster: Cluster, name: str, action: str, body: Mapping[str, Any]) -> dict[str, Any]:

@@ -14,7 +14,7 @@ from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 
 from retinue.dashboard import actions
-from retinue.dashboard.access import Guard
+from retinue.dashboard.access import AccessMiddleware
 from retinue.dashboard.load import MAX_RATE
 from retinue.errors import BadRequest, Forbidden, InvalidValue, MethodNotAllowed, NotFound, RetinueError, TooLarge
 from retinue.http.responses import EVENTS, JsonResponse, problem
@@ -25,8 +25,8 @@ if TYPE_CHECKING:
 
     from retinue.cluster.local import Cluster
     from retinue.dashboard.events import Events
-    from retinue.dashboard.load import Load
-    from retinue.dashboard.nodes import Nodes
+    from retinue.dashboard.load import LoadGenerator
+    from retinue.dashboard.nodes import PolledNodes
     from retinue.dashboard.restore import ConfigRestorer
     from retinue.dashboard.writes import Writes
 
@@ -40,16 +40,16 @@ FORWARDED = ("content-type", "if-match", "if-none-match", "idempotency-key")
 class Dashboard:
     """The dashboard's route handlers and their dependencies."""
 
-    nodes: Nodes
+    nodes: PolledNodes
     writes: Writes
-    load: Load
+    load: LoadGenerator
     restorer: ConfigRestorer
     events: Events
     cluster: Cluster | None
     """The processes that actions apply to; `None` if actions are not allowed."""
 
     def app(self, *, port: int, token: str, closed: bool) -> Starlette:
-        """Build the ASGI application; see `Guard` for the arguments."""
+        """Build the ASGI application; see `AccessMiddleware` for the arguments."""
         forwarded = {
             "/kv": ["GET"],
             "/kv/{key:path}": ["GET", "PUT", "DELETE"],
@@ -66,7 +66,7 @@ class Dashboard:
         data = frozenset(route.path.split("/")[1] for route in routes)
         return Starlette(
             routes=[*routes, Mount("/", StaticFiles(directory=PAGE, html=True))],
-            middleware=[Middleware(Guard, port=port, token=token, data=data, closed=closed)],
+            middleware=[Middleware(AccessMiddleware, port=port, token=token, data=data, closed=closed)],
             exception_handlers={RetinueError: _handle_error, HTTPException: _handle_http_exception},
         )
 

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from starlette.types import Receive, Scope, Send
 
     from retinue.client.pool import Pools
-    from retinue.dashboard.nodes import Node, Nodes
+    from retinue.dashboard.nodes import PolledNode, PolledNodes
     from retinue.dashboard.ticks import Ticks
     from retinue.dashboard.writes import Writes
 
@@ -45,7 +45,7 @@ class Events:
     """Subscribes to the leader's events while there are viewers, and relays them."""
 
     def __init__(
-        self, pools: Pools, nodes: Nodes, writes: Writes, ticks: Ticks, *, page: str, can: Sequence[Ability]
+        self, pools: Pools, nodes: PolledNodes, writes: Writes, ticks: Ticks, *, page: str, can: Sequence[Ability]
     ) -> None:
         self._pools = pools
         self._nodes = nodes
@@ -104,7 +104,7 @@ class Events:
                 self._nodes.poll_soon()
             await asyncio.sleep(TICK_S)
 
-    async def _follow(self, leader: Node) -> None:
+    async def _follow(self, leader: PolledNode) -> None:
         """Relay this leader's events until it loses leadership or no viewer is left."""
         stream, parser = AsyncEventStream(self._pools), EventParser()
         request = Request(

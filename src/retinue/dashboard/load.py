@@ -28,7 +28,7 @@ PAUSE_S = 0.1
 KEYS = tuple(PAINTED)
 
 
-class Load:
+class LoadGenerator:
     """Writes `rate` times a second."""
 
     def __init__(self, writes: Writes) -> None:

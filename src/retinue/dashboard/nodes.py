@@ -21,7 +21,7 @@ POLL_TIMEOUT_S = 1.0
 
 
 @dataclass(eq=False)
-class Node:
+class PolledNode:
     """The last polled state of one node."""
 
     name: str
@@ -44,7 +44,7 @@ class Node:
         return self.status.get("role") == "leader"
 
 
-class Nodes:
+class PolledNodes:
     """All nodes of a cluster. `watch` polls them periodically, `poll` once."""
 
     def __init__(self, pools: Pools, urls: Mapping[str, str], cluster: Cluster | None = None) -> None:
@@ -52,19 +52,19 @@ class Nodes:
         self._pools = pools
         self._cluster = cluster
         """The nodes' processes, if they run on this machine."""
-        self._nodes = [Node(name, url) for name, url in urls.items()]
+        self._nodes = [PolledNode(name, url) for name, url in urls.items()]
 
-    def __iter__(self) -> Iterator[Node]:
+    def __iter__(self) -> Iterator[PolledNode]:
         return iter(self._nodes)
 
     @property
-    def leader(self) -> Node | None:
+    def leader(self) -> PolledNode | None:
         """The leader. A partitioned old leader may still claim the role, so the highest epoch wins."""
         leading = [node for node in self if node.leads]
         return max(leading, key=lambda node: int(node.status["epoch"]), default=None)
 
     @property
-    def any(self) -> Node | None:
+    def any(self) -> PolledNode | None:
         """Any node that responds."""
         return next((node for node in self if node.status), None)
 
@@ -74,7 +74,7 @@ class Nodes:
         reasons = (node.refusal or node.status.get("no_leader") for node in self)
         return next((str(reason) for reason in reasons if reason), None)
 
-    def state(self, node: Node) -> State:
+    def state(self, node: PolledNode) -> State:
         """The state of a node, as far as it is known without the leader."""
         if self._cluster is not None and node.pid is None:
             return "down"
@@ -90,7 +90,7 @@ class Nodes:
     async def watch(self, watched: Callable[[], bool]) -> None:
         """Poll all nodes until cancelled; an unresponsive node does not delay the others."""
         async with asyncio.TaskGroup() as group:
-            tasks: dict[Node, asyncio.Task[None]] = {}
+            tasks: dict[PolledNode, asyncio.Task[None]] = {}
             while True:
                 self._follow_members()
                 for node in tasks.keys() - set(self):
@@ -104,7 +104,7 @@ class Nodes:
         if (cluster := self._cluster) is not None:
             with suppress(ClusterError):
                 cluster.reload()
-            nodes = (Node(name, cluster.url(name)) for name in cluster.names)
+            nodes = (PolledNode(name, cluster.url(name)) for name in cluster.names)
             known = {(node.name, node.url): node for node in self}
             self._nodes = [known.get((node.name, node.url), node) for node in nodes]
 
@@ -117,7 +117,7 @@ class Nodes:
         for node in self:
             node.wake.set()
 
-    async def _watch(self, node: Node, watched: Callable[[], bool]) -> None:
+    async def _watch(self, node: PolledNode, watched: Callable[[], bool]) -> None:
         wake = node.wake
         while True:
             wake.clear()
@@ -126,7 +126,7 @@ class Nodes:
                 async with asyncio.timeout(POLL_S if watched() else IDLE_POLL_S):
                     await wake.wait()
 
-    async def _poll_node(self, node: Node) -> None:
+    async def _poll_node(self, node: PolledNode) -> None:
         if self._cluster is not None:
             if node.name not in self._cluster.names:
                 return

@@ -7,25 +7,24 @@ reconnects.
 from __future__ import annotations
 
 import os
-import signal
 import time
 from pathlib import Path
 
 import msgspec
 
 from retinue.cluster import processes
-from retinue.cluster.local import read_end
+from retinue.cluster.logs import read_end
 from retinue.errors import ClusterError
+from retinue.files import replace_file
 
 RECORD_FILE = "dashboard.json"
 LOG_FILE = "dashboard.log"
 START_TIMEOUT_S = 20.0
 STOP_TIMEOUT_S = 5.0
 _POLL_S = 0.02
-_FILE_MODE = 0o600
 
 
-class Record(msgspec.Struct, frozen=True):
+class DashboardRecord(msgspec.Struct, frozen=True):
     """The contents of `RECORD_FILE`: how to reach a dashboard and find its process."""
 
     port: int
@@ -42,26 +41,23 @@ class Record(msgspec.Struct, frozen=True):
         return f"http://127.0.0.1:{self.port}/#token={self.token}"
 
 
-def read(data_dir: Path) -> Record | None:
+def read(data_dir: Path) -> DashboardRecord | None:
     """Read the record in this directory; `None` if it is missing or unreadable."""
     try:
-        return msgspec.json.decode((data_dir / RECORD_FILE).read_bytes(), type=Record)
+        return msgspec.json.decode((data_dir / RECORD_FILE).read_bytes(), type=DashboardRecord)
     except (OSError, msgspec.MsgspecError):
         return None
 
 
-def write(data_dir: Path, record: Record) -> None:
+def write(data_dir: Path, record: DashboardRecord) -> None:
     """Replace the record atomically. Raises `ClusterError`."""
-    new = data_dir / f"{RECORD_FILE}.new"
     try:
-        new.touch(_FILE_MODE)
-        new.write_bytes(msgspec.json.encode(record) + b"\n")
-        new.replace(data_dir / RECORD_FILE)
+        replace_file(data_dir / RECORD_FILE, msgspec.json.encode(record) + b"\n")
     except OSError as error:
         raise ClusterError(f"{data_dir / RECORD_FILE} cannot be written: {error.strerror}.") from None
 
 
-def running(data_dir: Path) -> Record | None:
+def running(data_dir: Path) -> DashboardRecord | None:
     """The dashboard that runs for the cluster in this directory; `None` if none does."""
     record = read(data_dir)
     process = processes.find(record.pid, record.started_s) if record is not None and record.pid else None
@@ -70,7 +66,7 @@ def running(data_dir: Path) -> Record | None:
     return record
 
 
-def start(data_dir: Path) -> Record:
+def start(data_dir: Path) -> DashboardRecord:
     """Start a dashboard with `--allow-faults`, unless one is running. Raises `ClusterError`."""
     if (found := running(data_dir)) is not None:
         return found
@@ -96,8 +92,5 @@ def stop(data_dir: Path) -> bool:
     process = processes.find(record.pid, record.started_s) if record is not None else None
     if process is None:
         return False
-    for number in (signal.SIGTERM, signal.SIGKILL):
-        processes.send([process], number)
-        if not processes.wait([process], STOP_TIMEOUT_S):
-            break
+    processes.terminate([process], STOP_TIMEOUT_S)
     return True

@@ -24,9 +24,9 @@ from retinue.dashboard import process
 from retinue.dashboard.access import HEADERS
 from retinue.dashboard.app import Dashboard
 from retinue.dashboard.events import Events
-from retinue.dashboard.load import Load
-from retinue.dashboard.nodes import Nodes
-from retinue.dashboard.process import Record
+from retinue.dashboard.load import LoadGenerator
+from retinue.dashboard.nodes import PolledNodes
+from retinue.dashboard.process import DashboardRecord
 from retinue.dashboard.restore import ConfigRestorer
 from retinue.dashboard.ticks import Ticks
 from retinue.dashboard.writes import Writes
@@ -43,7 +43,7 @@ RESTART_DELAY_S = 2
 
 
 @dataclass(frozen=True)
-class Plan:
+class DashboardOptions:
     """Options of a dashboard server."""
 
     urls: Mapping[str, str]
@@ -66,7 +66,7 @@ class _Server(uvicorn.Server):
         yield
 
 
-def run(plan: Plan, announce: Callable[[str], None]) -> None:
+def run(plan: DashboardOptions, announce: Callable[[str], None]) -> None:
     """Serve until a signal arrives or the cluster stops. `announce` is called with the URL to open.
 
     Raises `SettingsError` if the port is in use.
@@ -78,7 +78,7 @@ def run(plan: Plan, announce: Callable[[str], None]) -> None:
     # Open pages send the old token to whatever program has the old port now.
     token = previous.token if previous is not None and previous.port == port else secrets.token_urlsafe()
     own = psutil.Process()
-    record = Record(port, token, own.pid, processes.started_s(own), plan.allow_faults)
+    record = DashboardRecord(port, token, own.pid, processes.started_s(own), plan.allow_faults)
     with listener, asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         if plan.cluster is not None:
             process.write(plan.cluster.data_dir, record)
@@ -86,7 +86,7 @@ def run(plan: Plan, announce: Callable[[str], None]) -> None:
         runner.run(_serve(plan, record, listener))
 
 
-def _listen(plan: Plan, previous: Record | None) -> socket.socket:
+def _listen(plan: DashboardOptions, previous: DashboardRecord | None) -> socket.socket:
     """Listen on the requested port; by default on the previous one, or the first free port from 7900."""
     if plan.published_port is not None:
         return socket.create_server(("0.0.0.0", plan.port or PORT))  # noqa: S104 - published on loopback
@@ -100,13 +100,13 @@ def _listen(plan: Plan, previous: Record | None) -> socket.socket:
     raise SettingsError(f"--port={plan.port} is in use: stop the program that uses it, or give another one.")
 
 
-async def _serve(plan: Plan, record: Record, listener: socket.socket) -> None:
+async def _serve(plan: DashboardOptions, record: DashboardRecord, listener: socket.socket) -> None:
     token = tokens.from_environment()
     pools = Pools(token, trust=Trust(plan.cluster.ca_file if plan.cluster else None))
-    nodes = Nodes(pools, plan.urls, plan.cluster)
+    nodes = PolledNodes(pools, plan.urls, plan.cluster)
     await nodes.poll()
     writes = Writes(pools, nodes)
-    load = Load(writes)
+    load = LoadGenerator(writes)
     restorer = ConfigRestorer(writes)
     controlled = plan.cluster if plan.allow_faults else None
     can: list[Ability] = ["load"] if controlled is None else ["load", "processes", "promote"]
@@ -172,10 +172,10 @@ async def _supervise(loop: Callable[[], Awaitable[None]]) -> None:
             await asyncio.sleep(RESTART_DELAY_S)
 
 
-async def _stop_with_cluster(cluster: Cluster, record: Record, stop: Callable[[], None]) -> None:
+async def _stop_with_cluster(cluster: Cluster, record: DashboardRecord, stop: Callable[[], None]) -> None:
     """Stop when the cluster has stopped, or another dashboard has replaced this one.
 
-    Two consecutive polls must agree, because the only running node may be briefly down while it is renewed.
+    Two consecutive polls must agree, because the only running node may be briefly down while it is wiped.
     """
     over = 0
     while over < 2:

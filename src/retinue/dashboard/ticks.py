@@ -18,8 +18,8 @@ from retinue.live.events import CELLS, Latencies, NodeState, Rules, Tally, TickE
 if TYPE_CHECKING:
     from collections.abc import Container
 
-    from retinue.dashboard.load import Load
-    from retinue.dashboard.nodes import Node, Nodes
+    from retinue.dashboard.load import LoadGenerator
+    from retinue.dashboard.nodes import PolledNode, PolledNodes
     from retinue.dashboard.writes import Writes
 
 NO_KEYS = "0" * (CELLS // 4)
@@ -33,7 +33,7 @@ def now_ms() -> float:
 class Ticks:
     """Completes the ticks of successive leaders, and generates ticks while there is none."""
 
-    def __init__(self, nodes: Nodes, writes: Writes, load: Load) -> None:
+    def __init__(self, nodes: PolledNodes, writes: Writes, load: LoadGenerator) -> None:
         self._nodes = nodes
         self._writes = writes
         self._load = load
@@ -95,7 +95,7 @@ class Ticks:
             load=self._load.rate,
         )
 
-    def _node(self, node: Node, seen: NodeState | None) -> NodeState:
+    def _node(self, node: PolledNode, seen: NodeState | None) -> NodeState:
         """A node's state as the dashboard sees it; if that is "up", as the leader sees it (`seen`)."""
         state = self._nodes.state(node)
         if state == "up" and seen is not None:

@@ -17,7 +17,7 @@ from typing import Any
 from retinue.client.exchange import NotSent, Response, ResponseLost, explained
 from retinue.client.pool import Pools
 from retinue.dashboard.access import READING
-from retinue.dashboard.nodes import Node, Nodes
+from retinue.dashboard.nodes import PolledNode, PolledNodes
 from retinue.errors import NoLeader, NotLeader
 from retinue.live.canvas import PAINTED
 
@@ -28,7 +28,7 @@ WRITING = frozenset(("PUT", "DELETE"))
 class Writes:
     """Sends requests to the leader, and counts the write outcomes that no leader can count."""
 
-    def __init__(self, pools: Pools, nodes: Nodes) -> None:
+    def __init__(self, pools: Pools, nodes: PolledNodes) -> None:
         self.refused = 0
         """Writes that reached no leader."""
         self.unknown = 0
@@ -89,7 +89,7 @@ class Writes:
             self._acknowledged[key] = version
             self.lost_keys.discard(key)
 
-    async def check(self, leader: Node) -> None:
+    async def check(self, leader: PolledNode) -> None:
         """Check every recorded write on a new leader, and count those that it lacks as lost."""
         async with self._checking:
             status = leader.status
@@ -107,7 +107,7 @@ class Writes:
                     self.lost_keys.add(key)
                     del self._acknowledged[key]
 
-    async def _has(self, leader: Node, key: str, version: int) -> bool:
+    async def _has(self, leader: PolledNode, key: str, version: int) -> bool:
         """Whether this version is still a write of this key. Compacted history is final, so it counts."""
         response = await self._pools.at(leader.url).request("GET", f"/writes/{version}", timeout_s=TIMEOUT_S)
         return response.status != 404 and (

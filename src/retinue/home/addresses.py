@@ -6,7 +6,7 @@ import errno
 import re
 import socket
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Any
 
 from retinue.core.quorum import is_member_name
@@ -75,16 +75,17 @@ def _routed_from(targets: tuple[str, ...]) -> str:
 
 def _listening_host(address: str) -> str:
     """The address itself if this machine has it. Behind NAT, or under a DNS name, every address."""
-    if is_loopback(address):
-        return address
-    if is_ip_address(address):
-        try:
-            listen(address, 0).close()
-        except OSError:
-            pass
-        else:
-            return address
-    return wildcard_for(address)
+    return address if is_loopback(address) or (is_ip_address(address) and is_own(address)) else wildcard_for(address)
+
+
+def is_own(address: str) -> bool:
+    """Whether this machine has this IP address, or the one to which this name resolves."""
+    with suppress(OSError, UnicodeError):
+        for *_, found in socket.getaddrinfo(address, None, type=socket.SOCK_STREAM):
+            with suppress(OSError):
+                listen(str(found[0]), 0).close()
+                return True
+    return False
 
 
 def wildcard_for(address: str) -> str:

@@ -11,15 +11,16 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import msgspec
-import psutil
 
 from retinue import tokens
 from retinue.cluster.processes import interruptible
 from retinue.errors import DataDirError, SettingsError
+from retinue.files import remove_leftover, replace_file
 from retinue.home import aside
 from retinue.parsing import cleaned, join_address, path
-from retinue.platforms import IS_WINDOWS, sync_path
-from retinue.settings import Settings, collect, load
+from retinue.platforms import IS_WINDOWS
+from retinue.settings import HOME_IDENTITY_FILE, Settings, collect, load
+from retinue.tls import secret_files
 
 HOME_VARIABLE = "RETINUE_HOME"
 ROOT_HOME = Path("/var/lib/retinue")
@@ -36,8 +37,6 @@ NEW_SETTINGS = {
 
 _UNFINISHED = ".retinue-unfinished"
 """Marks a directory whose other entries an interrupted `creating` has left. No user's file may have this name."""
-_NEW = ".new"
-_PID_DIGITS = 7
 
 
 class Identity(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -74,7 +73,7 @@ class Home:
     @property
     def identity_file(self) -> Path:
         """Written last: a directory is a home once it has this file."""
-        return self.path / "node.json"
+        return self.path / HOME_IDENTITY_FILE
 
     @property
     def secret_file(self) -> Path:
@@ -84,7 +83,7 @@ class Home:
     @property
     def ca_file(self) -> Path:
         """The cluster's CA certificates. The node keeps them up to date."""
-        return self.path / "ca.pem"
+        return self.path / secret_files.CA_FILE
 
     @property
     def members_file(self) -> Path:
@@ -123,6 +122,11 @@ class Home:
         try:
             return msgspec.json.decode(self.identity_file.read_bytes(), type=Identity)
         except (FileNotFoundError, NotADirectoryError):
+            if self.is_unfinished():
+                raise SettingsError(
+                    f"{self.path} is not complete: wait for the `retinue init`, `join` or `restore` that makes it, or "
+                    "repeat that if it was interrupted."
+                ) from None
             raise SettingsError(f"{self.path} is not a node's home: run `retinue init` or `retinue join`.") from None
         except OSError as error:
             raise SettingsError(f"{self.path} cannot be read ({error.strerror}): run this as its owner.") from None
@@ -168,27 +172,33 @@ class Home:
 
     def write(self, file: Path, content: str | bytes) -> None:
         """Replace a file atomically and durably, with mode 0600. Raises `DataDirError`."""
-        new = file.with_name(f"{file.name}.{os.getpid()}{_NEW}")
         try:
-            new.touch(0o600)
-            new.write_bytes(content.encode() if isinstance(content, str) else content)
-            sync_path(new)
-            new.replace(file)
-            sync_path(self.path)
+            replace_file(file, content.encode() if isinstance(content, str) else content)
         except OSError as error:
             raise DataDirError(f"{file} cannot be written ({error.strerror}): check its disk.") from None
-        finally:
-            with suppress(OSError):
-                new.unlink()
+
+    def set_data_aside(self) -> Path | None:
+        """Set the stopped node's data aside, and return where it is. Raises `DataDirError`."""
+        from retinue.storage.directory import DATABASE_NAME  # not at the top: Windows has no store
+
+        return aside.set_aside(self.data_dir, DATABASE_NAME)
 
     def remove_strays(self) -> None:
-        """Delete what commands that were killed have left in a complete home."""
+        """Delete what killed processes have left in a complete home."""
         with suppress(OSError):
             (self.path / _UNFINISHED).unlink(missing_ok=True)
-            for file in self.path.glob(f"*.*{_NEW}"):
-                pid = file.suffixes[-2][1:]
-                if pid.isdecimal() and len(pid) <= _PID_DIGITS and not psutil.pid_exists(int(pid)):
-                    file.unlink()
+            for file in (
+                self.settings_file,
+                self.identity_file,
+                self.secret_file,
+                secret_files.rotation_file(self.secret_file),
+                self.ca_file,
+                self.members_file,
+                self.member_name_file,
+            ):
+                remove_leftover(file)
+                for leftover in self.path.glob(f"{file.name}.[0-9]*.new"):  # as earlier releases named it
+                    leftover.unlink()
 
     @contextmanager
     def creating(self) -> Iterator[None]:

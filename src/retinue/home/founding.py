@@ -15,7 +15,7 @@ from retinue import tokens
 from retinue.errors import RetinueError
 from retinue.home.addresses import check_ports
 from retinue.home.files import NEW_SETTINGS, Home, Identity
-from retinue.node.members import members_of
+from retinue.node.driver.addresses import members_of
 from retinue.node.node import Node
 from retinue.server import open_store
 from retinue.settings import Settings

@@ -40,7 +40,7 @@ _TICKET = re.compile(
     rf"{_GAP}/({_HEX}{{64}}){_GAP}\.({_HEX}{{32}})(?!\w)",
     re.ASCII,
 )
-_HOST_AFTER_JOIN = re.compile(r"\bretinue[\s>]+join\s[\s>]*+(\w[\w.\s>\\-]{0,300})(?=:)")
+_HOST_AFTER_JOIN = re.compile(r"\bretinue[\s>]+join\s[\s>]*+(\w(?:[\w.-]|[ \\\r]*+\n[ \t>]*+){0,300})(?=:)")
 _PASTED_CHARACTERS = 1 << 16
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import shlex
-import signal
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -15,12 +14,13 @@ import psutil
 
 from retinue.client.blocking import call
 from retinue.cluster import processes
-from retinue.cluster.local import read_end
+from retinue.cluster.logs import read_end
 from retinue.errors import ClusterError, DataDirError, SettingsError, Unreachable
 from retinue.home import addresses, systemd
 from retinue.home.files import Home, default_home, locked
 from retinue.parsing import join_address
 
+START_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 30.0
 _POLL_S = 0.03
 _PROBE_TIMEOUT_S = 2.0
@@ -123,24 +123,46 @@ def start(home: Home, *, background: bool = False, as_unit: bool = False) -> str
     """Start the node unless it runs, and wait until it listens. Returns a sentence on how it runs.
 
     It keeps its supervisor, unless `background` or `as_unit` chooses one. A new node gets a unit if that is possible.
+    Raises `ClusterError` if the node exits, or does not listen within `START_TIMEOUT_S`; it then keeps running.
     """
     url = own_url(home)  # An invalid setting is reported here, not in a log.
+    deadline_s = time.monotonic() + START_TIMEOUT_S
     if (process := running(home)) is not None:
         how = f"It was already running (pid {process.pid})."
     else:
         check_startable(home, background=background, as_unit=as_unit)
         if as_unit or (not background and supervisor(home) != "background" and systemd.is_available()):
-            return systemd.start(home)
+            how = systemd.start(home, START_TIMEOUT_S)
+            if time.monotonic() >= deadline_s and not _listens(home, url):
+                raise _not_listening(home)
+            return how
         systemd.uninstall(home)
         command = [*processes.RETINUE, "serve", "--home", str(home.path)]
         process = processes.spawn(command, os.environ, home.log_file)
         how = f"It runs in the background (pid {process.pid}); after a reboot, run `{command_for(home, 'start')}`."
-    while not (home.ca_file.exists() and _listens(home, url)):
+    while not (_listens(home, url) and running(home) in (None, process)):
         if not processes.alive(process):
-            last = read_end(home.log_file, 1)[0] if home.log_file.exists() else []
-            raise ClusterError(f"The node did not start; see {home.log_file}. {' '.join(last)}".rstrip())
+            if (process := running(home)) is None:
+                last = " ".join(read_end(home.log_file, 1)[0] if home.log_file.exists() else [])
+                raise ClusterError(
+                    f"The node did not start; see {home.log_file}. {last.removeprefix('retinue: ')}".rstrip()
+                )
+            how = f"Another command has started it (pid {process.pid})."
+        elif time.monotonic() >= deadline_s:
+            raise _not_listening(home)
         time.sleep(_POLL_S)
     return how
+
+
+def _not_listening(home: Home) -> ClusterError:
+    late = f"{home.identity().name} did not respond within {START_TIMEOUT_S:g} s, and is left running."
+    with suppress(psutil.Error):
+        if (process := running(home)) is not None and process.status() == psutil.STATUS_STOPPED:
+            return ClusterError(f"{late} It is paused: run `kill -CONT {process.pid}`, then this command again.")
+    return ClusterError(
+        f"{late} It may still be loading its data: `{command_for(home, 'logs')}` shows how far it is, and "
+        f"`{command_for(home, 'start')}` goes on waiting."
+    )
 
 
 def command_for(home: Home, subcommand: str) -> str:
@@ -150,7 +172,8 @@ def command_for(home: Home, subcommand: str) -> str:
 
 def _listens(home: Home, url: str) -> bool:
     with suppress(Unreachable):
-        return call(url, "GET", "/livez", ca=home.ca_file, timeout_s=_PROBE_TIMEOUT_S).status == 200
+        if home.ca_file.exists():
+            return call(url, "GET", "/livez", ca=home.ca_file, timeout_s=_PROBE_TIMEOUT_S).status == 200
     return False
 
 
@@ -160,9 +183,5 @@ def stop(home: Home) -> bool:
     systemd.stop(home)
     if process is None:
         return False
-    processes.send([process], signal.SIGTERM)
-    processes.send([process], signal.SIGCONT)
-    if processes.wait([process], STOP_TIMEOUT_S):
-        processes.send([process], signal.SIGKILL)
-        processes.wait([process], STOP_TIMEOUT_S)
+    processes.terminate([process], STOP_TIMEOUT_S)
     return True

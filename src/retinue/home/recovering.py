@@ -22,7 +22,7 @@ from retinue.core.takeover import Merge
 from retinue.errors import ClusterError, DiskFull
 from retinue.home import founding, process
 from retinue.home.files import Home
-from retinue.node import tickets
+from retinue.node.admin import tickets
 from retinue.storage.directory import DataDirectory
 from retinue.storage.store import Store
 
@@ -72,7 +72,7 @@ def _whole_log(image: Image) -> Log:
     own = Promise(hard.promised, hard.node_id, hard.voter, log.trusted, log.chain, 0, 0, image.epochs, None, above)
     for entry in Merge(hard.promised, log.trusted, [own], log.requests, Limits().retention).entries():
         log.accept(entry)
-        log.settle()
+        log.trust_next()
     return log
 
 

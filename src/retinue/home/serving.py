@@ -10,7 +10,7 @@ from pathlib import Path
 
 from retinue import server
 from retinue.errors import DataDirError
-from retinue.home import addresses, process, systemd
+from retinue.home import addresses, aside, process, systemd
 from retinue.home.files import Home
 from retinue.node.node import Node
 
@@ -47,6 +47,8 @@ def serve(home: Home, flags: Mapping[str, object], on_listening: Callable[[], No
 
     with process.registered(home):
         home.remove_strays()
+        if aside.is_interrupted(home.data_dir):
+            log.warning("`retinue resync` was interrupted. The old data is now in %s.", home.set_data_aside())
         return server.run(settings, accompany, prepare)
 
 

@@ -27,7 +27,7 @@ _SHUT_OUT = {
 
 
 @dataclass(frozen=True)
-class Standing:
+class MemberSurvey:
     """What the nodes reported at one time."""
 
     identity: Identity
@@ -53,7 +53,7 @@ class Standing:
         return self.member in (self.leader.get("node"), *linked)
 
     @property
-    def is_settled(self) -> bool:
+    def is_conclusive(self) -> bool:
         """False without a leader, and while the leader has a link to the member of which this node knows nothing."""
         is_explained = self.own.get("leader") or self.own.get("quarantined") or not self.member_responds
         return bool(self._own_evidence or (self.leader and is_explained))
@@ -79,7 +79,7 @@ class Standing:
         return _SHUT_OUT["clone"] if self.member_responds and not self.is_running else ""
 
 
-def survey(home: Home) -> Standing:
+def survey(home: Home) -> MemberSurvey:
     """Ask this machine's node and all known members for their status."""
     identity, token = home.identity(), home.operator_token()
 
@@ -96,4 +96,4 @@ def survey(home: Home) -> Standing:
         found |= zip(hints, pool.map(status, hints), strict=True)
     leaders = [each for each in (own, *found.values()) if each.get("role") == "leader" and not each.get("shut_out")]
     leader = max(leaders, key=lambda each: (each["cluster_id"] == own.get("cluster_id"), each["epoch"]), default={})
-    return Standing(identity, bool(own or process.running(home)), own, found[identity.url], leader, tuple(found))
+    return MemberSurvey(identity, bool(own or process.running(home)), own, found[identity.url], leader, tuple(found))

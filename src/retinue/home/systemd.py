@@ -36,21 +36,27 @@ def _scope() -> list[str]:
     return [] if _is_system() else ["--user"]
 
 
-def _run(*command: str) -> subprocess.CompletedProcess[str]:
+def _run(*command: str, timeout_s: float | None = None) -> subprocess.CompletedProcess[str]:
     """Run a program of systemd. Under cron and `sudo -u` it needs the path of the user's manager."""
     environment = dict(os.environ)
     if not _is_system() and (runtime := Path(f"/run/user/{os.geteuid()}")).is_dir():
         environment["XDG_RUNTIME_DIR"] = str(runtime)
     try:
         return subprocess.run(
-            command, stdin=subprocess.DEVNULL, capture_output=True, text=True, env=environment, check=False
+            command,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            env=environment,
+            timeout=timeout_s,
+            check=False,
         )
     except OSError as error:
         return subprocess.CompletedProcess(command, 1, "", f"{command[0]}: {error.strerror}.")
 
 
-def _systemctl(*words: str) -> subprocess.CompletedProcess[str]:
-    return _run("systemctl", *_scope(), *words)
+def _systemctl(*words: str, timeout_s: float | None = None) -> subprocess.CompletedProcess[str]:
+    return _run("systemctl", *_scope(), *words, timeout_s=timeout_s)
 
 
 def _runs_machine() -> bool:
@@ -151,8 +157,8 @@ def journal_command(home: Home) -> list[str]:
     return ["journalctl", "--unit" if _is_system() else "--user-unit", unit_name(home)]
 
 
-def start(home: Home) -> str:
-    """Install and start the unit, and wait until the node listens. Returns a sentence on how it runs.
+def start(home: Home, timeout_s: float | None = None) -> str:
+    """Install and start the unit, and wait until the node listens, or `timeout_s` ends. Returns how it runs.
 
     A new unit that does not start is removed again, or it would fail for ever.
     """
@@ -165,7 +171,11 @@ def start(home: Home) -> str:
     except OSError as error:
         raise ClusterError(f"{file} cannot be written ({error.strerror}): use --background.") from None
     for action in (["daemon-reload"], ["enable", name], ["start", name]):
-        if (done := _systemctl(*action)).returncode:
+        try:
+            done = _systemctl(*action, timeout_s=timeout_s if action[0] == "start" else None)
+        except subprocess.TimeoutExpired:
+            break  # That ends only systemctl: the unit goes on starting.
+        if done.returncode:
             see = log_command(home)
             errors = _run(*journal_command(home), "--quiet", "--priority=err", "--lines=2", "--since=-1min", "-ocat")
             if is_new:

@@ -1,4 +1,4 @@
-"""The route by which a node learns the new addresses of members; see `node/moves.py`."""
+"""The route by which a node learns the new addresses of members; see `node/driver/moves.py`."""
 
 from __future__ import annotations
 
@@ -33,11 +33,11 @@ async def change_addresses(request: NodeRequest) -> Response:
     """Set the members' present URLs on this node. It needs no leader: send it to every node."""
     node, body = request.node, validate(await read_document(request), NewAddresses)
     urls = {node.member_requests.name_of(member): checked_url(url) for member, url in body.urls.items()}
-    has_roster = bool(node.replica.trusted_configuration.roster)
+    has_roster = node.cluster.has_roster
     if not has_roster and node.settings.followers:
         raise Conflict("The addresses are in the setting followers: change them there.", outcome=NOT_WRITTEN)
     try:
         pending = node.move_members(urls)
     except DiskFull:
         raise DiskLowError("The disk is too full to save the addresses: free some space.") from None
-    return JsonResponse({"pending": [node.naming.name(name) for name in pending] if has_roster else []})
+    return JsonResponse(UncommittedAddresses([node.naming.name(name) for name in pending] if has_roster else []))

@@ -11,10 +11,23 @@ from retinue.errors import Forbidden, NotServing, Unauthorized, UnsupportedMedia
 from retinue.http.live import page_file
 from retinue.http.openapi import describe
 from retinue.http.responses import JsonResponse
-from retinue.http.schemas import ConfigPatch, PromoteQuery, Promotion, ReplicaQuery, validate
+from retinue.http.schemas import (
+    ConfigPatch,
+    IndexResponse,
+    LeaderResponse,
+    LivenessResponse,
+    PingResponse,
+    PromoteQuery,
+    Promotion,
+    ReadinessResponse,
+    ReplicaQuery,
+    ReplicaResponse,
+    validate,
+)
 from retinue.http.values import without_fraction
-from retinue.node import status as node_status
-from retinue.node.reachability import probe_members
+from retinue.node.status import reports as node_status
+from retinue.node.status.reachability import probe_members
+from retinue.status import Links
 from retinue.tokens import Role
 
 if TYPE_CHECKING:
@@ -22,28 +35,23 @@ if TYPE_CHECKING:
 
 BODY_LIMIT_BYTES = 65_536
 
+_MAIN_ROUTES = {
+    "keys": "/kv",
+    "changes": "/watch",
+    "events": "/events",
+    "health": "/health",
+    "status": "/status",
+    "config": "/config",
+    "metrics": "/metrics",
+    "description": "/openapi.json",
+}
+
 
 async def index(request: NodeRequest) -> Response:
     """Index of the API. Browsers get the live page."""
     if request.prefers("text/html"):
         return await page_file(request)
-    return JsonResponse(
-        {
-            "name": "retinue",
-            "node": request.node.name,
-            "role": request.node.role,
-            "links": {
-                "keys": "/kv",
-                "changes": "/watch",
-                "events": "/events",
-                "health": "/health",
-                "status": "/status",
-                "config": "/config",
-                "metrics": "/metrics",
-                "description": "/openapi.json",
-            },
-        }
-    )
+    return JsonResponse(IndexResponse("retinue", request.node.name, request.node.role, _MAIN_ROUTES))
 
 
 async def health(request: NodeRequest) -> Response:
@@ -53,26 +61,26 @@ async def health(request: NodeRequest) -> Response:
 
 async def live(request: NodeRequest) -> Response:
     """Liveness probe: the process is running and responds."""
-    return JsonResponse({"status": "alive", "node": request.node.name})
+    return JsonResponse(LivenessResponse("alive", request.node.name))
 
 
 async def ready(request: NodeRequest) -> Response:
     """Readiness probe: this node is healthy, has caught up and can serve reads."""
     node_status.check_ready(request.node)
-    return JsonResponse({"status": "ready", "node": request.node.name, "role": request.node.role})
+    return JsonResponse(ReadinessResponse("ready", request.node.name, request.node.role))
 
 
 async def leader(request: NodeRequest) -> Response:
     """Leader probe: 200 on the node that accepts writes, 503 elsewhere."""
-    node = request.node
-    if node.role != "leader" or not node.replica.serving or node.leader_url() is None:
+    node, url = request.node, request.node.leader_url()
+    if not node.cluster.serving or url is None:
         raise NotServing(
             "This node does not accept writes. The field `leader` has the leader's URL, if known.",
-            leader=node.leader_url(),
+            leader=url,
             role=node.role,
         )
     node_status.health(node)
-    return JsonResponse({"role": "leader", "node": node.name, "leader": node.leader_url()})
+    return JsonResponse(LeaderResponse("leader", node.name, url))
 
 
 async def replica(request: NodeRequest) -> Response:
@@ -83,16 +91,16 @@ async def replica(request: NodeRequest) -> Response:
     lag = node_status.lag(node)
     if node.role != "follower":
         raise NotServing("This node is not a follower: use another node.", role=node.role)
-    if limit_ms is not None and lag["ms"] > limit_ms:
+    if limit_ms is not None and lag.ms > limit_ms:
         raise NotServing(
             f"This follower lags the leader by more than {limit_ms:g} ms: use another node.", role=node.role, lag=lag
         )
-    return JsonResponse({"role": "follower", "node": node.name, "lag": lag})
+    return JsonResponse(ReplicaResponse("follower", node.name, lag))
 
 
 async def ping(request: NodeRequest) -> Response:
     """Get the role of this node (compatibility route)."""
-    return JsonResponse({"role": request.node.role, "status": "ok"})
+    return JsonResponse(PingResponse(request.node.role, "ok"))
 
 
 async def status(request: NodeRequest) -> Response:
@@ -102,7 +110,7 @@ async def status(request: NodeRequest) -> Response:
 
 async def links(request: NodeRequest) -> Response:
     """Check whether this node reaches the peer port of each other member."""
-    return JsonResponse({"links": await probe_members(request.node)})
+    return JsonResponse(Links(await probe_members(request.node)))
 
 
 async def config(request: NodeRequest) -> Response:

@@ -192,7 +192,7 @@ def _error_response(request: NodeRequest, error: RetinueError) -> Response:
     """Build an error response; for a write it includes whether anything was written."""
     if request.route is None or not request.route.writes:
         return problem(error)
-    write: dict[str, object] = {"required_quorum": request.node.write_quorum}
+    write: dict[str, object] = {"required_quorum": request.node.cluster.write_quorum}
     return problem(error, write if request.key is None else {"key": request.key} | write)
 
 

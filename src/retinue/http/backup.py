@@ -19,7 +19,7 @@ from retinue.node.node import next_page
 if TYPE_CHECKING:
     from retinue.core.entries import Row
     from retinue.http.requests import NodeRequest
-    from retinue.node.backups import BackupState
+    from retinue.node.admin.backups import BackupState
 
 log = logging.getLogger("retinue.http")
 

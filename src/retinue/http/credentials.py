@@ -36,11 +36,56 @@ class RotationStage(msgspec.Struct, forbid_unknown_fields=True):
     stage: Literal["begin", "finish"]
 
 
+class ListedToken(msgspec.Struct):
+    """A token's name and role, and when it was created, as a Unix timestamp in milliseconds."""
+
+    name: str
+    role: str
+    created_ms: int
+
+
+class TokenList(msgspec.Struct):
+    """The cluster-wide tokens, sorted by name."""
+
+    tokens: list[ListedToken]
+
+
+class CreatedToken(msgspec.Struct):
+    """A new token, the members that do not know it yet, and the addresses and CAs for a client."""
+
+    status: Literal["success"]
+    message: str
+    token: str
+    name: str
+    role: str
+    behind: list[str]
+    urls: list[str]
+    ca_hashes: list[str]
+
+
+class RevokedToken(msgspec.Struct):
+    """A revoked token, and the members that still accept it."""
+
+    status: Literal["success"]
+    message: str
+    name: str
+    behind: list[str]
+
+
+class CompletedStage(msgspec.Struct):
+    """A stage of a rotation that all members have made, and the addresses and CAs for a client from now on."""
+
+    status: Literal["success"]
+    message: str
+    stage: Literal["begin", "finish"]
+    urls: list[str]
+    ca_hashes: list[str]
+
+
 async def list_tokens(request: NodeRequest) -> Response:
     """List the cluster-wide tokens, as this node knows them."""
     stored = request.node.tokens.by_name().items()
-    listed = [{"name": name, "role": each.role, "created_ms": each.created_ms} for name, each in stored]
-    return JsonResponse({"tokens": listed})
+    return JsonResponse(TokenList([ListedToken(name, each.role, each.created_ms) for name, each in stored]))
 
 
 async def create_token(request: NodeRequest) -> Response:
@@ -57,8 +102,7 @@ async def create_token(request: NodeRequest) -> Response:
     message = "The token is shown only once; the cluster stores its hash."
     if behind:
         message += f" On {', '.join(behind)} it works only after catching up."
-    created = {"token": token, "name": body.name, "role": body.role, "behind": behind}
-    response = JsonResponse({"status": "success", "message": message, **created, **_destination(node)})
+    response = JsonResponse(CreatedToken("success", message, token, body.name, body.role, behind, *_destination(node)))
     response.headers["cache-control"] = "no-store"
     return response
 
@@ -70,7 +114,7 @@ async def revoke_token(request: NodeRequest) -> Response:
     message = f"The token {name} is revoked."
     if behind:
         message += f" Until it has caught up, it can still be used to read from {', '.join(behind)}."
-    return JsonResponse({"status": "success", "message": message, "name": name, "behind": behind})
+    return JsonResponse(RevokedToken("success", message, name, behind))
 
 
 async def rotate(request: NodeRequest) -> Response:
@@ -85,10 +129,10 @@ async def rotate(request: NodeRequest) -> Response:
         message = "All members use the new secret, and refuse the old one."
         if gone:
             message += f" The former {', '.join(gone)} knows the new one too: run `retinue rotate` again."
-    return JsonResponse({"status": "success", "message": message, "stage": stage, **_destination(node)})
+    return JsonResponse(CompletedStage("success", message, stage, *_destination(node)))
 
 
-def _destination(node: Node) -> dict[str, list[str]]:
+def _destination(node: Node) -> tuple[list[str], list[str]]:
     """What a client needs beside a token: the members' URLs, and the hashes of the trusted CAs."""
     certificates = split_certificates(node.credentials.ca_pem) if node.credentials.tls else []
-    return {"urls": [member.http_url for member in node.members], "ca_hashes": list(map(ca_hash, certificates))}
+    return [member.http_url for member in node.members], list(map(ca_hash, certificates))

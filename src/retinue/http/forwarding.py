@@ -107,7 +107,7 @@ class Forwarder:
         headers = {name.decode("latin-1"): text.decode("latin-1") for name, text in request.headers.items()}
         headers = {name: text for name, text in headers.items() if name not in _NOT_IN_REQUEST}
         # The leader's address may belong to a node of another cluster by now.
-        headers |= {"retinue-forward": "no", "retinue-cluster": self._node.replica.cluster_id}
+        headers |= {"retinue-forward": "no", "retinue-cluster": self._node.cluster.cluster_id}
         path, query = request.path_prefix + request.tail, request.scope["query_string"].decode("latin-1")
         target = f"{path}?{query}" if query else path
         try:

@@ -100,7 +100,7 @@ async def get_key(request: NodeRequest) -> Response:
     # On the fast path this runs without a task: see the rules in `fast_path.py`.
     found = await read_one(request, request.key_in_path(), ReadQuery)
     if b"if-match" in request.headers and not _matches_header(request, found, b"if-match"):
-        is_uncertain = not found.session and not request.node.replica.serving
+        is_uncertain = not found.session and not request.node.cluster.serving
         if is_uncertain and (found.row.version, None) in parse_tags(request.headers[b"if-match"]):
             # The tag is of a committed version, and this node does not know yet whether its row is that one.
             found = await request.node.read(found.key, "local", session=(0, found.row.version))
@@ -199,7 +199,7 @@ def _acks(request: NodeRequest, query: dict[str, Any]) -> int | None:
         return None
     followers = len(request.node.members) - 1
     acks = acknowledgements(query["w"], followers)
-    if acks > followers and request.node.role == "leader":
+    if acks > followers and request.node.cluster.role == "leader":
         raise BadRequest(f"w must be a number from 0 to {followers} (the followers), majority or all.")
     return acks
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from starlette.responses import Response
 
 from retinue.errors import Forbidden, RetinueError, Unauthorized
-from retinue.http.responses import EventStream, error_event
+from retinue.http.responses import EventStreamResponse, error_event
 from retinue.live.assets import PAGE, PAGE_HEADERS
 from retinue.live.feed import Viewer, encoded
 from retinue.tokens import Role
@@ -32,7 +32,7 @@ async def events(request: NodeRequest) -> Response:
     feed = request.app.feed
     feed.check_can_subscribe()
     viewer = Viewer(request.connection.transport.abort)
-    return EventStream(request, _events(request, viewer), feed.subscribe(viewer))
+    return EventStreamResponse(request, _events(request, viewer), feed.subscribe(viewer))
 
 
 async def _events(request: NodeRequest, viewer: Viewer) -> AsyncGenerator[bytes, None]:

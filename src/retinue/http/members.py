@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 import msgspec
 from msgspec import Meta
+from msgspec.structs import asdict
 from starlette.responses import Response
 
 from retinue.core.quorum import is_member_name
@@ -13,7 +14,7 @@ from retinue.errors import NOT_WRITTEN, InvalidValue
 from retinue.http.admin import read_document
 from retinue.http.responses import JsonResponse
 from retinue.http.schemas import validate
-from retinue.node.tolerance import failures_survivable
+from retinue.node.status.tolerance import failures_survivable
 from retinue.parsing import node_url
 from retinue.settings import HTTP_PORT_MAX, PEER_PORT_OFFSET, PORT_MAX, peer_address
 
@@ -42,6 +43,41 @@ class RemovalQuery(msgspec.Struct):
     """The write quorum after a removal."""
 
     write_quorum: WriteQuorum | msgspec.UnsetType = msgspec.UNSET
+
+
+class ListedMember(msgspec.Struct):
+    """A member. `label` is the operator's name for it, and may be empty."""
+
+    name: str
+    label: str
+    url: str
+    leads: bool
+
+
+class MemberList(msgspec.Struct, kw_only=True):
+    """The members, the write quorum, whether the members ever changed, and the name that a new one would get."""
+
+    members: list[ListedMember]
+    write_quorum: int
+    changed: bool
+    next_name: str
+
+
+class ChangedMembers(MemberList):
+    """The members after a change of the one called `name`. `down` has the followers that do not take part now."""
+
+    status: Literal["success"]
+    name: str
+    message: str
+    down: list[str]
+
+
+class PendingMember(MemberList):
+    """A new machine is not a member yet: repeat the request. `copying`: it is being sent the data."""
+
+    status: Literal["catching_up"]
+    message: str
+    copying: bool
 
 
 async def list_members(request: NodeRequest) -> Response:
@@ -102,28 +138,28 @@ def checked_url(text: str) -> str:
 async def _admission(node: Node, name: str | None, url: str, done: str) -> Response:
     if name is None:
         requests = node.member_requests
-        progress = {"message": requests.progress_at(url), "copying": requests.is_copying(url)}
-        return JsonResponse({"status": "catching_up", **progress, **describe_members(node)}, 202)
+        progress, listed = requests.progress_at(url), asdict(describe_members(node))
+        return JsonResponse(PendingMember("catching_up", progress, requests.is_copying(url), **listed), 202)
     await node.rotator.include(name)
     return _success(node, name, f"{node.naming.name(name)} {done}")
 
 
 def _success(node: Node, name: str, done: str) -> Response:
-    leadership = node.replica.leadership
-    down = [] if leadership is None else [node.naming.name(each) for each in leadership.reach.missing]
+    down = [node.naming.name(each) for each in node.cluster.missing]
     message = f"{done}. {_advice(node)}" + (f" Down now: {', '.join(down)}." if down else "")
-    return JsonResponse({"status": "success", "name": name, "message": message, "down": down, **describe_members(node)})
+    return JsonResponse(ChangedMembers("success", name, message, down, **asdict(describe_members(node))))
 
 
-def describe_members(node: Node) -> dict[str, object]:
-    """The members, the write quorum, whether the members ever changed, and the name that a new one would get."""
-    leader, label_of = node.replica.heard_leader, node.label_of
+def describe_members(node: Node) -> MemberList:
+    """The members, as this node knows them."""
+    cluster = node.cluster
     members = [
-        {"name": each.name, "label": label_of(each.name), "url": each.http_url, "leads": each.name == leader}
-        for each in node.members
+        ListedMember(each.name, cluster.label_of(each.name), each.http_url, each.name == cluster.heard_leader)
+        for each in cluster.members
     ]
-    changed, next_name = bool(node.replica.trusted_configuration.roster), node.replica.membership.next_name
-    return {"members": members, "write_quorum": node.write_quorum, "changed": changed, "next_name": next_name}
+    return MemberList(
+        members=members, write_quorum=cluster.write_quorum, changed=cluster.has_roster, next_name=cluster.next_name
+    )
 
 
 def _advice(node: Node) -> str:

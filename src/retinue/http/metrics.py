@@ -7,14 +7,14 @@ from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterator
 from itertools import accumulate
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from prometheus_client import CollectorRegistry, Metric, disable_created_metrics
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 from prometheus_client.registry import Collector
 
-from retinue.node.status import cluster_status, lag
-from retinue.node.tolerance import failures_survivable
+from retinue.node.status.reports import cluster_status
+from retinue.status import FollowerStatus, Status, descriptions
 
 if TYPE_CHECKING:
     from retinue.node.node import Node
@@ -22,31 +22,19 @@ if TYPE_CHECKING:
 # From a tenth of a millisecond (a write on one machine) to the longest request timeout.
 DURATION_BUCKETS_S = (1e-4, 2.5e-4, 5e-4, 1e-3, 2.5e-3, 5e-3, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 60)
 
-_NODE = {
-    "epoch": "Epoch that this node has promised",
-    "trusted": "Highest version up to which everything on this node is committed",
-    "last_version": "Highest version on this node",
-    "commit": "Highest committed version that this node knows of",
-    "floor": "Version up to which superseded history may be compacted",
-    "keys": "Keys on this node",
-    "data_bytes": "Size of the data on this node, as max_data_bytes counts it",
-    "max_data_bytes": "Size of the data above which writes that add to it are refused; 0 for no limit",
-    "pending_writes": "Writes waiting for their quorum",
-    "watchers": "Open watches on this node",
-    "write_quorum": "Followers that must acknowledge a write",
-    "leader_changes": "Successive leaders that this node has followed, itself included",
+# The fields of the status that are gauges. A number's help text is its description.
+_NUMBERS = (
+    *("epoch", "trusted", "last_version", "commit", "floor", "keys", "data_bytes", "max_data_bytes"),
+    *("pending_writes", "watchers", "write_quorum", "leader_changes", "disk_free_bytes"),
+)
+_FLAGS = {
     "serving": "1 on the node that accepts writes",
     "quarantined": "1 on a node whose history differs from the leader's",
     "disk_low": "1 while writes are refused because the disk is nearly full",
-    "disk_free_bytes": "Free space on the disk of the data directory",
     "writable": "1 on a leader that has the followers and the disk space that a write needs",
 }
-_FOLLOWER = {
-    "contiguous": "Version up to which a follower holds everything, as the leader knows it",
-    "lag_versions": "Replication lag of a follower in versions",
-    "lag_ms": "Replication lag of a follower in milliseconds",
-    "ack_ms": "Running mean of a follower's acknowledgement time in milliseconds",
-}
+_NODE = descriptions(Status, _NUMBERS) | _FLAGS
+_FOLLOWER = descriptions(FollowerStatus, ("contiguous", "lag_versions", "lag_ms", "ack_ms"))
 # Prometheus convention is base units. These repeat fields in milliseconds under the name and help text given here.
 _FOLLOWER_SECONDS = {
     "lag_ms": ("lag_seconds", "Replication lag of a follower in seconds"),
@@ -64,20 +52,17 @@ class NodeGauges(Collector):
         """Yield one gauge per figure; those of followers have a `follower` label."""
         status = cluster_status(self._node)
         for name, help_text in _NODE.items():
-            value = status.get(name)
-            if isinstance(value, int | float):
+            if (value := getattr(status, name)) is not None:
                 yield GaugeMetricFamily(f"retinue_{name}", help_text, value)
-        yield CounterMetricFamily("retinue_leader_changes_seen", _NODE["leader_changes"], self._node.leaders.changes)
+        yield CounterMetricFamily("retinue_leader_changes_seen", _NODE["leader_changes"], status.leader_changes)
         yield GaugeMetricFamily(
             "retinue_last_backup_timestamp_seconds",
             "When the last complete backup that this node served was taken, in seconds since 1970; 0 for none",
             self._node.backups.last_ms / 1000,
         )
-        behind = lag(self._node)
-        for unit, amount in (behind | {"seconds": behind["ms"] / 1000}).items():
+        lag, followers = status.lag, status.followers
+        for unit, amount in (("versions", lag.versions), ("ms", lag.ms), ("seconds", lag.ms / 1000)):
             yield GaugeMetricFamily(f"retinue_lag_{unit}", f"How far this node is behind the leader, in {unit}", amount)
-        followers = status["followers"]
-        assert isinstance(followers, list)
         for field, help_text in _FOLLOWER.items():
             yield _follower_gauge(field, help_text, followers, field)
         for field, (name, help_text) in _FOLLOWER_SECONDS.items():
@@ -88,47 +73,47 @@ class NodeGauges(Collector):
             labels=["follower", "state"],
         )
         for follower in followers:
-            state.add_metric([follower["name"], str(follower.get("state"))], 1)
+            state.add_metric([follower.name, follower.state], 1)
         yield state
         yield from self._leadership()
-        yield from self._tolerance()
+        yield from self._tolerance(status)
         build = GaugeMetricFamily("retinue_build_info", "The release, always 1", labels=["version", "peer_protocol"])
-        build.add_metric([str(status["release"]), str(status["peer_protocol"])], 1)
+        build.add_metric([str(status.release), str(status.peer_protocol)], 1)
         yield build
 
-    def _tolerance(self) -> Iterator[Metric]:
+    def _tolerance(self, status: Status) -> Iterator[Metric]:
         """Yield the number of members and, on the leader, how many of them may fail."""
-        yield GaugeMetricFamily("retinue_members", "Members that this node knows of", len(self._node.members))
-        tolerance = failures_survivable(self._node)
+        yield GaugeMetricFamily("retinue_members", "Members that this node knows of", len(status.members))
+        tolerance = status.failures_survivable
         if tolerance is not None and tolerance.elections_now is not None:
             help_text = "Further nodes, the leader among them, that may fail without stopping writes"
             yield GaugeMetricFamily("retinue_failures_survivable", help_text, tolerance.elections_now)
 
     def _leadership(self) -> Iterator[Metric]:
         """Yield the leader's name, age and reason, or the members that an election lacks."""
-        leaders, replica = self._node.leaders, self._node.replica
+        leaders, cluster = self._node.leaders, self._node.cluster
         age = GaugeMetricFamily(
             "retinue_leader_age_seconds",
             "Seconds for which this node has known its current leader",
             labels=["leader", "reason"],
         )
         if leaders.leader is not None:
-            age.add_metric([leaders.leader, replica.led_by], time.monotonic() - leaders.since_s)
+            age.add_metric([leaders.leader, cluster.led_by], time.monotonic() - leaders.since_s)
         yield age
         missing = GaugeMetricFamily(
             "retinue_member_missing", "1 for a member that is unreachable while there is no leader", labels=["member"]
         )
         if leaders.why_nobody_leads():
-            for name in replica.election.absent:
+            for name in cluster.absent:
                 missing.add_metric([name], 1)
         yield missing
 
 
-def _follower_gauge(name: str, help_text: str, followers: list[dict[str, Any]], field: str, divisor: int = 1) -> Metric:
+def _follower_gauge(name: str, help_text: str, followers: list[FollowerStatus], field: str, divisor: int = 1) -> Metric:
     gauge = GaugeMetricFamily(f"retinue_follower_{name}", help_text, labels=["follower"])
     for follower in followers:
-        if isinstance(follower.get(field), int | float):
-            gauge.add_metric([follower["name"]], follower[field] / divisor)
+        if (value := getattr(follower, field)) is not None:
+            gauge.add_metric([follower.name], value / divisor)
     return gauge
 
 

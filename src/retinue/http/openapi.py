@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from retinue import __version__
+from retinue import status as status_schemas
 from retinue.client.exchange import JSON_LINES
 from retinue.http.responses import BYTES, EVENTS, LINES, encode_json
 from retinue.http.schemas import ChangeAnswer, PageAnswer, ProblemBody, ReceiptAnswer, Version
@@ -81,13 +82,14 @@ def describe(routes: tuple[HttpRoute, ...], peers: tuple[str, ...] | None = None
     schema_types = {
         schema_type
         for route in routes
-        for schema_type in (route.query, route.body, route.response)
+        for schema_type in (route.query, route.body, route.response, route.accepted)
         if schema_type is not None
     }
     ordered = [ProblemBody, *sorted(schema_types - {ProblemBody}, key=repr)]
     found, components = msgspec.json.schema_components(ordered, ref_template="#/components/schemas/{name}")
     schemas: dict[object, Document] = dict(zip(ordered, found, strict=True))
     _add_limits(components, peers, batch_limit)
+    _require_status_fields(components)
     paths: dict[str, Document] = {}
     for route in routes:
         operations = paths.setdefault(route.path, {})
@@ -134,6 +136,15 @@ def _add_limits(components: Document, peers: tuple[str, ...] | None, batch_limit
         for choice in components[query]["properties"]["w"]["anyOf"]:
             if choice.get("type") == "integer":
                 choice["maximum"] = len(peers)
+
+
+def _require_status_fields(components: Document) -> None:
+    """This release sends all fields of its status: their defaults are only for reading earlier ones."""
+    for name in components.keys() & vars(status_schemas).keys():
+        schema = components[name]
+        schema["required"] = list(schema["properties"])
+        for field in schema["properties"].values():
+            field.pop("default", None)
 
 
 def _operation(route: HttpRoute, schemas: dict[object, Document], components: Document) -> Document:
@@ -191,4 +202,8 @@ def _responses(route: HttpRoute, schemas: dict[object, Document]) -> Document:
         str(status): {"description": _STATUS_DESCRIPTIONS[status]} | ({} if status == 304 else {"content": problem})
         for status in sorted(statuses)
     }
-    return {"200": success, **errors}
+    responses = {"200": success}
+    if route.accepted is not None:
+        pending = {"application/json": {"schema": schemas[route.accepted]}}
+        responses["202"] = {"description": "In progress: repeat the request", "content": pending}
+    return responses | errors

@@ -52,7 +52,7 @@ class JsonResponse(Response):
         self.raw_headers += ((b"content-length", b"%d" % len(self.body)), (b"content-type", self.media_type.encode()))
 
 
-class EventStream(StreamingResponse):
+class EventStreamResponse(StreamingResponse):
     """A stream of server-sent events. The context manager `during` is held while it is sent.
 
     Raises `BadRequest` for HTTP/1.0, which has no chunked encoding. A `HEAD` gets only the headers.

@@ -1,9 +1,6 @@
 """Route table: method, path, required role, and the schemas of query, body and response.
 
 It drives routing, access control and the OpenAPI document. `{key}` matches the rest of the path.
-
-To add a route: write its handler in `keys.py`, `watch.py`, `admin.py` or `compat.py`, its schemas in `schemas.py`, and
-its row here. Then describe it in docs/http.md and test it in tests/http.
 """
 
 from __future__ import annotations
@@ -12,36 +9,23 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Any
 
-from retinue.http import addresses, admin, backup, compat, credentials, keys, live, members, tickets, tls, watch
-from retinue.http.schemas import (
-    IS_PUT_OR_DELETE,
-    IS_VALUE,
-    BackupQuery,
-    BatchBody,
-    ChangeAnswer,
-    ConfigPatch,
-    FoundAnswer,
-    KeyAndValue,
-    KeyQuery,
-    ListQuery,
-    PageAnswer,
-    PromoteQuery,
-    Promotion,
-    PutQuery,
-    ReadQuery,
-    ReceiptAnswer,
-    RenewQuery,
-    ReplicaQuery,
-    ReplicatedEntry,
-    RoleAndData,
-    RowAnswer,
-    ValueBody,
-    VersionAnswer,
-    WatchQuery,
-    WriteQuery,
+from retinue.http import (
+    addresses,
+    admin,
+    backup,
+    compat,
+    credentials,
+    keys,
+    live,
+    members,
+    schemas,
+    tickets,
+    tls,
+    watch,
 )
 from retinue.live.assets import PAGE
 from retinue.live.events import LiveEvent
+from retinue.status import Links, Status
 from retinue.tokens import Role
 
 if TYPE_CHECKING:
@@ -61,7 +45,7 @@ class HttpRoute:
     path: str
     role: Role
     handler: Handler
-    response: Any = dict[str, Any]
+    response: Any
     """Schema of the successful response."""
     query: type[msgspec.Struct] | None = None
     """Schema of the query parameters."""
@@ -69,6 +53,8 @@ class HttpRoute:
     """Schema of the request body."""
     errors: tuple[int, ...] = ()
     """Error statuses beyond those that any route may return."""
+    accepted: Any = None
+    """Schema of a 202 response, if the route has one."""
     probe: bool = False
     """A load balancer probe: it handles `OPTIONS` like `GET`, and is served on reserve connections too."""
 
@@ -84,92 +70,132 @@ _READ_ERRORS = (404, 409)
 
 
 def _write(method: str, path: str, handler: Handler, body: Any = None) -> HttpRoute:
-    query, errors = (WriteQuery, (404, *_WRITE_ERRORS)) if body is None else (PutQuery, (*_WRITE_ERRORS, 507))
-    return HttpRoute(method, path, Role.WRITE, handler, ReceiptAnswer, query, body, errors)
+    query, errors = (
+        (schemas.WriteQuery, (404, *_WRITE_ERRORS)) if body is None else (schemas.PutQuery, (*_WRITE_ERRORS, 507))
+    )
+    return HttpRoute(method, path, Role.WRITE, handler, schemas.ReceiptAnswer, query, body, errors)
 
 
-def _read(path: str, handler: Handler, response: Any = dict[str, Any], **more: Any) -> HttpRoute:
+def _read(path: str, handler: Handler, response: Any, **more: Any) -> HttpRoute:
     return HttpRoute("GET", path, Role.READ, handler, response, **more)
 
 
-def _change(method: str, path: str, handler: Handler, **schemas: Any) -> HttpRoute:
-    return HttpRoute(method, path, Role.ADMIN, handler, errors=(*_BODY_ERRORS, 404, 409, 504), **schemas)
+def _change(method: str, path: str, handler: Handler, response: Any, **more: Any) -> HttpRoute:
+    return HttpRoute(method, path, Role.ADMIN, handler, response, errors=(*_BODY_ERRORS, 404, 409, 504), **more)
 
 
-def _probe(path: str, handler: Handler, query: type[msgspec.Struct] | None = None) -> HttpRoute:
-    return HttpRoute("GET", path, Role.PUBLIC, handler, query=query, probe=True)
+def _probe(path: str, handler: Handler, response: Any, query: type[msgspec.Struct] | None = None) -> HttpRoute:
+    return HttpRoute("GET", path, Role.PUBLIC, handler, response, query, probe=True)
 
 
-PAGE_ROUTES = tuple(HttpRoute("GET", f"/{file.name}", Role.PUBLIC, live.page_file) for file in PAGE.glob("*.*"))
+PAGE_ROUTES = tuple(HttpRoute("GET", f"/{file.name}", Role.PUBLIC, live.page_file, bytes) for file in PAGE.glob("*.*"))
 """The files of the live page, which `/openapi.json` does not list."""
 
 ROUTES: tuple[HttpRoute, ...] = (
-    _write("PUT", "/kv/{key}", keys.put_key, Annotated[ValueBody, IS_VALUE]),
-    _read("/kv/{key}", keys.get_key, FoundAnswer, query=ReadQuery, errors=(*_READ_ERRORS, 412)),
+    _write("PUT", "/kv/{key}", keys.put_key, Annotated[schemas.ValueBody, schemas.IS_VALUE]),
+    _read("/kv/{key}", keys.get_key, schemas.FoundAnswer, query=schemas.ReadQuery, errors=(*_READ_ERRORS, 412)),
     _write("DELETE", "/kv/{key}", keys.delete_key),
     HttpRoute(
-        "PATCH", "/kv/{key}", Role.WRITE, keys.renew_key, ReceiptAnswer, RenewQuery, errors=(404, *_WRITE_ERRORS, 507)
+        "PATCH",
+        "/kv/{key}",
+        Role.WRITE,
+        keys.renew_key,
+        schemas.ReceiptAnswer,
+        schemas.RenewQuery,
+        errors=(404, *_WRITE_ERRORS, 507),
     ),
-    _read("/kv", keys.list_keys, PageAnswer, query=ListQuery),
-    _write("POST", "/batch", keys.batch, BatchBody),
-    _read("/watch", watch.watch, ChangeAnswer, query=WatchQuery, errors=(409, 410)),
-    _read("/backup", backup.backup, bytes, query=BackupQuery),
+    _read("/kv", keys.list_keys, schemas.PageAnswer, query=schemas.ListQuery),
+    _write("POST", "/batch", keys.batch, schemas.BatchBody),
+    _read("/watch", watch.watch, schemas.ChangeAnswer, query=schemas.WatchQuery, errors=(409, 410)),
+    _read("/backup", backup.backup, bytes, query=schemas.BackupQuery),
     _read("/events", live.events, LiveEvent),
-    _read("/writes/{version}", keys.write_state, VersionAnswer, errors=(404,)),
-    _probe("/health", admin.health),
-    _probe("/livez", admin.live),
-    _probe("/readyz", admin.ready),
-    _probe("/leader", admin.leader),
-    _probe("/replica", admin.replica, ReplicaQuery),
-    _probe("/ping", admin.ping),
-    _probe("/", admin.index),
-    _read("/status", admin.status),
-    _read("/links", admin.links),
-    _read("/config", admin.config),
+    _read("/writes/{version}", keys.write_state, schemas.VersionAnswer, errors=(404,)),
+    _probe("/health", admin.health, schemas.HealthResponse),
+    _probe("/livez", admin.live, schemas.LivenessResponse),
+    _probe("/readyz", admin.ready, schemas.ReadinessResponse),
+    _probe("/leader", admin.leader, schemas.LeaderResponse),
+    _probe("/replica", admin.replica, schemas.ReplicaResponse, schemas.ReplicaQuery),
+    _probe("/ping", admin.ping, schemas.PingResponse),
+    _probe("/", admin.index, schemas.IndexResponse),
+    _read("/status", admin.status, Status),
+    _read("/links", admin.links, Links),
+    _read("/config", admin.config, schemas.ConfigResponse),
     _read("/metrics", admin.metrics, str),
     HttpRoute("GET", "/ca.pem", Role.PUBLIC, tls.ca_certificates, str, errors=(404,)),
-    HttpRoute("GET", "/openapi.json", Role.PUBLIC, admin.description),
-    HttpRoute("PATCH", "/config", Role.ADMIN, admin.change_config, body=ConfigPatch, errors=(*_BODY_ERRORS, 409, 504)),
+    HttpRoute("GET", "/openapi.json", Role.PUBLIC, admin.description, schemas.OpenApiResponse),
+    HttpRoute(
+        "PATCH",
+        "/config",
+        Role.ADMIN,
+        admin.change_config,
+        schemas.ConfigResponse,
+        body=schemas.ConfigPatch,
+        errors=(*_BODY_ERRORS, 409, 504),
+    ),
     HttpRoute(
         "POST",
         "/promote",
         Role.ADMIN,
         admin.promote,
-        query=PromoteQuery,
-        body=Promotion,
+        schemas.PromotionResponse,
+        query=schemas.PromoteQuery,
+        body=schemas.Promotion,
         errors=(*_BODY_ERRORS, 409, 504),
     ),
-    _read("/members", members.list_members),
-    _change("POST", "/members", members.add_member, body=members.NewMember),
-    _change("PUT", "/members/{name}", members.replace_member, body=members.NewLocation),
-    _change("DELETE", "/members/{name}", members.remove_member, query=members.RemovalQuery),
+    _read("/members", members.list_members, members.MemberList),
+    _change(
+        "POST",
+        "/members",
+        members.add_member,
+        members.ChangedMembers,
+        body=members.NewMember,
+        accepted=members.PendingMember,
+    ),
+    _change(
+        "PUT",
+        "/members/{name}",
+        members.replace_member,
+        members.ChangedMembers,
+        body=members.NewLocation,
+        accepted=members.PendingMember,
+    ),
+    _change("DELETE", "/members/{name}", members.remove_member, members.ChangedMembers, query=members.RemovalQuery),
     _change(
         "PUT",
         "/addresses",
         addresses.change_addresses,
-        response=addresses.UncommittedAddresses,
+        addresses.UncommittedAddresses,
         body=addresses.NewAddresses,
     ),
-    HttpRoute("GET", "/tokens", Role.ADMIN, credentials.list_tokens),
-    _change("POST", "/tokens", credentials.create_token, body=credentials.NewToken),
-    _change("DELETE", "/tokens/{name}", credentials.revoke_token),
-    _change("POST", "/rotation", credentials.rotate, body=credentials.RotationStage),
-    _change("POST", "/tickets", tickets.create_ticket, body=tickets.NewTicket),
-    HttpRoute("POST", "/join", Role.PUBLIC, tickets.join, body=tickets.JoinRequest, errors=(*_BODY_ERRORS, 401, 409)),
-    _write("POST", "/set", compat.write_from_body, Annotated[KeyAndValue, IS_VALUE]),
-    _read("/get/{key}", compat.read_from_path, FoundAnswer, query=ReadQuery, errors=_READ_ERRORS),
+    HttpRoute("GET", "/tokens", Role.ADMIN, credentials.list_tokens, credentials.TokenList),
+    _change("POST", "/tokens", credentials.create_token, credentials.CreatedToken, body=credentials.NewToken),
+    _change("DELETE", "/tokens/{name}", credentials.revoke_token, credentials.RevokedToken),
+    _change("POST", "/rotation", credentials.rotate, credentials.CompletedStage, body=credentials.RotationStage),
+    _change("POST", "/tickets", tickets.create_ticket, tickets.CreatedTicket, body=tickets.NewTicket),
+    HttpRoute(
+        "POST",
+        "/join",
+        Role.PUBLIC,
+        tickets.join,
+        tickets.JoinResponse,
+        body=tickets.JoinRequest,
+        errors=(*_BODY_ERRORS, 401, 409),
+    ),
+    _write("POST", "/set", compat.write_from_body, Annotated[schemas.KeyAndValue, schemas.IS_VALUE]),
+    _read("/get/{key}", compat.read_from_path, schemas.FoundAnswer, query=schemas.ReadQuery, errors=_READ_ERRORS),
     _write("DELETE", "/delete/{key}", compat.delete_from_path),
-    _read("/all", compat.get_all, RoleAndData),
-    _write("POST", "/write", compat.write_from_body, Annotated[KeyAndValue, IS_VALUE]),
-    _read("/read", compat.read_from_query, FoundAnswer, query=KeyQuery, errors=_READ_ERRORS),
-    _read("/dump", compat.get_dump, dict[str, RowAnswer]),
-    _read("/data", compat.get_dump, dict[str, RowAnswer]),
+    _read("/all", compat.get_all, schemas.RoleAndData),
+    _write("POST", "/write", compat.write_from_body, Annotated[schemas.KeyAndValue, schemas.IS_VALUE]),
+    _read("/read", compat.read_from_query, schemas.FoundAnswer, query=schemas.KeyQuery, errors=_READ_ERRORS),
+    _read("/dump", compat.get_dump, dict[str, schemas.RowAnswer]),
+    _read("/data", compat.get_dump, dict[str, schemas.RowAnswer]),
     HttpRoute(
         "POST",
         "/replicate",
         Role.PEER,
         compat.replicate,
-        body=Annotated[ReplicatedEntry, IS_PUT_OR_DELETE],
+        schemas.ReplicationResponse,
+        body=Annotated[schemas.ReplicatedEntry, schemas.IS_PUT_OR_DELETE],
         errors=(*_BODY_ERRORS, 409),
     ),
 )

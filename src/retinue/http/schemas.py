@@ -5,15 +5,17 @@ Class names and docstrings are published in `/openapi.json`.
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Literal, TypeAlias, TypeVar
+from pathlib import Path
+from typing import Annotated, Any, Literal, TypeAlias, TypeVar, get_type_hints
 
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from retinue.errors import BadRequest, InvalidValue
-from retinue.links.network import NetworkPatch
+from retinue.links.network import LinkPatch, NetworkPatch
 from retinue.parsing import TTL_LIMIT_S, TTL_MIN_S
-from retinue.settings import TIMEOUT_LIMIT_MS, TIMEOUT_MIN_MS
+from retinue.settings import DEFINITIONS, TIMEOUT_LIMIT_MS, TIMEOUT_MIN_MS, Settings
+from retinue.status import Lag
 
 T = TypeVar("T")
 
@@ -41,6 +43,7 @@ Since = Annotated[
     int, Meta(ge=0, le=2**63 - 1, description="Changes after this version; by default those from now on.")
 ]
 Duration = Annotated[float, Meta(ge=0)]
+NodeRole = Literal["leader", "follower"]
 Encoding = Literal["base64"] | None
 Ttl = Annotated[float, Meta(ge=TTL_MIN_S, le=TTL_LIMIT_S, description="The value expires after this many seconds.")]
 Expiry = Annotated[int, Meta(ge=1, description="When the value expires, as a Unix timestamp in milliseconds.")]
@@ -322,6 +325,119 @@ class VersionAnswer(msgspec.Struct):
     acked_by: list[str]
 
 
+class ReplicationResponse(msgspec.Struct):
+    """The entry that a follower has accepted, and the newest version that it has of that key."""
+
+    status: Literal["success"]
+    key: Key
+    version: Count
+    current_version: Count | None
+    node: str
+
+
+class IndexResponse(msgspec.Struct):
+    """The node, and the paths of its main routes."""
+
+    name: Literal["retinue"]
+    node: str
+    role: NodeRole
+    links: dict[str, str]
+
+
+class HealthResponse(msgspec.Struct):
+    """A healthy node. `version` is `trusted` of its status; `leader` is a URL."""
+
+    status: Literal["healthy"]
+    role: NodeRole
+    node: str
+    epoch: Count
+    version: Count
+    leader: str | None
+    no_leader: str | None
+    write_quorum: Count
+    uptime_s: Duration
+
+
+class LivenessResponse(msgspec.Struct):
+    """A node whose process runs."""
+
+    status: Literal["alive"]
+    node: str
+
+
+class ReadinessResponse(msgspec.Struct):
+    """A node that can serve reads."""
+
+    status: Literal["ready"]
+    node: str
+    role: NodeRole
+
+
+class LeaderResponse(msgspec.Struct):
+    """The node that accepts writes, and its URL."""
+
+    role: Literal["leader"]
+    node: str
+    leader: str
+
+
+class ReplicaResponse(msgspec.Struct):
+    """A follower that has caught up."""
+
+    role: Literal["follower"]
+    node: str
+    lag: Lag
+
+
+class PingResponse(msgspec.Struct):
+    """The role of a node."""
+
+    role: NodeRole
+    status: Literal["ok"]
+
+
+class PromotionResponse(msgspec.Struct):
+    """A node after its promotion. It accepts writes once it is `serving`."""
+
+    status: Literal["success"]
+    message: str
+    node: str
+    role: NodeRole
+    epoch: Count
+    version: Count
+    serving: bool
+
+
+class OpenApiResponse(msgspec.Struct):
+    """An OpenAPI 3.1 document."""
+
+    openapi: str
+    info: dict[str, Any]
+    paths: dict[str, Any]
+    components: dict[str, Any]
+
+
+def _config_fields() -> list[tuple[str, Any]]:
+    """All settings as JSON, and what `Node.config` adds to them or replaces."""
+    as_json: dict[object, object] = {Path: str, Path | None: str | None}
+    types = {name: as_json.get(hint, hint) for name, hint in get_type_hints(Settings).items()}
+    fields = {each.name: (types[each.name], each.help) for each in DEFINITIONS if each.name != "distances_ms"}
+    fields |= {
+        "role": (NodeRole, "present role of this node"),
+        "followers": (list[str], "URLs of the other members"),
+        "resp_port": (int | None, "port of the Redis protocol; null if it is off"),
+        "node": (str, "member name of this node"),
+        "members": (list[str], "names of all members"),
+        "links": (dict[str, LinkPatch], "simulated conditions of single links, by the other member"),
+        "cut": (list[str], "members whose links pass nothing"),
+        "held_back": (bool, "whether this node drops all writes of its leader"),
+    }
+    return [(name, Annotated[hint, Meta(description=text)]) for name, (hint, text) in fields.items()]
+
+
+ConfigResponse = msgspec.defstruct("ConfigResponse", _config_fields(), namespace={"__doc__": "The settings in force."})
+
+
 class ProblemBody(msgspec.Struct):
     """An error (RFC 9457). For a write, `outcome` reports whether anything was written."""
 
@@ -342,6 +458,14 @@ class ProblemBody(msgspec.Struct):
     current: Maybe[Count] = UNSET
     cluster: Maybe[str] = UNSET
     last_version: Maybe[Count] = UNSET
+    floor: Maybe[Count] = UNSET
+    role: Maybe[NodeRole] = UNSET
+    lag: Maybe[Lag] = UNSET
+    shut_out: Maybe[str | None] = UNSET
+    allow: Maybe[list[str]] = UNSET
+    busy: Maybe[bool] = UNSET
+    leads: Maybe[str | None] = UNSET
+    other_cluster: Maybe[bool] = UNSET
 
 
 def validate(document: object, schema: type[T], error_type: type[BadRequest] = InvalidValue) -> T:

@@ -47,7 +47,7 @@ class _Server(uvicorn.Server):
         self.stopping = asyncio.Event()
 
     async def main_loop(self) -> None:
-        """Renew the `Date` header once a second until `stopping`. uvicorn's own loop polls ten times as often."""
+        """Refresh the `Date` header once a second until `stopping`. uvicorn's own loop polls ten times as often."""
         while not self.stopping.is_set():
             await self.on_tick(0)
             with contextlib.suppress(TimeoutError):
@@ -85,7 +85,12 @@ class _Server(uvicorn.Server):
         for listener in self._listeners:
             asyncio.get_running_loop().remove_reader(listener)
             listener.close()
-        await super().shutdown(sockets)
+        if self.server_state.connections or self.server_state.tasks:
+            await super().shutdown(sockets)
+            return
+        # uvicorn would wait 0.1 s for connections in any case.
+        for opened in (*self.servers, *(sockets or ())):
+            opened.close()
 
 
 class HttpServer:
@@ -140,14 +145,18 @@ class HttpServer:
         self.app.port = listeners[0].getsockname()[1]
         self._serving = asyncio.create_task(self._server.serve(listeners))
 
+    def abort_connections(self) -> None:
+        """Close all connections at once, without a response."""
+        for connection in list(self.app.limits.open):
+            connection.transport.abort()
+
     async def stop(self) -> None:
         """Accept no more connections, give running requests `STOP_GRACE_S` to finish, then close what is left."""
         self.app.feed.stop()
         self._server.stopping.set()
         if self._serving is not None:
             await self._serving
-        for connection in list(self.app.limits.open):
-            connection.transport.abort()
+        self.abort_connections()
         if self.app.forwarder is not None:
             await self.app.forwarder.close()
 

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import base64
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import msgspec
 from msgspec import Meta
@@ -15,14 +14,15 @@ from retinue.http.admin import read_document
 from retinue.http.members import Label, checked_label, checked_url
 from retinue.http.responses import JsonResponse
 from retinue.http.schemas import validate
-from retinue.node import tickets
 from retinue.tls.identity import ca_hash, split_certificates
+from retinue.tls.secret_files import Rotation
 
 if TYPE_CHECKING:
     from retinue.http.requests import NodeRequest
     from retinue.settings import Settings
 
 Hex128 = Annotated[str, Meta(pattern=r"^[0-9a-f]{32}$(?!\n)")]
+_SETTING = Meta(description="As in `GET /config`; `write_quorum` may also be `majority` or `all`.")
 
 _OF_ONE_MACHINE = frozenset(
     {"role", "host", "port", "peer_port", "resp_port", "followers", "follower_id", "advertise_url", "peer_host"}
@@ -51,40 +51,62 @@ class JoinRequest(msgspec.Struct):
     """The cluster whose data the machine has from an unfinished join."""
 
 
+class CreatedTicket(msgspec.Struct):
+    """A ticket. `warning` says what the operator must do before the replacement of a member can succeed."""
+
+    ticket: str
+    expires_ms: int
+    uses: int
+    replaces: str
+    warning: str | None
+
+
+class JoinResponse(msgspec.Struct):
+    """What a new node needs: the peer secret, its name, the CA as PEM, the shared settings and the members' URLs."""
+
+    secret: bytes
+    rotation: Rotation | None
+    name: str
+    ca: str
+    settings: dict[str, Annotated[Any, _SETTING]]
+    optional_settings: dict[str, Annotated[Any, _SETTING]]
+    members: list[str]
+    replaces: str
+
+
 async def create_ticket(request: NodeRequest) -> Response:
     """Create a ticket for `retinue join`."""
     node, body = request.node, validate(await read_document(request), NewTicket)
     if body.replaces and body.uses > 1:
         raise Conflict("A ticket that replaces a member is for one machine: leave out uses.")
     uses = int(body.uses)
-    key, invitation = await tickets.issue(node, body.ttl_s, uses, body.replaces)
+    key, invitation = await node.issue_ticket(body.ttl_s, uses, body.replaces)
     address = node.settings.advertise_url.partition("://")[2]
     ticket = f"{address}/{ca_hash(split_certificates(node.credentials.ca_pem)[0])}.{key}"
-    fields = {"ticket": ticket, "expires_ms": invitation.expires_ms, "uses": uses, "replaces": invitation.replaces}
     obstacle = invitation.replaces and node.member_requests.obstacle(invitation.replaces)
-    return JsonResponse(fields | {"warning": obstacle or None})
+    return JsonResponse(CreatedTicket(ticket, invitation.expires_ms, uses, invitation.replaces, obstacle or None))
 
 
 async def join(request: NodeRequest) -> Response:
     """Exchange a ticket for the peer secret and the settings. The new node is then added like any other."""
     node, body = request.node, validate(await read_document(request), JoinRequest)
     url, label = checked_url(body.url), checked_label(body.label)
-    if node.replica.leadership is not None and body.cluster_id not in ("", node.replica.cluster_id):
+    if node.cluster.leads and body.cluster_id not in ("", node.cluster.cluster_id):
         raise Conflict("The machine has data of another cluster than the ticket's.", other_cluster=True)
-    invitation = await tickets.redeem(node, body.ticket, url, label, body.nonce)
+    invitation = await node.redeem_ticket(body.ticket, url, label, body.nonce)
     secret, rotation = await node.rotator.secrets_for(url, label)
     shared = _shared(node.settings)
     return JsonResponse(
-        {
-            "secret": base64.b64encode(secret).decode(),
-            "rotation": msgspec.to_builtins(rotation),
-            "name": node.member_requests.name_for(url, invitation.replaces),
-            "ca": node.credentials.ca_pem,
-            "settings": {name: value for name, value in shared.items() if name not in _OPTIONAL},
-            "optional_settings": {name: value for name, value in shared.items() if name in _OPTIONAL},
-            "members": [member.http_url for member in node.members],
-            "replaces": invitation.replaces,
-        }
+        JoinResponse(
+            secret=secret,
+            rotation=rotation,
+            name=node.member_requests.name_for(url, invitation.replaces),
+            ca=node.credentials.ca_pem,
+            settings={name: value for name, value in shared.items() if name not in _OPTIONAL},
+            optional_settings={name: value for name, value in shared.items() if name in _OPTIONAL},
+            members=[member.http_url for member in node.members],
+            replaces=invitation.replaces,
+        )
     )
 
 

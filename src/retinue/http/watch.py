@@ -14,7 +14,7 @@ import msgspec
 from starlette.responses import Response
 
 from retinue.errors import BadRequest, NotServing, RetinueError
-from retinue.http.responses import EventStream, encode_json, error_event
+from retinue.http.responses import EventStreamResponse, encode_json, error_event
 from retinue.http.schemas import ChangeAnswer, Since, WatchQuery
 from retinue.http.values import json_from_stored
 from retinue.node.versions import check_cluster
@@ -31,10 +31,10 @@ async def watch(request: NodeRequest) -> Response:
     query = request.query(WatchQuery)
     node = request.node
     if "cluster" in query:
-        check_cluster(node.replica, query["cluster"])
+        check_cluster(node.cluster, query["cluster"])
     since = await node.watches.begin(_last_event(request, query.get("since")))
-    events = _events(request, query.get("prefix", ""), since, node.replica.cluster_id)
-    return EventStream(request, events, node.watches.watcher())
+    events = _events(request, query.get("prefix", ""), since, node.cluster.cluster_id)
+    return EventStreamResponse(request, events, node.watches.watcher())
 
 
 def _last_event(request: NodeRequest, since: int | None) -> int | None:
@@ -58,10 +58,10 @@ async def _events(request: NodeRequest, prefix: str, since: int, cluster: str) -
     try:
         async for update in request.node.watches.follow(prefix, since):
             request.app.guard.check_role(Role.READ, request)
-            if not cluster and (cluster := request.node.replica.cluster_id):
+            if not cluster and (cluster := request.node.cluster.cluster_id):
                 yield b"cluster: %b\n\n" % cluster.encode()
             yield _encoded(update)
-            if has_begun and not update.changes and request.node.replica.election.misses_leader:
+            if has_begun and not update.changes and request.node.cluster.misses_leader:
                 raise NotServing("This node has lost contact with a leader that can write: watch another node.")
             has_begun = True
     except RetinueError as error:

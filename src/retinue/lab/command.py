@@ -34,7 +34,7 @@ from retinue.lab.options import (
 )
 from retinue.lab.reports import folder as folders
 from retinue.lab.reports.text import brief, lines_of, print_lines, print_table, verdict_line
-from retinue.lab.results import Summary, Table
+from retinue.lab.results import ResultTable, Summary
 from retinue.lab.tasks import run_here
 from retinue.lab.urls import http_url, http_urls, refusal
 from retinue.redaction import redacted_errors
@@ -287,7 +287,7 @@ def _show(arguments: argparse.Namespace, name: str, rows: Iterable[Mapping[str, 
         print(msgspec.json.encode({name: output}).decode())
     else:
         columns = list(output[0])
-        print_table(Table(title=name.capitalize(), columns=columns, rows=[[*row.values()] for row in output]))
+        print_table(ResultTable(title=name.capitalize(), columns=columns, rows=[[*row.values()] for row in output]))
     return EXIT_DONE
 
 
@@ -310,7 +310,7 @@ def _compare(arguments: argparse.Namespace) -> int:
 
 
 def _advice(arguments: argparse.Namespace) -> int:
-    from retinue.lab.advice import advise, summary_of, write_report
+    from retinue.lab.advice.quorums import advise, summary_of, write_report
 
     probes = parse("--probes", arguments.probes, Count)
     quorum = None if arguments.quorum is None else parse("--quorum", arguments.quorum, Count)

@@ -18,10 +18,10 @@ from retinue.core.events import Outcome
 from retinue.errors import ClusterError, NoQuorum, SettingsError
 from retinue.lab.experiments.contract import simulate_network
 from retinue.lab.options import ENGINES, PROMOTING, Delivery, ExperimentSettings
-from retinue.lab.results import Table, table
+from retinue.lab.results import ResultTable, table
 from retinue.lab.targets.contract import Action, Target
+from retinue.lab.targets.engines.servers import PromotingTarget
 from retinue.lab.targets.retinue import local_cluster
-from retinue.lab.targets.servers import PromotingTarget
 from retinue.lab.tasks import tasks
 
 DISTANCES_MS = (0.0, 2000.0, 4000.0)
@@ -63,7 +63,7 @@ async def lose(engine: str, parent: Path) -> Losses:
     if engine not in PROMOTING:
         why = "it elects its own leader, and never one that lacks a write" if engine in ENGINES else "it is not known"
         raise SettingsError(f"--on={engine} is not possible: {why}. Choose one of {', '.join(PROMOTING)}.")
-    module = importlib.import_module(f"retinue.lab.targets.{engine}")
+    module = importlib.import_module(f"retinue.lab.targets.engines.{engine}")
     settings = ExperimentSettings(followers=len(DISTANCES_MS), distances_ms=DISTANCES_MS)
     in_order = msgspec.structs.replace(settings, delivery=Delivery.IN_ORDER)
     async with tasks() as group:
@@ -145,7 +145,7 @@ async def _on_retinue(settings: ExperimentSettings, parent: Path) -> tuple[dict[
     return fates, refusal
 
 
-def table_of(losses: Losses) -> Table:
+def table_of(losses: Losses) -> ResultTable:
     """One row per replica that may be promoted."""
     rows = [
         {

@@ -20,7 +20,7 @@ from retinue.lab.experiments.key_figures import key_figures
 from retinue.lab.experiments.restarts import with_restarts
 from retinue.lab.options import UNKNOWN_DELAYS, Delivery, ExperimentSettings
 from retinue.lab.reports import folder as folders
-from retinue.lab.reports.folder import Record, describe_host, describe_versions, write_record
+from retinue.lab.reports.folder import RunRecord, describe_host, describe_versions, write_record
 from retinue.lab.reports.page import write_report
 from retinue.lab.targets.contract import Target
 from retinue.lab.targets.opening import Where, open_target
@@ -48,7 +48,7 @@ class Measured(msgspec.Struct):
     """A finished run."""
 
     folder: Path
-    record: Record
+    record: RunRecord
     stopped_by: BaseException | None
     """The error that ended it early; raise it after showing the results."""
 
@@ -101,7 +101,7 @@ def measure(plan: Plan) -> Measured:
 
 def report(
     folder: Path,
-    record: Record,
+    record: RunRecord,
     experiment: Experiment[Any, Any],
     settings: ExperimentSettings,
     samples: Sequence[msgspec.Struct],
@@ -185,7 +185,7 @@ def _network_found(plan: Plan, target: Target, chosen: set[str]) -> dict[str, An
     return other | {"delivery": plan.settings.delivery if "delivery" in chosen else target.delivery}
 
 
-def _record(plan: Plan, progress: _RunState, begun: str, stopped_by: BaseException | None) -> Record:
+def _record(plan: Plan, progress: _RunState, begun: str, stopped_by: BaseException | None) -> RunRecord:
     state = folders.COMPLETE
     note = ""
     if stopped_by is not None:
@@ -195,7 +195,7 @@ def _record(plan: Plan, progress: _RunState, begun: str, stopped_by: BaseExcepti
         if isinstance(stopped_by, RetinueError):
             note += f" {stopped_by.detail}"
     experiment = plan.experiment
-    return Record(
+    return RunRecord(
         experiment=experiment.name,
         title=experiment.title,
         question=experiment.question,

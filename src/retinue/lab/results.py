@@ -85,7 +85,7 @@ class QuorumProbe(msgspec.Struct, frozen=True):
     """The followers that had the write; `None` if they could not be counted."""
 
 
-class Table(msgspec.Struct, frozen=True, kw_only=True):
+class ResultTable(msgspec.Struct, frozen=True, kw_only=True):
     """A table of the summary; build one from rows with `table`."""
 
     title: str
@@ -123,7 +123,7 @@ def all_of(answers: Iterable[str]) -> str:
 class Summary(msgspec.Struct, frozen=True, kw_only=True):
     """The findings of a run."""
 
-    tables: list[Table]
+    tables: list[ResultTable]
     """The report shows all. The first is printed and used to compare runs, so it has few columns.
 
     Its title states what was measured, and how.
@@ -157,8 +157,8 @@ def name_and_unit(column: str) -> tuple[str, str]:
 
 def table(
     name: str, rows: Iterable[Mapping[str, TableCell]], *notes: str, keys: int = 1, printed: int | None = None
-) -> Table:
-    """Build a table from one mapping of column to cell per row; see `Table` for the other arguments.
+) -> ResultTable:
+    """Build a table from one mapping of column to cell per row; see `ResultTable` for the other arguments.
 
     A unit goes in parentheses at the end of a column's name: "mean (ms)". Columns without any value are omitted.
     """
@@ -169,7 +169,7 @@ def table(
         if any(row.get(column) is not None for row in given)
     ]
     cells = [[row.get(column) for column in columns] for row in given]
-    return Table(title=name, columns=columns, rows=cells, notes=list(notes), keys=keys, printed=printed)
+    return ResultTable(title=name, columns=columns, rows=cells, notes=list(notes), keys=keys, printed=printed)
 
 
 def _normalize(cell: TableCell) -> TableCell:

@@ -46,7 +46,7 @@ class Schedule(msgspec.Struct, frozen=True):
     events: tuple[Event, ...]
 
 
-class Draft:
+class ScheduleBuilder:
     """Schedule builder. Tracks the faulty nodes, and the leader if every promotion succeeds."""
 
     def __init__(self, nodes: Sequence[str], quorum: int, duration_ms: float) -> None:
@@ -104,13 +104,13 @@ class Draft:
 # --- by name ---
 
 
-def _one_follower(draft: Draft) -> None:
+def _one_follower(draft: ScheduleBuilder) -> None:
     """One follower is killed, and started again on its data."""
     draft.do(0.2, Action.KILL, draft.followers[0])
     draft.heal(0.5, draft.followers[0])
 
 
-def _quorum_lost(fault: Action, draft: Draft) -> None:
+def _quorum_lost(fault: Action, draft: ScheduleBuilder) -> None:
     """Enough followers fail that no write can commit; then all are healed."""
     broken = draft.followers[-draft.too_many :]
     for node in broken:
@@ -119,20 +119,20 @@ def _quorum_lost(fault: Action, draft: Draft) -> None:
         draft.heal(0.5, node)
 
 
-def _leader_killed(draft: Draft) -> None:
+def _leader_killed(draft: ScheduleBuilder) -> None:
     """The leader is killed and restarted; it remains the leader."""
     draft.do(0.2, Action.KILL, draft.leader)
     draft.heal(0.4, draft.leader)
 
 
-def _leader_replaced(fault: Action, draft: Draft) -> None:
+def _leader_replaced(fault: Action, draft: ScheduleBuilder) -> None:
     """The leader fails and a follower is promoted; the old leader returns and may believe that it still leads."""
     draft.do(0.2, fault, draft.nodes[0])
     draft.do(0.3, Action.PROMOTE, draft.followers[0])
     draft.heal(0.6, draft.nodes[0])
 
 
-def _rolling(draft: Draft) -> None:
+def _rolling(draft: ScheduleBuilder) -> None:
     """Rolling restart: every node is killed and restarted in turn, the leader last."""
     step = HEALED_AT / (len(draft.nodes) + 1)
     for number, node in enumerate((*draft.followers, draft.leader), 1):
@@ -140,7 +140,7 @@ def _rolling(draft: Draft) -> None:
         draft.heal((number + 0.5) * step, node)
 
 
-NAMED: dict[str, Callable[[Draft], None]] = {
+NAMED: dict[str, Callable[[ScheduleBuilder], None]] = {
     "one-follower": _one_follower,
     "quorum-lost": partial(_quorum_lost, Action.KILL),
     "paused": partial(_quorum_lost, Action.PAUSE),
@@ -156,7 +156,7 @@ NAMED: dict[str, Callable[[Draft], None]] = {
 
 def named_schedule(name: str, nodes: Sequence[str], quorum: int, duration_ms: float) -> Schedule:
     """A schedule by name, for these nodes (the leader first). Raises KeyError for an unknown name."""
-    draft = Draft(nodes, quorum, duration_ms)
+    draft = ScheduleBuilder(nodes, quorum, duration_ms)
     NAMED[name](draft)
     return draft.finished(name)
 
@@ -180,7 +180,7 @@ def draw_schedule(
 ) -> Schedule:
     """Draw a schedule of these actions from a seed. The seed also limits the number of concurrent faults."""
     rng = random.Random(f"schedule {seed}")
-    draft = Draft(nodes, quorum, duration_ms)
+    draft = ScheduleBuilder(nodes, quorum, duration_ms)
     max_faults = rng.randint(1, len(nodes) - 1)
     heal_chance = rng.uniform(0.1, 0.45)
     share = rng.uniform(0.05, 0.15)
@@ -195,7 +195,12 @@ def draw_schedule(
 
 
 def _add_event(
-    draft: Draft, rng: random.Random, share: float, max_faults: int, heal_chance: float, actions: Collection[Action]
+    draft: ScheduleBuilder,
+    rng: random.Random,
+    share: float,
+    max_faults: int,
+    heal_chance: float,
+    actions: Collection[Action],
 ) -> None:
     """Add a fault, a repair or a promotion."""
     successors = draft.successors() if Action.PROMOTE in actions else []

@@ -20,7 +20,7 @@ GRACE_MS = 5000.0
 """If replicas differ when every entry should have arrived, they are compared once more after this time."""
 
 
-class Snapshot(NamedTuple):
+class ReplicaDumps(NamedTuple):
     """The keys of a load on all nodes at one time."""
 
     offset_ms: float
@@ -39,7 +39,7 @@ class Snapshot(NamedTuple):
 
 async def replicas_after(
     target: Target, keys: Collection[str], ended_ms: float, offsets_ms: Sequence[float]
-) -> AsyncIterator[Snapshot]:
+) -> AsyncIterator[ReplicaDumps]:
     """Snapshot all nodes at these offsets after `ended_ms`. The last one is retried once, later, if they differ."""
     for offset_ms in offsets_ms:
         snapshot = await _snapshot(target, keys, ended_ms, offset_ms)
@@ -48,7 +48,7 @@ async def replicas_after(
         yield snapshot
 
 
-async def _snapshot(target: Target, keys: Collection[str], ended_ms: float, offset_ms: float) -> Snapshot:
+async def _snapshot(target: Target, keys: Collection[str], ended_ms: float, offset_ms: float) -> ReplicaDumps:
     async def dump(node: str) -> tuple[Dump, float]:
         cells = await target.dump(node)  # a running cluster may hold other keys, too
         return {key: cell for key, cell in cells.items() if key in keys}, target.now_ms()
@@ -61,7 +61,7 @@ async def _snapshot(target: Target, keys: Collection[str], ended_ms: float, offs
         leader = await target.leader()
     followers = {node: dumped.result() for node, dumped in dumps.items()}
     leading, _ = followers.pop(leader or target.nodes[0])
-    return Snapshot(offset_ms, requested_ms, leading, followers)
+    return ReplicaDumps(offset_ms, requested_ms, leading, followers)
 
 
 class Watch:

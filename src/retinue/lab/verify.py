@@ -24,13 +24,13 @@ from retinue.checking.checks import FIXED_LEADER, STRONG_ONLY, CheckResult, chec
 from retinue.checking.diagnosis import Facts, counted, diagnose
 from retinue.checking.history import Operation, load_history
 from retinue.checking.replicas import Settled, known_from, node_facts
-from retinue.cluster.local import DEFAULT_URL, addresses
+from retinue.cluster.lookup import DEFAULT_URL, addresses
 from retinue.errors import EXIT_DONE, EXIT_FAILED, EXIT_VIOLATION, ClusterError, SettingsError
 from retinue.lab.options import ExperimentSettings
 from retinue.lab.reports.text import print_lines, print_table
-from retinue.lab.results import UNDECIDED, YES, Table
+from retinue.lab.results import UNDECIDED, YES, ResultTable
 from retinue.lab.settling import EQUAL, KEPT, Watch, settle, verdicts_on
-from retinue.lab.targets.foreign import ForeignServer
+from retinue.lab.targets.foreign.target import ForeignServer
 from retinue.lab.targets.opening import Where, open_target
 from retinue.lab.urls import http_urls
 from retinue.redaction import redact, redacted_errors
@@ -59,7 +59,7 @@ class Findings(msgspec.Struct, frozen=True):
             lost=tuple(lost),
         )
         broken = self.judgement.violations if self.judgement else []
-        return [fault.summary for fault in diagnose(facts)] + [f"{message}." for message in broken]
+        return [defect.summary for defect in diagnose(facts)] + [f"{message}." for message in broken]
 
     def verdicts(self) -> dict[str, str]:
         """The verdicts by name, as in `results.json` of the `faults` experiment."""
@@ -185,10 +185,10 @@ def _show(findings: Findings, violations: Sequence[str]) -> None:
         print_lines(f"Undecided: the linearizability search gave up on {undecided}.")
 
 
-def differences_table(settled: Settled) -> Table:
+def differences_table(settled: Settled) -> ResultTable:
     """The first differences, as rows."""
     found = [(node, each) for node, differences in settled.differences.items() for each in differences]
-    return Table(
+    return ResultTable(
         title=f"Differences from {settled.leader} ({len(found)})",
         columns=["node", "key", "state", settled.leader, "version there", "the node has", "version"],
         rows=[

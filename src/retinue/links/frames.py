@@ -64,7 +64,7 @@ class Pong(msgspec.Struct, frozen=True, array_like=True, tag="pong"):
 
 
 class RotationStep(enum.IntEnum):
-    """What a leader asks of a follower while it rotates the peer secret; see `node/rotation.py`."""
+    """What a leader asks of a follower while it rotates the peer secret; see `node/admin/rotation.py`."""
 
     REPORT = 0
     TRUST = 1

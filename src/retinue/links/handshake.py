@@ -78,7 +78,7 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
     http_url: str
 
 
-class Identity(msgspec.Struct, frozen=True):
+class PeerIdentity(msgspec.Struct, frozen=True):
     """The identity that a node presents in a handshake."""
 
     name: str
@@ -163,14 +163,14 @@ class Inquiry(msgspec.Struct, frozen=True, array_like=True, tag="inquiry"):
     proof: bytes = b""
 
 
-class Report(msgspec.Struct, frozen=True, array_like=True, tag="report"):
+class InquiryResponse(msgspec.Struct, frozen=True, array_like=True, tag="report"):
     """The response to an `Inquiry`."""
 
     standing: bytes
     proof: bytes = b""
 
 
-HandshakeFrame = Challenge | Hello | Offer | RosterOffer | Welcome | Refusal | Inquiry | Report
+HandshakeFrame = Challenge | Hello | Offer | RosterOffer | Welcome | Refusal | Inquiry | InquiryResponse
 
 _decoder: msgspec.msgpack.Decoder[HandshakeFrame] = msgspec.msgpack.Decoder(HandshakeFrame)
 _encoder = msgspec.msgpack.Encoder()
@@ -196,7 +196,7 @@ def new_challenge(protocols: Protocols = PROTOCOLS) -> Challenge:
 
 def make_hello(
     challenge: Challenge,
-    identity: Identity,
+    identity: PeerIdentity,
     your_name: str,
     members: tuple[Member, ...],
     secret: bytes,
@@ -212,7 +212,7 @@ def make_hello(
     return msgspec.structs.replace(hello, proof=_proof(secret, b"dialer", challenge.nonce, nonce, hello))
 
 
-def make_welcome(challenge: Challenge, hello: Hello, identity: Identity, secret: bytes) -> Welcome:
+def make_welcome(challenge: Challenge, hello: Hello, identity: PeerIdentity, secret: bytes) -> Welcome:
     """Build the welcome of the acceptor `identity`."""
     welcome = Welcome(identity.cluster_id, identity.node_id, identity.name, identity.promised, identity.http_url)
     return msgspec.structs.replace(welcome, proof=_proof(secret, b"acceptor", challenge.nonce, hello.nonce, welcome))
@@ -236,7 +236,7 @@ def is_signed_with(hello: Hello, challenge: Challenge, secret: bytes) -> bool:
     return len(hello.nonce) == NONCE_BYTES and hmac.compare_digest(expected, hello.proof)
 
 
-def refuse_hello(hello: Hello, challenge: Challenge, identity: Identity, secret: bytes) -> str:
+def refuse_hello(hello: Hello, challenge: Challenge, identity: PeerIdentity, secret: bytes) -> str:
     """The reason for the acceptor `identity` to refuse a hello; empty if it is valid."""
     own = challenge.protocols
     offered = hello.dialer if isinstance(hello, Offer) else Protocols(hello.protocol, hello.protocol)
@@ -259,7 +259,7 @@ def refuse_hello(hello: Hello, challenge: Challenge, identity: Identity, secret:
     return _cluster_mismatch(hello.cluster_id, identity.cluster_id)
 
 
-def refuse_name(hello: Hello, identity: Identity) -> str:
+def refuse_name(hello: Hello, identity: PeerIdentity) -> str:
     """The reason to refuse a dialer that expects another name than that of `identity`; empty if they match."""
     if hello.your_name != identity.name:
         return (
@@ -283,7 +283,7 @@ def refuse_welcome(welcome: Welcome, hello: Hello, challenge: Challenge, secret:
 
 
 def _cluster_mismatch(dialer_cluster: str, acceptor_cluster: str) -> str:
-    # `node/conflicts.py` parses this text, also between releases: do not reword it.
+    # `node/driver/conflicts.py` parses this text, also between releases: do not reword it.
     if dialer_cluster and acceptor_cluster and dialer_cluster != acceptor_cluster:
         return (
             f"The node called belongs to cluster {printable(acceptor_cluster)}, the caller to cluster "
@@ -298,7 +298,7 @@ def renewal_proof(secret: bytes, challenge: Challenge, hello: Hello, *, of_diale
     return _proof(secret, side, challenge.nonce, hello.nonce, hello)
 
 
-def inquiry_proof(secret: bytes, challenge: Challenge, nonce: bytes, frame: Inquiry | Report) -> bytes:
+def inquiry_proof(secret: bytes, challenge: Challenge, nonce: bytes, frame: Inquiry | InquiryResponse) -> bytes:
     """The proof of an inquiry with this nonce, or of its report."""
     side = b"inquirer" if isinstance(frame, Inquiry) else b"reporter"
     return _proof(secret, side, challenge.nonce, nonce, msgspec.structs.replace(frame, proof=b""))

@@ -31,7 +31,7 @@ from retinue.links.handshake import (
     Challenge,
     HandshakeFrame,
     Inquiry,
-    Report,
+    InquiryResponse,
     decode_handshake,
     inquiry_proof,
     split_address,
@@ -91,12 +91,12 @@ class Inquiries:
             report = await connection.frames.get()
         finally:
             transport.abort()
-        if not isinstance(report, Report):
+        if not isinstance(report, InquiryResponse):
             return None
         is_genuine = hmac.compare_digest(report.proof, inquiry_proof(secret, challenge, inquiry.nonce, report))
         return msgspec.msgpack.decode(report.standing, type=Standing) if is_genuine else None
 
-    async def respond(self, challenge: Challenge, inquiry: Inquiry) -> Report | None:
+    async def respond(self, challenge: Challenge, inquiry: Inquiry) -> InquiryResponse | None:
         """The report for a caller; `None` if it does not know the peer secret, or gets none for another reason."""
         for secret in self._peers.credentials.trusted:
             if hmac.compare_digest(inquiry.proof, inquiry_proof(secret, challenge, inquiry.nonce, inquiry)):
@@ -116,7 +116,7 @@ class Inquiries:
         original = "" if inquiry.is_probe else await self._find_original(caller)
         if (own := self._standing()) is None:
             return None
-        report = Report(self._encode(own, original))
+        report = InquiryResponse(self._encode(own, original))
         return msgspec.structs.replace(report, proof=inquiry_proof(secret, challenge, inquiry.nonce, report))
 
     async def _find_original(self, caller: Standing) -> str:

@@ -21,6 +21,7 @@ from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, Any, cast, get_args
 
 from retinue.core.events import Received, SnapshotArriving
+from retinue.core.messages import Append
 from retinue.core.table import TableReplaced
 from retinue.links.encryption import ONLY_REMOTE_HAS_TLS, TLS_HELLO, tls_refusal
 from retinue.links.frames import (
@@ -42,8 +43,8 @@ from retinue.links.handshake import (
     HANDSHAKE_LIMIT_BYTES,
     Challenge,
     Hello,
+    InquiryResponse,
     Refusal,
-    Report,
     decode_handshake,
     printable,
     renewal_proof,
@@ -61,6 +62,7 @@ _logger = logging.getLogger("retinue.links.peers")
 LinkFrame = Ping | Pong | RotationRequest | RotationReply | SnapshotHead | SnapshotSlice | SnapshotEnd
 # A set of types: `isinstance` calls the metaclass of every class that does not match.
 _LINK_FRAMES = frozenset(get_args(LinkFrame))
+_DATA_FRAMES = frozenset((Append, SnapshotHead, SnapshotSlice, SnapshotEnd))
 
 
 class Link(asyncio.Protocol):
@@ -131,7 +133,7 @@ class Link(asyncio.Protocol):
         """Send a refusal, and close once it is written."""
         self.close_with(Refusal(reason))
 
-    def close_with(self, frame: Refusal | Report) -> None:
+    def close_with(self, frame: Refusal | InquiryResponse) -> None:
         """Send the last frame of a connection that does not become a link, and close once it is written."""
         self.send_now(encode_frame(frame))
         if self._transport is not None:
@@ -341,6 +343,7 @@ class Link(asyncio.Protocol):
         cut = self._peers.network.cut(self.peer)
         if not cut:
             self.last_received_s = time.monotonic()
+        is_held_back = self._peers.network.is_held_back and not self.dialed  # A candidate still fetches what it lacks.
         received: list[Received] = []
         problem = ""
         try:
@@ -351,7 +354,11 @@ class Link(asyncio.Protocol):
                     continue
                 if not self.is_open:
                     self._peers.handle_handshake(self, decode_handshake(payload))
-                elif type(frame := decode_frame(payload)) in _LINK_FRAMES:
+                    continue
+                kind = type(frame := decode_frame(payload))
+                if is_held_back and kind in _DATA_FRAMES:
+                    continue
+                if kind in _LINK_FRAMES:
                     self._handle_link_frame(frame, received)  # type: ignore[arg-type]  # mypy does not narrow by a set
                 else:
                     received.append(Received(self.peer, frame))  # type: ignore[arg-type]

@@ -9,9 +9,11 @@ conditions unless one overrides them. They can be changed at run time.
 * With in-order delivery an entry arrives no sooner than those sent before it, as on one TCP connection (head-of-line
   blocking). Otherwise entries can be reordered.
 * A cut affects both directions of the link, at whichever end it is set. TCP stays open, as with a pulled cable.
+* A node that is held back drops the entries and snapshots that a leader sends it, and nothing else. So it remains a
+  follower in good standing, which serves ever older data.
 
 Only a leader sends entries, so its delays are those of the cluster. Its followers adopt them, and simulate the same
-when they lead. Losses, cuts and the seed stay local to the node on which they are set.
+when they lead. Everything else stays local to the node on which it is set.
 
 Bandwidth, duplication and correlated delays are not simulated. With a seed, the draws of one link depend only on the
 seed and the peer's name, never on the traffic of other links.
@@ -115,6 +117,9 @@ class NetworkPatch(msgspec.Struct, forbid_unknown_fields=True):
         | None
     ) = UNSET
     cut: Annotated[list[str], Meta(description="The members whose links pass nothing.")] | UnsetType = UNSET
+    held_back: Annotated[bool, Meta(description="Whether this node drops all writes of its leader.")] | UnsetType = (
+        UNSET
+    )
 
 
 def fixed_delays(delays_ms: Mapping[str, float]) -> dict[str, LinkPatch | None]:
@@ -146,6 +151,7 @@ class Network:
     def __init__(self, shared: LinkConditions | None = None, *, seed: int | None = None) -> None:
         self.shared = LinkConditions() if shared is None else shared
         self.seed = seed
+        self.is_held_back = False
         self.quiet = not self.shared.active
         self.delayed = self.shared.delayed
         self._overrides: dict[str, dict[str, Any]] = {}
@@ -203,7 +209,8 @@ class Network:
     def settings(self, name: str = "") -> dict[str, object]:
         """The effective settings of the node `name`, in the schema of `NetworkPatch`."""
         links = {peer: msgspec.to_builtins(LinkPatch(**own)) for peer, own in self._overrides.items() if peer != name}
-        return msgspec.structs.asdict(self.shared) | {"seed": self.seed, "links": links, "cut": sorted(self._cut)}
+        faults = {"links": links, "cut": sorted(self._cut), "held_back": self.is_held_back}
+        return msgspec.structs.asdict(self.shared) | {"seed": self.seed} | faults
 
     def configure(self, patch: NetworkPatch, peers: Collection[str]) -> None:
         """Apply `patch` atomically. `peers` are the members that this node has links with.
@@ -228,6 +235,8 @@ class Network:
                 _check_peer(peer, peers)
             cut = set(patch.cut)
         self._apply(_changed(self.shared, _conditions_in(patch)), own, cut)
+        if patch.held_back is not UNSET:
+            self.is_held_back = patch.held_back
         if patch.seed is not UNSET:
             self.seed = patch.seed
             self._rngs = {}  # not cleared in place: a shallow copy for a dry run shares the dict

@@ -19,8 +19,6 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from types import MappingProxyType
 
-import msgspec
-
 from retinue.core.entries import Slice
 from retinue.core.events import Event, InboundLinkDown, LinkDown, LinkFull, LinkUp, Received, SnapshotLeft
 from retinue.core.messages import (
@@ -48,10 +46,10 @@ from retinue.links.handshake import (
     Challenge,
     HandshakeFrame,
     Hello,
-    Identity,
     Inquiry,
     Member,
     Offer,
+    PeerIdentity,
     Protocols,
     Refusal,
     RosterOffer,
@@ -70,6 +68,7 @@ from retinue.links.handshake import (
 from retinue.links.inquiry import Inquiries
 from retinue.links.link import Link
 from retinue.links.network import Network, NetworkPatch
+from retinue.status import LinkStatus
 from retinue.tls.credentials import Credentials
 
 # Send queue limit per peer, delayed entries included. Above it the peer counts as not reading.
@@ -100,25 +99,6 @@ _logger = logging.getLogger("retinue.links.peers")
 _jitter = random.Random()  # noqa: S311 - spreads retries, guards nothing
 
 
-class PeerStatus(msgspec.Struct, frozen=True):
-    """The status of one peer, as this node sees it. Byte counts are totals since start."""
-
-    connected: bool
-    last_heard_ms: float | None
-    """Time since data was last received; `None` without a connection."""
-    round_trip_ms: float | None
-    """`None` before the first pong."""
-    queued_bytes: int
-    sent_bytes: int
-    received_bytes: int
-    refused: str
-    """Why either node refuses the link; empty if neither does."""
-    unreachable: str
-    """Why connecting fails; empty if it does not."""
-    protocol: int | None
-    """The negotiated peer protocol version; `None` without a connection."""
-
-
 class Peer:
     """The links and connection state of one other node."""
 
@@ -136,11 +116,11 @@ class Peer:
             return self.dialer.refused
         return self.refused if self.accepted is None and now_s - self.refused_s < REFUSAL_TTL_S else ""
 
-    def status(self, now_s: float) -> PeerStatus:
+    def status(self, now_s: float) -> LinkStatus:
         """The current status; `now_s` is `time.monotonic`."""
         links = [link for link in (self.dialed, self.accepted) if link is not None]
         round_trips = [link.round_trip_ms for link in links if link.round_trip_ms is not None]
-        return PeerStatus(
+        return LinkStatus(
             connected=bool(links),
             last_heard_ms=(now_s - max(link.last_received_s for link in links)) * 1000 if links else None,
             round_trip_ms=round_trips[0] if round_trips else None,
@@ -183,7 +163,7 @@ class Peers:
     def __init__(
         self,
         *,
-        identity: Callable[[], Identity],
+        identity: Callable[[], PeerIdentity],
         network: Network,
         credentials: Credentials,
         on_event: Callable[[Event], None],
@@ -219,7 +199,7 @@ class Peers:
         self._peers: dict[str, Peer] = {}
         self._links: set[Link] = set()
         self.spoken: dict[str, int] = {}  # the protocol version of the last link to each member
-        self.common_protocol = 0  # sent with pings; `node/features.py` sets this and the next two
+        self.common_protocol = 0  # sent with pings; `node/driver/features.py` sets this and the next two
         self.on_protocols: Callable[[], None] = lambda: None  # `spoken` or the members have changed
         self.on_common_protocol: Callable[[str, int], None] = lambda sender, version: None
         self._unauthenticated: dict[Link, None] = {}  # an ordered set, oldest first
@@ -411,7 +391,7 @@ class Peers:
         for link in dirty:
             link.flush()
 
-    def status(self) -> dict[str, PeerStatus]:
+    def status(self) -> dict[str, LinkStatus]:
         """The status of every other node that is a member or has connected."""
         own_name, now_s = self.identity().name, time.monotonic()
         return {name: peer.status(now_s) for name, peer in self._peers.items() if name != own_name}

@@ -6,6 +6,8 @@ keys: a new key takes the cell of the least recently written one.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from zlib_ng.zlib_ng import crc32
 
 from retinue.core.entries import Entry, Row
@@ -29,10 +31,11 @@ def _packed(bits: list[str]) -> str:
 class Canvas:
     """Assigns keys to cells, and reports their shades and replication state."""
 
-    def __init__(self, leadership: Leadership) -> None:
+    def __init__(self, leadership: Leadership, is_committed: Callable[[int], bool]) -> None:
         self.cells = PAINTED
         """The cell of each key that is shown; recent keys are in the order in which they were written."""
         self._leadership = leadership
+        self._is_committed = is_committed
         self._recent: dict[str, int] = {}
         self._written: list[Entry] = []
         self._rows: list[Row | None] = []
@@ -79,5 +82,4 @@ class Canvas:
 
     def pending(self) -> str:
         """Bitmap of the keys whose newest version is not committed."""
-        is_committed = self._leadership.replica.is_committed
-        return _packed(["0" if row is None or is_committed(row.version) else "1" for row in self._rows])
+        return _packed(["0" if row is None or self._is_committed(row.version) else "1" for row in self._rows])

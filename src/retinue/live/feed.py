@@ -18,7 +18,6 @@ from contextlib import contextmanager, suppress
 import msgspec
 
 from retinue.core.leader import Leadership
-from retinue.core.progress import Progress
 from retinue.errors import NotServing, RetinueError, StorageError
 from retinue.links.network import LinkConditions
 from retinue.live.events import (
@@ -35,9 +34,10 @@ from retinue.live.events import (
     TickEvent,
 )
 from retinue.live.traces import Traces, wall_ms
-from retinue.node.driver import Driver
+from retinue.node.driver.driver import Driver
 from retinue.node.node import Node
 from retinue.node.refusals import not_leader
+from retinue.node.view import ClusterView
 
 log = logging.getLogger(__name__)
 
@@ -48,8 +48,8 @@ UNREAD_LIMIT_BYTES = 256 << 10
 
 RECENT_BYTES = 256 << 10
 
-MIN_SETTLE_MS = 50.0
-SETTLE_QUANTILE = 0.999
+MIN_WARM_UP_MS = 50.0
+WARM_UP_QUANTILE = 0.999
 """After a change, latencies are ignored for this quantile of the old or new delay, whichever is longer."""
 
 _encode = msgspec.json.Encoder().encode
@@ -103,6 +103,7 @@ class LiveFeed:
     """Publishes the events of one node to its viewers."""
 
     def __init__(self, node: Node) -> None:
+        self._cluster = node.cluster
         self._driver = node.driver
         self._viewers: set[Viewer] = set()
         self._ticking: asyncio.Task[None] | None = None
@@ -112,13 +113,13 @@ class LiveFeed:
         """Raise `NotLeader` with the leader's URL on a follower; `NotServing` if stopping or at the viewer limit."""
         if self._stopped:
             raise NotServing(f"Node {self._driver.name} is stopping: use another node.")
-        if self._driver.replica.leadership is None:
+        if not self._cluster.leads:
             raise self._not_leader()
         if len(self._viewers) >= VIEWERS:
             raise NotServing(f"Too many clients of /events on this node (limit {VIEWERS}): close one.")
 
     def _not_leader(self) -> RetinueError:
-        return not_leader("events", self._driver.url_of(self._driver.replica.heard_leader))
+        return not_leader("events", self._driver.url_of(self._cluster.heard_leader))
 
     def hello(self, can: list[Ability]) -> HelloEvent:
         """Build the first event of a stream."""
@@ -131,7 +132,7 @@ class LiveFeed:
     def subscribe(self, viewer: Viewer) -> Iterator[None]:
         """Subscribe a viewer for the duration of the block. Writes are traced while there is any viewer."""
         self._viewers.add(viewer)
-        leadership = self._driver.replica.leadership
+        leadership = self._cluster.leadership
         if self._ticking is None and leadership is not None:
             self._begin(leadership)
         try:
@@ -149,7 +150,7 @@ class LiveFeed:
 
     def _begin(self, leadership: Leadership) -> None:
         driver = self._driver
-        traces = Traces(leadership, driver.drawn, self._publish)
+        traces = Traces(leadership, self._cluster.is_committed, driver.drawn, self._publish)
         log = leadership.log
         with suppress(StorageError):
             traces.canvas.wrote(driver.store.read_range(max(log.floor, log.trusted - CELLS), log.trusted, RECENT_BYTES))
@@ -171,12 +172,12 @@ class LiveFeed:
         """Publish ticks until this node no longer leads in the same epoch, or the members of the hello change."""
         error: RetinueError | None = None
         try:
-            reporter, members = Reporter(self._driver, traces), self._driver.members
-            while self._driver.replica.leadership is traces.leadership and self._driver.members == members:
+            reporter, members = Reporter(self._cluster, self._driver, traces), self._cluster.members
+            while self._cluster.leadership is traces.leadership and self._cluster.members == members:
                 for event in reporter.poll():
                     self._publish(event)
                 await asyncio.sleep(TICK_S)
-            if self._driver.replica.leadership is None:
+            if not self._cluster.leads:
                 error = self._not_leader()
         except Exception:
             # The node keeps running, and clients may reconnect.
@@ -191,7 +192,8 @@ class LiveFeed:
 class Reporter:
     """Builds the ticks of one leadership, and notes about what has changed between them."""
 
-    def __init__(self, driver: Driver, traces: Traces) -> None:
+    def __init__(self, cluster: ClusterView, driver: Driver, traces: Traces) -> None:
+        self._cluster = cluster
         self._driver = driver
         self._traces = traces
         self._rules = self._rules_now()
@@ -206,7 +208,7 @@ class Reporter:
         changes = self._changes()
         if changes:
             slowest_ms = self._slowest_now()
-            self._since = max(self._since, now + max(slowest_ms, self._slowest_ms, MIN_SETTLE_MS))
+            self._since = max(self._since, now + max(slowest_ms, self._slowest_ms, MIN_WARM_UP_MS))
             self._slowest_ms = slowest_ms
         took = self._traces.tick()
         if self._polled < self._since:
@@ -236,26 +238,23 @@ class Reporter:
         return msgspec.convert(settings | {"write_quorum": self._traces.leadership.quorum}, Rules)
 
     def _nodes_now(self) -> list[NodeState]:
-        progress = self._traces.leadership.progress
-        return [
-            self._node(progress[member.name])
-            if member.name in progress
-            else NodeState(member.name, "up", False, os.getpid())
-            for member in self._driver.members
-        ]
+        return [self._node(member.name) for member in self._cluster.members]
 
-    def _node(self, progress: Progress) -> NodeState:
-        cut = self._driver.network.cut(progress.name)
+    def _node(self, name: str) -> NodeState:
+        follower = self._cluster.follower(name)
+        if follower is None:
+            return NodeState(name, "up", False, os.getpid())
+        cut = self._driver.network.cut(name)
         state: State = "up"
         if cut:
             state = "cut"
-        elif progress.diverged:
+        elif follower.quarantined:
             state = "quarantined"
-        elif not progress.linked:
+        elif not follower.linked:
             state = "down"
-        elif progress.silent:
+        elif not follower.responds:
             state = "paused"
-        return NodeState(progress.name, state, progress.reachable and not cut)
+        return NodeState(name, state, follower.counts and not cut)
 
     def _slowest_now(self) -> float:
         conditions = self._driver.network.conditions
@@ -281,4 +280,4 @@ class Reporter:
 
 
 def _slowest_ms(conditions: LinkConditions) -> float:
-    return conditions.quantile(SETTLE_QUANTILE) if conditions.delayed else 0.0
+    return conditions.quantile(WARM_UP_QUANTILE) if conditions.delayed else 0.0

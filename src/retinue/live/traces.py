@@ -60,11 +60,16 @@ class Traces:
     """Counts and traces the writes of one leadership. `publish` receives the events of traced writes."""
 
     def __init__(
-        self, leadership: Leadership, drawn: Mapping[int, DrawnDelays], publish: Callable[[WriteEvent], None]
+        self,
+        leadership: Leadership,
+        is_committed: Callable[[int], bool],
+        drawn: Mapping[int, DrawnDelays],
+        publish: Callable[[WriteEvent], None],
     ) -> None:
         self.leadership = leadership
-        self.canvas = Canvas(leadership)
+        self.canvas = Canvas(leadership, is_committed)
         self.tally = Tally()
+        self._is_committed = is_committed
         self._drawn = drawn
         """Simulated delays, by version."""
         self._publish = publish
@@ -194,8 +199,7 @@ class Traces:
         for traces in (self._traced, *self._awaited.values()):
             for version in [version for version, trace in traces.items() if trace.sent_ms < before_ms]:
                 del traces[version]
-        is_committed = self.leadership.replica.is_committed
-        for version in [version for version in self._unknown if is_committed(version)]:
+        for version in [version for version in self._unknown if self._is_committed(version)]:
             self.tally.unknown_saved += self._unknown.pop(version)
         took_ms, self._took_ms = self._took_ms, []
         sample = random.sample(took_ms, min(len(took_ms), SAMPLE))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from retinue.node.node import Node
-from retinue.node.status import why_not_serving
+from retinue.node.status.reports import why_not_serving
 
 FORWARDING_PROTOCOL = 7
 """An older leader ignores `?ttl=` and `Retinue-Cluster`, which the caller of a newer node relies on."""
@@ -26,7 +26,7 @@ class Upstream(NamedTuple):
 def upstream(node: Node) -> Upstream | None:
     """The leader of this node; `None` if it leads or is unhealthy, or knows no leader, or one of an older release."""
     name = node.replica.leader
-    if name is None or name == node.name or (url := node.leader_url()) is None or why_not_serving(node):
+    if name is None or name == node.replica.name or (url := node.leader_url()) is None or why_not_serving(node):
         return None
     link = node.driver.peers.status().get(name)
     protocol = None if link is None else link.protocol

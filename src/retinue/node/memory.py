@@ -17,7 +17,7 @@ import psutil
 from retinue.core.replica import Limits
 from retinue.links.handshake import Member
 from retinue.node.allocator import Trimmer
-from retinue.node.driver import Driver
+from retinue.node.driver.driver import Driver
 from retinue.settings import MIB, Settings, is_loopback
 
 log = logging.getLogger(__name__)

@@ -6,78 +6,62 @@ request timeout of writes and reads is `write_timeout_ms`, unless the request ha
 
 from __future__ import annotations
 
-import asyncio
 import time
 import uuid
-from collections.abc import Awaitable, Callable, Iterator
-from copy import copy
+from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import islice
-from typing import Any
+from typing import Any, Literal
 from urllib.parse import urlsplit
 
 import msgspec
-from msgspec import UNSET, UnsetType
 
 from retinue.core.entries import ROW_BYTES, Change, Kind, Row, content_of
 from retinue.core.events import (
     Condition,
-    ConfigureRequested,
     Injected,
-    Outcome,
-    PromoteRequested,
     ReadResult,
     Reason,
     Result,
     SessionRead,
     StrongRead,
 )
-from retinue.core.standing import Verdict
 from retinue.core.table import TTL_OVERHEAD_BYTES
 from retinue.errors import (
     ConditionFailed,
-    InvalidValue,
     KeyNotFound,
     NotFound,
-    Overloaded,
     RetinueError,
-    SettingsConflict,
 )
 from retinue.links.handshake import Member
-from retinue.links.network import NetworkPatch
-from retinue.node.backups import Backups
-from retinue.node.batch import Finish
-from retinue.node.change_errors import change_error
-from retinue.node.cluster_tokens import ClusterTokens
-from retinue.node.commands import LARGE_BYTES, Flush, Lane, Renewal, SoloWrite
-from retinue.node.driver import Driver
-from retinue.node.loading import LoadingTable
-from retinue.node.member_requests import MemberRequests
+from retinue.node.admin import tickets
+from retinue.node.admin.backups import Backups
+from retinue.node.admin.control import Control
+from retinue.node.admin.members import MemberRequests
+from retinue.node.admin.rotation import Rotator
+from retinue.node.admin.tokens import ClusterTokens
+from retinue.node.driver.driver import Driver
+from retinue.node.driver.loading import LoadingTable
 from retinue.node.memory import MemoryMonitor
+from retinue.node.reads import Reads
 from retinue.node.refusals import (
-    lack_of_followers,
     not_leader,
     read_error,
     replicate_error,
-    takeover_error,
     write_error,
 )
 from retinue.node.requests import new_future, resolve
-from retinue.node.rotation import Rotator
 from retinue.node.ttl import alive, alive_now, now_ms, read_time
-from retinue.node.versions import check_not_before_restore, check_session, wait_until_trusted
-from retinue.node.watched_keys import WatchedKeys
+from retinue.node.versions import check_not_before_restore, check_session
+from retinue.node.view import ClusterView
 from retinue.node.watches import Watches
-from retinue.parsing import acknowledgements
+from retinue.node.writes.batch import Finish
+from retinue.node.writes.commands import LARGE_BYTES, Flush, Lane, Renewal, SoloWrite
+from retinue.node.writes.watched_keys import WatchedKeys
 from retinue.settings import Settings
 from retinue.storage.memory import AnyStore
 
-CONFIGURE_TIMEOUT_MS = 10_000.0
-PROMOTE_TIMEOUT_MS = 5_000.0
-POLL_S = 0.02
 PAGE_BYTES = 1 << 20
-MAX_SNAPSHOTS = 4
-"""A dump of a large table waits while this many snapshots are read, because each of them slows every write."""
 
 PAGE_EXPIRED_KEYS = 5000
 """A page of a list ends early after skipping this many expired keys."""
@@ -134,19 +118,30 @@ class Node:
     def __init__(self, settings: Settings, store: AnyStore, secret: bytes = b"") -> None:
         self.settings = settings
         self.driver = Driver(settings, store, secret)
+        self.cluster = ClusterView(self.driver)
+        self.leader_url = self.cluster.leader_url
+        self.refuse_if_shut_out = self.cluster.refuse_if_shut_out
         self.credentials = self.driver.peers.credentials
         self.replica = self.driver.replica
         self.executor = self.driver.executor
         self.expiry = self.driver.expiry
+        self._reads = Reads(self.cluster, self.driver)
+        self.confirm_leadership = self._reads.confirm_leadership
+        self.wait_until_trusted = self._reads.wait_until_trusted
+        self.wait_for_snapshot = self._reads.wait_for_snapshot
         self.memory = MemoryMonitor(self.driver)
         self.watches = Watches(self.driver)
-        self.member_requests = MemberRequests(self)
-        self.tokens = ClusterTokens(self)
-        self.rotator = Rotator(self)
+        self.member_requests = MemberRequests(self.cluster, self.driver)
+        self.tokens = ClusterTokens(self.cluster, self.driver, self._reads, self.member_requests)
+        self.issue_ticket = partial(tickets.issue, self.driver, self.member_requests)
+        self.redeem_ticket = partial(tickets.redeem, self.driver, self.member_requests)
+        self.rotator = Rotator(self.cluster, self.driver, self._reads)
         self.label_of = self.driver.directory.label_of
         self.naming = self.driver.directory.naming
         self.exclusion = self.driver.exclusion
-        self.backups = Backups(self)
+        self.backups = Backups(self.cluster, self.driver, self._reads)
+        control = Control(self.cluster, self.driver, self.memory)
+        self.config, self.configure, self.promote = control.config, control.configure, control.promote
         self.leaders = self.driver.leaders
         self.jobs = self.driver.jobs
         self.started_s = time.monotonic()
@@ -159,8 +154,8 @@ class Node:
         """The fast path of a counter, such as a lone `INCR`."""
         self.submit = self.executor.submit
         """Run a command after the earlier ones of its lane."""
-        self.is_unsettled = self.driver.is_unsettled
-        """Whether a read must wait for the disk; see `when_settled`."""
+        self.is_syncing = self.is_unsettled = self.driver.is_syncing
+        """Whether a read must wait for the disk; see `when_synced`. The second name is the earlier one."""
 
     # --- lifecycle ---
 
@@ -201,17 +196,12 @@ class Node:
     @property
     def display_name(self) -> str:
         """What messages call this node."""
-        return self.naming.name(self.name)
+        return self.cluster.display_name
 
     @property
     def members(self) -> tuple[Member, ...]:
         """All members, as far as this node knows them."""
         return self.driver.members
-
-    def refuse_if_shut_out(self) -> None:
-        """Raise `NotServing` if this node is not the member that it took itself for."""
-        if self.exclusion.verdict:
-            raise self.exclusion.refusal()
 
     # --- writes ---
 
@@ -359,10 +349,7 @@ class Node:
         """
         self.refuse_if_shut_out()
         change = Change(Kind.DELETE, key) if delete else Change(Kind.PUT, key, value, encoding)
-        call_id, future = self.driver.waiting.enter_future()
-        self.driver.post(Injected(call_id, version, change))
-        result = await future
-        assert isinstance(result, Result)
+        result = await self.driver.call(Injected(0, version, change))
         if result.reason is not _OK:
             raise replicate_error(result, key)
         row = self.replica.log.newest(key)
@@ -390,8 +377,8 @@ class Node:
             level = "committed" if leading else "local"
         if level != "local" and not leading:
             raise not_leader(f"a {level} read", self.leader_url())
-        if self.is_unsettled():
-            await self.driver.settled()
+        if self.is_syncing():
+            await self.driver.synced()
         if session is None and level != "strong":
             if level == "committed":
                 self._refuse_unrecovered()
@@ -399,35 +386,19 @@ class Node:
         deadline = self.driver.now_ms + (self.settings.write_timeout_ms if timeout_ms is None else timeout_ms)
         if session is not None:
             await check_session(self.driver, *session, deadline)
-            result = await self._submit_read(key, SessionRead(0, key, session[0], session[1], deadline))
+            result = await self._reads.submit(SessionRead(0, key, session[0], session[1], deadline))
             if level != "strong":
                 return self._read_response(key, result, session)
         at_ms = read_time(replica, key, now_ms())
-        result = await self._submit_read(key, StrongRead(0, key, deadline))
+        result = await self._reads.submit(StrongRead(0, key, deadline))
         return self._read_response(key, result, session, at_ms)
 
-    def when_settled(self, callback: Callable[[], None]) -> None:
-        """While `is_unsettled`: call `callback` as soon as that ends, before the next write. It must not raise."""
-        self.driver.on_settled.append(callback)
+    def when_synced(self, callback: Callable[[], None]) -> None:
+        """While `is_syncing`: call `callback` as soon as that ends, before the next write. It must not raise."""
+        self.driver.on_synced.append(callback)
 
-    async def wait_until_trusted(self, version: int) -> None:
-        """Wait until the trusted prefix includes `version`. Raises `NotServing` and `Conflict`."""
-        self.refuse_if_shut_out()
-        check_not_before_restore(self.replica, version)
-        await wait_until_trusted(self.driver, version)
-
-    async def confirm_leadership(self) -> None:
-        """Wait until followers have confirmed that this node leads. Raises as a strong read does."""
-        await self._submit_read("", StrongRead(0, "", self.driver.now_ms + self.settings.write_timeout_ms))
-
-    async def _submit_read(self, key: str, read: StrongRead | SessionRead) -> ReadResult:
-        call_id, future = self.driver.waiting.enter_future(read.deadline, ReadResult(Reason.TIMEOUT))
-        self.driver.post(msgspec.structs.replace(read, call_id=call_id))
-        result = await future
-        assert isinstance(result, ReadResult)
-        if result.reason is not _OK:
-            raise read_error(result.reason, self.leader_url())
-        return result
+    when_settled = when_synced
+    """The earlier name."""
 
     def _read_response(
         self, key: str, result: ReadResult, given: tuple[int, int] | None = None, at_ms: int | None = None
@@ -439,7 +410,7 @@ class Node:
         token = "" if session is None else f"{session[0]}.{session[1]}"
         if row is None or row.deleted:
             raise KeyNotFound(f"Key {key!r} has no value here.", key=key, **({"session": token} if token else {}))
-        return ReadResponse(key, row, self.name, self.role, token)
+        return ReadResponse(key, row, self.name, self.cluster.role, token)
 
     def _refuse_unrecovered(self) -> None:
         if not self.replica.serving:
@@ -495,47 +466,22 @@ class Node:
         is_alive, pages = alive_now(self.replica), self.replica.all_rows().sorted_pages()
         return ([item for item in page if is_alive(*item)] for page in pages)
 
-    async def wait_for_snapshot(self, after_pause: Callable[[], Awaitable[None]] | None = None) -> None:
-        """Wait until another snapshot of the table is allowed. Raises `Overloaded` if `MAX_SNAPSHOTS` stay open."""
-        if self.exclusion.verdict is not Verdict.SECOND_CLUSTER:  # Only a backup can save what that has acknowledged.
-            self.refuse_if_shut_out()
-        deadline_ms = self.driver.now_ms + self.settings.write_timeout_ms
-        while len(self.replica.log.rows.live_snapshots()) >= MAX_SNAPSHOTS:
-            if self.driver.now_ms >= deadline_ms:
-                raise Overloaded(f"{MAX_SNAPSHOTS} clients or replicas are reading all keys: retry, or list /kv.")
-            await asyncio.sleep(POLL_S)
-            if after_pause is not None:
-                await after_pause()
-
     # --- role and addresses ---
 
     @property
-    def role(self) -> str:
-        """`leader` or `follower`, for clients; a candidate shows as a follower."""
-        return "leader" if self.replica.leadership is not None else "follower"
+    def role(self) -> Literal["leader", "follower"]:
+        """`leader` or `follower`."""
+        return self.cluster.role
 
     @property
     def write_quorum(self) -> int:
-        """The effective write quorum, as far as this node knows."""
-        replica = self.replica
-        if replica.leadership is not None:
-            return replica.leadership.quorum
-        return replica.trusted_configuration.write_quorum
-
-    def leader_url(self) -> str | None:
-        """The HTTP URL of the leader; `None` if clients should try another node.
-
-        A leader that cannot write does not name itself: it may be partitioned, and another one elected. While its disk
-        is full, this node cannot learn of a new leader.
-        """
-        election = self.replica.election
-        is_in_doubt = election.doubts_leader or (election.enabled and self.driver.disk_full)
-        return None if is_in_doubt or self.exclusion.verdict else self.driver.url_of(self.replica.leader)
+        """The effective write quorum."""
+        return self.cluster.write_quorum
 
     @property
     def resp_port(self) -> int | None:
-        """The port on which this node serves the Redis protocol; `None` if it does not."""
-        return self.driver.peers.redis_port or None
+        """The port of the Redis protocol, if this node serves it."""
+        return self.cluster.resp_port
 
     def move_members(self, urls: dict[str, str]) -> list[str]:
         """Use these URLs of members from now on, and return the members whose move is not committed."""
@@ -566,108 +512,4 @@ class Node:
             member.name: (urlsplit(member.http_url).hostname or "", ports[member.name])
             for member in self.members
             if member.name in ports
-        }
-
-    # --- runtime configuration ---
-
-    def config(self) -> dict[str, object]:
-        """The effective settings of this node and of the cluster."""
-        config = self.settings.to_json_object()
-        del config["distances_ms"]  # The effective link delays include them.
-        config |= {
-            "node": self.name,
-            "role": self.role,
-            "write_quorum": self.write_quorum,
-            "followers": [member.http_url for member in self.members if member.name != self.name],
-            "members": [member.name for member in self.members],
-            "resp_port": self.resp_port,
-            "max_data_bytes": self.memory.max_data_bytes,
-        }
-        return config | self.driver.network.settings(self.name)
-
-    async def configure(self, network: NetworkPatch, write_quorum: int | str | UnsetType = UNSET) -> dict[str, object]:
-        """Change the simulated network of this node's links and, on the leader, the write quorum.
-
-        A leader publishes the delays: responsive followers have them when this returns. Everything is validated before
-        anything changes. Raises `InvalidValue`, `SettingsConflict`, `NotLeader`, and the errors of a write.
-        """
-        self.driver.adopt_delays()  # Adopted later, they would undo this change.
-        peers = tuple(member.name for member in self.members if member.name != self.name)
-        copy(self.driver.network).configure(network, peers)
-        if write_quorum is not UNSET:
-            await self._set_quorum(acknowledgements(write_quorum, len(peers)), len(peers))
-        try:
-            self.driver.network.configure(network, peers)
-        except SettingsConflict:
-            raise SettingsConflict(
-                "Another request set conflicting delays while the write quorum was being changed: the write quorum is "
-                "in force, the rest is not. Send the rest again.",
-                outcome="committed",
-            ) from None
-        self.driver.pace()
-        await self.driver.peers.publish_delays()
-        return self.config()
-
-    async def _set_quorum(self, quorum: int, followers: int) -> None:
-        if self.replica.leadership is None:
-            raise not_leader("a change of the write quorum", self.leader_url())
-        if quorum > followers:
-            raise InvalidValue(f"write_quorum must be a whole number from 0 to {followers}, the number of followers.")
-        call_id, future = self.driver.waiting.enter_future()
-        self.driver.post(ConfigureRequested(call_id, quorum, self.driver.now_ms + CONFIGURE_TIMEOUT_MS))
-        result = await future
-        assert isinstance(result, Result)
-        if result.outcome is Outcome.UNKNOWN:
-            error = change_error(self, result)
-            error.fields |= write_error(result, "", None).fields
-            raise error
-        if result.outcome is not Outcome.COMMITTED:
-            raise write_error(result, "", self.leader_url(), self.naming)
-
-    async def _wait_for_quorum(self, deadline: float) -> None:
-        """Wait until enough followers are reachable for a write: the next request after a promotion is usually one."""
-        while (leadership := self.replica.leadership) is not None and leadership.reachable < leadership.quorum:
-            if self.driver.now_ms >= deadline:
-                return
-            await asyncio.sleep(POLL_S)
-
-    def _promotion_message(self, version: int) -> str:
-        """The message of a successful promotion, which ended at `version`."""
-        replica, leadership = self.replica, self.replica.leadership
-        parts = [f"Node {self.display_name} leads in epoch {replica.epoch}."]
-        configuration = replica.log.configuration
-        if (
-            configuration is not None
-            and configuration.surviving_voters
-            and version == replica.log.configuration_version
-        ):
-            parts.append("The nodes with new disks have a vote. Never start their old disks again: wipe them.")
-        if leadership is not None and leadership.reachable < leadership.quorum:
-            what = "accepts no writes" if replica.serving else "neither serves the last writes nor accepts new ones"
-            parts.append(f"It {what} yet: {lack_of_followers(leadership.reach, leadership.quorum, self.naming)}")
-        return " ".join(parts)
-
-    async def promote(self, accept_loss: bool = False, timeout_ms: float | None = None) -> dict[str, object]:
-        """Make this node the leader.
-
-        Raises `NoQuorum` if too few nodes respond to rule out the loss of an acknowledged write. `accept_loss` declares
-        the unresponsive nodes lost: this node leads without them, and nodes with new disks get a vote.
-        """
-        self.refuse_if_shut_out()
-        call_id, future = self.driver.waiting.enter_future()
-        deadline = self.driver.now_ms + (PROMOTE_TIMEOUT_MS if timeout_ms is None else timeout_ms)
-        self.driver.post(PromoteRequested(call_id, accept_loss, deadline))
-        result = await future
-        assert isinstance(result, Result)
-        if result.outcome is not Outcome.COMMITTED:
-            raise takeover_error(result, self.display_name)
-        await self._wait_for_quorum(deadline)
-        return {
-            "status": "success",
-            "message": self._promotion_message(result.version),
-            "node": self.name,
-            "role": self.role,
-            "epoch": self.replica.epoch,
-            "version": self.replica.log.trusted,
-            "serving": self.replica.serving,
         }

@@ -6,14 +6,30 @@ import asyncio
 import logging
 import math
 from collections.abc import Callable
-from functools import partial
 
 import msgspec
 
-from retinue.core.events import Event, Outcome, ReadResult, Reason, Result
+from retinue.core.events import (
+    ConfigureRequested,
+    Event,
+    Injected,
+    MembersRequested,
+    MetadataRequested,
+    Outcome,
+    PromoteRequested,
+    ReadResult,
+    Reason,
+    Result,
+    SessionRead,
+    StrongRead,
+)
 
 log = logging.getLogger("retinue.node.driver")
 
+CoreRequest = PromoteRequested | ConfigureRequested | MembersRequested | MetadataRequested | Injected
+"""The events to which the core replies with a `Result`, apart from writes, which pass the executor."""
+
+CoreRead = StrongRead | SessionRead
 CoreResult = Result | ReadResult
 Callback = Callable[[CoreResult], object]
 """Called with the result of a request."""
@@ -64,13 +80,6 @@ class Requests:
         self._call_id += self._call_id_step
         self._waiting[self._call_id] = _Waiting(callback, deadline, timeout_result, count)
         return self._call_id
-
-    def enter_future(
-        self, deadline: float = math.inf, timeout_result: CoreResult = UNKNOWN
-    ) -> tuple[int, asyncio.Future[CoreResult]]:
-        """Register a request; return its call id and the future of its result."""
-        future = new_future()
-        return self.enter(partial(resolve, future), deadline=deadline, timeout_result=timeout_result), future
 
     def complete(self, call_id: int, result: CoreResult) -> None:
         """Deliver the result of a request, unless it already has one."""

@@ -4,25 +4,31 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from typing import Protocol
 
-from retinue.core.events import ReadResult, Reason, StrongRead
+from retinue.core.events import Reason, StrongRead
 from retinue.core.origin import base_version
 from retinue.core.replica import Replica
 from retinue.errors import Conflict, NotServing
-from retinue.node.driver import Driver
+from retinue.node.driver.driver import Driver
 
 POLL_S = 0.02
 
 
-def check_cluster(replica: Replica, expected: str) -> None:
-    """Raise `Conflict` if this node belongs to a cluster other than `expected`, `NotServing` if it belongs to none."""
-    if not replica.cluster_id:
+class _InCluster(Protocol):
+    @property
+    def cluster_id(self) -> str: ...
+
+
+def check_cluster(replica: _InCluster, expected: str) -> None:
+    """Raise `Conflict` if this node's cluster id is not `expected`, and `NotServing` if it has none."""
+    if not (own := replica.cluster_id):
         raise NotServing("This node has not joined a cluster yet: use another node, or try again.")
-    if expected != replica.cluster_id:
+    if expected != own:
         raise Conflict(
-            f"This node belongs to cluster {replica.cluster_id}, and the request is for cluster {expected[:64]!r}. If "
+            f"This node belongs to cluster {own}, and the request is for cluster {expected[:64]!r}. If "
             "the cluster was recreated, discard its versions and session tokens, and read or list the keys again.",
-            cluster=replica.cluster_id,
+            cluster=own,
         )
 
 
@@ -63,9 +69,7 @@ async def check_assigned(driver: Driver, version: int, deadline_ms: float) -> No
     replica = driver.replica
     if not replica.serving or version <= replica.log.last:
         return
-    call_id, confirmation = driver.waiting.enter_future(deadline_ms, ReadResult(Reason.TIMEOUT))
-    driver.post(StrongRead(call_id, "", deadline_ms))
-    confirmed = (await confirmation).reason is Reason.OK
+    confirmed = (await driver.read(StrongRead(0, "", deadline_ms))).reason is Reason.OK
     if version <= replica.log.last:
         return
     if not confirmed:

@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from retinue.core.entries import ROW_BYTES, Row
 from retinue.errors import Compacted, NotServing, StorageError
-from retinue.node.driver import Driver
+from retinue.node.driver.driver import Driver
 from retinue.node.turns import Turns
 from retinue.node.versions import wait_until_trusted
 

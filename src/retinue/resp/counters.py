@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from retinue.node.batch import State
-from retinue.node.commands import Writes
-from retinue.resp.commands import incr
-from retinue.resp.writes import Steps, StepsCommand
+from retinue.node.writes.batch import State
+from retinue.node.writes.commands import Writes
+from retinue.resp.commands.arithmetic import incr
+from retinue.resp.writes import KeySteps, StepsCommand
 
 if TYPE_CHECKING:
     from retinue.resp.connection import RespConnection
@@ -46,7 +46,7 @@ class Increment(StepsCommand):
     def run(self, state: State) -> Writes:
         """Run as the ordinary command."""
         steps = incr(self.connection, self._arguments)
-        assert isinstance(steps, Steps)
+        assert isinstance(steps, KeySteps)
         self._step = steps.step
         return super().run(state)
 

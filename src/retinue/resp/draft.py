@@ -14,18 +14,19 @@ import msgspec
 
 from retinue.core.entries import Row
 from retinue.core.events import Result
-from retinue.node.batch import State
-from retinue.node.commands import Writes
 from retinue.node.ttl import alive
+from retinue.node.writes.batch import State
+from retinue.node.writes.commands import Writes
 from retinue.resp.keys import View
 from retinue.resp.replies import OK, REPLY_LIMIT_BYTES, CommandError, error
 from retinue.resp.reply_budget import SMALL_REPLY_BYTES, TOO_MANY_REPLIES, charge_reply
-from retinue.resp.script_budget import Budget
+from retinue.resp.script_budget import ScriptBudget
 from retinue.resp.slots import Slot
-from retinue.resp.writes import Changes, Steps, StoredValue, check_batch, content_for, stored_value_of, sum_of
+from retinue.resp.writes import Changes, KeySteps, StoredValue, check_batch, content_for, stored_value_of, sum_of
 
 if TYPE_CHECKING:
-    from retinue.resp.commands import Command
+    from retinue.resp.client_state import ClientState
+    from retinue.resp.commands import CommandSpec
     from retinue.resp.connection import RespConnection
 
 COMPUTED_BYTES = 256 << 20
@@ -52,12 +53,12 @@ class Draft(View):
     Without a `state` it reads what `GET` reads, and must not be changed.
     """
 
-    def __init__(self, client: RespConnection, state: State | None = None) -> None:
+    def __init__(self, client: ClientState, state: State | None = None) -> None:
         super().__init__(client.node)
         self.client = client
         self.used: dict[str, None] = {}
         """The keys that were read or changed."""
-        self.budget = Budget(client.node.settings.failover_ms)
+        self.budget = ScriptBudget(client.node.settings.failover_ms)
         """That of all its scripts."""
         begun_ns = time.time_ns()
         self.now_ns, self.now_ms = lambda: begun_ns, lambda: begun_ns // 1_000_000
@@ -131,7 +132,7 @@ class Draft(View):
         self._changed[key] = stored
         self.used[key] = None
 
-    def reply(self, command: Command, arguments: list[bytes]) -> bytes:
+    def reply(self, command: CommandSpec, arguments: list[bytes]) -> bytes:
         """Run a command and return its reply."""
         try:
             # The client's token may have lost the role since the command was queued.
@@ -144,8 +145,8 @@ class Draft(View):
         except CommandError as failed:
             return error(str(failed))
 
-    def _write(self, wanted: Changes | Steps) -> bytes:
-        if not isinstance(wanted, Steps):
+    def _write(self, wanted: Changes | KeySteps) -> bytes:
+        if not isinstance(wanted, KeySteps):
             for change in wanted:
                 self.put(change.key, StoredValue(change.value, change.encoding, change.expires_ms))
             return OK
@@ -185,4 +186,4 @@ class AtomicCommand(Slot):
 
     def finish(self, result: Result) -> None:
         """Reply."""
-        self.settle(result, self._commit_reply)
+        self.resolve(result, self._commit_reply)

@@ -27,6 +27,7 @@ REDIS_VERSION = "7.2.0"
 TAKEOVER_S = 0.1
 
 _MAXRSS_UNIT_BYTES = 1 if IS_MACOS else 1024
+_REPLICA_STATES = {"live": "online", "snapshot": "wait_bgsave", "catching_up": "send_bulk"}
 
 Section = dict[str, object]
 
@@ -36,28 +37,25 @@ def _replicas(node: Node) -> list[tuple[str, int, int, str]]:
 
     A follower that does not serve the Redis protocol, or has not caught up yet, has port 0.
     """
-    leadership = node.replica.leadership
-    assert leadership is not None, "only the leader has replicas"
     addresses = node.redis_addresses()
     found = []
     for member in node.members:
-        progress = leadership.progress.get(member.name)
-        if progress is not None and progress.linked and not progress.silent:
+        follower = node.cluster.follower(member.name)
+        if follower is not None and follower.responds:
             host, port = addresses.get(member.name, (urlsplit(member.http_url).hostname or "", 0))
-            state = "online" if progress.live else "wait_bgsave" if progress.snapshot else "send_bulk"
-            found.append((host, port, progress.contiguous, state))
+            found.append((host, port, follower.contiguous, _REPLICA_STATES[follower.mode]))
     return found
 
 
 def role(node: Node) -> bytes:
     """The reply to ROLE."""
-    replica = node.replica
-    if replica.leadership is not None:
+    cluster = node.cluster
+    if cluster.leads:
         followers = [strings([host, str(port), str(offset)]) for host, port, offset, _ in _replicas(node)]
-        return array([text("master"), integer(replica.log.trusted), array(followers)])
+        return array([text("master"), integer(cluster.trusted), array(followers)])
     host, port = leader_address(node) or ("", 0)
-    state = "connect" if replica.leader is None else "connected" if replica.readiness.ready else "sync"
-    return array([text("slave"), text(host), integer(port), text(state), integer(replica.log.trusted)])
+    state = "connect" if cluster.leader is None else "connected" if cluster.caught_up else "sync"
+    return array([text("slave"), text(host), integer(port), text(state), integer(cluster.trusted)])
 
 
 def _server(server: RespServer) -> Section:
@@ -70,7 +68,7 @@ def _server(server: RespServer) -> Section:
         "os": f"{system.sysname} {system.release} {system.machine}",
         "arch_bits": sys.maxsize.bit_length() + 1,
         "process_id": os.getpid(),
-        "run_id": server.node.replica.node_id,
+        "run_id": server.node.cluster.node_id,
         "tcp_port": server.port,
         "server_time_usec": time.time_ns() // 1000,
         "uptime_in_seconds": uptime_s,
@@ -110,12 +108,12 @@ def _memory(server: RespServer) -> Section:
 def _knows_keys(server: RespServer) -> bool:
     """Whether this node can serve reads: a new leader does not know immediately what is committed."""
     node = server.node
-    return not node.is_loading if node.replica.leadership is None else node.replica.serving
+    return node.cluster.serving if node.cluster.leads else not node.is_loading
 
 
 def _persistence(server: RespServer) -> Section:
     # A node that takes over the leadership refuses writes, or reads too, with LOADING.
-    loading = server.node.replica.is_candidate or not _knows_keys(server)
+    loading = server.node.cluster.is_candidate or not _knows_keys(server)
     return {
         "loading": int(loading),
         **({"loading_eta_seconds": TAKEOVER_S} if loading else {}),
@@ -143,8 +141,8 @@ def _stats(server: RespServer) -> Section:
 
 
 def _replication(server: RespServer) -> Section:
-    node, replica = server.node, server.node.replica
-    if replica.leadership is not None:
+    node, cluster = server.node, server.node.cluster
+    if cluster.leads:
         replicas = _replicas(node)
         fields: Section = {"role": "master", "connected_slaves": len(replicas)}
         for number, (host, port, offset, state) in enumerate(replicas):
@@ -155,17 +153,17 @@ def _replication(server: RespServer) -> Section:
             "role": "slave",
             "master_host": host,
             "master_port": port,
-            "master_link_status": "up" if replica.leader is not None and replica.readiness.ready else "down",
-            "slave_repl_offset": replica.log.trusted,
-            "master_sync_in_progress": int(replica.leader is not None and not replica.readiness.ready),
+            "master_link_status": "up" if cluster.leader is not None and cluster.caught_up else "down",
+            "slave_repl_offset": cluster.trusted,
+            "master_sync_in_progress": int(cluster.leader is not None and not cluster.caught_up),
             "slave_read_only": 1,
             "connected_slaves": 0,
         }
     return fields | {
-        "master_replid": replica.cluster_id,
-        "master_repl_offset": replica.log.trusted,
+        "master_replid": cluster.cluster_id,
+        "master_repl_offset": cluster.trusted,
         "retinue_node": node.name,
-        "retinue_epoch": replica.epoch,
+        "retinue_epoch": cluster.epoch,
         "retinue_write_quorum": node.write_quorum,
     }
 

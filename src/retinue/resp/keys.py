@@ -125,11 +125,11 @@ class View:
         try:
             self._untrusted()  # Raises on a leader that does not know what is committed.
             snapshot, is_alive = self._replica.all_rows(), alive_now(self._replica)
-            if self._node.is_unsettled():  # The snapshot may show a commit that is not durable yet.
-                settled = loop.create_future()
-                self._node.when_settled(partial(settled.set_result, None))
-                while not settled.done():
-                    yield settled
+            if self._node.is_syncing():  # The snapshot may show a commit that is not durable yet.
+                synced = loop.create_future()
+                self._node.when_synced(partial(synced.set_result, None))
+                while not synced.done():
+                    yield synced
             for start in range(0, len(raw_keys), KEYS_PER_SLICE):
                 found = [
                     (key, snapshot.find(key)) for key in map(key_to_find, raw_keys[start : start + KEYS_PER_SLICE])

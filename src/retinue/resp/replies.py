@@ -104,7 +104,7 @@ UNBLOCKED = "UNBLOCKED force unblock from blocking operation, instance state cha
 
 def leader_address(node: Node) -> tuple[str, int] | None:
     """Where the leader serves the Redis protocol; `None` if no leader is known, or if it does not serve it."""
-    return None if node.leader_url() is None else node.redis_addresses().get(node.replica.leader or "")
+    return None if node.leader_url() is None else node.redis_addresses().get(node.cluster.leader or "")
 
 
 def shut_out(node: Node) -> str:

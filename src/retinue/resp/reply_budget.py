@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from retinue.resp.replies import REPLY_LIMIT_BYTES, CommandError, error
 
 if TYPE_CHECKING:
-    from retinue.resp.commands import Command
+    from retinue.resp.commands import CommandSpec
     from retinue.resp.connection import RespConnection
     from retinue.resp.keys import View
 
@@ -26,8 +26,6 @@ TOO_MANY_REPLIES = error(
     f"BUSY The pending replies of this connection have more than {REPLY_LIMIT_BYTES} bytes: nothing was written. Read "
     "them, and try again."
 )
-
-_RETURN_VALUES = frozenset({"getex", "getset", "getdel"})
 
 
 class ReplyBudget:
@@ -61,11 +59,11 @@ class ReplyBudget:
             self._largest_write_bytes = write_bytes
 
 
-def returns_value(command: Command, arguments: list[bytes]) -> bool:
+def returns_value(command: CommandSpec, arguments: list[bytes]) -> bool:
     """Whether the reply to this write is the value of its key."""
     if command.name == "set":
         return len(arguments) > 3 and any(len(word) == 3 and word.upper() == b"GET" for word in arguments[3:])
-    return command.name in _RETURN_VALUES
+    return command.returns_value
 
 
 def charge_reply(connection: RespConnection, reply: bytes) -> bytes:

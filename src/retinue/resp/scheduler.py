@@ -110,10 +110,10 @@ class Scheduler:
     def wait_for_disk(self, connection: RespConnection) -> None:
         """Queue a connection whose read must not see a write that is not durable yet."""
         if not self._for_disk:
-            self._server.node.when_settled(self._on_settled)
+            self._server.node.when_synced(self._on_synced)
         self._for_disk[connection] = None
 
-    def _on_settled(self) -> None:
+    def _on_synced(self) -> None:
         """Serve those reads now, in the order in which they began to wait: the next transaction is about to start."""
         waiting, self._for_disk = self._for_disk, {}
         self.left_s = BUDGET_S
@@ -145,7 +145,7 @@ class Scheduler:
             self._server.loop.call_soon(self._next_iteration)
 
     def _next_iteration(self) -> None:
-        """Renew the budget, and spend it on the two queues alternately."""
+        """Refill the budget, and spend it on the two queues alternately."""
         self._is_scheduled, self.left_s = False, BUDGET_S
         while self.left_s > 0 and (self._for_time.count or self._window_is_due):
             if self._window_is_due:

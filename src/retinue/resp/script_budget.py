@@ -25,7 +25,7 @@ _BASE_CPU_S, _CPU_S_PER_UNIT = 0.15, 8e-6
 _GUARANTEED_CPU_S_PER_UNIT = 4e-6
 
 
-class Budget:
+class ScriptBudget:
     """`failover_ms` is the election timeout; 0 if there are no elections."""
 
     def __init__(self, failover_ms: float = 0, limit: float = WORK_LIMIT) -> None:

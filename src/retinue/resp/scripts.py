@@ -17,7 +17,7 @@ from retinue.tokens import Role
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from retinue.resp.commands import Command
+    from retinue.resp.commands import CommandSpec
     from retinue.resp.lua import Sandbox
 
 CACHE_BYTES = 16 << 20
@@ -36,7 +36,7 @@ NO_SCRIPT = "NOSCRIPT No matching script. Please use EVAL."
 class Scripts:
     """The scripts that clients have sent to this node. Beyond `CACHE_BYTES`, the least recently used are dropped."""
 
-    def __init__(self, look_up: Callable[[list[bytes]], Command]) -> None:
+    def __init__(self, look_up: Callable[[list[bytes]], CommandSpec]) -> None:
         self._look_up = look_up
         self._sources: dict[bytes, bytes] = {}
         self._size_bytes = 0

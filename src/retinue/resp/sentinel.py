@@ -11,7 +11,6 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
-from retinue.node.refusals import lack_of_followers
 from retinue.resp.keys import Pattern
 from retinue.resp.replies import (
     NO_LIST,
@@ -30,7 +29,7 @@ from retinue.resp.replies import (
 
 if TYPE_CHECKING:
     from retinue.node.node import Node
-    from retinue.resp.connection import RespConnection
+    from retinue.resp.client_state import ClientState
     from retinue.resp.server import RespServer
 
 ANNOUNCE_MS = 250.0
@@ -45,19 +44,19 @@ HOLD_S = 0.4
 SUBSCRIPTIONS_LIMIT = 64
 
 Address = tuple[str, int]
-Handler = Callable[["RespConnection"], bytes]
+Handler = Callable[["ClientState"], bytes]
 
 
 # --- queries ---
 
 
-def address(client: RespConnection) -> bytes:
+def address(client: ClientState) -> bytes:
     """The address of the leader."""
     found = leader_address(client.node)
     return NO_LIST[client.protocol] if found is None else strings([found[0], str(found[1])])
 
 
-def master(client: RespConnection) -> bytes:
+def master(client: ClientState) -> bytes:
     """The leader, in the fields of a Sentinel."""
     node = client.node
     found = leader_address(node)
@@ -65,33 +64,32 @@ def master(client: RespConnection) -> bytes:
         "num-slaves": len(_replicas(node)),
         "num-other-sentinels": len(_others(client, node.name)),
         "quorum": node.write_quorum,
-        "config-epoch": node.replica.epoch,
+        "config-epoch": node.cluster.epoch,
     }
     return _describe(client, MASTER, found or ("", 0), "master,s_down,o_down" if found is None else "master", more)
 
 
-def masters(client: RespConnection) -> bytes:
+def masters(client: ClientState) -> bytes:
     """All masters: there is one."""
     return array([master(client)])
 
 
-def replicas(client: RespConnection) -> bytes:
+def replicas(client: ClientState) -> bytes:
     """The followers that can serve reads, in the fields of a Sentinel."""
     found = _replicas(client.node).values()
     return array([_describe(client, "", each, "slave", {"master-link-status": "ok"}) for each in found])
 
 
-def sentinels(client: RespConnection) -> bytes:
+def sentinels(client: ClientState) -> bytes:
     """The other reachable nodes: each of them is a sentinel too."""
     found = _others(client, client.node.name)
     return array([_describe(client, "", each, "sentinel", {}) for each in found])
 
 
-def check_quorum(client: RespConnection) -> bytes:
+def check_quorum(client: ClientState) -> bytes:
     """Whether writes can reach their quorum. Raises `CommandError` if not; a follower knows only who leads."""
-    leadership = client.node.replica.leadership
-    if leadership is not None and leadership.reachable < leadership.required:
-        raise CommandError(f"NOQUORUM {lack_of_followers(leadership.reach, leadership.required, client.node.naming)}")
+    if why := client.node.cluster.why_no_quorum():
+        raise CommandError(f"NOQUORUM {why}")
     if leader_address(client.node) is None:
         raise CommandError("NOQUORUM No leader is known here.")
     count = len(client.node.redis_addresses())
@@ -109,7 +107,7 @@ ABOUT_MASTER: dict[str, Handler] = {
 }
 
 
-def query(client: RespConnection, handler: Handler) -> bytes | None:
+def query(client: ClientState, handler: Handler) -> bytes | None:
     """Reply immediately; while no leader is known, a query for the leader waits for one."""
     if handler in (address, master, masters) and leader_address(client.node) is None:
         _PendingQuery(client, handler)
@@ -120,7 +118,7 @@ def query(client: RespConnection, handler: Handler) -> bytes | None:
 class _PendingQuery:
     """A query whose reply is deferred until a leader is known, or for `HOLD_S`."""
 
-    def __init__(self, client: RespConnection, handler: Handler) -> None:
+    def __init__(self, client: ClientState, handler: Handler) -> None:
         self._client = client
         self._handler = handler
         self._slot = client.defer_reply()
@@ -138,18 +136,18 @@ class _PendingQuery:
             self._slot.fill(self._handler(self._client))
 
 
-def _others(client: RespConnection, name: str | None) -> list[Address]:
+def _others(client: ClientState, name: str | None) -> list[Address]:
     """The Redis addresses of all members except `name`."""
     return [found for member, found in client.node.redis_addresses().items() if member != name]
 
 
 def _replicas(node: Node) -> dict[str, Address]:
     """The Redis addresses of the followers that respond and have caught up, by name."""
-    addresses, leader = node.redis_addresses(), node.replica.leader
+    addresses, leader = node.redis_addresses(), node.cluster.leader
     return {name: found for name, found in addresses.items() if name != leader and node.is_offered(name)}
 
 
-def _describe(client: RespConnection, name: str, where: Address, flags: str, more: Mapping[str, object]) -> bytes:
+def _describe(client: ClientState, name: str, where: Address, flags: str, more: Mapping[str, object]) -> bytes:
     host, port = where
     fields = {"name": name or f"{host}:{port}", "ip": host, "port": port, "runid": "", "flags": flags, **more}
     return mapping(client.protocol, {key: text(str(value)) for key, value in fields.items()})
@@ -172,7 +170,7 @@ class SentinelEvents:
         self._checked_ms = 0.0
 
     def poll(self) -> None:
-        """Publish what has changed. Called after each step of the core."""
+        """Publish what has changed. Called after each step of the core, so it saves the calls of the view."""
         replica = self._node.replica
         if replica.leadership is not None and not replica.election.doubts_leader:
             self._has_led = True
@@ -233,7 +231,7 @@ def _kind(word: bytes) -> bytes:
     return _PATTERN_MESSAGE if word.startswith(b"p") else _MESSAGE
 
 
-def subscribe(client: RespConnection, word: bytes, names: list[bytes]) -> bytes:
+def subscribe(client: ClientState, word: bytes, names: list[bytes]) -> bytes:
     """Subscribe a client to these channels or patterns."""
     known = client.subscriptions
     if len(known) + len(names) > SUBSCRIPTIONS_LIMIT:
@@ -245,7 +243,7 @@ def subscribe(client: RespConnection, word: bytes, names: list[bytes]) -> bytes:
     return b"".join(replies)
 
 
-def unsubscribe(client: RespConnection, word: bytes, names: list[bytes]) -> bytes:
+def unsubscribe(client: ClientState, word: bytes, names: list[bytes]) -> bytes:
     """End these subscriptions, or all of that kind."""
     known = client.subscriptions
     replies = []

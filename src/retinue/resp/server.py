@@ -14,7 +14,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.registry import Collector
 
 from retinue.errors import NotServing, SettingsError
-from retinue.node.cluster_tokens import is_cluster_token
+from retinue.node.admin.tokens import is_cluster_token
 from retinue.node.jobs import Pause
 from retinue.resp.commands import COMMANDS, find_for_script
 from retinue.resp.connection import RespConnection
@@ -135,6 +135,11 @@ class RespServer(Collector):
         self._sweep()
         return True
 
+    def abort_connections(self) -> None:
+        """Close all connections at once, without a reply."""
+        for connection in list(self.connections.values()):
+            connection.transport.abort()
+
     async def stop(self) -> None:
         """Stop accepting connections, give requests in flight `STOP_GRACE_S` to finish, then abort the rest."""
         if self._server is None:
@@ -149,8 +154,7 @@ class RespServer(Collector):
                 await asyncio.wait_for(self._all_closed.wait(), STOP_GRACE_S)
         if self._sweeper is not None:
             self._sweeper.cancel()
-        for connection in list(self.connections.values()):
-            connection.transport.abort()
+        self.abort_connections()
         await self._server.wait_closed()
         self._server = None
         self.node.advertise_resp_port(0)

@@ -32,7 +32,7 @@ class Slot:
             connection.written_version = version
         connection.schedule_flush()
 
-    def settle(self, result: Result, reply: bytes = OK, count: int = 1) -> None:
+    def resolve(self, result: Result, reply: bytes = OK, count: int = 1) -> None:
         """Finish a write: with `reply` if it has committed, else with its error. `count` commands share this slot."""
         if result.outcome is not _COMMITTED:
             if result.reason in (Reason.TIMEOUT, Reason.EXPIRED):
@@ -42,6 +42,8 @@ class Slot:
             self.connection.reply_now(reply, result.version)
         else:
             self.fill(reply * count, result.version)
+
+    settle = resolve  # the earlier name
 
 
 class DeferredSlot(Slot):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from retinue.core.events import Result
-from retinue.node.watched_keys import WatchedKeys
+from retinue.node.writes.watched_keys import WatchedKeys
 from retinue.resp.draft import Atomic, AtomicCommand, Draft
 from retinue.resp.keys import View, key_to_find
 from retinue.resp.parser import ARGUMENT_OVERHEAD_BYTES
@@ -14,11 +14,11 @@ from retinue.tokens import Role
 
 if TYPE_CHECKING:
     from retinue.node.node import Node
-    from retinue.resp.commands import Command
+    from retinue.resp.commands import CommandSpec
     from retinue.resp.connection import RespConnection
 
 
-class Transaction:
+class TransactionState:
     """The watched keys and queued commands of one connection."""
 
     def __init__(self, node: Node) -> None:
@@ -28,10 +28,10 @@ class Transaction:
         """A command could not be queued, so none will run."""
         self.buffered_bytes = 0
         self._node = node
-        self._commands: list[tuple[Command, list[bytes]]] = []
+        self._commands: list[tuple[CommandSpec, list[bytes]]] = []
         self._watched = WatchedKeys()
 
-    def add(self, command: Command, arguments: list[bytes], limit_bytes: int) -> None:
+    def add(self, command: CommandSpec, arguments: list[bytes], limit_bytes: int) -> None:
         """Queue a command. Raises `CommandError`."""
         self._hold(arguments, limit_bytes)
         self._commands.append((command, arguments))
@@ -75,7 +75,7 @@ class Transaction:
 
     def run(self, draft: Draft) -> bytes:
         """Run the commands unless a watched key has changed, and return the reply of EXEC."""
-        if self._watched.is_broken(self._node.replica.epoch, draft.find):
+        if self._watched.is_broken(self._node.cluster.epoch, draft.find):
             return NO_LIST[draft.client.protocol]
         replies, size_bytes = [], 0
         for command, arguments in self._commands:
@@ -92,7 +92,7 @@ class ExecCommand(AtomicCommand):
 
     __slots__ = ("_transaction",)
 
-    def __init__(self, connection: RespConnection, transaction: Transaction) -> None:
+    def __init__(self, connection: RespConnection, transaction: TransactionState) -> None:
         super().__init__(connection, Atomic(transaction.keys(), transaction.run))
         self._transaction = transaction
 

@@ -47,8 +47,5 @@ class FollowerWait:
 
     def _acked_count(self) -> int | None:
         """How many followers have everything up to the version; only a leader knows."""
-        leadership = self._slot.connection.node.replica.leadership
-        if leadership is None:
-            return None
-        followers = leadership.reconfiguration.followers
-        return sum([each.voter and not each.diverged and each.contiguous >= self._version for each in followers])
+        cluster = self._slot.connection.node.cluster
+        return cluster.followers_with(self._version) if cluster.leads else None

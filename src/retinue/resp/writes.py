@@ -1,4 +1,4 @@
-"""Redis write commands as the executor runs them (`node/executor.py`). Each is also the slot of its reply."""
+"""Redis write commands as the executor runs them (`node/writes/executor.py`). Each is also the slot of its reply."""
 
 from __future__ import annotations
 
@@ -7,13 +7,14 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from retinue.core.entries import Change, Content, Encoding, RichValue, Row, content_of
 from retinue.core.events import Outcome, Result
-from retinue.node.batch import State
-from retinue.node.commands import LARGE_BYTES, Writes
+from retinue.node.writes.batch import State
+from retinue.node.writes.commands import LARGE_BYTES, Writes
 from retinue.resp.replies import REPLY_LIMIT_BYTES, CommandError, integer
 from retinue.resp.reply_budget import SMALL_REPLY_BYTES, TOO_MANY_REPLIES, charge_reply
 from retinue.resp.slots import Slot
 
 if TYPE_CHECKING:
+    from retinue.resp.client_state import ClientState
     from retinue.resp.connection import RespConnection
 
 
@@ -34,7 +35,7 @@ It returns the identical object if nothing is to be written, and has no side eff
 """
 
 
-class Steps(NamedTuple):
+class KeySteps(NamedTuple):
     """A read-modify-write command: one step, applied to each key. With several keys, the integer replies are summed."""
 
     keys: list[str]
@@ -63,7 +64,7 @@ def sum_of(replies: Sequence[bytes]) -> bytes:
     return replies[0] if len(replies) == 1 else integer(sum([int(reply[1:]) for reply in replies]))
 
 
-def check_batch(client: RespConnection, keys: int, size_bytes: int) -> None:
+def check_batch(client: ClientState, keys: int, size_bytes: int) -> None:
     """Raise `CommandError` if one batch cannot write so much."""
     settings = client.node.settings
     if keys > settings.batch_limit:
@@ -90,7 +91,7 @@ class PutCommand(Slot):
 
     def finish(self, result: Result) -> None:
         """Reply."""
-        self.settle(result)
+        self.resolve(result)
 
 
 class StepsCommand(Slot):
@@ -131,7 +132,7 @@ class StepsCommand(Slot):
 
     def finish(self, result: Result) -> None:
         """Reply."""
-        self.settle(result, self.commit_reply)
+        self.resolve(result, self.commit_reply)
 
 
 class _Chunk(StepsCommand):
@@ -139,7 +140,9 @@ class _Chunk(StepsCommand):
 
     __slots__ = ("_count", "_ended")
 
-    def __init__(self, connection: RespConnection, steps: Steps, count: int, ended: list[tuple[Result, bytes]]) -> None:
+    def __init__(
+        self, connection: RespConnection, steps: KeySteps, count: int, ended: list[tuple[Result, bytes]]
+    ) -> None:
         super().__init__(connection, *steps)
         self._count = count
         self._ended = ended
@@ -151,12 +154,12 @@ class _Chunk(StepsCommand):
         if len(ended) < self._count:
             self.fill(b"", result.version if result.outcome is Outcome.COMMITTED else 0)
         elif failures := [each for each, _ in ended if each.outcome is not Outcome.COMMITTED]:
-            self.settle(failures[0])
+            self.resolve(failures[0])
         else:
-            self.settle(result, sum_of([reply for _, reply in ended]))
+            self.resolve(result, sum_of([reply for _, reply in ended]))
 
 
-def commands_for(connection: RespConnection, steps: Steps) -> list[StepsCommand]:
+def commands_for(connection: RespConnection, steps: KeySteps) -> list[StepsCommand]:
     """One atomic command; several if there are more keys than `batch_limit`."""
     if len(steps.keys) == 1:
         return [StepsCommand(connection, steps.keys, steps.step)]
@@ -165,4 +168,6 @@ def commands_for(connection: RespConnection, steps: Steps) -> list[StepsCommand]
         return [StepsCommand(connection, keys, steps.step)]
     starts = range(0, len(keys), limit)
     ended: list[tuple[Result, bytes]] = []
-    return [_Chunk(connection, Steps(keys[start : start + limit], steps.step), len(starts), ended) for start in starts]
+    return [
+        _Chunk(connection, KeySteps(keys[start : start + limit], steps.step), len(starts), ended) for start in starts
+    ]

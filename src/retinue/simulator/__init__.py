@@ -17,7 +17,7 @@ To replay a failing seed, event by event:
 
 To extend it:
 
-* A fault is a method of `faults.Faults`, with its count in a plan.
+* A fault is a method of `faults.FaultInjector`, with its count in a plan.
 * A client operation is a generator in `clients.SimulatedClient`, with a weight in `Workload.mix`.
 * A new event or effect of the core goes through `SimulatedNode`, its saves through `SimulatedDisk.commit`.
 * An invariant that must hold at all times is a method of `oracle.Oracle`.

@@ -17,9 +17,9 @@ from retinue.core.quorum import replicas_needed
 from retinue.core.replica import Limits, Replica
 from retinue.errors import ClusterError
 from retinue.links.network import NetworkPatch
-from retinue.node.commands import Lane, SoloWrite
-from retinue.node.driver import RANGE_LIMIT_BYTES
-from retinue.node.ticker import TICK_S
+from retinue.node.driver.driver import RANGE_LIMIT_BYTES
+from retinue.node.driver.ticker import TICK_S
+from retinue.node.writes.commands import Lane, SoloWrite
 from retinue.settings import Settings
 from retinue.simulator.network import Calls, NetworkFaults, Pairs, Query, SimulatedNetwork
 from retinue.simulator.node import SimulatedNode

@@ -1,4 +1,4 @@
-"""Mutants of the executor: one or more for each rule in `node/executor.py`. See `mutants.py`."""
+"""Mutants of the executor: one or more for each rule in `node/writes/executor.py`. See `mutants.py`."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from retinue.core.commit_order import CommitOrder
 from retinue.core.entries import Content, Row
 from retinue.core.events import Reply, Write
 from retinue.core.leader import Leadership
-from retinue.node.batch import Batch, State
-from retinue.node.commands import Command, Lane, SoloWrite
-from retinue.node.executor import Executor
-from retinue.node.watched_keys import WatchedKeys
+from retinue.node.writes.batch import Batch, State
+from retinue.node.writes.commands import Command, Lane, SoloWrite
+from retinue.node.writes.executor import Executor
+from retinue.node.writes.watched_keys import WatchedKeys
 from retinue.simulator.faults import draw_flushing, draw_pipelined, draw_transferring
 from retinue.simulator.mutant_registry import mutant
 from retinue.simulator.pipelines import PipelineClient
@@ -39,7 +39,7 @@ class _RunsDuringTransfer(Executor):
 
 @mutant("a command waits for pending writes of the keys that it reads", draw_pipelined)
 class _ConditionsOnPending(Executor):
-    def is_unsettled(self, key: str, now_ms: int) -> bool:
+    def is_about_to_change(self, key: str, now_ms: int) -> bool:
         return False
 
 

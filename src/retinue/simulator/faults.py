@@ -1,7 +1,7 @@
 """Fault injection: every kind of fault, and the plans that mix them.
 
-A fault is a method of `Faults`. A `SeedPlan` names it with a count. So a new fault needs a method here, and a count in
-`draw_mixed` or in a plan of its own.
+A fault is a method of `FaultInjector`. A `SeedPlan` names it with a count. So a new fault needs a method here, and a
+count in `draw_mixed` or in a plan of its own.
 
 No single mix finds everything: mild faults hide what frequent take-overs expose, and vice versa. So each seed draws its
 own plan before the run begins (swarm testing).
@@ -51,7 +51,7 @@ class SeedPlan(msgspec.Struct, frozen=True, kw_only=True):
     client_loss: float
     client_lateness: float
     faults: Mapping[str, int]
-    """How many times each fault is injected, by the name of its method in `Faults`."""
+    """How many times each fault is injected, by the name of its method in `FaultInjector`."""
     burst: int
     """Promotions per burst, at most `burst_gap_ms` apart: a take-over can fail on what the last left half done."""
     burst_gap_ms: float
@@ -77,7 +77,7 @@ class SeedPlan(msgspec.Struct, frozen=True, kw_only=True):
         return any(self.faults.get(fault) for fault in faults)
 
 
-class Faults:
+class FaultInjector:
     """Schedules and injects the faults of a plan."""
 
     def __init__(self, plan: SeedPlan, cluster: SimulatedCluster) -> None:

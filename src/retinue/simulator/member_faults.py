@@ -11,7 +11,7 @@ import msgspec
 from retinue.core.entries import Location
 from retinue.core.events import ConfigureRequested, MembersRequested, MetadataRequested, Outcome, Result
 from retinue.core.replica import Replica
-from retinue.simulator.faults import Faults, SeedPlan, draw_elected, draw_mixed, draw_scattered
+from retinue.simulator.faults import FaultInjector, SeedPlan, draw_elected, draw_mixed, draw_scattered
 from retinue.simulator.network import Call, CallResult
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ SPARES = 4
 CHANGE_TIMEOUT_MS = 700.0
 
 
-class MemberFaults(Faults):
+class MemberFaults(FaultInjector):
     """The faults of a plan with spare nodes. A node is reached by its name, so locations are only stored."""
 
     def __init__(self, plan: SeedPlan, cluster: SimulatedCluster) -> None:

@@ -103,7 +103,7 @@ class _LeavingMemberLeads(Takeover):
 
 @mutant("a change is reported when the write quorum trusts it", draw_members)
 class _ReportedAtCommit(MemberChanges):
-    def is_settled(self) -> bool:
+    def is_propagated(self) -> bool:
         return True
 
 

@@ -18,8 +18,8 @@ from retinue.core.membership import Membership
 from retinue.core.reconfiguration import Reconfiguration
 from retinue.core.replica import Replica
 from retinue.core.takeover import Merge, Takeover
-from retinue.node.batch import Batch
-from retinue.node.executor import Executor
+from retinue.node.writes.batch import Batch
+from retinue.node.writes.executor import Executor
 from retinue.simulator.faults import SeedPlan, draw_plan
 from retinue.simulator.simulation import Simulation
 

@@ -188,13 +188,13 @@ class _MergeTakesLowestEpoch(Merge):
         return min(candidates, key=lambda entry: entry.epoch)
 
 
-class _RenewsNothing(Merge):
-    def renew(self, entries: list[Entry]) -> list[Entry]:
+class _ReacceptsNothing(Merge):
+    def reaccept(self, entries: list[Entry]) -> list[Entry]:
         return entries
 
 
 class _MergesAsFound(Takeover):
-    merge_class = _RenewsNothing
+    merge_class = _ReacceptsNothing
 
 
 class _KeepsOldEpochs(Follower):

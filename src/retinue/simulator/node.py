@@ -41,9 +41,9 @@ from retinue.core.leader import Leadership
 from retinue.core.messages import Append, Snapshot
 from retinue.core.replica import Replica
 from retinue.core.standing import Verdict, judge, standing_of, was_rolled_back
-from retinue.node.executor import Executor
-from retinue.node.expiry import Expiry
 from retinue.node.requests import Requests
+from retinue.node.writes.executor import Executor
+from retinue.node.writes.expiry import Expiry
 from retinue.simulator.disk import SimulatedDisk
 from retinue.simulator.network import Query
 from retinue.simulator.oracle import BrokenPromise
@@ -125,9 +125,11 @@ class SimulatedNode:
         return self.leadership is not None and self.leadership.reachable >= self.leadership.quorum
 
     @property
-    def settled(self) -> bool:
+    def is_synced(self) -> bool:
         """Whether everything that the replica knows is durable."""
         return self._committing is None
+
+    settled = is_synced  # the earlier name
 
     # --- lifecycle ---
 
@@ -200,7 +202,7 @@ class SimulatedNode:
 
     def hear_of(self, other: SimulatedNode, called: str = "") -> None:
         """Consider the standing of another node, as after an inquiry. A node is reached by name, so none is cloned."""
-        if self.replica is None or other.replica is None or not other.settled or self.verdict:
+        if self.replica is None or other.replica is None or not other.is_synced or self.verdict:
             return
         standing = standing_of(other.replica, {}, other.verdict, self.cluster.cluster_id)
         self.verdict = judge(self.replica, standing, called)

@@ -14,11 +14,11 @@ from retinue.checking.transactions import KeyEvent, Transaction, check_transacti
 from retinue.core.entries import Change, Entry, Kind, Row, content_of
 from retinue.core.events import Condition, Outcome, ReadResult, Reason, Result, StrongRead
 from retinue.core.replica import Replica
-from retinue.node.batch import State
-from retinue.node.commands import Flush, Lane, SoloWrite, Writes
-from retinue.node.executor import Executor
 from retinue.node.ttl import alive, read_time
-from retinue.node.watched_keys import WatchedKeys
+from retinue.node.writes.batch import State
+from retinue.node.writes.commands import Flush, Lane, SoloWrite, Writes
+from retinue.node.writes.executor import Executor
+from retinue.node.writes.watched_keys import WatchedKeys
 from retinue.simulator.cluster import SimulatedCluster
 from retinue.simulator.network import Call, CallResult
 

@@ -30,7 +30,7 @@ from retinue.core.quorum import founder_names
 from retinue.core.replica import Replica
 from retinue.simulator.clients import LIST_KEY, SUM_PREFIX, SUM_TOTAL, SimulatedClient
 from retinue.simulator.cluster import Setup, SimulatedCluster
-from retinue.simulator.faults import Faults, SeedPlan, draw_plan
+from retinue.simulator.faults import FaultInjector, SeedPlan, draw_plan
 from retinue.simulator.member_faults import MemberFaults
 from retinue.simulator.node import SimulatedNode
 from retinue.simulator.oracle import BrokenPromise
@@ -86,7 +86,7 @@ class Simulation:
         self.cluster = SimulatedCluster(setup, seed, network_faults, mutant=mutant, tracing=tracing)
         self.time, self.oracle, self.nodes = self.cluster.time, self.cluster.oracle, self.cluster.nodes
         self.oracle.ambiguous = plan.has("reconfigure", "wipe", "damage", "change_members")
-        self.faults = (MemberFaults if plan.spares else Faults)(plan, self.cluster)
+        self.faults = (MemberFaults if plan.spares else FaultInjector)(plan, self.cluster)
         self.history: list[Operation] = []
         client = self.cluster.part(SimulatedClient)
         self.clients = [
@@ -186,7 +186,7 @@ class Simulation:
             return False
         last = leadership.log.last
         return all(
-            node.settled
+            node.is_synced
             and node.replica is not None
             and node.replica.log.trusted == last
             and not _undecided(node.replica)

@@ -102,7 +102,7 @@ class Cursor(Protocol):
         """Close the statement, even if it has more rows."""
 
 
-class Control(Protocol):
+class ControlCursor(Protocol):
     """A cursor for statements without rows."""
 
     def execute(self, sql: str, parameters: Sequence[object] = (), /) -> object:
@@ -122,7 +122,7 @@ class Database(Protocol):
     def executemany(self, sql: str, parameters: Iterable[Sequence[object]], /) -> object:
         """Run one statement for each row of parameters."""
 
-    def cursor(self) -> Control:
+    def cursor(self) -> ControlCursor:
         """Create a reusable cursor."""
 
     def close(self) -> object:

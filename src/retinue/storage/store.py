@@ -148,6 +148,8 @@ class Store:
     def _open(self, synchronous: str, member: str) -> None:
         with self._reading():
             self._fresh = is_blank(self._db, self._where)
+            if synchronous == "OFF":  # Creating the database would sync it several times.
+                self._db.execute("PRAGMA synchronous=OFF").close()
             # Not if it only seems blank because its write-ahead log is damaged: a write would hide the loss.
             if query_value(self._db, "PRAGMA page_count") == 0:
                 enable_vacuum(self._db)

@@ -6,19 +6,17 @@ Several nodes may share these files. Each is replaced atomically, in an order th
 from __future__ import annotations
 
 import errno
-import os
 import ssl
 import stat
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import BinaryIO
 
 import msgspec
 
 from retinue.errors import SettingsError
-from retinue.platforms import sync_path
+from retinue.files import PRIVATE, delete_file, replace_file
 from retinue.tls.identity import CA_ORGANIZATION, split_certificates
+
+CA_FILE = "ca.pem"
 
 
 class Rotation(msgspec.Struct, frozen=True):
@@ -35,7 +33,7 @@ class Rotation(msgspec.Struct, frozen=True):
 
 def read_rotation(secret_file: Path, secret: bytes) -> Rotation | None:
     """The unfinished rotation from or to `secret`, if there is one. Raises `SettingsError`."""
-    file = _rotation_file(secret_file)
+    file = rotation_file(secret_file)
     try:
         rotation = msgspec.json.decode(file.read_bytes(), type=Rotation)
     except FileNotFoundError:
@@ -58,17 +56,17 @@ def save(secret_file: Path, secret: bytes, rotation: Rotation | None) -> None:
     An unchanged secret is written too, so that a file that cannot be replaced stops a rotation at its first step.
     """
     if rotation is not None:
-        _replace(_rotation_file(secret_file), msgspec.json.encode(rotation))
+        _replace(rotation_file(secret_file), msgspec.json.encode(rotation))
     _replace(secret_file, secret + b"\n")
     if rotation is None:
-        _replace(_rotation_file(secret_file), None)
+        _replace(rotation_file(secret_file), None)
 
 
 def save_ca(secret_file: Path, trusted: tuple[bytes, ...]) -> None:
     """Rewrite the `ca.pem` beside the secret, unless it is missing or another CA's. Raises `SettingsError`."""
     from retinue.tls.certificates import Authority
 
-    file = secret_file.with_name("ca.pem")
+    file = secret_file.with_name(CA_FILE)
     try:
         present = [ssl.PEM_cert_to_DER_cert(pem) for pem in split_certificates(file.read_text("latin-1"))]
     except (OSError, ValueError):
@@ -77,7 +75,8 @@ def save_ca(secret_file: Path, trusted: tuple[bytes, ...]) -> None:
         _replace(file, "".join(Authority(secret).pem for secret in trusted).encode())
 
 
-def _rotation_file(secret_file: Path) -> Path:
+def rotation_file(secret_file: Path) -> Path:
+    """The file that holds both secrets during a rotation."""
     return secret_file.with_name(f"{secret_file.name}.rotation")
 
 
@@ -85,42 +84,10 @@ def _replace(file: Path, content: bytes | None) -> None:
     """Replace or, without content, delete a file durably. It keeps its mode; a new one is private."""
     target = file.resolve()
     try:
-        with _temporary(target) as (new, opened):
-            if content is None:
-                target.unlink(missing_ok=True)
-            else:
-                mode = stat.S_IMODE(target.stat().st_mode) if target.exists() else 0o600
-                opened.write(content)
-                opened.flush()
-                sync_path(new)
-                new.replace(target)
-                os.fchmod(opened.fileno(), mode)  # only now: the next writer could not open a read-only leftover
-        sync_path(target.parent)
+        if content is None:
+            delete_file(target)
+        else:
+            replace_file(target, content, stat.S_IMODE(target.stat().st_mode) if target.exists() else PRIVATE)
     except OSError as error:
         cure = "free some space" if error.errno in (errno.ENOSPC, errno.EDQUOT) else "let the node replace files"
         raise SettingsError(f"{file} cannot be written ({error.strerror}): {cure} in {target.parent}.") from None
-
-
-@contextmanager
-def _temporary(target: Path) -> Iterator[tuple[Path, BinaryIO]]:
-    """An empty, locked file beside `target`. Its name is fixed, so that a repeat removes what a killed attempt left."""
-    import fcntl  # not at the top: Windows lacks it
-
-    new = target.with_name(f".{target.name}.new")
-
-    def is_named(descriptor: int) -> bool:
-        with suppress(FileNotFoundError):
-            return os.path.samestat(os.fstat(descriptor), new.stat())
-        return False
-
-    while True:
-        with os.fdopen(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600), "wb") as opened:
-            fcntl.flock(opened, fcntl.LOCK_EX)
-            if is_named(opened.fileno()):  # Else a node that shares the files has just renamed it.
-                try:
-                    opened.truncate()
-                    yield new, opened
-                    return
-                finally:
-                    if is_named(opened.fileno()):
-                        new.unlink()

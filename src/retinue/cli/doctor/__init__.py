@@ -9,15 +9,14 @@ import time
 
 import msgspec
 
-from retinue import parsing, tokens
-from retinue.cli import output
+from retinue import parsing
+from retinue.cli import destination, output
 from retinue.cli.doctor.cures import Finding
 from retinue.cli.doctor.diagnosis import diagnose, summary
 from retinue.cli.doctor.gathering import Survey, survey_cluster, survey_home
 from retinue.cli.options import Subparsers, add_home_option, add_subcommand
-from retinue.cluster.local import DEFAULT_URL, addresses, running_cluster
+from retinue.cluster.lookup import DEFAULT_URL, running_cluster
 from retinue.errors import EXIT_DONE, EXIT_VIOLATION
-from retinue.home.files import default_home, named_home
 
 DEFAULT_WAIT_S = 300.0
 MAX_WAIT_S = 86_400
@@ -54,8 +53,9 @@ def _seconds(text: str) -> object:
 
 def _doctor(parsed: argparse.Namespace) -> int:
     deadline_s, shown = time.monotonic() + (parsed.wait or 0), None
+    to = destination.resolve(parsed)
     while True:
-        survey = _survey(parsed)
+        survey = _survey(parsed, to)
         findings = diagnose(survey)
         wrong = [finding for finding in findings if finding.level == "wrong"]
         if not wrong or time.monotonic() >= deadline_s:
@@ -63,21 +63,22 @@ def _doctor(parsed: argparse.Namespace) -> int:
         if shown != (shown := (wrong[0].check, wrong[0].member)):
             output.note(f"waiting: {wrong[0].problem}")
         time.sleep(POLL_S)
+        if not parsed.url and to.urls == (DEFAULT_URL,):  # A local cluster may have started meanwhile.
+            to = destination.resolve(parsed)
     passed = not (findings if parsed.wait is None else wrong)
     output.result(parsed, _document(survey, findings, passed), lambda: _show(survey, findings))
     return EXIT_DONE if passed else EXIT_VIOLATION
 
 
-def _survey(parsed: argparse.Namespace) -> Survey:
+def _survey(parsed: argparse.Namespace, to: destination.ChosenCluster) -> Survey:
     """Ask the cluster that the command means, and note what this machine knows of it."""
-    urls, token = addresses(parsed.url, os.environ), tokens.from_environment()
     cluster = running_cluster(os.environ)
-    if cluster is not None and {*urls} <= {*map(cluster.url, cluster.names)}:
-        return msgspec.structs.replace(survey_cluster(urls, token), local_dir=str(cluster.data_dir))
-    home = named_home(parsed.home) or default_home()
-    if not parsed.url and home.exists() and os.environ.get("RETINUE_CA") == str(home.ca_file):
-        return survey_home(home, token=token, home_option=f" --home {shlex.quote(str(home.path))}" * bool(parsed.home))
-    return survey_cluster(urls, token)
+    if cluster is not None and {*to.urls} <= {*map(cluster.url, cluster.names)}:
+        return msgspec.structs.replace(survey_cluster(to.urls, to.token, to.ca), local_dir=str(cluster.data_dir))
+    if to.home is not None and not parsed.url:
+        option = f" --home {shlex.quote(str(to.home.path))}" if parsed.home else ""
+        return survey_home(to.home, token=to.token, home_option=option)
+    return survey_cluster(to.urls, to.token, to.ca)
 
 
 def _document(survey: Survey, findings: list[Finding], passed: bool) -> dict[str, object]:

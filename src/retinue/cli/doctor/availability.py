@@ -10,7 +10,9 @@ from urllib.parse import urlsplit
 from retinue.cli.doctor import survivors
 from retinue.cli.doctor.cures import HERE, Cure, Finding, Step, Steps
 from retinue.cli.doctor.gathering import Survey
-from retinue.cli.doctor.reports import Failure, Follower, Member, Report, Status
+from retinue.cli.doctor.reports import Failure, Machine, Report
+from retinue.home import addresses
+from retinue.status import FollowerStatus, MemberStatus, Status
 
 MAX_LAG_MS = 5000
 MAX_LAG_VERSIONS = 10_000
@@ -41,7 +43,7 @@ def _leader(survey: Survey) -> Report | None:
     return reference if reference is not None and survey.nodes and reference.status.node_type == "leader" else None
 
 
-def _followers(survey: Survey) -> dict[str, Follower]:
+def _followers(survey: Survey) -> dict[str, FollowerStatus]:
     leader = _leader(survey)
     return {} if leader is None else {follower.name: follower for follower in leader.status.followers}
 
@@ -50,48 +52,61 @@ def _own_machine(survey: Survey) -> Iterator[Finding]:
     """What only this machine can tell of its node."""
     if (own := survey.machine) is None:
         return
-    steps, status = Steps(survey), survey.own and survey.own.status
     member = next((each.name for each in survey.members if each.label == own.label), None)
+    if found := _own_process(survey, own, member) or _own_membership(survey, own, member):
+        yield Finding("wrong", "machine", member, *found)
+
+
+def _own_process(survey: Survey, own: Machine, member: str | None) -> tuple[str, list[Cure]] | None:
+    """Why this machine's node does not run or serve."""
+    steps, status = Steps(survey), survey.own and survey.own.status
     start, leave = Cure([steps.run(HERE, "start")]), [steps.leave(HERE)]
     if own.lost_address and member in survey.nodes:
-        problem, cures = f"This machine is a clone of {own.label}, which responds elsewhere.", [Cure(leave)]
-    elif own.lost_address:
+        return f"This machine is a clone of {own.label}, which responds elsewhere.", [Cure(leave)]
+    if own.lost_address:
         problem = f"This machine no longer has the address {own.lost_address}."
-        cures = [Cure(leave, "machine_stale"), Cure([steps.run(HERE, "move")])]
-    elif status and status.is_shut_out:
-        problem, cures = f"The node on this machine does not serve. {status.why_not_serving}", [Cure(leave)]
-    elif own.is_joining:
-        problem, cures = f"{own.label} has not finished joining.", [start, Cure(leave, "still_wrong")]
-    elif not own.is_running:
+        return problem, [Cure(leave, "machine_stale"), Cure([steps.run(HERE, "move")])]
+    if status and status.is_shut_out:
+        return f"The node on this machine does not serve. {status.why_not_serving}", [Cure(leave)]
+    if own.is_joining:
+        return f"{own.label} has not finished joining.", [start, Cure(leave, "still_wrong")]
+    if not own.is_running:
         last_resort = leave if member is None else steps.resync(member)
         if not survey.nodes:  # Nobody can tell whether another copy of its data exists.
             last_resort = [steps.run(HERE, "logs")]
-        problem, cures = f"The node of {own.label} is not running.", [start, Cure(last_resort, "still_wrong")]
-    elif isinstance(failure := survey.others.get(own.url), Failure) and not failure.cure:
-        problem, restart = (
-            f"The node of {own.label} runs, and gives no report. {failure.reason}",
-            [steps.run(HERE, "restart")],
-        )
+        return f"The node of {own.label} is not running.", [start, Cure(last_resort, "still_wrong")]
+    if isinstance(failure := survey.others.get(own.url), Failure) and not failure.cure:
+        restart = [steps.run(HERE, "restart")]
         # A node that loads its data does not listen yet.
         cures = [Cure(restart)] if failure.is_silent else [Cure(steps.wait()), Cure(restart, "still_wrong")]
-    elif (
-        member is not None
-        and survey.url(member) != own.listed_url
-        and member not in survey.nodes.keys() - {status and status.node}
-    ):
+        return f"The node of {own.label} runs, and gives no report. {failure.reason}", cures
+    return None
+
+
+def _own_membership(survey: Survey, own: Machine, member: str | None) -> tuple[str, list[Cure]] | None:
+    """Why this machine's running node may not be the member that the others look for."""
+    status, leave = survey.own and survey.own.status, [Steps(survey).leave(HERE)]
+    if_stale, others = Cure(leave, "machine_stale"), survey.nodes.keys() - {status and status.node}
+    if member is not None and survey.url(member) != own.listed_url and member not in others:
         problem = f"{own.label} runs at {own.listed_url}, and the cluster looks for it at {survey.url(member)}."
-        cures = [Cure(leave, "machine_stale"), Cure(_move(survey, member))]
-    elif status and survey.nodes and member is None and status.node not in survey.nodes:
-        problem, cures = (
-            f"The node on this machine is no member of the cluster at {_reference_url(survey)}.",
-            [Cure(leave)],
+        return problem, [if_stale, Cure(_move(survey, member))]
+    if not status:
+        return None
+    if survey.nodes and member is None and status.node not in survey.nodes:
+        return f"The node on this machine is no member of the cluster at {_reference_url(survey)}.", [Cure(leave)]
+    if unverified := survivors.unverified(survey):
+        label = survey.label(unverified[0])
+        return f"{label} cannot be checked. If `recover` has run there, this machine is outdated.", [if_stale]
+    address = urlsplit(own.listed_url).hostname or ""
+    found = [survey.others.get(each.url) for each in survey.members if each.name != status.node]
+    if found and all(isinstance(each, Failure) for each in found) and not addresses.is_own(address):
+        problem = (
+            f"{own.label} reaches no other member, and this machine does not have its address {address}. Unless that "
+            "is forwarded here, the machine is a clone or has a new address."
         )
-    elif status and (others := survivors.unverified(survey)):
-        problem = f"{survey.label(others[0])} and this machine do not trust each other: one of them is out of date."
-        cures = [Cure(leave, "machine_stale")]
-    else:
-        return
-    yield Finding("wrong", "machine", member, problem, cures)
+        move = Step(HERE, action="run `retinue move --address ADDRESS` with the new one")
+        return problem, [if_stale, Cure([move], "address_changed")]
+    return None
 
 
 def _reference_url(survey: Survey) -> str:
@@ -128,7 +143,7 @@ def _absent_members(survey: Survey, is_own_reported: bool) -> Iterator[Finding]:
         yield Finding("wrong", "node", member.name, f"{survey.label(member.name)} at {member.url} {what}", cures)
 
 
-def _failed(survey: Survey, member: Member, failure: Failure) -> tuple[str, list[Cure]]:
+def _failed(survey: Survey, member: MemberStatus, failure: Failure) -> tuple[str, list[Cure]]:
     steps, name = Steps(survey), member.name
     if failure.cure:
         cures = [Cure([Step(HERE, action=failure.cure)], "still_wrong" if survey.has_homes else "always")]
@@ -175,7 +190,7 @@ def _needed_promotion(survey: Survey) -> list[Step]:
     return [Steps(survey).send(survivors.most_advanced(survey, voters), "promote")]
 
 
-def _wrong_node(survey: Survey, member: Member, found: Report) -> tuple[str, list[Cure]]:
+def _wrong_node(survey: Survey, member: MemberStatus, found: Report) -> tuple[str, list[Cure]]:
     """The node at a member's address is not that member."""
     steps, status, name = Steps(survey), found.status, member.name
     what = _misplaced(survey, status)
@@ -258,7 +273,7 @@ def _leadership(survey: Survey) -> Iterator[Finding]:
         yield Finding("wrong", "leader", leader.status.node, problem, wait)
 
 
-def _is_running(survey: Survey, member: Member) -> bool:
+def _is_running(survey: Survey, member: MemberStatus) -> bool:
     """Whether a member responds, if only without its data. Another node at its address says nothing of it."""
     found = survey.others.get(member.url)
     return member.name in survey.nodes or (isinstance(found, Report) and not found.status.cluster_id)
@@ -323,6 +338,6 @@ def _replicas(survey: Survey) -> Iterator[Finding]:
             yield Finding("wrong", "lag", name, problem, [wait, check])
 
 
-def _is_behind(status: Status, follower: Follower) -> bool:
+def _is_behind(status: Status, follower: FollowerStatus) -> bool:
     lags = (follower.lag_ms or 0) > MAX_LAG_MS or follower.lag_versions > MAX_LAG_VERSIONS
     return lags or follower.state != "live" or not status.caught_up

@@ -28,7 +28,7 @@ _CASES: dict[When, str] = {
     "machine_lost": "If gone for good",
     "address_changed": "If its address has changed",
     "network_blocked": "If the network blocks it",
-    "machine_stale": "If it is a clone, an old snapshot, or of an earlier cluster",
+    "machine_stale": "If {leaving} is a clone, an old snapshot, or of an earlier cluster",
     "still_wrong": "If that does not help",
 }
 
@@ -53,9 +53,15 @@ class Cure(msgspec.Struct, frozen=True):
     when: When = "always"
 
     @property
+    def case(self) -> str:
+        """When it applies, in words. A machine that is to leave is named: the wrong one would cost a member."""
+        leaving = (step.machine for step in self.steps if (step.command or "").startswith("retinue leave"))
+        return _CASES[self.when].format(leaving=next(leaving, "it"))
+
+    @property
     def lines(self) -> list[str]:
         """The cure for a terminal."""
-        case = _CASES[self.when]
+        case = self.case
         return [f"{case}:", *(f"  {step}" for step in self.steps)] if case else [*map(str, self.steps)]
 
 
@@ -79,7 +85,7 @@ class Finding(msgspec.Struct, frozen=True):
     @property
     def message(self) -> str:
         """The problem and its cures in one line."""
-        cures = (f"{_CASES[cure.when] or 'Cure'}, {'; then '.join(map(str, cure.steps))}." for cure in self.cures)
+        cures = (f"{cure.case or 'Cure'}, {'; then '.join(map(str, cure.steps))}." for cure in self.cures)
         return " ".join([self.problem, *cures])
 
 

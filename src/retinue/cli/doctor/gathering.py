@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from retinue.cli.doctor.reports import Failure, Links, Machine, Member, Report, Status
+from retinue.cli.doctor.reports import Failure, Machine, Report
 from retinue.client.blocking import call
 from retinue.client.exchange import NotSent, Response, parse_address
 from retinue.client.trust import Ca
@@ -21,6 +21,7 @@ from retinue.core.origin import supersedes
 from retinue.errors import Forbidden, RetinueError, SettingsError, Unauthorized, Unreachable
 from retinue.home import addresses, process
 from retinue.home.files import Home
+from retinue.status import Links, MemberStatus, Status
 
 TIMEOUT_S = 2.0
 MAX_ROUNDS = 4
@@ -36,7 +37,7 @@ class Survey(msgspec.Struct, frozen=True):
 
     reference: Report | None
     """The node that knows most: the leader, if it responds. `None` if no node responds."""
-    members: list[Member]
+    members: list[MemberStatus]
     nodes: dict[str, Report]
     """The members that responded, by name."""
     others: dict[str, Report | Failure]
@@ -108,7 +109,7 @@ def _arrange(results: Mapping[str, Report | Failure]) -> Survey:
     current = [old for old in clusters if not any(supersedes(new, old) for new in clusters)]
     cluster_id = max(current, key=clusters.__getitem__, default="")
     ours = sorted((each for each in reports if each.status.cluster_id == cluster_id), key=_knowledge, reverse=True)
-    members = ours[0].status.members or [Member(ours[0].status.node, ours[0].url)]
+    members = ours[0].status.members or [MemberStatus(ours[0].status.node, ours[0].url)]
     if not cluster_id and len(members) == 1:  # A node without data knows neither the members nor its own name.
         return Survey(ours[0], [], {}, dict(results))
     ours, reference, nodes = [each for each in ours if not each.status.is_shut_out], ours[0], {}

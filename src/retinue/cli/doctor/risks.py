@@ -8,9 +8,10 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from retinue.cli.doctor.cures import HERE, Cure, Finding, Step, Steps
 from retinue.cli.doctor.gathering import Survey
-from retinue.cli.doctor.reports import Report, Status
+from retinue.cli.doctor.reports import Report
 from retinue.cli.doctor.survivors import voters, voters_needed
 from retinue.settings import is_loopback
+from retinue.status import Status
 
 MAX_CLOCK_SKEW_MS = 1000
 MIN_CERTIFICATE_DAYS = 14

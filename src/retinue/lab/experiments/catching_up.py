@@ -6,7 +6,7 @@ import os
 from collections.abc import AsyncIterator, Collection, Sequence
 
 from retinue.lab.options import ExperimentSettings
-from retinue.lab.settling import GRACE_MS, Snapshot, Watch, replicas_after, settle
+from retinue.lab.settling import GRACE_MS, ReplicaDumps, Watch, replicas_after, settle
 from retinue.lab.targets.contract import Target, Written
 
 TIMEOUT_MS = 120_000.0
@@ -20,7 +20,7 @@ async def snapshots_after(
     keys: Collection[str],
     writes: Sequence[Written],
     offsets_ms: Sequence[float],
-) -> AsyncIterator[Snapshot]:
+) -> AsyncIterator[ReplicaDumps]:
     """Snapshot all nodes at these offsets after the last of the writes.
 
     Another server's delays may be unknown, and its sends may queue. So its last snapshot waits until the replicas are

@@ -29,7 +29,7 @@ from retinue.lab.loads import closed_loop, new_key_prefix
 from retinue.lab.options import LARGEST, Count, Delivery, LargestDelay, SeveralQuorums
 from retinue.lab.reports.figures import INK, Panel, Series, curve, new_figure, plot
 from retinue.lab.results import UNDECIDED, YES, Latency, Plot, Row, Summary, Verdict, grouped, judged, table
-from retinue.lab.settling import Snapshot
+from retinue.lab.settling import ReplicaDumps
 from retinue.lab.targets.contract import Target, Unsuitable, Written
 from retinue.lab.theory import Array, Load, simulated
 
@@ -459,12 +459,12 @@ class _Burst:
         await closed_loop(enumerate(keys, 1), self._settings.concurrency, put)
         await closed_loop(self._settings.deleted_keys, self._settings.deletes, delete)
 
-    def replicas(self) -> AsyncIterator[Snapshot]:
+    def replicas(self) -> AsyncIterator[ReplicaDumps]:
         """Snapshots of all nodes at each scheduled time."""
         settings = self._settings
         return snapshots_after(self._target, settings, {*self._names.values()}, self._results, settings.offsets_ms)
 
-    def samples(self, snapshot: Snapshot) -> Iterator[CellSample]:
+    def samples(self, snapshot: ReplicaDumps) -> Iterator[CellSample]:
         """Every key at every follower, compared with the leader."""
         dumps = [snapshot.leading, *(dump for dump, _ in snapshot.followers.values())]
         versioned = any(cell.version for dump in dumps for cell in dump.values())

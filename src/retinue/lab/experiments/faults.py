@@ -28,7 +28,6 @@ from retinue.checking.recording import run_workload
 from retinue.checking.replicas import NodeFacts, Settled, few_copies, known_from, node_facts
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError, NoQuorum, RetinueError, SettingsError
-from retinue.lab.exercise.replication import ReplicationProbe
 from retinue.lab.experiments.contract import (
     Experiment,
     Report,
@@ -52,6 +51,7 @@ from retinue.lab.experiments.restarts import switch_quorum
 from retinue.lab.loads import closed_loop
 from retinue.lab.observed import Attempt, Observed
 from retinue.lab.options import Count, ExperimentSettings
+from retinue.lab.replication import ReplicationProbe
 from retinue.lab.results import Attachment
 from retinue.lab.schedules import (
     NAMED,

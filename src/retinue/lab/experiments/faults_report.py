@@ -12,7 +12,7 @@ from matplotlib.colors import LinearSegmentedColormap
 from matplotlib.lines import Line2D
 from matplotlib.patches import Patch
 
-from retinue.checking.diagnosis import Facts, NamedFault, counted, diagnose
+from retinue.checking.diagnosis import Facts, NamedDefect, counted, diagnose
 from retinue.checking.replicas import NodeFacts, summed
 from retinue.lab.reports.figures import COLOURS, INK, QUIET, new_axes, new_figure, title
 from retinue.lab.results import NO, UNDECIDED, YES, Plot, Row, Summary, Verdict, all_of, grouped, table
@@ -148,7 +148,7 @@ class TrialResult(msgspec.Struct, frozen=True, kw_only=True):
 # --- tables and verdicts ---
 
 
-def named_faults(results: Sequence[TrialResult]) -> list[NamedFault]:
+def named_defects(results: Sequence[TrialResult]) -> list[NamedDefect]:
     """Diagnose the differences and losses of all schedules together."""
     endings = [result.ending for result in results if result.ending]
     quorums = {result.quorum for result in results if result.ending}
@@ -166,9 +166,9 @@ def named_faults(results: Sequence[TrialResult]) -> list[NamedFault]:
 
 def summarize(results: Sequence[TrialResult]) -> Summary:
     """Build tables, explanation and verdicts."""
-    faults = named_faults(results)
+    defects = named_defects(results)
     broken = [f"{result.schedule}: {each}." for result in results if result.ending for each in result.ending.broken]
-    violations = [fault.summary for fault in faults] + broken
+    violations = [each.summary for each in defects] + broken
     verdicts = _verdicts(results, bool(violations))
     failures = Counter[tuple[str, str]]()
     for result in results:
@@ -201,7 +201,7 @@ def summarize(results: Sequence[TrialResult]) -> Summary:
             keys=2,
         ),
         table("Keys on which followers differ from the leader for good", _differences(results)),
-        table("Faults found", [{"fault": fault.name, "seen": fault.seen, "cure": fault.cure} for fault in faults]),
+        table("Faults found", [{"fault": each.name, "seen": each.seen, "cure": each.cure} for each in defects]),
     ]
     return Summary(
         tables=[made for made in tables if made.rows],

@@ -17,7 +17,7 @@ from retinue.errors import SettingsError
 from retinue.lab.experiments import load
 from retinue.lab.experiments.contract import Experiment
 from retinue.lab.options import ExperimentSettings
-from retinue.lab.reports.folder import Record, Samples, from_table, settings_from
+from retinue.lab.reports.folder import RunRecord, Samples, from_table, settings_from
 from retinue.lab.results import NO, UNDECIDED, YES, Row
 from retinue.lab.settling import EQUAL, KEPT, LINEARIZABLE
 
@@ -25,7 +25,7 @@ _OUTCOMES = {"refused": "not_written", "failed": "unknown"}
 _DIFFERENCES = ("missing", "outdated", "undeleted")
 
 
-class Restored(NamedTuple):
+class ConvertedRun(NamedTuple):
     """A saved run, converted to the current types."""
 
     experiment: Experiment[Any, Any]
@@ -33,7 +33,7 @@ class Restored(NamedTuple):
     samples: list[Any]
 
 
-def restore(record: Record) -> Restored:
+def restore(record: RunRecord) -> ConvertedRun:
     """The experiment, settings and samples of a record of any release. Raises `SettingsError`."""
     experiment, settings, samples = load(record.experiment), record.settings, record.samples
     if record.experiment == "throughput" and isinstance(size := settings.get("value_bytes"), int):
@@ -47,10 +47,10 @@ def restore(record: Record) -> Restored:
     except (KeyError, TypeError, ValueError) as error:
         raise SettingsError(f"The samples are damaged ({error!r}): measure again.") from None
     settings_type, sample_type = experiment.settings_type, experiment.sample_type
-    return Restored(experiment, settings_from(settings_type, settings), from_table(sample_type, samples))
+    return ConvertedRun(experiment, settings_from(settings_type, settings), from_table(sample_type, samples))
 
 
-def comparable(record: Record) -> Record:
+def comparable(record: RunRecord) -> RunRecord:
     """The record with rebuilt tables if its summary has no verdicts: that format has other column names."""
     if record.summary.verdicts or not record.samples.rows:
         return record

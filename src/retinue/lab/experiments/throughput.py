@@ -167,7 +167,7 @@ class LoadSample(Case, frozen=True, kw_only=True):
     """The fraction of one CPU that the load generator used; 0 on virtual time."""
     virtual: bool = False
     failure_kinds: tuple[tuple[str, int], ...] = ()
-    """The number of failures of each `Failure.kind`."""
+    """The number of failures of each `RequestFailure.kind`."""
 
     @property
     def per_second(self) -> float:
@@ -175,7 +175,7 @@ class LoadSample(Case, frozen=True, kw_only=True):
         return self.count / self.duration_s
 
 
-class Failure(NamedTuple):
+class RequestFailure(NamedTuple):
     """Why a request did not succeed. `kind`: the HTTP status, the first word of a Redis error, or `NO_RESPONSE`."""
 
     kind: str
@@ -188,7 +188,7 @@ _REDIS_ERROR = re.compile(r"^([A-Z]{3,})\b")
 Rows = Mapping[str, Sequence[Row]]
 """Closed-loop measurements by kind of request."""
 
-Request = Callable[[], Coroutine[Any, Any, float | Failure]]
+Request = Callable[[], Coroutine[Any, Any, float | RequestFailure]]
 """Sends one request; returns its latency in ms, or the failure."""
 
 
@@ -431,7 +431,7 @@ class Meter:
         max_requests = MAX_VIRTUAL_REQUESTS if self._target.virtual else MAX_OPEN_LOOP_WRITES
         count = min(max(1, round(rate_per_s * self._duration_s)), max_requests)
         begun_ms, cpu_s = self._target.now_ms(), time.process_time()
-        results: list[float | Failure] = []
+        results: list[float | RequestFailure] = []
 
         async def write(number: int, intended_ms: float) -> None:
             written = await self._target.write(self._keys[number % KEYS], "x" * case.value_bytes, case.quorum)
@@ -441,12 +441,12 @@ class Meter:
         return self._sample(case, results, begun_ms, cpu_s, mode=OPEN, rate_per_s=round(rate_per_s, 2))
 
     def _sample(
-        self, case: Case, results: Sequence[float | Failure], begun_ms: float, cpu_s: float, **known: Any
+        self, case: Case, results: Sequence[float | RequestFailure], begun_ms: float, cpu_s: float, **known: Any
     ) -> LoadSample:
         """Build the sample of the requests since `begun_ms` (target clock) and `cpu_s` (process CPU time)."""
         duration_s, cpu_s = (self._target.now_ms() - begun_ms) / 1000, time.process_time() - cpu_s
-        latencies_ms = [each for each in results if not isinstance(each, Failure)]
-        failures = [each for each in results if isinstance(each, Failure)]
+        latencies_ms = [each for each in results if not isinstance(each, RequestFailure)]
+        failures = [each for each in results if isinstance(each, RequestFailure)]
         seen = Latency.of(latencies_ms or [0.0])
         return LoadSample(
             **msgspec.structs.asdict(case),
@@ -465,7 +465,7 @@ class Meter:
         """A function that sends the next request with the target's own `read` or `write`."""
         target, value = self._target, "x" * case.value_bytes
 
-        async def request() -> float | Failure:
+        async def request() -> float | RequestFailure:
             number = next(self._sequence)
             key = self._keys[number % KEYS]
             if case.kind == READ:
@@ -480,33 +480,33 @@ class Meter:
         """A function that sends the next request over this connection."""
         words = ("GET",) if case.kind == READ else ("SET", "x" * case.value_bytes)
 
-        async def request() -> float | Failure:
+        async def request() -> float | RequestFailure:
             key = self._keys[next(self._sequence) % KEYS]
             begun_ms = self._target.now_ms()
             try:
                 await connection.execute(words[0], key, *words[1:])
             except ClusterError as error:
                 code = _REDIS_ERROR.search(error.detail)
-                return Failure(code[1] if code else NO_RESPONSE, error.detail)
+                return RequestFailure(code[1] if code else NO_RESPONSE, error.detail)
             return self._target.now_ms() - begun_ms
 
         return request
 
 
-def _latency_ms(written: Written, begun_ms: float) -> float | Failure:
+def _latency_ms(written: Written, begun_ms: float) -> float | RequestFailure:
     """The write's latency since `begun_ms`, or the failure."""
     return written.ended_ms - begun_ms if written.outcome is Outcome.COMMITTED else _http_failure(written)
 
 
-def _http_failure(response: Seen | Written) -> Failure:
-    return Failure(str(response.status or NO_RESPONSE), response.detail)
+def _http_failure(response: Seen | Written) -> RequestFailure:
+    return RequestFailure(str(response.status or NO_RESPONSE), response.detail)
 
 
-async def _run(workers: Sequence[Request], duration_s: float, max_requests: float) -> list[float | Failure]:
+async def _run(workers: Sequence[Request], duration_s: float, max_requests: float) -> list[float | RequestFailure]:
     """Run all workers for this long, or up to `max_requests`. Returns a latency or failure for each request."""
     loop = asyncio.get_running_loop()
     until_s = loop.time() + duration_s
-    results: list[float | Failure] = []
+    results: list[float | RequestFailure] = []
     sent = 0
 
     async def client(request: Request) -> None:
@@ -514,7 +514,7 @@ async def _run(workers: Sequence[Request], duration_s: float, max_requests: floa
         while loop.time() < until_s and sent < max_requests:
             sent += 1
             results.append(await request())
-            if isinstance(results[-1], Failure):
+            if isinstance(results[-1], RequestFailure):
                 await asyncio.sleep(FAILURE_PAUSE_S)
 
     await closed_loop(workers, len(workers), client)

@@ -9,7 +9,6 @@ from __future__ import annotations
 import csv
 import importlib.metadata
 import io
-import os
 import platform
 import re
 from collections.abc import Iterable, Mapping, Sequence
@@ -22,6 +21,7 @@ import psutil
 
 from retinue import __version__
 from retinue.errors import SettingsError
+from retinue.files import replace_file
 from retinue.lab.options import UNKNOWN_DELAYS, ExperimentSettings
 from retinue.lab.results import Attachment, QuorumProbe, Summary
 from retinue.platforms import cpu_model, usable_cores
@@ -45,7 +45,7 @@ class Samples(msgspec.Struct):
     rows: list[list[Any]]
 
 
-class Record(msgspec.Struct, kw_only=True):
+class RunRecord(msgspec.Struct, kw_only=True):
     """The contents of `results.json`."""
 
     experiment: str
@@ -113,19 +113,13 @@ def not_writable(place: Path, error: OSError) -> SettingsError:
 
 def write_file(folder: Path, name: str, content: bytes) -> None:
     """Write a file atomically. Raises `SettingsError`."""
-    temporary = folder / f".{name}.part"
     try:
-        with temporary.open("wb") as file:
-            file.write(content)
-            file.flush()
-            os.fsync(file.fileno())
-        temporary.replace(folder / name)
+        replace_file(folder / name, content, mode=None)
     except OSError as error:
-        temporary.unlink(missing_ok=True)
         raise not_writable(folder, error) from None
 
 
-def write_record(folder: Path, record: Record, attachments: Iterable[Attachment] = ()) -> None:
+def write_record(folder: Path, record: RunRecord, attachments: Iterable[Attachment] = ()) -> None:
     """Write `results.json`, `results.csv` and the attachments."""
     write_file(folder, RESULTS, msgspec.json.encode(record) + b"\n")
     write_file(folder, "results.csv", as_csv(record.samples))
@@ -133,7 +127,7 @@ def write_record(folder: Path, record: Record, attachments: Iterable[Attachment]
         write_file(folder, Path(attachment.name).name, attachment.content)
 
 
-def read_record(folder: Path) -> Record:
+def read_record(folder: Path) -> RunRecord:
     """Read the record in a run folder. Raises `SettingsError` if it is missing or damaged."""
     try:
         content = (folder / RESULTS).read_bytes()
@@ -142,7 +136,7 @@ def read_record(folder: Path) -> Record:
             f"{folder} holds no {RESULTS} ({error.strerror}): name the folder of a run; `retinue lab list` shows them."
         ) from None
     try:
-        record = msgspec.json.decode(content, type=Record)
+        record = msgspec.json.decode(content, type=RunRecord)
     except msgspec.DecodeError as error:
         raise SettingsError(f"{folder / RESULTS} is not the result of a run ({error}): measure again.") from None
     if record.format != FORMAT:

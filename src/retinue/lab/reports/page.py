@@ -13,16 +13,16 @@ import jinja2
 
 from retinue.errors import SettingsError
 from retinue.lab.reports.figures import Panel, Series, plot, png
-from retinue.lab.reports.folder import COMPLETE, Record, write_file
+from retinue.lab.reports.folder import COMPLETE, RunRecord, write_file
 from retinue.lab.reports.text import format_cells, numeric, verdict_line
-from retinue.lab.results import NO, YES, Plot, Table, TableCell, name_and_unit, table
+from retinue.lab.results import NO, YES, Plot, ResultTable, TableCell, name_and_unit, table
 
 REPORT = "report.html"
 MAX_PANELS = 2
 MAX_TICKS = 10
 
 
-def write_report(folder: Path, record: Record, plots: Iterable[Plot]) -> None:
+def write_report(folder: Path, record: RunRecord, plots: Iterable[Plot]) -> None:
     """Write the plots and the page of a run whose record has a summary."""
     summary = record.summary
     alerts = [("partial", f"Not complete: {record.note}")] if record.state != COMPLETE else []
@@ -44,7 +44,7 @@ def write_report(folder: Path, record: Record, plots: Iterable[Plot]) -> None:
         alerts=alerts,
         reading=[*summary.reading, summary.conclusion],
         tables=[
-            Table(title="What was judged", columns=["question", "answer", "why"], rows=verdicts),
+            ResultTable(title="What was judged", columns=["question", "answer", "why"], rows=verdicts),
             *summary.tables,
             facts("Settings", _shown_settings(record)),
             facts("Where it was measured", where | {f"version of {name}": v for name, v in record.versions.items()}),
@@ -54,7 +54,7 @@ def write_report(folder: Path, record: Record, plots: Iterable[Plot]) -> None:
     )
 
 
-def _shown_settings(record: Record) -> dict[str, object]:
+def _shown_settings(record: RunRecord) -> dict[str, object]:
     """The settings, without the defaults that stand in for what is unknown about another server."""
     unknown = ["memory"] if record.settings.get("other_server") else []
     if not record.settings.get("delay_known", True):
@@ -72,7 +72,7 @@ def write_page(
     *,
     title: str,
     question: str,
-    tables: Sequence[Table],
+    tables: Sequence[ResultTable],
     alerts: Sequence[tuple[str, str]] = (),
     reading: Sequence[str] = (),
     command: str = "",
@@ -89,9 +89,9 @@ def write_page(
     write_file(folder, REPORT, page.encode())
 
 
-def facts(title: str, entries: Mapping[str, object]) -> Table:
+def facts(title: str, entries: Mapping[str, object]) -> ResultTable:
     """A table of names and values."""
-    return Table(
+    return ResultTable(
         title=title, columns=["", "value"], rows=[[name, format_value(value)] for name, value in entries.items()]
     )
 
@@ -123,7 +123,7 @@ class Compared(NamedTuple):
 
     label: str
     folder: Path
-    record: Record
+    record: RunRecord
 
     @property
     def rows(self) -> dict[tuple[TableCell, ...], dict[str, Any]]:
@@ -132,7 +132,7 @@ class Compared(NamedTuple):
         return {tuple(row[: first.keys]): dict(zip(first.columns, row, strict=True)) for row in first.rows}
 
 
-def compare(a: Compared, b: Compared) -> list[Table]:
+def compare(a: Compared, b: Compared) -> list[ResultTable]:
     """Tables that compare the two runs' first tables, then their set-ups. Raises `SettingsError`."""
     ours, theirs = a.rows, b.rows
     shared = [key for key in ours if key in theirs]
@@ -154,7 +154,7 @@ def compare(a: Compared, b: Compared) -> list[Table]:
     keys = a.record.summary.tables[0].keys
     return [
         table(f"A is {a.folder.name}, B is {b.folder.name}", rows, keys=keys),
-        Table(title="How they were measured", columns=["", "A", "B"], rows=_differences(a.record, b.record)),
+        ResultTable(title="How they were measured", columns=["", "A", "B"], rows=_differences(a.record, b.record)),
     ]
 
 
@@ -191,7 +191,7 @@ def draw_comparison(a: Compared, b: Compared) -> list[Plot]:
     return [plot("comparison", caption, *panels)] if panels else []
 
 
-def _differences(a: Record, b: Record) -> list[list[TableCell]]:
+def _differences(a: RunRecord, b: RunRecord) -> list[list[TableCell]]:
     """Rows for the runs' targets, and for every setting or fact that differs."""
     rows: list[list[TableCell]] = [
         [name, getattr(a, name) or "-", getattr(b, name) or "-"] for name in ("preset", "target", "begun", "state")

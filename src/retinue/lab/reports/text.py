@@ -5,7 +5,7 @@ from __future__ import annotations
 import textwrap
 from collections.abc import Sequence
 
-from retinue.lab.results import NO, YES, Summary, Table, TableCell, Verdict, name_and_unit
+from retinue.lab.results import NO, YES, ResultTable, Summary, TableCell, Verdict, name_and_unit
 
 WIDTH = 80
 MAX_LINES = 15
@@ -18,7 +18,7 @@ _MAX_MESSAGE_LINES = 7
 _MIN_TABLE_LINES = 4
 
 
-def format_cells(table: Table) -> list[list[str]]:
+def format_cells(table: ResultTable) -> list[list[str]]:
     """Format the cells: thousands separators, and a dash for `None`.
 
     All numbers in a column get as many decimals as its largest one needs.
@@ -47,7 +47,7 @@ def safe(text: str) -> str:
     return "".join(char if char.isprintable() else char.encode("unicode_escape").decode("ascii") for char in text)
 
 
-def numeric(table: Table) -> list[bool]:
+def numeric(table: ResultTable) -> list[bool]:
     """For each column, whether it is numeric and therefore right-aligned."""
     return [
         all(not isinstance(row[column], str) for row in table.rows)
@@ -56,7 +56,7 @@ def numeric(table: Table) -> list[bool]:
     ]
 
 
-def lines_of(table: Table, width: int | None = None) -> list[str]:
+def lines_of(table: ResultTable, width: int | None = None) -> list[str]:
     """Format a table as aligned lines, title first. With a `width`, only the `printed` columns that fit."""
     columns, lines = [], [""] * (len(table.rows) + 1)
     chosen = table.columns if width is None else table.columns[: table.printed]
@@ -119,7 +119,7 @@ def _wrapped(message: str) -> list[str]:
     return lines if len(lines) <= _MAX_MESSAGE_LINES else [*lines[:2], "  ...", *lines[3 - _MAX_MESSAGE_LINES :]]
 
 
-def print_table(table: Table) -> None:
+def print_table(table: ResultTable) -> None:
     """Print a table on standard output, with its title above and its notes below."""
     print("\n".join([*lines_of(table), *map(safe, table.notes)]), end="\n\n")
 

@@ -6,10 +6,10 @@ from collections.abc import Iterable, Mapping
 
 from retinue.client.exchange import Response
 from retinue.client.pool import Pool
-from retinue.lab.targets.candidates import Candidates, operations_in
 from retinue.lab.targets.contract import Seen
 from retinue.lab.targets.dialects import MS, Dialect, Route, named_dialect
-from retinue.lab.targets.foreign import api_of
+from retinue.lab.targets.foreign.candidates import Candidates, operations_in
+from retinue.lab.targets.foreign.target import api_of
 from retinue.lab.targets.retinue_responses import cell_from
 
 

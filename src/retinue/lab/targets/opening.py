@@ -15,7 +15,7 @@ from retinue.errors import ClusterError, SettingsError
 from retinue.lab.options import ENGINES, ExperimentSettings
 from retinue.lab.targets.contract import Target
 from retinue.lab.targets.dialects import DIALECTS, named_dialect
-from retinue.lab.targets.foreign import ForeignServer, Restarter, api_of
+from retinue.lab.targets.foreign.target import ForeignServer, Restarter, api_of
 from retinue.lab.targets.http import HttpTarget, fetch, is_follower
 from retinue.lab.targets.retinue import RunningCluster, find_cluster, is_retinue, local_cluster
 from retinue.lab.targets.simulated import SimulatedTarget
@@ -56,7 +56,7 @@ async def open_target(where: Where, settings: ExperimentSettings) -> AsyncIterat
         async with SimulatedTarget(settings.followers, settings.seed, settings.conditions) as simulated:
             yield simulated
     elif where.engine:
-        module = importlib.import_module(f"retinue.lab.targets.{where.engine}")
+        module = importlib.import_module(f"retinue.lab.targets.engines.{where.engine}")
         async with module.cluster(settings, where.data_parent or Path.cwd()) as engine:
             yield engine
     elif where.url is None:

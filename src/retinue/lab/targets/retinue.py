@@ -338,7 +338,7 @@ class RunningCluster(HttpTarget):
 # --- a cluster that is started for the experiment ---
 
 
-class LocalCluster(RunningCluster):
+class StartedCluster(RunningCluster):
     """Local processes, with fault injection. `local_cluster` starts one.
 
     `worker` has one thread, so that starts, kills and stops are serialized.
@@ -378,16 +378,16 @@ class LocalCluster(RunningCluster):
 
 
 @asynccontextmanager
-async def opened(cluster: Cluster, worker: ThreadPoolExecutor, seed: int = 0) -> AsyncIterator[LocalCluster]:
+async def opened(cluster: Cluster, worker: ThreadPoolExecutor, seed: int = 0) -> AsyncIterator[StartedCluster]:
     """Open a running local cluster as a target with fault injection."""
     with closing(Pools(trust=Trust(cluster.ca_file))) as servers:
-        yield LocalCluster(cluster, worker, await find_cluster(servers, cluster.url("leader")), seed)
+        yield StartedCluster(cluster, worker, await find_cluster(servers, cluster.url("leader")), seed)
 
 
 @asynccontextmanager
 async def local_cluster(
     settings: ExperimentSettings, data_parent: Path | None = None, *, write_quorum: int = DEFAULT_WRITE_QUORUM
-) -> AsyncIterator[LocalCluster]:
+) -> AsyncIterator[StartedCluster]:
     """Run a cluster with `settings` for the block, in a new folder below `data_parent` (default: the current one).
 
     However the block ends, a thread stops all processes and removes the folder: even an interrupted program waits for

@@ -31,7 +31,7 @@ from retinue.core.replica import Replica
 from retinue.errors import EXIT_VIOLATION, ClusterError, RetinueError
 from retinue.lab.options import NetworkConditions
 from retinue.lab.targets.contract import Acknowledgement, Action, Seen, Target, Written
-from retinue.node.node import CONFIGURE_TIMEOUT_MS, PROMOTE_TIMEOUT_MS
+from retinue.node.admin.control import CONFIGURE_TIMEOUT_MS, PROMOTE_TIMEOUT_MS
 from retinue.node.refusals import read_error, takeover_error, write_error
 from retinue.settings import DEFAULT_WRITE_QUORUM, Settings
 from retinue.simulator.cluster import SimulatedCluster

@@ -22,7 +22,7 @@ from retinue.resp.info import REDIS_VERSION
 from retinue.resp.lua.bytecode import without_tail_calls
 from retinue.resp.lua.shebang import body_of
 from retinue.resp.replies import CommandError
-from retinue.resp.script_budget import WORK_LIMIT, Budget
+from retinue.resp.script_budget import WORK_LIMIT, ScriptBudget
 
 log = logging.getLogger(__name__)
 
@@ -93,7 +93,7 @@ class Sandbox:
         )
         self._cached: OrderedDict[str, int] = OrderedDict()  # sizes of the compiled scripts, which Lua holds
         self._cached_bytes = 0
-        self._budget = Budget()
+        self._budget = ScriptBudget()
         self._exceeded = b""  # the cap of the budget that has ended this run
         self._memory_limit = 0
         self._log_lines_left = 0
@@ -121,9 +121,9 @@ class Sandbox:
         self._dump, self._store, self._add_inputs = shared[b"dump"], shared[b"store"], shared[b"add_inputs"]
         self._run, self._tidy = shared[b"run"], shared[b"tidy"]
 
-    def check(self, source: bytes, budget: Budget | None = None) -> None:
+    def check(self, source: bytes, budget: ScriptBudget | None = None) -> None:
         """Raises `CommandError` unless the script compiles."""
-        self._budget, self._exceeded = budget or Budget(), b""
+        self._budget, self._exceeded = budget or ScriptBudget(), b""
         with self._budget.running():
             try:
                 self._bytecode(source)
@@ -138,7 +138,7 @@ class Sandbox:
         args: Sequence[bytes],
         call: Call,
         protocol: int,
-        budget: Budget | None = None,
+        budget: ScriptBudget | None = None,
     ) -> bytes:
         """The reply of a script, which may be an error, for a client that speaks RESP version `protocol`.
 
@@ -146,7 +146,7 @@ class Sandbox:
         here. Raises `ScriptAborted` past a cap, and `CommandError` if the script does not compile.
         """
         assert self._call is None, "a script cannot run a script"
-        self._budget, self._exceeded = budget or Budget(), b""
+        self._budget, self._exceeded = budget or ScriptBudget(), b""
         self._budget.work += _RUN_WORK
         with self._budget.running():
             return self._execute(sha, source, keys, args, call, protocol)

@@ -1,0 +1,82 @@
+"""Instructions per operation on six nodes, counted with callgrind. They repeat within a percent on a busy machine.
+
+    python bench/instructions.py                     # this checkout
+    python bench/instructions.py HEAD~1              # a commit beside it
+    python bench/instructions.py a018815 HEAD --workload SET --workload GET --sharded
+
+It needs valgrind, and takes about a minute for each commit. `bench/lockstep.py` has the workloads. The counts include
+their clients, about three thousand a request, and exclude the kernel, ticks and cache misses.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+
+if __name__ == "__main__":
+    sys.path[:0] = [str(Path(__file__).resolve().parents[1] / "src"), str(Path(__file__).resolve().parents[1])]
+
+from bench.harness import CHECKOUT, console, new_table
+from retinue.errors import EXIT_DONE, EXIT_FAILED
+
+WORKING_TREE = "this checkout"
+
+
+def _source_of(commit: str, folder: Path) -> Path:
+    if commit == WORKING_TREE:
+        return CHECKOUT / "src"
+    archive = subprocess.run(["git", "archive", commit, "src"], cwd=CHECKOUT, stdout=subprocess.PIPE, check=True)
+    subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
+    subprocess.run([sys.executable, "-m", "compileall", "-q", folder], check=True)
+    return folder / "src"
+
+
+def count(commit: str, arguments: Sequence[str]) -> dict[str, float]:
+    """Thousands of instructions per operation, by workload. Raises `CalledProcessError`."""
+    with tempfile.TemporaryDirectory() as name:
+        folder = Path(name)
+        environment = os.environ | {"PYTHONPATH": str(_source_of(commit, folder)), "PYTHONHASHSEED": "0"}
+        valgrind = ["valgrind", "-q", "--tool=callgrind", "--instr-atstart=no", "--dump-before=getppid"]
+        program = [sys.executable, "-P", str(CHECKOUT / "bench/lockstep.py"), "--callgrind", *arguments]
+        printed = subprocess.check_output([*valgrind, f"--callgrind-out-file={folder}/out", *program], env=environment)
+        counts = {}
+        for number, (workload, operations) in enumerate(map(json.loads, printed.splitlines()), 1):
+            (total,) = re.findall(rb"^totals: (\d+)", (folder / f"out.{2 * number}").read_bytes(), re.MULTILINE)
+            counts[workload] = int(total) / operations / 1000
+        return counts
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run the benchmark, and return the exit code."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("commits", nargs="*", metavar="COMMIT", help="fewer than two are followed by this checkout")
+    parser.add_argument("--workload", action="append", default=[], help="only this one; may be repeated")
+    parser.add_argument("--sharded", action="store_true", help="on a table that is split into shards")
+    parsed = parser.parse_args(arguments)
+    if shutil.which("valgrind") is None:
+        parser.error("valgrind is not installed (on Debian: apt install valgrind)")
+    commits = parsed.commits if len(parsed.commits) > 1 else [*parsed.commits, WORKING_TREE]
+    try:
+        counts = [count(commit, ["--sharded"] * parsed.sharded + parsed.workload) for commit in commits]
+    except subprocess.CalledProcessError as error:
+        print(f"{error.cmd[0]} failed: see above. An old commit may lack a workload.", file=sys.stderr)
+        return EXIT_FAILED
+    columns = [*commits, *["last / first"] * (len(commits) > 1)]
+    table = new_table("thousands of instructions", *columns, right=columns)
+    for workload, first in counts[0].items():
+        cells = [*(f"{each[workload]:,.1f}" for each in counts), f"{counts[-1][workload] / first:.3f}"]
+        table.add_row(workload, *cells[: len(columns)])
+    console().print(table)
+    return EXIT_DONE
+
+
+if __name__ == "__main__":
+    sys.exit(main())

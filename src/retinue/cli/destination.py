@@ -1,0 +1,173 @@
+"""Which cluster a subcommand means: one at a URL, that of a home, or the local cluster."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import shlex
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field, replace
+
+from retinue import tokens
+from retinue.cli import output
+from retinue.client.blocking import Client, call
+from retinue.client.cluster_url import is_cluster_url, parse_cluster_url
+from retinue.client.exchange import parse_address
+from retinue.client.trust import CONNECT_TO
+from retinue.cluster.lookup import DEFAULT_DATA_DIR, DEFAULT_URL, addresses, running_cluster
+from retinue.errors import SettingsError, Unreachable
+from retinue.home import process
+from retinue.home.files import ROOT_HOME, Home, default_home, named_home
+from retinue.parsing import cleaned
+from retinue.platforms import IS_WINDOWS
+from retinue.settings import PREFIX
+
+_PROBE_TIMEOUT_S = 2.0
+
+_MEASURING = ("lab", "bench", "check")
+"""Subcommands whose `--url` is one address."""
+_IGNORING_ENVIRONMENT = (*_MEASURING, "dashboard")
+"""Subcommands that do not read `RETINUE_URL`."""
+_READING_VARIABLES = (*_IGNORING_ENVIRONMENT, "verify")
+"""Subcommands whose code, outside this package, takes its token and CA from the environment."""
+
+
+@dataclass(frozen=True)
+class ChosenCluster:
+    """The nodes that a subcommand asks, and how."""
+
+    urls: tuple[str, ...]
+    token: str = field(default="", repr=False)
+    ca: str | None = None
+    """`None` leaves it to `RETINUE_CA`."""
+    home: Home | None = None
+    """The home that gave the CA."""
+
+    def client(self, urls: Sequence[str] = (), *, retry: bool = True) -> Client:
+        """A client of these nodes of the cluster (default: all)."""
+        return Client(urls or self.urls, token=self.token, ca=self.ca, retry=retry)
+
+
+def resolve(parsed: argparse.Namespace) -> ChosenCluster:
+    """The cluster of `--url`, else of `--home`, `RETINUE_URL`, `chosen_home`, the local cluster, or `DEFAULT_URL`.
+
+    A home's token and CA also serve a URL that names only its members. Raises `SettingsError` and `Unreachable`.
+    """
+    text = _given_url(parsed)
+    if is_cluster_url(text):
+        url = parse_cluster_url(text)
+        return ChosenCluster(url.nodes, url.token or tokens.from_environment(), ",".join(url.hashes) or None)
+    cluster = None if text else running_cluster(os.environ)
+    home = chosen_home(parsed, has_local_cluster=cluster is not None)
+    if home is not None and not text:
+        return of_home(home, tokens.from_environment())
+    if not text and cluster is None:
+        check_no_hidden_home()
+    urls, token = addresses(text, os.environ), tokens.from_environment()
+    if home is not None and home.exists() and {*urls} <= {*home.member_urls()}:
+        return replace(of_home(home, token), urls=urls)
+    return ChosenCluster(urls, token, str(cluster.ca_file) if cluster is not None and cluster.ca_file else None)
+
+
+def _given_url(parsed: argparse.Namespace) -> str:
+    return str(parsed.url or ("" if getattr(parsed, "home", None) else os.environ.get("RETINUE_URL", "")))
+
+
+def of_home(home: Home, token: str = "") -> ChosenCluster:
+    """The cluster of a home, by default with the operator's token.
+
+    Also routes the node's advertised address to where it listens: behind NAT, its own machine may not reach the former.
+    """
+    urls = home.member_urls()
+    with suppress(SettingsError):  # Its settings may have been edited since it started.
+        if process.running(home) is not None:
+            advertised = parse_address(home.identity().url)
+            CONNECT_TO[advertised.host, advertised.port] = parse_address(process.own_url(home)).host
+    return ChosenCluster(urls, token or home.operator_token(), str(home.ca_file), home)
+
+
+@contextmanager
+def resolved_cluster(parsed: argparse.Namespace) -> Iterator[None]:
+    """The block of a subcommand. One that reads variables gets its destination in `--url` and in those."""
+    variables = _as_variables(parsed) if parsed.subcommand in _READING_VARIABLES and hasattr(parsed, "url") else {}
+    before = {name: os.environ.get(name) for name in variables}
+    os.environ.update(variables)
+    try:
+        yield
+    finally:
+        CONNECT_TO.clear()
+        for name, value in before.items():
+            if value is None:
+                del os.environ[name]
+            else:
+                os.environ[name] = value
+
+
+def _as_variables(parsed: argparse.Namespace) -> dict[str, str]:
+    if not parsed.url and parsed.subcommand in _IGNORING_ENVIRONMENT:
+        return {}
+    text, to = _given_url(parsed), resolve(parsed)
+    if is_cluster_url(text):
+        parsed.url = to.urls[0] if parsed.subcommand in _MEASURING else ",".join(to.urls)
+    urls = to.urls if to.home is not None and not text else ()
+    variables = {"RETINUE_URL": ",".join(urls), "RETINUE_TOKEN": to.token, "RETINUE_CA": to.ca}
+    return {name: value for name, value in variables.items() if value}
+
+
+def chosen_home(parsed: argparse.Namespace, *, has_local_cluster: bool) -> Home | None:
+    """The home that `--home` names; else, unless the local cluster is meant, that of `RETINUE_HOME` or the default.
+
+    The local cluster is meant by its directory, which `run.sh` always gives. One that merely exists never takes the
+    place of the default home: while it runs, this raises `SettingsError`.
+    """
+    if given := getattr(parsed, "home", None):
+        return named_home(given)
+    if names_local_cluster(parsed) and (has_local_cluster or not hasattr(parsed, "url")):
+        if not _has_cluster_option(parsed):
+            note_passed_over("DATA_DIR is set")
+        return None
+    if (named := named_home()) is not None:
+        return named
+    if IS_WINDOWS or not (home := default_home()).exists():
+        return None
+    if has_local_cluster:
+        cluster = running_cluster(os.environ)
+        for_cluster = f"DATA_DIR={shlex.quote(str(cluster.data_dir if cluster else DEFAULT_DATA_DIR))}"
+        if cluster is not None and parsed.subcommand != "backup":  # A trial restore must not end the real backups.
+            raise SettingsError(
+                f"This machine has a node, and a local cluster runs too. Give --home {shlex.quote(str(home.path))} for "
+                f"the node, or set {for_cluster} for the local cluster."
+            )
+        output.note(f"This is about the node in {home.path}. For the local cluster, set {for_cluster}.")
+    return home
+
+
+def note_passed_over(reason: str) -> None:
+    """If this machine has a node, say that the subcommand is not about it."""
+    if not IS_WINDOWS and (home := named_home() or default_home()).exists():
+        output.note(f"This is about the local cluster, because {reason}. For the node, give --home {home.path}.")
+
+
+def check_no_hidden_home() -> None:
+    """Raise `Unreachable` if a subcommand would try the default URL in vain, on a machine with root's node."""
+    if IS_WINDOWS or not os.path.isdir(ROOT_HOME) or os.access(ROOT_HOME, os.X_OK):  # noqa: PTH112 - never raises
+        return
+    try:
+        call(DEFAULT_URL, "GET", "/livez", timeout_s=_PROBE_TIMEOUT_S)
+    except Unreachable:
+        raise Unreachable(
+            f"This machine's node is in {ROOT_HOME}, which this user cannot read: run this with sudo, or set "
+            "RETINUE_URL to a line from `retinue token create`."
+        ) from None
+
+
+def names_local_cluster(parsed: argparse.Namespace) -> bool:
+    """Whether an argument or variable is given that only the local cluster has."""
+    variables = (os.environ.get(name, "") for name in ("DATA_DIR", f"{PREFIX}DATA_DIR"))
+    return any(map(cleaned, variables)) or _has_cluster_option(parsed)
+
+
+def _has_cluster_option(parsed: argparse.Namespace) -> bool:
+    options = () if hasattr(parsed, "url") else ("data_dir", "follower_count", "node")
+    return any(getattr(parsed, option, None) for option in options)

@@ -1,0 +1,67 @@
+"""Fault injection in a local cluster."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from pathlib import Path
+
+import psutil
+
+from retinue.cluster import processes
+from retinue.cluster.health import Health
+from retinue.cluster.supervisor import STOP_TIMEOUT_S
+from retinue.errors import ClusterError
+
+
+class FaultInjection(Health):
+    """Kills, pauses, wipes and partitions nodes."""
+
+    def kill(self, name: str) -> None:
+        """Kill a node with SIGKILL. It stays down until it is started."""
+        process = self.process(name)
+        process.kill()
+        processes.wait([process], STOP_TIMEOUT_S)
+
+    def pause(self, name: str) -> None:
+        """Pause a node with SIGSTOP: its connections stay open, but it does not respond."""
+        self.process(name).suspend()
+
+    def resume(self, name: str) -> None:
+        """Resume a paused node."""
+        self.process(name).resume()
+
+    def paused(self, name: str) -> bool:
+        """Whether a node is paused."""
+        process = self._process(name)
+        return process is not None and process.status() == psutil.STATUS_STOPPED
+
+    def wipe(self, name: str) -> Path:
+        """Start a node with an empty data directory, so that it replicates everything from the leader.
+
+        The old directory is renamed, because it may hold the only replica of a write. Returns its new path.
+        """
+        with self._locked():
+            process = self._process(name)
+            if process is not None:
+                self._terminate({name: process})
+            place = self.node_dir(name)
+            aside = place.with_name(f"{name}.aside-{time.time_ns()}")
+            try:
+                place.rename(aside)
+            except OSError as error:
+                raise ClusterError(f"{place} cannot be moved aside: {error.strerror}.") from None
+            self._launch([name])
+        return aside
+
+    renew = wipe
+    """The earlier name."""
+
+    def cut_off(self, name: str, others: Sequence[str] | None = None) -> None:
+        """Partition this node from `others` (default: all). An empty list restores its links."""
+        cut = [other for other in self.names if other != name] if others is None else list(others)
+        self.request(name, "PATCH", "/config", {"cut": cut}).checked()
+
+    def heal(self, name: str) -> None:
+        """Undo `cut_off`."""
+        self.cut_off(name, [])

@@ -1,0 +1,151 @@
+"""Asking the nodes of a local cluster how they are, and waiting for them."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+
+import msgspec
+
+from retinue import tokens
+from retinue.client.blocking import call
+from retinue.client.exchange import Response
+from retinue.cluster.supervisor import Supervisor
+from retinue.errors import ClusterError, RetinueError
+
+START_TIMEOUT_S = 30.0
+HEALTH_TIMEOUT_S = 2.0
+_POLL_S = 0.03
+
+
+class NodeStatus(msgspec.Struct, frozen=True):
+    """The status of one node, as an observer sees it."""
+
+    name: str
+    role: str
+    """`leader` or `follower`; `none` if it is not running, `unknown` if it does not respond."""
+    url: str
+    pid: int | None
+    """`None` if its process is not running."""
+    data_dir: str
+    healthy: bool
+    state: str
+    """Either "healthy", or the reason why it is not."""
+    trusted: int | None = None
+    """Its trusted version; `None` if the node does not report it."""
+    lag_versions: int | None = None
+    """How far it is behind the leader; `None` if the node does not report it."""
+
+
+class NodeGone(ClusterError):
+    """A node exited while it was being waited for."""
+
+
+class Health(Supervisor):
+    """Requests to the nodes, and waits for their health."""
+
+    def request(
+        self, name: str, method: str, path: str, body: object = None, timeout_s: float = HEALTH_TIMEOUT_S
+    ) -> Response:
+        """Send one HTTP request to a node, with `body` as JSON, and `token` or else that in `RETINUE_TOKEN`."""
+        token = self.token or tokens.from_environment()
+        return call(self.url(name), method, path, body, token=token, ca=self.ca_file, timeout_s=timeout_s)
+
+    def leader(self) -> str | None:
+        """The name of a healthy node that reports the role of leader; `None` if there is none."""
+        return next((node.name for node in self.status() if node.healthy and node.role == "leader"), None)
+
+    def status(self) -> list[NodeStatus]:
+        """Query the status of all nodes concurrently."""
+        with ThreadPoolExecutor(len(self.names)) as pool:
+            return list(pool.map(self._node_status, self.names))
+
+    def wait_healthy(self, names: Sequence[str] | None = None, timeout_s: float = START_TIMEOUT_S) -> None:
+        """Wait until these nodes (default: all) pass the health check. Raises `ClusterError`."""
+        self._wait_until(self._why_not_healthy, self._chosen(names), timeout_s)
+
+    def wait_replicated(self, version: int, timeout_s: float = START_TIMEOUT_S) -> None:
+        """Wait until a leader takes writes, and each follower has `version` on its disk. Raises `ClusterError`."""
+        self._wait_until(lambda name: self._why_not_replicated(name, version), self.names, timeout_s)
+
+    def _wait_until(
+        self,
+        why_not: Callable[[str], str],
+        names: Sequence[str],
+        timeout_s: float,
+        now_and_then: Callable[[], object] | None = None,
+    ) -> None:
+        """Wait until `why_not` returns "" for each node. On timeout, raises `ClusterError` with its last reason.
+
+        `now_and_then` is called during a long wait, and may drop nodes.
+        """
+        deadline = time.monotonic() + timeout_s
+        called_s = time.monotonic()
+        for name in names:
+            while name in self.names:
+                reason = why_not(name)
+                # Check even without a reason: another program may respond on the port of a node that has exited.
+                for node in names:
+                    if node in self.names and not self.running(node):
+                        raise NodeGone(f"{node} has exited: {self.last_words(node)}")
+                if not reason:
+                    break
+                if time.monotonic() >= deadline:
+                    raise ClusterError(f"{name} is running but did not become healthy within {timeout_s:g} s: {reason}")
+                if now_and_then is not None and time.monotonic() >= called_s + HEALTH_TIMEOUT_S:
+                    now_and_then()
+                    called_s = time.monotonic()
+                time.sleep(_POLL_S)
+
+    def _why_not_healthy(self, name: str, path: str = "/health") -> str:
+        try:
+            self.request(name, "GET", path).checked()
+        except RetinueError as error:
+            return error.detail
+        return ""
+
+    def _why_not_listening(self, name: str) -> str:
+        return self._why_not_healthy(name, "/livez")
+
+    def _why_no_leader(self, name: str, new_quorum: str | None) -> str:
+        """Why a node has no leader that accepts writes (with `new_quorum`, if given); empty if it has one."""
+        try:
+            health = self.request(name, "GET", "/health").checked().json_object
+            if health.get("role") == "leader":
+                self.request(name, "GET", "/leader").checked()
+                if new_quorum not in (None, str(health.get("write_quorum"))):
+                    return "its write quorum is not in effect yet."
+        except RetinueError as error:
+            return error.detail
+        return "" if health.get("leader") else "it knows no leader."
+
+    def _why_not_replicated(self, name: str, version: int) -> str:
+        """Asks the leader, because a follower shows a snapshot before it has saved it."""
+        if (leader := self.leader()) is None:
+            return "there is no leader."
+        try:
+            followers = self.request(leader, "GET", "/status").checked().json_object["followers"]
+        except RetinueError as error:
+            return error.detail
+        holders = [each["name"] for each in followers if (each.get("contiguous") or 0) >= version]
+        return self._why_no_leader(leader, None) if name in (leader, *holders) else "it has not received the data yet."
+
+    def _node_status(self, name: str) -> NodeStatus:
+        process = self._process(name)
+        place = (self.url(name), process.pid if process else None, str(self.node_dir(name)))
+        if process is None:
+            # A node that exited by itself logs the reason in its last line; a killed node does not.
+            last_line = self.last_words(name)
+            reason = last_line.removeprefix("retinue: ")
+            return NodeStatus(name, "none", *place, False, "stopped" if reason == last_line else f"stopped: {reason}")
+        try:
+            health = self.request(name, "GET", "/health")
+            status = self.request(name, "GET", "/status").json_object
+        except RetinueError:
+            return NodeStatus(name, "unknown", *place, False, "does not answer")
+        healthy = health.status == 200
+        state = "healthy" if healthy else str(health.json_object.get("detail", "not healthy"))
+        lag = (status.get("lag") or {}).get("versions")
+        role = health.json_object.get("role") or status.get("node_type", "unknown")
+        return NodeStatus(name, role, *place, healthy, state, status.get("trusted"), lag)

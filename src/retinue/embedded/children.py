@@ -1,0 +1,211 @@
+"""A local cluster whose nodes are child processes, and end with this program."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import shutil
+import signal
+import tempfile
+import threading
+from collections.abc import Callable, Generator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any, TypeVar
+from weakref import WeakSet
+
+import psutil
+
+from retinue import tokens
+from retinue.client.blocking import Client, call
+from retinue.client.exchange import Request, Response
+from retinue.cluster import processes
+from retinue.cluster import state as cluster_state
+from retinue.cluster.health import HEALTH_TIMEOUT_S
+from retinue.cluster.local import Cluster
+from retinue.cluster.logs import read_end
+from retinue.cluster.ports import release_ports, reserve_ports
+from retinue.cluster.supervisor import STOP_TIMEOUT_S
+from retinue.embedded import program
+from retinue.embedded.options import ClusterArguments
+from retinue.errors import ClusterError
+from retinue.settings import PREFIX, RESP_PORT_OFFSET
+
+_RESET_TIMEOUT_S = 3.0
+
+T = TypeVar("T")
+
+
+class _ClusterClient(Client):
+    """A client that ends with its cluster, and leaves no connection open after `node.client().get(key)`."""
+
+    has_ended = False
+
+    def _run(self, steps: Generator[Any, Any, T], send: Callable[[Any], object] | None = None) -> T:
+        return super()._run(steps, send or self._send)
+
+    def _send(self, request: Request) -> Response:
+        if self.has_ended:  # A retry would reach the next cluster on these ports.
+            raise ClusterError("The LocalCluster of this client was stopped or reset: ask it for a new client.")
+        return self._connections.send(request)
+
+    def __del__(self) -> None:
+        if hasattr(self, "_connections"):  # not after bad arguments
+            self.close()
+
+
+class ChildCluster(Cluster):
+    """The processes, ports and directory of a `LocalCluster`. `cleanup` gives them back.
+
+    Raises `SettingsError` and `ClusterError`.
+    """
+
+    def __init__(self, options: ClusterArguments, cleanup: ExitStack) -> None:
+        count = options.checked_node_count()
+        if options.port:
+            ports = list(range(options.port, options.port + count))
+        else:
+            ports = reserve_ports(count, options.settings.get("host", "127.0.0.1"))
+            cleanup.callback(release_ports, ports)
+        self.has_ended = False
+        self._launching = threading.Lock()
+        self._owner = os.getpid()
+        self.is_temporary = options.directory is None
+        place = options.directory or Path(tempfile.gettempdir(), f"retinue-{secrets.token_hex(8)}")
+        super().__init__(place, ports, options.settings)
+        self._keeper = processes.Keeper(place if self.is_temporary else None)
+        cleanup.callback(self._keeper.end)
+        cleanup.callback(self._end)
+        self._clients: WeakSet[_ClusterClient] = WeakSet()
+        cleanup.callback(self.close_clients)
+
+    @property
+    def admin_token(self) -> str:
+        """A token with the role admin; empty if the nodes need none."""
+        settings = self._leader_settings
+        if not settings.needs_token or settings.peer_secret_file is None:
+            return ""
+        return tokens.operator_token(tokens.read_secret(settings.peer_secret_file))
+
+    @property
+    def credentials(self) -> dict[str, Any]:
+        """The token and CA of a client. Those in the environment belong to another cluster."""
+        return {"token": self.admin_token, "ca": self.ca_file or ""}
+
+    def request(
+        self, name: str, method: str, path: str, body: object = None, timeout_s: float = HEALTH_TIMEOUT_S
+    ) -> Response:
+        """Send one HTTP request to a node."""
+        return call(self.url(name), method, path, body, timeout_s=timeout_s, **self.credentials)
+
+    def client(self, names: Sequence[str], options: Mapping[str, Any]) -> Client:
+        """A new client of these nodes."""
+        client = _ClusterClient([self.url(name) for name in names], **{**self.credentials, **options})
+        self._clients.add(client)
+        return client
+
+    def close_clients(self) -> None:
+        """Close the clients that `client` has made."""
+        while self._clients:
+            client = self._clients.pop()
+            client.has_ended = True
+            client.close()
+
+    def redis_port(self, name: str) -> int:
+        """A node's port of the Redis protocol; 0 if that is off."""
+        return self._ports[name] - RESP_PORT_OFFSET if self._leader_settings.resp else 0
+
+    def launch_all(self) -> None:
+        """Start the processes. Raises `ClusterError` if the directory has running nodes already."""
+        with self._locked():
+            before = Cluster.load(self.data_dir) or self
+            others = [process for name in before.names if (process := before._process(name))]
+            processes.terminate(list(filter(program.is_orphan, others)), 0)  # Its watchdog may not have acted yet.
+            if others := list(filter(processes.alive, others)):
+                raise ClusterError(
+                    f"{self.data_dir} is in use by a running cluster (process {others[0].pid}): stop it, connect to it "
+                    f"at {before.url(before.names[0])}, or choose another directory."
+                )
+            self._launch(None)
+
+    @property
+    def is_reusable(self) -> bool:
+        """Whether its directory still describes the nodes that it began with."""
+        state = cluster_state.read(self.data_dir)
+        return state is not None and not state.members_changed
+
+    def check_owner(self) -> None:
+        """Raise `ClusterError` in a forked child, whose nodes would end with it."""
+        if os.getpid() != self._owner:
+            raise ClusterError("A forked child cannot start nodes: do that in the process that started the cluster.")
+
+    def stop_for_reset(self) -> None:
+        """Stop all nodes, but not their processes, and remove all data and logs. See `program`."""
+        running = [process for name in self.names if (process := self._process(name))]
+        processes.send(running, signal.SIGCONT)
+        processes.send(running, program.RESET_SIGNAL)
+        stuck = processes.wait(running, _RESET_TIMEOUT_S, _is_active)
+        processes.send(stuck, signal.SIGKILL)
+        processes.wait(stuck, _RESET_TIMEOUT_S)
+        for name in self.names:
+            shutil.rmtree(self.node_dir(name), ignore_errors=True)
+            self.log_file(name).write_bytes(b"")
+
+    def log(self, name: str, lines: int = 40) -> str:
+        """The last lines of a node's log."""
+        try:
+            return "\n".join(read_end(self.log_file(name), lines)[0])
+        except OSError:
+            return ""
+
+    def failure(self, message: str, names: Sequence[str]) -> ClusterError:
+        """An error with the logs of these nodes."""
+        return ClusterError("\n\n".join([message, *(f"Log of {name}:\n{self.log(name)}" for name in names)]))
+
+    def _command(self) -> list[str]:
+        return program.command()
+
+    def _environment(self, name: str) -> dict[str, str]:
+        """Name the Redis port, so that a node refuses to start if another program has it: tests would write there."""
+        environment = super()._environment(name)
+        return environment | {f"{PREFIX}RESP_PORT": str(port)} if (port := self.redis_port(name)) else environment
+
+    def _launch(self, names: Sequence[str] | None) -> dict[str, psutil.Process]:
+        """In a thread, which Ctrl-C cannot interrupt between spawning a process and recording it."""
+        self.check_owner()
+        with ThreadPoolExecutor(1) as thread:
+            return thread.submit(self._launch_unless_ended, names).result()
+
+    def _launch_unless_ended(self, names: Sequence[str] | None) -> dict[str, psutil.Process]:
+        """After Ctrl-C, the cleanup may come before this, or stop waiting for it."""
+        with self._launching:
+            try:
+                return {} if self.has_ended else super()._launch(names)
+            finally:
+                if self.has_ended:
+                    processes.terminate(list(self._children.values()), 0)
+                    if self.is_temporary:
+                        shutil.rmtree(self.data_dir, ignore_errors=True)
+
+    def _spawn(self, name: str) -> psutil.Process:
+        for key, earlier in list(self._children.items()):
+            if not processes.alive(earlier):
+                self._keeper.release(self._children.pop(key))
+        process = super()._spawn(name)
+        self._keeper.keep(process)
+        return process
+
+    def _end(self) -> None:
+        """Stop the nodes, also those that a subcommand has started. Without children, they are another program's."""
+        self.has_ended = True
+        with self._launching:
+            has_children = bool(self._children)
+        if has_children:
+            self.stop(timeout_s=0 if self.is_temporary else STOP_TIMEOUT_S)
+
+
+def _is_active(process: psutil.Process) -> bool:
+    with suppress(psutil.NoSuchProcess):
+        return processes.alive(process) and process.status() != psutil.STATUS_STOPPED
+    return False

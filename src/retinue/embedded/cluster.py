@@ -1,0 +1,209 @@
+"""`LocalCluster`: the public interface to nodes that are child processes."""
+
+from __future__ import annotations
+
+import asyncio
+import atexit
+import os
+import threading
+from contextlib import ExitStack
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Self
+
+from retinue.cluster.health import START_TIMEOUT_S
+from retinue.embedded.node import LocalNode
+from retinue.embedded.options import cluster_arguments, runtime_changes
+from retinue.errors import ClusterError
+from retinue.platforms import require_posix
+
+if TYPE_CHECKING:
+    from retinue.client.asynchronous import AsyncClient
+    from retinue.client.blocking import Client
+    from retinue.embedded.control import ControlledCluster
+
+
+class LocalCluster:
+    """Real nodes on this machine, as child processes that end with this one. Use `with`, `async with`, or `start`.
+
+    `nodes`: how many, the leader included; by default one, or as many as `directory` has.
+
+    `directory`: where the data is kept from one run to the next. Without it, the data is temporary and not synced.
+
+    `settings`: any setting of a node. The defaults differ in `write_quorum="majority"` and `leader_returns=False`.
+    `port` is the first of consecutive HTTP ports; without it, free ones are chosen. The environment is ignored.
+
+    Bad arguments raise `SettingsError`. A node that does not start, or a wait that times out, raises `ClusterError`
+    with the nodes' logs.
+    """
+
+    def __init__(
+        self, nodes: int | None = None, *, directory: str | os.PathLike[str] | None = None, **settings: object
+    ) -> None:
+        require_posix("retinue.LocalCluster")
+        self._options = cluster_arguments(nodes, directory, settings)
+        self._cluster: ControlledCluster | None = None
+        self._nodes: dict[str, LocalNode] = {}
+        self._cleanup = ExitStack()
+        self._owner = os.getpid()
+        self._lock = threading.RLock()
+
+    def __repr__(self) -> str:
+        return f"<LocalCluster {','.join(self.urls) if self.is_running else 'stopped'}>"
+
+    # --- starting and stopping ---
+
+    def start(self) -> Self:
+        """Start the nodes, and return when all have caught up with a leader. Does nothing if it is running."""
+        from retinue.embedded.control import ControlledCluster  # not at the top: Windows lacks its signals
+
+        with self._lock:
+            if self._cluster is None:
+                with ExitStack() as cleanup:
+                    cluster = ControlledCluster(self._options, cleanup)
+                    cluster.open()
+                    atexit.register(self.stop)
+                    cleanup.callback(atexit.unregister, self.stop)
+                    self._owner, self._cluster, self._cleanup = os.getpid(), cluster, cleanup.pop_all()
+        return self
+
+    def stop(self) -> None:
+        """Stop the nodes, and remove temporary data. Does nothing if it is not running, or in a forked child."""
+        if self._owner == os.getpid():
+            with self._lock:
+                self._cluster = None
+                self._cleanup.close()
+
+    def reset(self) -> None:
+        """Replace a temporary cluster by an empty one: quickly and on the same ports, unless its members changed."""
+        if self._options.directory is not None:
+            raise ClusterError(f"reset would delete the data in {self._options.directory}: leave out directory.")
+        with self._lock:
+            if self._cluster is not None and self._cluster.is_reusable:
+                self._cluster.reset()
+            else:
+                self.stop()
+                self.start()
+
+    def __enter__(self) -> Self:
+        return self.start()
+
+    def __exit__(self, *exception: object) -> None:
+        self.stop()
+
+    async def __aenter__(self) -> Self:
+        starting = asyncio.get_running_loop().run_in_executor(None, self.start)
+        try:
+            return await asyncio.shield(starting)
+        except asyncio.CancelledError:  # A thread cannot be cancelled.
+            await asyncio.gather(starting, return_exceptions=True)
+            await self.__aexit__()
+            raise
+
+    async def __aexit__(self, *exception: object) -> None:
+        await asyncio.to_thread(self.stop)
+
+    @property
+    def is_running(self) -> bool:
+        """Whether it has been started and not stopped, whatever its nodes do."""
+        return self._cluster is not None
+
+    def _running(self) -> ControlledCluster:
+        if self._cluster is None:
+            raise ClusterError("This LocalCluster is not running: use it in a `with` block, or call its start().")
+        return self._cluster
+
+    # --- nodes and addresses ---
+
+    @property
+    def nodes(self) -> list[LocalNode]:
+        """All nodes, running or not, the first leader first."""
+        return [self._node(name) for name in self._running().names]
+
+    @property
+    def leader(self) -> LocalNode:
+        """The node that leads now, even if it cannot commit. During an election, this waits for the winner."""
+        return self._node(self._running().leading())
+
+    @property
+    def followers(self) -> list[LocalNode]:
+        """All nodes but `leader`, running or not. The first leader comes last."""
+        leader, (first, *others) = self.leader, self.nodes
+        return [node for node in (*others, first) if node is not leader]
+
+    def _node(self, name: str) -> LocalNode:
+        return self._nodes.setdefault(name, LocalNode(name, self._running))
+
+    @property
+    def url(self) -> str:
+        """The HTTP address of `leader`."""
+        return self._addressed.url
+
+    @property
+    def redis_url(self) -> str:
+        """The Redis URL of `leader`. To follow a failover, use `sentinels`."""
+        return self._addressed.redis_url
+
+    @property
+    def _addressed(self) -> LocalNode:
+        """A single node has its address also while it is down."""
+        return self.nodes[0] if len(self.nodes) == 1 else self.leader
+
+    @property
+    def urls(self) -> list[str]:
+        """The HTTP addresses of all nodes, for a `Client` that follows a failover."""
+        return [node.url for node in self.nodes]
+
+    @property
+    def sentinels(self) -> list[tuple[str, int]]:
+        """The host and port of each node's Sentinel. The name of the master is `mymaster`."""
+        return [node.redis_address for node in self.nodes]
+
+    @property
+    def directory(self) -> Path:
+        """The directory with the nodes' data and logs."""
+        return self._running().data_dir
+
+    @property
+    def token(self) -> str:
+        """An admin token; empty unless `require_token` or `token_file` is set."""
+        return self._running().admin_token
+
+    @property
+    def ca_file(self) -> Path | None:
+        """The certificate that verifies the nodes; `None` without `tls`."""
+        return self._running().ca_file
+
+    def client(self, **options: Any) -> Client:
+        """A new client of all nodes. It takes the options of `Client`, and is closed with the cluster."""
+        cluster = self._running()
+        return cluster.client(cluster.names, options)
+
+    def async_client(self, **options: Any) -> AsyncClient:
+        """A new `AsyncClient` of all nodes. Close it on its event loop, as `async with` does."""
+        from retinue.client.asynchronous import AsyncClient
+
+        return AsyncClient(self.urls, **self._running().credentials | options)
+
+    # --- faults and waits ---
+
+    def wait_for_leader(self, timeout_s: float = START_TIMEOUT_S) -> LocalNode:
+        """Wait until a leader takes writes and every node that can reach it follows it, and return that leader."""
+        return self._node(self._running().wait_for_leader(timeout_s).node)
+
+    def wait_for_replication(self, timeout_s: float = START_TIMEOUT_S) -> None:
+        """Wait until the followers have all that is committed, except those down, paused, isolated or held back."""
+        self._running().wait_for_replication(timeout_s)
+
+    def isolate(self, *nodes: LocalNode) -> None:
+        """Partition these nodes from the others until `heal`, also across restarts. Clients still reach all."""
+        if not nodes or any(node not in self.nodes for node in nodes):
+            raise ClusterError("isolate takes nodes of this cluster, such as cluster.leader or *cluster.followers.")
+        self._running().partition({node.name for node in nodes})
+
+    def heal(self) -> None:
+        """End all partitions, and wait until the nodes have caught up."""
+        self._running().end_partitions()
+
+    def configure(self, **settings: object) -> None:
+        """Change `write_quorum` or the simulated network (delays, `loss`, `seed`) on the running cluster."""
+        self._running().configure(runtime_changes(settings))

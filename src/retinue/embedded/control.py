@@ -1,0 +1,266 @@
+"""The faults of a `LocalCluster`, and waits that end when a fault or its cure has taken effect.
+
+A node forgets the simulated network when it stops, and takes no request while it is paused. So it is recorded here,
+and sent to each node that comes back.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import ExitStack, suppress
+from typing import Any
+
+import msgspec
+
+from retinue.cluster.health import START_TIMEOUT_S
+from retinue.embedded.children import ChildCluster
+from retinue.embedded.options import ClusterArguments
+from retinue.errors import ClusterError, RetinueError, SettingsError
+from retinue.status import Status
+
+_MIN_POLL_S, _MAX_POLL_S = 0.002, 0.03
+
+
+class ControlledCluster(ChildCluster):
+    """Operations on nodes by name. Each raises `ClusterError`, with the logs, if its effect does not come."""
+
+    def __init__(self, options: ClusterArguments, cleanup: ExitStack) -> None:
+        super().__init__(options, cleanup)
+        self.held_back: set[str] = set()
+        self._partitions: list[Collection[str]] = []
+        self._network: dict[str, object] = {}
+        self._has_network_faults = False  # Until then it sends none: with `insecure`, a node would refuse them.
+
+    # --- the whole cluster ---
+
+    def open(self) -> None:
+        """Start all nodes, and wait until the cluster survives as many failures as it ever will."""
+        try:
+            self.launch_all()
+        except SettingsError as error:  # It advises variables, which `LocalCluster` ignores.
+            raise SettingsError(
+                re.sub(r"^DATA_DIR(?==)", "directory", re.sub(r"\bPORT\b", "port", error.detail))
+            ) from None
+        self._wait_for_ports(self.names)
+        # A node that led last keeps its stored quorum.
+        quorum = self._leader_settings.write_quorum
+        if self.wait_for_leader().write_quorum != quorum:
+            self.configure({"write_quorum": quorum})
+        self.wait_for_replication()
+
+    def reset(self) -> None:
+        """Replace the cluster by a new one in the same processes, as far as they still run."""
+        self.check_owner()
+        self.close_clients()
+        self.stop_for_reset()
+        self.held_back, self._partitions, self._network = set(), [], {}
+        self.launch()
+        # The followers first: a leader whose first call fails tries again only after a pause.
+        for names in (self.names[1:], self.names[:1]):
+            for name in names:
+                self.resume(name)
+            self._wait_for_ports(names)
+        self.wait_for_replication()
+
+    def configure(self, changes: Mapping[str, Any]) -> None:
+        """Change the write quorum and the simulated network. Raises a node's refusal; then nothing has changed."""
+        for name in [self.leading()] if "write_quorum" in changes else self._awake()[:1]:
+            self._patch(name, changes)
+        if network := {name: value for name, value in changes.items() if name != "write_quorum"}:
+            self._network, self._has_network_faults = self._network | network, True
+            self._send_network(self._awake())
+        if 0 in (network.get("max_delay_ms"), network.get("loss")):
+            self._catch_up()
+
+    def partition(self, names: Collection[str]) -> None:
+        """Cut the links between these nodes and all others."""
+        self._change_partitions([*self._partitions, names])
+
+    def end_partitions(self) -> None:
+        """Restore all links, and wait until the nodes have caught up."""
+        self._change_partitions([])
+        self._catch_up()
+
+    # --- one node ---
+
+    def start_node(self, name: str) -> None:
+        """Start a node unless it runs, and wait until it has caught up."""
+        if self.launch([name]):
+            self.held_back.discard(name)
+            self._wait_for_ports([name])
+            self._send_network([name])
+            self._catch_up()
+
+    def pause_node(self, name: str) -> None:
+        """Pause a node. The signal takes effect only when the node next gets a core."""
+        self.pause(name)
+        self._wait(lambda: "" if self.paused(name) else f"{name} still runs", [name])
+
+    def resume_node(self, name: str) -> None:
+        """Resume a node, and wait until it has caught up."""
+        self.resume(name)
+        self._send_network([name])
+        self._catch_up()
+
+    def hold_back(self, name: str) -> None:
+        """Let a follower catch up, and then get no more."""
+        self.process(name)
+        if self.paused(name) or name not in self._linked_with(self.leading()):
+            raise ClusterError(f"{name} leads, or is paused or isolated: only a running follower can be held back.")
+        self._catch_up()
+        self._patch(name, {"held_back": True})
+        self.held_back.add(name)
+        self._has_network_faults = True
+
+    def release(self, name: str) -> None:
+        """Undo `hold_back`, and wait until the follower has caught up."""
+        if name in self.held_back:
+            self.held_back.remove(name)
+            self._send_network([each for each in self._awake() if each == name])
+            self._catch_up()
+
+    # --- waits ---
+
+    def leading(self) -> str:
+        """The node that leads in the highest epoch, even if it cannot commit. Waits until there is one."""
+        found: list[Status] = []
+
+        def why_not() -> str:
+            statuses = self._statuses()
+            found.extend(_leaders(statuses))
+            return "" if found else _why_no_leader(statuses)
+
+        self._wait(why_not, self.names)
+        return found[0].node
+
+    def wait_for_leader(self, timeout_s: float = START_TIMEOUT_S) -> Status:
+        """Wait until a leader takes writes, and the nodes that it can reach follow it. Returns its status."""
+
+        def why_not(leader: Status, followers: list[Status]) -> str:
+            held = f"{leader.node} needs a follower that is held back: release it."
+            return "" if self._can_commit(leader, followers) else held
+
+        return self._wait_for_leader(why_not, timeout_s)
+
+    def wait_for_replication(self, timeout_s: float = START_TIMEOUT_S) -> None:
+        """Wait until each follower that can has a vote and all writes so far, and Sentinel lists it."""
+        versions: list[int] = []
+
+        def why_not(leader: Status, followers: list[Status]) -> str:
+            versions.append(leader.last_version if self._can_commit(leader, followers) else leader.trusted)
+            voters = {each.name for each in leader.followers if each.voter}
+            for each in followers:
+                is_ready = each.trusted >= versions[0] and each.caught_up and each.voter and each.node in voters
+                if not is_ready and each.node not in self.held_back:
+                    return f"{each.node} has not caught up: it has version {each.trusted} of {versions[0]}."
+            return self._why_not_offered(leader, followers) if self.redis_port(leader.node) else ""
+
+        self._wait_for_leader(why_not, timeout_s)
+
+    def _why_not_offered(self, leader: Status, followers: list[Status]) -> str:
+        offered = {each.node for each in (leader, *followers)} - self.held_back
+        for each in (leader, *followers):
+            if unknown := offered.difference(each.redis_nodes):
+                self._patch(leader.node, {})  # That sends the pings which carry the Redis ports.
+                return f"The Sentinel of {each.node} does not list {min(unknown)}."
+        return ""
+
+    def _wait_for_leader(self, why_not_ready: Callable[[Status, list[Status]], str], timeout_s: float) -> Status:
+        seen: list[Status] = []
+
+        def why_not() -> str:
+            statuses = self._statuses()
+            seen[:] = _leaders(statuses)
+            if not seen:
+                return _why_no_leader(statuses)
+            leader = seen[0]
+            linked = {*self._linked_with(leader.node)} & {*self._awake()} & {each.name for each in leader.members}
+            if len(linked) < leader.write_quorum or not leader.writable:
+                return f"{leader.node} leads, but takes no writes. {leader.why_not_serving or _LACKS_FOLLOWERS}"
+            for name in linked:
+                if name not in statuses or (statuses[name].leader, statuses[name].epoch) != (leader.node, leader.epoch):
+                    return f"{name} does not follow {leader.node}."
+            return why_not_ready(leader, [statuses[name] for name in linked])
+
+        self._wait(why_not, self.names, timeout_s)
+        return seen[0]
+
+    def _can_commit(self, leader: Status, followers: list[Status]) -> bool:
+        return len({each.node for each in followers} - self.held_back) >= leader.write_quorum
+
+    def _catch_up(self) -> None:
+        """Wait for replication if it can be expected: all nodes can vote, or one leads and has a quorum of voters."""
+        voters = {name: status for name, status in self._statuses().items() if status.voter}
+        is_expected = len(voters) == len(self.names) and not self._partitions and not self.held_back
+        for leader in _leaders(voters)[:1]:
+            linked = [voters[name] for name in self._linked_with(leader.node) if name in voters]
+            is_expected |= self._can_commit(leader, linked)
+        if is_expected and self._network.get("loss") != 1:
+            self.wait_for_replication()
+
+    def _wait_for_ports(self, names: Sequence[str]) -> None:
+        def why_not() -> str:
+            if gone := [name for name in names if not self.running(name)]:
+                raise self.failure(f"{gone[0]} has exited: {self.last_words(gone[0]).removeprefix('retinue: ')}", gone)
+            return next(filter(None, map(self._why_not_listening, names)), "")
+
+        self._wait(why_not, names)
+
+    def _wait(self, why_not: Callable[[], str], names: Sequence[str], timeout_s: float = START_TIMEOUT_S) -> None:
+        """Poll until `why_not` returns "", at first often. The error has its last reason, and these nodes' logs."""
+        started_s = time.monotonic()
+        while reason := why_not():
+            waited_s = time.monotonic() - started_s
+            if self.has_ended:
+                raise ClusterError("The LocalCluster was stopped meanwhile.")
+            if waited_s >= timeout_s:
+                raise self.failure(f"After {timeout_s:g} s: {reason}", names)
+            time.sleep(min(max(waited_s / 8, _MIN_POLL_S), _MAX_POLL_S))
+
+    # --- requests ---
+
+    def _awake(self) -> list[str]:
+        return [name for name in self.names if self.running(name) and not self.paused(name)]
+
+    def _statuses(self) -> dict[str, Status]:
+        """The status of each node that responds."""
+        found = {}
+        for name in self._awake():
+            with suppress(RetinueError):
+                found[name] = msgspec.convert(self.request(name, "GET", "/status").checked().json_object, Status)
+        return found
+
+    def _linked_with(self, name: str) -> list[str]:
+        """The other nodes on the same side of every partition."""
+        same_side = [
+            other for other in self.names if all((name in side) == (other in side) for side in self._partitions)
+        ]
+        return [other for other in same_side if other != name]
+
+    def _change_partitions(self, partitions: list[Collection[str]]) -> None:
+        if partitions != self._partitions:
+            self._partitions, self._has_network_faults = partitions, True
+            self._send_network(self._awake())
+
+    def _send_network(self, names: Sequence[str]) -> None:
+        for name in names if self._has_network_faults else ():
+            cut = sorted({*self.names} - {name, *self._linked_with(name)})
+            self._patch(name, self._network | {"cut": cut, "held_back": name in self.held_back})
+
+    def _patch(self, name: str, changes: Mapping[str, object]) -> None:
+        self.request(name, "PATCH", "/config", dict(changes), START_TIMEOUT_S).checked()
+
+
+_LACKS_FOLLOWERS = "It reaches too few followers for its write quorum, or its disk is nearly full."
+
+
+def _leaders(statuses: Mapping[str, Status]) -> list[Status]:
+    """The nodes that believe that they lead, the newest first."""
+    return sorted((each for each in statuses.values() if each.role == "leader"), key=lambda each: -each.epoch)
+
+
+def _why_no_leader(statuses: Mapping[str, Status]) -> str:
+    reasons = (each.no_leader or each.why_not_serving for each in statuses.values())
+    return f"No node leads. {next(filter(None, reasons), '' if statuses else 'None is running.')}".strip()

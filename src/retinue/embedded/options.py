@@ -1,0 +1,108 @@
+"""The keywords of `LocalCluster` and its `configure`, checked and turned into settings."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+
+from retinue.cluster import state as cluster_state
+from retinue.cluster.layout import PER_NODE
+from retinue.errors import SettingsError
+from retinue.parsing import path
+from retinue.settings import DEFINITIONS, HTTP_PORT_MAX, RANDOM_DELAYS, suggestion_for
+
+MAX_NODES = 32
+
+RUNTIME_SETTINGS = ("write_quorum", *RANDOM_DELAYS, "loss", "in_order_delivery", "seed")
+
+_DEFINITIONS = {definition.name: definition for definition in DEFINITIONS}
+_PROTECTIONS = {"tls": False, "require_token": False, "token_file": None}
+_INSTEAD = {"data_dir": "directory", "followers": "nodes"}
+
+# A majority survives the most failures, and the leadership moves only when the program moves it.
+_DEFAULTS = {"write_quorum": "majority", "leader_returns": False}
+
+
+@dataclass(frozen=True)
+class ClusterArguments:
+    """What a `LocalCluster` starts."""
+
+    nodes: int | None
+    """`None`: as many as `directory` has, or else one."""
+    directory: Path | None
+    """`None`: a temporary one."""
+    port: int
+    """The first node's HTTP port; 0 for free ones."""
+    settings: dict[str, str]
+    given: frozenset[str]
+    """The keywords, also those that were `None`."""
+
+    def checked_node_count(self) -> int:
+        """The number of nodes. Raises `SettingsError` if the arguments do not suit the data in the directory."""
+        state = cluster_state.read(self.directory) if self.directory else None
+        if self.directory is None or state is None or not any(self.directory.glob("*/*.db")):
+            return self.nodes or 1
+        if self.nodes not in (None, len(state.nodes)):
+            raise SettingsError(
+                f"nodes={self.nodes} is not allowed: {self.directory} has the data of {len(state.nodes)}. Leave out "
+                "nodes, or choose another directory."
+            )
+        for name in _PROTECTIONS:
+            if name not in self.given and (text := state.settings.get(name)) and _DEFINITIONS[name].read(name, text):
+                raise SettingsError(
+                    f"The data in {self.directory} was served with {name}={text}: pass that again, or "
+                    f"{name}={_PROTECTIONS[name]!r} to do without."
+                )
+        return len(state.nodes)
+
+
+def cluster_arguments(nodes: object, directory: object, keywords: Mapping[str, object]) -> ClusterArguments:
+    """Check the arguments of `LocalCluster`, each on its own. Raises `SettingsError`."""
+    if nodes is not None and not (type(nodes) is int and 1 <= nodes <= MAX_NODES):
+        raise SettingsError(f"nodes={nodes!r} is not allowed: use a whole number from 1 to {MAX_NODES}.")
+    try:
+        place = None if directory is None else path(directory).absolute()
+    except ValueError as error:
+        raise SettingsError(f"directory={directory!r} is not allowed: {error}.") from None
+    # Data that ends with the program need not survive a power cut.
+    defaults = _DEFAULTS | ({} if place else {"synchronous": "OFF"})
+    values = _parsed(defaults | {name: value for name, value in keywords.items() if value is not None})
+    port = values.pop("port", 0)
+    if port > HTTP_PORT_MAX - MAX_NODES:
+        raise SettingsError(f"port={port} is not allowed: use one up to {HTTP_PORT_MAX - MAX_NODES}, or leave it out.")
+    for name in sorted(PER_NODE & values.keys()):
+        cure = f"use {_INSTEAD[name]}" if name in _INSTEAD else "leave it out"
+        raise SettingsError(f"{name} differs from node to node, so LocalCluster sets it: {cure}.")
+    if place and values.get("memory"):
+        raise SettingsError("memory=True would keep nothing in the directory: leave out one of the two.")
+    return ClusterArguments(
+        nodes, place, port, {name: _as_text(value) for name, value in values.items()}, frozenset(keywords)
+    )
+
+
+def runtime_changes(keywords: Mapping[str, object]) -> dict[str, Any]:
+    """Check the arguments of `configure`, and return them as for `PATCH /config`. Raises `SettingsError`."""
+    values = _parsed(keywords)
+    for name in sorted(values.keys() - RUNTIME_SETTINGS):
+        raise SettingsError(
+            f"{name} cannot be changed while the nodes run: pass it to LocalCluster. These can: "
+            f"{', '.join(RUNTIME_SETTINGS)}."
+        )
+    return values
+
+
+def _parsed(keywords: Mapping[str, object]) -> dict[str, Any]:
+    for name in sorted(keywords.keys() - _DEFINITIONS):
+        raise SettingsError(f"{name} is not a setting: {suggestion_for(name, 'nodes', 'directory')}")
+    return {name: _DEFINITIONS[name].read(name, value) for name, value in keywords.items()}
+
+
+def _as_text(value: object) -> str:
+    if isinstance(value, tuple):
+        return ",".join(map(_as_text, value))
+    if isinstance(value, Path):
+        return str(value.absolute())  # The program may change its directory before a node starts.
+    return "" if value is None else f"{Decimal(repr(value)):f}" if isinstance(value, float) else str(value)

@@ -1,0 +1,205 @@
+"""The running solution that the probes examine, and their findings so far."""
+
+from __future__ import annotations
+
+import itertools
+import json
+import secrets
+import shlex
+from collections.abc import Callable, Mapping, Sequence
+
+from retinue.client.exchange import parse_address
+from retinue.client.pool import Pool
+from retinue.core.events import Outcome
+from retinue.exercise.probes.defects import DEFECTS, Defect
+from retinue.exercise.probes.findings import RUN_AGAIN, Finding, Grid, Timeline, Verdict
+from retinue.lab.targets.contract import Written
+from retinue.lab.targets.dialects import Route, excerpt
+from retinue.lab.targets.foreign.discovery import Api
+from retinue.lab.targets.foreign.receipts import reports_failure, words_of
+from retinue.lab.targets.foreign.target import ForeignServer
+from retinue.tokens import checked
+
+RESPONSE_LIMIT_BYTES = 4 << 20
+READ_TIMEOUT_S = 5.0
+WRITE_TIMEOUT_MS = 10_000.0
+SHOWN_RESPONSE_CHARS = 90
+
+Progress = Callable[[str], None]
+
+
+def pools_at(urls: Mapping[str, str], token: str = "") -> dict[str, Pool]:
+    """Pools that keep no connection: simple servers mishandle keep-alive, which is no fault of replication."""
+    headers = {"Connection": "close"} | ({"Authorization": f"Bearer {checked(token)}"} if token else {})
+    return {node: Pool(parse_address(url), headers, None, RESPONSE_LIMIT_BYTES) for node, url in urls.items()}
+
+
+class Subject:
+    """A solution under examination. `connect` points it at the nodes of the latest start."""
+
+    target: ForeignServer
+
+    def __init__(self, progress: Progress) -> None:
+        self.progress = progress
+        self.quorum: int | None = None
+        """The write quorum that the nodes were given, if known; likewise their largest delay."""
+        self.max_delay_ms: float | None = None
+        self.settings_line = ""
+        """Those settings, as the project spells them."""
+        self.about: dict[str, str] = {}
+        """What was discovered, for the report."""
+        self.suspected: set[Defect] = set()
+        """Defects that showed once, in a way that a hiccup of the machine can fake. A second time counts."""
+        self._findings: dict[str, Finding] = {}
+        self._prefix = f"check{secrets.token_hex(2)}"
+        self._numbers = itertools.count(1)
+
+    def connect(self, pools: Mapping[str, Pool], api: Api) -> None:
+        """Send requests to these nodes from now on."""
+        self.target = ForeignServer(pools, api)
+        self.target.read_timeout_s = READ_TIMEOUT_S
+
+    @property
+    def leader(self) -> str:
+        """The leader's name."""
+        return self.target.nodes[0]
+
+    @property
+    def followers(self) -> tuple[str, ...]:
+        """The followers' names."""
+        return self.target.nodes[1:]
+
+    @property
+    def at_quorum(self) -> str:
+        """The beginning of a line of evidence."""
+        return "" if self.quorum is None else f"quorum {self.quorum}, "
+
+    # --- writes ---
+
+    def new_name(self) -> str:
+        """A new key or value. It has only letters and digits, which every API can carry."""
+        return f"{self._prefix}n{next(self._numbers)}x"
+
+    async def put(self, key: str = "", timeout_ms: float = WRITE_TIMEOUT_MS) -> Put:
+        """Write a new value to this key, or to a new one."""
+        key, value = key or self.new_name(), self.new_name()
+        return Put(key, value, await self.target.write_at(self.leader, key, value, timeout_ms / 1000))
+
+    def is_usual_success(self, put: Put) -> bool:
+        """Whether a write got the same response as those of the healthy cluster."""
+        response = put.written.response
+        words = None if response is None else words_of(response, put.key, put.value)
+        return put.is_acknowledged and words is not None and self.target.api.receipts.is_usual(words)
+
+    async def holds(self, node: str, key: str, value: str) -> bool | None:
+        """Whether a node has this value; `None` if it cannot be read."""
+        seen = await self.target.read(node, key)
+        return (seen.cell is not None and seen.cell.value == value) if seen.responded else None
+
+    # --- findings ---
+
+    def found(
+        self, defect: Defect, evidence: str, picture: Grid | Timeline, *reproduce: str, settings: str = ""
+    ) -> None:
+        """Record a defect, with the shell lines that show it under these `settings`, or the current ones."""
+        settings = settings or self.settings_line
+        first = [f"# start with {settings}"] if settings else []
+        if not self.has(defect):
+            self._findings[defect.name] = Finding(defect.name, Verdict.FOUND, evidence, picture, [*first, *reproduce])
+
+    def conclude(self, verdict: Verdict, evidence: str, *defects: Defect, advice: str = RUN_AGAIN) -> None:
+        """Record any other verdict, for each of these defects. It replaces no earlier one that says more."""
+        for defect in defects:
+            if not self.has(defect) and (verdict is Verdict.OK or self.verdict(defect) is not Verdict.OK):
+                self._findings[defect.name] = _finding(defect.name, verdict, evidence, advice)
+
+    def withdraw(self, defect: Defect, verdict: Verdict, why: str, advice: str = RUN_AGAIN) -> None:
+        """Replace a finding that later evidence explains, or fails to confirm."""
+        if self.has(defect):
+            self._findings[defect.name] = _finding(defect.name, verdict, why, advice)
+
+    def has(self, defect: Defect) -> bool:
+        """Whether this defect has been found."""
+        return self.verdict(defect) is Verdict.FOUND
+
+    def verdict(self, defect: Defect) -> Verdict | None:
+        """The verdict so far."""
+        return self._findings[defect.name].verdict if defect.name in self._findings else None
+
+    def findings(self, rest: Verdict, why: str, advice: str = RUN_AGAIN) -> list[Finding]:
+        """One finding for each defect; those without a probe so far get the verdict `rest`."""
+        return [self._findings.get(name) or _finding(name, rest, why, advice) for name in DEFECTS]
+
+    # --- requests that reproduce a finding ---
+
+    def curl_write(self, key: str, value: str, node: str = "$LEADER", options: str = "") -> str:
+        """A write as a shell line. Key and value may have shell variables."""
+        return curl(self.target.api.dialect.write, node, key, value, options)
+
+    def curl_delete(self, key: str) -> str:
+        """A delete as a shell line."""
+        assert self.target.api.dialect.delete is not None
+        return curl(self.target.api.dialect.delete, "$LEADER", key)
+
+    def curl_read(self, key: str, node: str = "$LEADER") -> str:
+        """A read as a shell line."""
+        reader = self.target.reader(self.leader if node == "$LEADER" else self.followers[0])
+        is_dump = reader.request(key)[2] is None and "{key}" not in reader.route.path
+        return f"curl -s {node}{shlex.quote(reader.route.path)}" if is_dump else curl(reader.route, node, key)
+
+    def curl_read_all(self, key: str) -> list[str]:
+        """The reads of a key at every node."""
+        return [self.curl_read(key), f"for f in $FOLLOWERS; do {self.curl_read(key, '$f')}; echo; done"]
+
+
+def _finding(defect: str, verdict: Verdict, evidence: str, advice: str) -> Finding:
+    return Finding(defect, verdict, evidence, advice=advice if verdict is Verdict.UNDECIDED else "")
+
+
+class Put:
+    """A write of the probes, and its result."""
+
+    def __init__(self, key: str, value: str, written: Written) -> None:
+        self.key = key
+        self.value = value
+        self.written = written
+
+    @property
+    def is_acknowledged(self) -> bool:
+        """Whether the response reports success."""
+        return self.written.outcome is Outcome.COMMITTED
+
+    @property
+    def reports_failure(self) -> bool:
+        """Whether the response says outright that the write failed."""
+        response = self.written.response
+        return response is not None and (
+            response.status >= 400 or reports_failure(words_of(response, self.key, self.value))
+        )
+
+    @property
+    def response_text(self) -> str:
+        """The response in a few words."""
+        response = self.written.response
+        if response is None:
+            return self.written.detail.rstrip(".")
+        text = excerpt(response).replace(self.value, "v").replace(self.key, "k")
+        shown = text if len(text) <= SHOWN_RESPONSE_CHARS else f"{text[: SHOWN_RESPONSE_CHARS - 3]}..."
+        return f"{response.status} {shown}".strip()
+
+
+def curl(route: Route, node: str, key: str, value: str | None = None, options: str = "") -> str:
+    """A request as a shell line. Only `$i` in key or value is left to the shell; a project's text is quoted."""
+
+    def quoted(text: str) -> str:
+        return '"$i"'.join(shlex.quote(part) if part else "" for part in text.split(_COUNTER))
+
+    key, value = key.replace("$i", _COUNTER), value and value.replace("$i", _COUNTER)
+    words: Sequence[str] = ["curl -s", options, "" if route.method == "GET" else f"-X {route.method}"]
+    words = [*words, node + quoted(route.address(key, value))]
+    if (body := route.body(key, value)) is not None:
+        words = [*words, "-H 'Content-Type: application/json' -d", quoted(json.dumps(body))]
+    return " ".join(filter(None, words))
+
+
+_COUNTER = "LOOPCOUNTER"

@@ -1,0 +1,1 @@
+"""`retinue lab advice`: what each write quorum would cost on a running cluster."""

@@ -1,1 +1,0 @@
-"""The `retinue check` command: what is wrong with a solution of the exercise. `lab/exercise` has its probes."""

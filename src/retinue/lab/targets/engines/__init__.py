@@ -1,0 +1,1 @@
+"""Clusters of other engines that the laboratory starts itself: Valkey, PostgreSQL and etcd."""

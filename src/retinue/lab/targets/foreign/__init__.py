@@ -1,0 +1,1 @@
+"""Servers that others wrote, whose HTTP API the laboratory must discover."""

@@ -1,0 +1,1 @@
+"""An operator's requests: members, tokens, tickets, the peer secret and backups."""

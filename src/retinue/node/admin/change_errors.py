@@ -1,0 +1,70 @@
+"""Errors for refused changes of the members and the metadata. They call nodes by the operator's labels."""
+
+from __future__ import annotations
+
+from retinue.core.entries import Location
+from retinue.core.events import Outcome, Reach, Reason, Result
+from retinue.errors import NOT_WRITTEN, Conflict, NoQuorum, QuorumTimeout, RetinueError
+from retinue.node.refusals import lack_of_followers, stalled_by_disk, write_error
+from retinue.node.view import ClusterView
+
+_CONFLICTS = {
+    Reason.BUSY: "Another change of the cluster is in progress: try again when it is done.",
+    Reason.STILL_ANSWERS: "{name} still responds: stop it for good, or add the new machine and then remove {name}.",
+    Reason.NOT_FOLLOWER: "{name} is not a follower of this cluster any more: list the members.",
+    Reason.NO_NUMBER_LEFT: "This cluster has had its last member: replace one, or restore a backup as a new cluster.",
+    Reason.TIMEOUT: "Nothing was changed, because the followers did not catch up in time: try again.",
+}
+
+
+def conflict(reason: Reason, member: str = "") -> Conflict:
+    """The error for a change that the state of the members rules out."""
+    fields = {"busy": True} if reason is Reason.BUSY else {}
+    return Conflict(_CONFLICTS[reason].format(name=member), outcome=NOT_WRITTEN, **fields)
+
+
+def replace_command(cluster: ClusterView, name: str) -> str:
+    """The command that gives a dead member a new machine."""
+    if cluster.naming.is_in_home:
+        return f"`retinue invite --replace {cluster.naming.name(name)}`"
+    return f"`retinue member replace {cluster.naming.name(name)} URL`"
+
+
+def lacks_followers(cluster: ClusterView, reach: Reach, required: int) -> str:
+    """Which followers a change lacks, and how to get them."""
+    why = lack_of_followers(reach, required, cluster.naming._replace(is_in_home=False))  # A replacement is the cure.
+    if not reach.missing:
+        return why
+    first = reach.missing[0]
+    return f"{why} If {cluster.naming.name(first)} is gone for good, run {replace_command(cluster, first)}."
+
+
+def change_error(
+    cluster: ClusterView, result: Result, member: str = "", location: Location | None = None, problem: str = ""
+) -> RetinueError:
+    """The error for the core's result. `problem` is that of the link to the new node at `location`."""
+    reason, leadership = result.reason, cluster.leadership
+    if result.outcome is Outcome.UNKNOWN:
+        if reason is Reason.DISK_LOW:
+            return stalled_by_disk()
+        why = "this node lost the leadership" if reason is Reason.LEADERSHIP_LOST else "too few followers have it"
+        return QuorumTimeout(f"The change may or may not take effect, because {why}: repeat it.")
+    if reason is Reason.TIMEOUT and location is not None:
+        cure = problem or "It must run as a follower, with an empty data directory and free space."
+        return Conflict(
+            f"Nothing was changed: the node at {location.url} did not catch up. {cure}", outcome=NOT_WRITTEN
+        )
+    if result.reach is not None:
+        return NoQuorum(f"Nothing was changed: {lacks_followers(cluster, result.reach, result.required)}")
+    if (
+        reason in (Reason.BUSY, Reason.RECOVERING)
+        and leadership is not None
+        and leadership.reachable < leadership.quorum
+    ):
+        lack = lacks_followers(cluster, leadership.reach, leadership.quorum)
+        return NoQuorum(f"An earlier change waits for the write quorum, so this one was not begun: {lack}")
+    return (
+        conflict(reason, member)
+        if reason in _CONFLICTS
+        else write_error(result, "", cluster.leader_url(), cluster.naming)
+    )

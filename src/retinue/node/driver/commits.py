@@ -1,0 +1,147 @@
+"""Group commit: one transaction at a time, whose effects are performed only once it is durable.
+
+Fast commits run in the event loop, because dispatching one to a thread takes longer than its fsync. If recent commits
+were slow, they run in a thread and the loop continues; so does installing a snapshot, which is large. A transaction
+that hits a full disk is retried until there is space: the core has already stepped, so nothing can be dropped or
+reordered.
+
+While the store has space to reclaim, it gets a bounded step between two transactions, with a pause after each.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+
+from retinue.core.events import Install, Save
+from retinue.errors import DiskFull, NotServing, RetinueError, StorageError
+from retinue.storage.memory import AnyStore
+
+log = logging.getLogger("retinue.node.driver")
+
+SLOW_MS = 3.0
+"""Commits run in a thread while their moving average is above this."""
+
+WEIGHT = 0.1
+"""The weight of one commit in that average: a single commit of 30 ms moves the next ones to the thread."""
+
+DISK_RETRY_S = 0.2
+RECLAIM_PAUSE_S = 0.025
+STOP_TIMEOUT_S = 5.0
+
+
+class GroupCommit:
+    """Commits saves to the store. `on_failure` is called once, on a fatal storage error."""
+
+    def __init__(self, store: AnyStore, on_failure: Callable[[RetinueError], None]) -> None:
+        self.disk_full = False
+        """Whether the transaction in flight waits for disk space."""
+        self._store = store
+        self._on_failure = on_failure
+        self._in_flight: asyncio.Future[None] | None = None
+        self._executor = ThreadPoolExecutor(1, "commit")
+        self._average_ms = 0.0
+        self._stopped = False
+        self._is_reclaiming = False
+
+    @property
+    def busy(self) -> bool:
+        """Whether a transaction is in flight; no other may begin."""
+        return self._in_flight is not None
+
+    @property
+    def is_slow(self) -> bool:
+        """Whether recent commits took longer than `SLOW_MS`."""
+        return self._average_ms > SLOW_MS
+
+    def start(self) -> None:
+        """Bind to the running event loop. Call this before `commit`."""
+        self._loop = asyncio.get_running_loop()
+
+    async def stop(self) -> None:
+        """Finish the transaction in flight, if the disk allows."""
+        self._stopped = True
+        if self._in_flight is not None:
+            await asyncio.wait([self._in_flight], timeout=STOP_TIMEOUT_S)
+        self._executor.shutdown()
+
+    async def finished(self) -> None:
+        """Wait for the transaction in flight. Raises `NotServing` while the disk is full."""
+        if self.disk_full:
+            raise NotServing("The disk is full, so the last writes are not durable yet: free some space.")
+        if self._in_flight is not None:
+            await asyncio.shield(self._in_flight)
+
+    def commit(self, saves: Sequence[Save], then: Callable[[], None]) -> None:
+        """Make `saves` durable in one transaction, then call `then`: synchronously, or when the thread is done."""
+        if not self.is_slow and Install not in map(type, saves):
+            self._on_done(self._save(saves), saves, then)
+            return
+        self._commit_in_thread(saves, then)
+
+    def reclaim(self, then: Callable[[], None]) -> None:
+        """Let the store reclaim space until it is done, unless it does already. `then` is called after each step."""
+        if self._store.can_reclaim and not self._is_reclaiming:
+            self._is_reclaiming = True
+            self._loop.call_later(RECLAIM_PAUSE_S, self._reclaim_step, then)
+
+    def _reclaim_step(self, then: Callable[[], None]) -> None:
+        def stepped() -> None:
+            self._is_reclaiming = False
+            self.reclaim(then)
+            then()
+
+        if self._stopped or self.busy:
+            self._is_reclaiming = False
+        else:
+            self._commit_in_thread((), stepped)
+
+    def _commit_in_thread(self, saves: Sequence[Save], then: Callable[[], None]) -> None:
+        self._in_flight = self._loop.create_future()
+        work = self._loop.run_in_executor(self._executor, self._save, saves)
+        work.add_done_callback(lambda done: self._on_done(done.result(), saves, then))
+
+    def _save(self, saves: Sequence[Save]) -> Exception | None:
+        """Commit, and return the error if that fails."""
+        began_s = time.perf_counter()
+        try:
+            self._store.commit(saves)
+        except Exception as error:
+            return error
+        if saves:
+            self._average_ms += ((time.perf_counter() - began_s) * 1000 - self._average_ms) * WEIGHT
+        return None
+
+    def _on_done(self, error: Exception | None, saves: Sequence[Save], then: Callable[[], None]) -> None:
+        if isinstance(error, DiskFull):
+            self._wait_for_space(error, saves, then)
+            return
+        self._finish()
+        if error is None:
+            self.disk_full = False
+            then()
+        else:
+            self._on_failure(
+                error if isinstance(error, RetinueError) else StorageError(f"The store failed: {error!r}.")
+            )
+
+    def _wait_for_space(self, error: DiskFull, saves: Sequence[Save], then: Callable[[], None]) -> None:
+        if not self.disk_full:
+            log.error("%s", error.detail)
+        self.disk_full = True
+        self._finish()
+        self._in_flight = self._loop.create_future()
+        self._loop.call_later(DISK_RETRY_S, self._retry, saves, then)
+
+    def _retry(self, saves: Sequence[Save], then: Callable[[], None]) -> None:
+        self._finish()
+        if not self._stopped:
+            self.commit(saves, then)
+
+    def _finish(self) -> None:
+        ended, self._in_flight = self._in_flight, None
+        if ended is not None:
+            ended.set_result(None)

@@ -1,0 +1,625 @@
+"""The driver of the core: events in, effects out.
+
+All events of a node go through one inbox. In each event loop iteration, the core steps through all queued events. Their
+saves become one transaction with one fsync (group commit), and the other effects are performed, in order, only once it
+is durable. While a transaction is in flight, new events queue up and form the next group. A follower steps
+synchronously, in the call that delivers its entries.
+
+Only new entries do not wait: they are sent to the followers before the leader's own fsync, so that all disks work in
+parallel. That is safe because acknowledgements go through the inbox: nothing counts as committed before this node has
+it too. If this node crashes in between, the entry was never committed, like others that a take-over finds.
+
+Writes bypass the inbox. After the inbox's events, the executor (`executor.py`) runs the queued commands, and the core
+gets their entries in the same step.
+
+The request timeout (`write_timeout_ms`) is a deadline on each request. `Executor.tick` enforces it until a write has a
+version, then the core does, and `Requests.expire` while a slow disk stalls the core.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import time
+from collections.abc import Callable, Iterator
+from functools import partial
+from itertools import takewhile
+from typing import cast, get_args
+
+import msgspec
+
+from retinue.core.events import (
+    CloseLinks,
+    DiskLow,
+    Effect,
+    Event,
+    LoadSnapshot,
+    OpenLinks,
+    Paced,
+    Proposed,
+    RangeCut,
+    ReadResult,
+    Reason,
+    Received,
+    Replicate,
+    Reply,
+    ResetLinks,
+    Result,
+    Save,
+    Send,
+    SendRange,
+    SendSnapshot,
+    Started,
+    Tick,
+    Write,
+)
+from retinue.core.messages import Ack, Append, Fetched, Heartbeat
+from retinue.core.replica import Limits, Replica
+from retinue.errors import DiskFull, RetinueError, SettingsError, StorageError
+from retinue.links.delays import DrawnDelays
+from retinue.links.network import LinkConditions, Network, NetworkPatch, fixed_delays
+from retinue.links.peers import Peers
+from retinue.node.driver.addresses import identity_of, members_at_start
+from retinue.node.driver.commits import GroupCommit
+from retinue.node.driver.conflicts import ClusterConflicts
+from retinue.node.driver.directory import Directory
+from retinue.node.driver.exclusion import Exclusion
+from retinue.node.driver.features import Features
+from retinue.node.driver.leaders import Leaders
+from retinue.node.driver.loading import load_snapshot
+from retinue.node.driver.observer import WriteObserver
+from retinue.node.driver.ticker import Ticker
+from retinue.node.jobs import Jobs
+from retinue.node.requests import CoreRead, CoreRequest, Requests, new_future, resolve
+from retinue.node.ttl import now_ms as wall_ms
+from retinue.node.writes.executor import Executor
+from retinue.node.writes.expiry import Expiry
+from retinue.settings import Settings, names_of
+from retinue.storage.directory import free_bytes
+from retinue.storage.memory import AnyStore
+from retinue.tls.credentials import Credentials
+
+log = logging.getLogger("retinue.node.driver")
+
+DISK_CHECK_S = 1.0
+TIMEOUT_GRACE_S = 0.5
+"""Grace period after a request's deadline while the disk is slow; then the driver returns an unknown outcome."""
+
+READ_GAP_S = 0.001
+"""The pause between two transactions in which the reads that waited for `synced` run."""
+
+RANGE_LIMIT_BYTES = 4 << 20
+
+# Looked up by type: `isinstance` calls the metaclass of every class that does not match.
+_SAVES = frozenset(get_args(Save))
+
+
+class Driver:
+    """Runs one node's core with its store, its links and its requests in flight."""
+
+    def __init__(self, settings: Settings, store: AnyStore, secret: bytes = b"") -> None:
+        self.settings = settings
+        self.store = store
+        image = store.stream()
+        self.members, names = members_at_start(settings, store.get_meta("members"), image.hard)
+        name = self.name = settings.name if settings.role == "leader" else (image.hard.name or settings.name)
+        self.replica = Replica(name, names, image, write_quorum=settings.write_quorum, limits=_limits(settings))
+        self.network = _network(settings)
+        self.peers = self._new_peers(secret)
+        self.peers.is_offered = self.is_offered
+        self.directory: Directory = Directory(self, self.members)
+        self.leaders = Leaders(self.replica, self.directory.naming)
+        self.features = Features(self)
+        self.conflicts = ClusterConflicts(self)
+        self.exclusion = Exclusion(self)
+        self.waiting = Requests()
+        self.executor = Executor(self, self.replica, self.waiting, settings.write_timeout_ms)
+        self.jobs = Jobs()
+        self.expiry = Expiry(self.executor, self.jobs.run)
+        self.ticker = Ticker(self.replica, self.peers, self._on_tick, self._is_busy)
+        self.is_loading = False  # The core is not stepped while a snapshot is loaded.
+        self.started = False  # Set by the core's first step.
+        self.drawn: dict[int, DrawnDelays] = {}  # The simulated delays of the versions in flight.
+        self.observer: WriteObserver | None = None
+        # Called after each step of the core, for clients that wait for a change of its state.
+        self.after_step: set[Callable[[], None]] = set()
+        # Called when a token may have become invalid.
+        self.on_access_change: Callable[[], None] = lambda: None
+        self.on_synced: list[Callable[[], None]] = []  # Called once, when the transaction in flight is durable.
+        self._decided = 0
+        self._inbox: list[Event] = []
+        self._scheduled = self._has_blocked_reads = False
+        self._commits = GroupCommit(store, self.fail)
+        self._disk_checked_s = 0.0
+        self._stopped = False
+        self._received_delays: tuple[str, NetworkPatch] | None = None
+        self._adopted_delays: tuple[int, NetworkPatch] | None = None
+        self._wanted_quorum = self._new_quorum()
+
+    def _new_peers(self, secret: bytes) -> Peers:
+        settings = self.settings
+        return Peers(
+            network=self.network,
+            host=settings.listening_hosts,
+            port=settings.peer_port,
+            members=self.members,
+            credentials=Credentials(secret, settings),
+            peer_timeout_ms=settings.peer_timeout_ms,
+            heartbeat_ms=settings.heartbeat_ms,
+            identity=lambda: identity_of(settings, self.name, self.replica),
+            on_event=self.post,
+            on_received=self._receive,
+            on_members=lambda *hello: self.directory.on_members(*hello),
+            on_delays=self._on_delays,
+            spool_dir=None if settings.memory else settings.data_dir,
+        )
+
+    # --- lifecycle ---
+
+    async def start(self, cluster_id: str, on_failure: Callable[[RetinueError], None]) -> None:
+        """Listen for peers and start the core. `cluster_id` is used if this node bootstraps a new cluster.
+
+        `on_failure` is called when the node can no longer keep its guarantees, and must then stop the node. Raises
+        `SettingsError` if the peer port cannot be used.
+        """
+        self._loop = asyncio.get_running_loop()
+        self._on_failure = on_failure
+        self._commits.start()
+        await self.exclusion.start()
+        await self._listen()
+        self.pace()
+        self.post(Started(self.settings.role == "leader", cluster_id, self._wanted_quorum))
+        self._run()
+        self.ticker.start()
+
+    async def _listen(self) -> None:
+        try:
+            await self.peers.start()
+        except OSError as error:
+            port = self.settings.peer_port
+            raise SettingsError(f"peer_port={port} cannot be used: {error.strerror}. Choose another port.") from None
+
+    async def stop(self) -> None:
+        """Stop stepping, finish the transaction in flight, and close links and store."""
+        self._stopped = True
+        self.ticker.stop()
+        self.jobs.stop()
+        await self.exclusion.stop()
+        await self._commits.stop()
+        await self.peers.stop()
+        self.waiting.close()
+        self.executor.refuse(Reason.RECOVERING, math.inf)
+        self.store.close()
+
+    def fail(self, error: RetinueError) -> None:
+        """Stop permanently after a fatal error: continuing could break a guarantee."""
+        log.critical("%s", error.detail)
+        self._stopped = True
+        self._on_failure(error)
+
+    def observe(self, observer: WriteObserver | None) -> None:
+        """Set or remove the observer of the write path."""
+        self.observer = observer
+        self.waiting.on_result = None if observer is None else observer.on_result
+
+    # --- the inbox ---
+
+    def post(self, event: Event) -> None:
+        """Put an event into the inbox."""
+        if self.ticker.is_idle:
+            self.ticker.wake()
+        self._inbox.append(event)
+        self.schedule()
+
+    def call(self, request: CoreRequest) -> asyncio.Future[Result]:
+        """Post a request under a new call id, and return the future of its result. The core enforces its deadline."""
+        future = new_future()
+        self.post(msgspec.structs.replace(request, call_id=self.waiting.enter(partial(resolve, future))))
+        return cast("asyncio.Future[Result]", future)
+
+    def read(self, read: CoreRead) -> asyncio.Future[ReadResult]:
+        """Like `call`, for a read. It times out even while the core is stalled."""
+        future = new_future()
+        call_id = self.waiting.enter(partial(resolve, future), read.deadline, ReadResult(Reason.TIMEOUT))
+        self.post(msgspec.structs.replace(read, call_id=call_id))
+        return cast("asyncio.Future[ReadResult]", future)
+
+    def _receive(self, received: list[Received]) -> None:
+        """Queue messages from a link. While the disk is full they are dropped: the peer will retransmit.
+
+        A follower steps immediately. A leader waits for the other acknowledgements of this loop iteration.
+        """
+        if self._commits.disk_full:
+            return
+        if self.observer is not None:
+            self.observer.on_received(received)
+        if self.ticker.is_idle:
+            self._receive_while_idle(received)
+        self._inbox += received
+        if self.replica.leadership is None:
+            self._run()
+        else:
+            self.schedule()
+
+    def _receive_while_idle(self, received: list[Received]) -> None:
+        """Leave the idle state, unless these are only heartbeats or their acknowledgements.
+
+        A heartbeat is preceded by a tick, so that the election timer is current when the heartbeat resets it.
+        """
+        kinds = {type(each.message) for each in received}
+        if kinds == {Heartbeat}:
+            self._scheduled = self.replica.leadership is None  # A follower is about to step anyway.
+            self.ticker.tick()
+        elif kinds != {Ack}:
+            self.ticker.wake()
+
+    def schedule(self) -> None:
+        """Step the core at the end of this loop iteration, or after the transaction in flight."""
+        if not self._scheduled and not self._commits.busy and not self._stopped:
+            self._scheduled = True
+            self._loop.call_soon(self._run)
+
+    @property
+    def disk_full(self) -> bool:
+        """Whether a transaction waits for disk space; the core is stalled meanwhile."""
+        return self._commits.disk_full
+
+    @property
+    def now_ms(self) -> float:
+        """The clock of all deadlines, in milliseconds."""
+        return time.monotonic() * 1000
+
+    async def synced(self) -> None:
+        """Wait until all that this node exposes as committed is durable. Raises `NotServing` while the disk is full.
+
+        The two differ only with a write quorum of 0: any acknowledgement is processed after this node's own fsync.
+        """
+        while self.is_syncing():
+            self._has_blocked_reads = True
+            await self._commits.finished()
+
+    async def durable_prefix(self) -> int:
+        """Return the current trusted prefix once it is durable here. Raises `NotServing` while the disk is full."""
+        trusted = self.replica.log.trusted
+        await self._commits.finished()
+        return trusted
+
+    def is_syncing(self) -> bool:
+        """Whether this node exposes a commit that may not be durable yet; see `synced`."""
+        leadership = self.replica.leadership
+        return self._commits.busy and leadership is not None and leadership.quorum == 0
+
+    settled, is_unsettled = synced, is_syncing  # the earlier names
+
+    def _run(self) -> None:
+        """Step the core through all queued events, commit its saves, then perform the other effects."""
+        self._scheduled = False
+        if self._commits.busy or self.is_loading or self._stopped or not (self._inbox or self.executor.has_work):
+            return
+        self.started = True
+        saves: list[Save] = []
+        others: list[Effect] = []
+        try:
+            events, self._inbox = iter(self._inbox), []
+            for event in self._with_writes(events, others) if self.executor.pending else events:
+                # Each event gets its own timestamp, so that earlier events do not count towards a write's latency.
+                now_ms = self.now_ms
+                effects = self.replica.step(event, now_ms)
+                for effect in effects:
+                    if type(effect) is Replicate:
+                        self._replicate(effect, now_ms)
+                        if self.observer is not None:
+                            self.observer.on_replicate(effect, effects, now_ms)
+                    elif type(effect) in _SAVES:
+                        saves.append(effect)  # type: ignore[arg-type]  # mypy cannot narrow by a set
+                    elif type(effect) is LoadSnapshot:
+                        self._load(effect, events)
+                    else:
+                        others.append(effect)
+        except Exception as error:
+            # The saves of steps already taken are lost here, so the core cannot continue, whatever the error.
+            log.exception("an invariant of the replication protocol is broken")
+            self.fail(RetinueError(f"The node stops, an invariant is broken: {error!r}. Keep its data and report it."))
+            return
+        self._finish_step(saves, others)
+
+    def _finish_step(self, saves: list[Save], others: list[Effect]) -> None:
+        stepped, directory = self.replica.log, self.directory
+        if stepped.configuration is not directory.configuration or stepped.configurations_above or directory.requests:
+            is_new = stepped.configuration is not directory.configuration
+            directory.sync()
+            if is_new:
+                self._loop.call_soon(self.on_access_change)
+        if saves:
+            self.ticker.quiet_ticks = 0
+            if self.ticker.is_idle:
+                self.ticker.wake()
+            self._commits.commit(saves, partial(self._committed, others))
+        elif others:
+            self._perform(others)
+        for call in tuple(self.after_step):
+            try:
+                call()
+            except Exception:
+                # A bug in a listener must not close the link that triggered this step.
+                log.exception("a step listener failed")
+
+    def _with_writes(self, events: Iterator[Event], others: list[Effect]) -> Iterator[Event]:
+        """Yield the events and, once they are stepped, the executor's writes. Its replies are added to `others`."""
+        yield from events
+        if self.executor.has_work and not self.is_loading:
+            writes, replies = self.executor.take()
+            others += replies
+            if writes:
+                yield Proposed(writes)
+
+    def _load(self, effect: LoadSnapshot, unstepped: Iterator[Event]) -> None:
+        """Stop stepping until a snapshot is loaded. The rest of this step's events goes back to the inbox."""
+        self.is_loading = True
+        self._inbox[:0] = unstepped
+        self.jobs.run(load_snapshot(self.replica.log, effect)).add_done_callback(self._loaded)
+
+    def _loaded(self, loading: asyncio.Future[Received]) -> None:
+        if loading.cancelled():
+            return
+        if (error := loading.exception()) is not None:
+            self.fail(StorageError(f"A snapshot could not be loaded: {error!r}. Start the node again."))
+            return
+        self.is_loading = False
+        self._inbox.insert(0, loading.result())
+        self._run()
+
+    def _committed(self, others: list[Effect]) -> None:
+        if self._has_blocked_reads or self.on_synced:  # Else steady writes would starve these reads.
+            self._has_blocked_reads, self._scheduled = False, True
+            # A read in `synced` wakes two loop iterations from now, and on a busy loop the timer is due before that.
+            self._loop.call_later(READ_GAP_S, self._loop.call_soon, self._loop.call_soon, self._run)
+        self._perform(others)
+        if self.on_synced:
+            callbacks, self.on_synced = self.on_synced, []
+            for callback in callbacks:
+                callback()
+        if self._inbox or (self.executor.pending and self.executor.has_work):
+            self.schedule()
+
+    # --- for the executor; see its `Host` ---
+
+    wall_ms = staticmethod(wall_ms)
+
+    @property
+    def separates_writes(self) -> bool:
+        """Whether batching is off: each write has its own simulated delays, and a traced write needs its own entry."""
+        return not self.network.quiet or (self.observer is not None and self.observer.needs_single_write())
+
+    @property
+    def commits_are_slow(self) -> bool:
+        """Whether each step costs a slow fsync."""
+        return self._commits.is_slow
+
+    def members_speak(self, protocol: int) -> bool | None:
+        """Whether all members speak this peer protocol, also those that are down; `None` if that is unknown."""
+        return self.features.is_open(protocol)
+
+    def call_later(self, delay_s: float, callback: Callable[[], None]) -> asyncio.TimerHandle:
+        """Set a timer."""
+        return self._loop.call_later(delay_s, callback)
+
+    def on_write(self, write: Write, since_ms: float, traced: bool) -> None:
+        """Report a write to the observer."""
+        if self.observer is not None:
+            self.observer.on_write(write, since_ms, traced=traced)
+
+    def on_refused(self, commands: int) -> None:
+        """Report refused commands to the observer."""
+        if self.observer is not None:
+            self.observer.on_refused(commands)
+
+    # --- effects ---
+
+    def _perform(self, effects: list[Effect]) -> None:
+        peers, several = self.peers, len(effects) > 1
+        for effect in effects:
+            if type(effect) is Reply:
+                self.waiting.complete(effect.call_id, effect.result)
+            elif type(effect) is Send:
+                peers.send(effect.to, effect.message, more=several)
+            else:
+                self._perform_rare(effect)
+        if several:
+            peers.flush()
+
+    def _perform_rare(self, effect: Effect) -> None:
+        if isinstance(effect, SendRange):
+            self._send_range(effect)
+        elif isinstance(effect, SendSnapshot):
+            self.peers.send_snapshot(effect.to, effect.head, effect.state)
+        elif isinstance(effect, OpenLinks):
+            self.directory.sync()
+            self.peers.open_links()
+        elif isinstance(effect, CloseLinks):
+            self.peers.close_links()
+        elif isinstance(effect, ResetLinks):
+            self.peers.reset_links()
+
+    def _replicate(self, effect: Replicate, assigned_ms: float) -> None:
+        drawn = self.peers.replicate(effect.to, effect.message, assigned_ms / 1000)
+        if drawn is None:
+            return
+        for index, entry in enumerate(effect.message.entries):
+            delays_ms = {peer: delays[index] for peer, delays in drawn.items()}
+            self.drawn[entry.version] = DrawnDelays(assigned_ms / 1000, delays_ms)
+
+    def _forget_delays(self) -> None:
+        """Drop the elapsed delays of writes that had their result at the last tick, so their receipts are built."""
+        leadership = self.replica.leadership
+        if leadership is None:
+            self.drawn.clear()
+            return
+        before_s = time.monotonic() - self.network.retransmit_ms / 1000
+        passed = takewhile(lambda item: item[0] <= self._decided and item[1].since_s < before_s, self.drawn.items())
+        for version in [version for version, _ in passed]:
+            del self.drawn[version]
+        self._decided = leadership.pending.decided()
+
+    def _send_range(self, effect: SendRange) -> None:
+        try:
+            entries = self.store.read_range(effect.after, effect.upto, RANGE_LIMIT_BYTES)
+        except StorageError as error:
+            self.fail(error)
+            return
+        if effect.fetched:
+            self.peers.send(effect.to, Fetched(effect.epoch, effect.after, entries))
+            return
+        self.peers.send_range(effect.to, Append(effect.epoch, effect.start, effect.commit, entries), self.drawn)
+        reached = effect.after + len(entries)
+        if reached < effect.upto:
+            self.post(RangeCut(effect.to, reached))
+
+    # --- timers ---
+
+    def _is_busy(self) -> bool:
+        return bool(self.executor.pending or self._commits.busy or self.is_loading or self.drawn)
+
+    def _on_tick(self) -> None:
+        self.directory.sync()
+        self.leaders.poll()
+        self.conflicts.poll()
+        self.exclusion.poll()
+        now_s = time.monotonic()
+        if now_s >= self._disk_checked_s + DISK_CHECK_S:
+            self._disk_checked_s = now_s
+            self._check_disk()
+        if self._wanted_quorum is not None and self.replica.wanted_quorum is None:
+            self._record_quorum_setting()
+        if self.drawn:
+            self._forget_delays()
+        if self.disk_full:
+            self._refuse_queued()
+        if self.is_loading and not self.replica.is_candidate:
+            self.executor.refuse(Reason.NOT_LEADER, math.inf)
+        self.executor.tick()
+        self.expiry.tick()
+        if self.replica.log.flushed:
+            self._free_flushed()
+        self.replica.compaction.store_is_behind = self.store.is_behind
+        self._commits.reclaim(partial(self._committed, []))
+        if self._commits.busy or self.is_loading:
+            self.waiting.expire((now_s - TIMEOUT_GRACE_S) * 1000)
+        if not self.disk_full and not any(isinstance(event, Tick) for event in self._inbox[:8]):
+            self._inbox.append(Tick())
+            self.schedule()
+
+    def _free_flushed(self) -> None:
+        """Free the tables that flushes have replaced, once no snapshot reads them."""
+        log = self.replica.log
+        flushed, log.flushed = log.flushed, []
+        for table in flushed:
+            if table.live_snapshots():
+                log.flushed.append(table)
+            else:
+                self.jobs.run(table.release())
+
+    def _check_disk(self) -> None:
+        if self.settings.memory or self._stopped:
+            return
+        try:
+            low = free_bytes(self.settings.data_dir) < self.settings.min_free_bytes
+        except StorageError as error:
+            self.fail(error)
+            return
+        if low != self.replica.disk_low:
+            log.warning("the disk has %s free space for writes", "too little" if low else "enough")
+            self.post(DiskLow(low))
+
+    def _refuse_queued(self) -> None:
+        """Refuse the requests that have not reached the core: it is stalled while the disk is full."""
+        self.executor.refuse(Reason.DISK_LOW, math.inf)
+        self._inbox = [event for event in self._inbox if not self.waiting.refuse(event)]
+        self.waiting.release_unbounded()
+
+    def pace(self) -> None:
+        """Update the core's retransmission timeout for the simulated network."""
+        self.post(Paced(self.network.retransmit_ms))
+
+    def _on_delays(self, caller: str, delays: NetworkPatch) -> None:
+        self._received_delays = caller, delays
+        self.adopt_delays()
+
+    def adopt_delays(self) -> None:
+        """Adopt the delays that the leader has published, if they or the epoch have changed."""
+        if self._received_delays is None or self._received_delays[0] != self.replica.leader:
+            return
+        adopted = self.replica.promised, self._received_delays[1]
+        if adopted != self._adopted_delays:
+            self._adopted_delays = adopted
+            self.network.adopt(adopted[1])
+            self.pace()
+
+    # --- the configured write quorum ---
+
+    def _new_quorum(self) -> int | None:
+        """The configured write quorum if it has changed since the last start, else `None`.
+
+        If it is unchanged, the write quorum that the cluster has agreed on since takes precedence.
+        """
+        known, given = self.store.get_meta("write_quorum"), self._configured_quorum
+        if known is None or (known and not given):
+            self.store.set_meta("write_quorum", given)
+        return self.settings.quorum_for(len(self.members)) if given and known not in (None, given) else None
+
+    @property
+    def _configured_quorum(self) -> str:
+        settings = self.settings
+        return str(settings.quorum_rule or settings.write_quorum) if "write_quorum" in settings.explicit else ""
+
+    def _record_quorum_setting(self) -> None:
+        """Record that the core has applied or dropped the new write quorum: at the next start, the cluster's wins."""
+        if self.settings.role == "leader" and self.replica.leadership is None:
+            log.warning(
+                "write_quorum=%d is not applied by this node, because %s leads: set it there with PATCH /config.",
+                *(self._wanted_quorum, self.replica.leader or "another node"),
+            )
+        self._wanted_quorum = None
+        try:
+            self.store.set_meta("write_quorum", self._configured_quorum)
+        except StorageError as error:
+            # On a full disk this is not recorded, and the next start treats the setting as new again.
+            if not isinstance(error, DiskFull):
+                self.fail(error)
+
+    # --- members ---
+
+    def is_offered(self, name: str) -> bool:
+        """Whether clients may be sent to a member for reads, as far as this node knows."""
+        replica = self.replica
+        if name == self.name:
+            return replica.readiness.ready and not (replica.quarantined or self.exclusion.verdict)
+        progress = None if replica.leadership is None else replica.leadership.progress.get(name)
+        return progress is None or not (progress.silent or progress.diverged)
+
+    def url_of(self, name: str | None) -> str | None:
+        """The HTTP URL of a member."""
+        return next((member.http_url for member in self.members if member.name == name), None)
+
+
+def _network(settings: Settings) -> Network:
+    """Build the simulated network from the settings."""
+    network = Network(msgspec.convert(settings, LinkConditions, from_attributes=True), seed=settings.seed)
+    followers = names_of(len(settings.distances_ms))[1:]
+    links = fixed_delays(dict(zip(followers, settings.distances_ms, strict=True)))
+    network.configure(NetworkPatch(links=links), followers)
+    return network
+
+
+def _limits(settings: Settings) -> Limits:
+    """Build the core's limits from the settings."""
+    return Limits(
+        retention=settings.log_retention,
+        max_pending_writes=settings.max_pending_writes,
+        max_pending_bytes=settings.max_pending_bytes,
+        heartbeat_ms=settings.heartbeat_ms,
+        failover_ms=settings.failover_ms,
+        leader_returns=settings.leader_returns,
+        slice_bytes=0 if settings.memory else Limits().slice_bytes,
+    )

@@ -1,0 +1,57 @@
+"""What a read may have to wait for: the core, a confirmation of the leadership, a version, or a snapshot."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+from retinue.core.events import ReadResult, Reason, StrongRead
+from retinue.core.standing import Verdict
+from retinue.errors import Overloaded
+from retinue.node.driver.driver import Driver
+from retinue.node.refusals import read_error
+from retinue.node.requests import CoreRead
+from retinue.node.versions import check_not_before_restore, wait_until_trusted
+from retinue.node.view import ClusterView
+
+POLL_S = 0.02
+MAX_SNAPSHOTS = 4
+"""A dump of a large table waits while this many snapshots are read, because each of them slows every write."""
+
+
+class Reads:
+    """The waits that a client's reads share with backups and other administrative requests."""
+
+    def __init__(self, cluster: ClusterView, driver: Driver) -> None:
+        self._cluster = cluster
+        self._driver = driver
+
+    async def wait_until_trusted(self, version: int) -> None:
+        """Wait until the trusted prefix includes `version`. Raises `NotServing` and `Conflict`."""
+        self._cluster.refuse_if_shut_out()
+        check_not_before_restore(self._driver.replica, version)
+        await wait_until_trusted(self._driver, version)
+
+    async def confirm_leadership(self) -> None:
+        """Wait until followers have confirmed that this node leads. Raises as a strong read does."""
+        await self.submit(StrongRead(0, "", self._driver.now_ms + self._driver.settings.write_timeout_ms))
+
+    async def submit(self, read: CoreRead) -> ReadResult:
+        """Have the core serve a read. Raises `NotLeader` and `NotServing`."""
+        result = await self._driver.read(read)
+        if result.reason is not Reason.OK:
+            raise read_error(result.reason, self._cluster.leader_url())
+        return result
+
+    async def wait_for_snapshot(self, after_pause: Callable[[], Awaitable[None]] | None = None) -> None:
+        """Wait until another snapshot of the table is allowed. Raises `Overloaded` if `MAX_SNAPSHOTS` stay open."""
+        # Only a backup can save what a second cluster has acknowledged.
+        if self._driver.exclusion.verdict is not Verdict.SECOND_CLUSTER:
+            self._cluster.refuse_if_shut_out()
+        deadline_ms = self._driver.now_ms + self._driver.settings.write_timeout_ms
+        while len(self._driver.replica.log.rows.live_snapshots()) >= MAX_SNAPSHOTS:
+            if self._driver.now_ms >= deadline_ms:
+                raise Overloaded(f"{MAX_SNAPSHOTS} clients or replicas are reading all keys: retry, or list /kv.")
+            await asyncio.sleep(POLL_S)
+            if after_pause is not None:
+                await after_pause()

@@ -1,0 +1,1 @@
+"""What a running node reports of itself and its cluster."""

@@ -1,0 +1,43 @@
+"""Logs the problems of a running node that need an operator, each once for as long as it lasts."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+from retinue.node.node import Node
+from retinue.node.status.reports import link_problems, why_not_serving
+from retinue.node.status.tolerance import failures_survivable
+
+log = logging.getLogger("retinue")
+
+POLL_S = 3.0
+
+
+async def log_problems(node: Node) -> None:
+    """Run until cancelled. A problem is logged when two polls in a row find it, so a quick restart logs nothing."""
+    logged = seen = _tolerance_warnings(node)
+    for warning in logged:
+        log.warning("%s", warning)
+    has_served = False
+    while True:
+        await asyncio.sleep(POLL_S)
+        links = link_problems(node)
+        reason = None if has_served else why_not_serving(node)
+        has_served = reason is None
+        if reason is not None:  # It has lasted since the start.
+            links = [" ".join([reason, *links])]
+            seen = seen + links
+        found = links + _tolerance_warnings(node)
+        lasting = [problem for problem in found if problem in seen]
+        for problem in lasting:
+            if problem not in logged:
+                log.warning("%s", problem)
+        seen, logged = found, lasting
+
+
+def _tolerance_warnings(node: Node) -> list[str]:
+    """The warning of a cluster that survives no failure, unless a new write quorum is about to take effect."""
+    tolerance = failures_survivable(node)
+    is_changing = node.replica.wanted_quorum not in (None, node.write_quorum)
+    return [tolerance.warning] if tolerance and tolerance.warning and not is_changing else []

@@ -1,0 +1,41 @@
+"""Whether this node reaches the peer ports of the other members.
+
+Only a leader or candidate dials, so a firewall that blocks a follower goes unnoticed until an election needs that link.
+A probe only connects: a handshake would displace the link that is in use.
+"""
+
+from __future__ import annotations
+
+import asyncio
+
+from retinue.links.handshake import Member, split_address
+from retinue.node.node import Node
+from retinue.status import Probe
+
+PROBE_TIMEOUT_S = 1.0
+
+
+async def probe_members(node: Node) -> list[Probe]:
+    """Probe all other members concurrently."""
+    others = [member for member in node.members if member.name != node.name]
+    refusals = node.driver.peers.refusals()
+    problems = await asyncio.gather(*(_why_unreachable(node, member) for member in others))
+    return [
+        Probe(member.name, member.peer_address, problem or refusals.get(member.name, ""))
+        for member, problem in zip(others, problems, strict=True)
+    ]
+
+
+async def _why_unreachable(node: Node, member: Member) -> str:
+    if node.driver.network.cut(member.name):
+        return "The simulated network cuts this link: restore it with PATCH /config."
+    try:
+        async with asyncio.timeout(PROBE_TIMEOUT_S):
+            address = split_address(member.peer_address)
+            transport, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, *address)
+    except TimeoutError:
+        return "The connection timed out: open that port in the firewall."
+    except (OSError, UnicodeError) as error:
+        return f"No connection ({error}): open that port, and check host, peer_host and peer_port of that node."
+    transport.close()
+    return ""

@@ -1,0 +1,157 @@
+"""Write batching: `Batch` collects writes into one log entry, and `State` is what its commands read."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from typing import TYPE_CHECKING
+
+from retinue.core.entries import (
+    ROW_BYTES,
+    Change,
+    Content,
+    RichValue,
+    Row,
+    encode_batch,
+    encode_parts,
+    encode_single,
+    make_row,
+)
+from retinue.core.events import Result, Write
+from retinue.core.replica import Replica
+from retinue.core.table import Table
+from retinue.node.ttl import alive
+
+if TYPE_CHECKING:
+    from retinue.node.writes.commands import Update
+
+FULL_BYTES = 128 << 10
+"""A batch of this size accepts no more clients."""
+
+PIPELINE_BYTES = 1 << 20
+"""One connection may add about this much to a batch, because each batch costs it a round trip."""
+
+Finish = Callable[[Result], object]
+"""Called once, with the result of a client's writes."""
+
+
+def content_bytes(content: Content) -> int:
+    """The length of a value in bytes; 0 for a delete."""
+    if isinstance(content, RichValue):
+        return len(content.base64) or content_bytes(content.text)
+    if content is None:
+        return 0
+    return len(content) if content.isascii() else len(content.encode())
+
+
+class Batch:
+    """Ordered writes that have no version yet, and the clients that wait for them."""
+
+    __slots__ = (
+        "_part", "_parts", "clients", "commands", "contents", "deadline", "exclusive", "fingerprints", "free_bytes",
+        "reads", "since_ms",
+    )  # fmt: skip
+
+    def __init__(self, since_ms: float, deadline: float) -> None:
+        self.since_ms = since_ms
+        """Arrival time of the first write."""
+        self.deadline = deadline
+        self.clients: list[Finish] = []
+        self.commands = 0
+        """Number of commands in the batch; a pipelining client has several."""
+        self.free_bytes = FULL_BYTES
+        self.contents: dict[str, Content] = {}
+        """The latest content of each key."""
+        self.exclusive: set[str] = set()
+        """Keys that no other write in this batch may change: a client gets the version as the ETag of its value."""
+        self.reads: dict[str, int] = {}
+        """See `Write.reads`."""
+        self.fingerprints: dict[str, int] = {}
+        """See `Write.fingerprints`."""
+        # Writes are stored as dictionaries without repeated keys. Usually there is just one, `contents` itself.
+        self._part = self.contents
+        self._parts: list[dict[str, Content]] = []
+
+    def write(self, key: str, content: Content, size_bytes: int) -> None:
+        """Append a write. An earlier write of the same key stays in the entry, so that watches report it."""
+        if key in self._part:
+            self._parts.append(self._part if self._parts else self._part.copy())
+            self._part = {}
+        self._part[key] = self.contents[key] = content
+        self.free_bytes -= size_bytes
+
+    def written_keys(self) -> Collection[str]:
+        """The keys that it puts or deletes."""
+        return self.contents
+
+    def try_update(self, command: Update, rows: Table) -> bool:
+        """Append an update of the value in this batch, or else in `rows`.
+
+        Returns false if the batch is full, or if the value has a TTL or an encoding, or the command declines.
+        """
+        key = command.key
+        row = make_row(0, 0, self.contents[key]) if key in self.contents else rows.find(key)
+        if self.free_bytes <= 0 or (row is not None and (row.expires_ms or row.encoding or row.deleted)):
+            return False
+        content = command.update(None if row is None else row.value)
+        if content is None:
+            return False
+        self.write(key, content, ROW_BYTES + len(key))
+        self.clients.append(command.finish)
+        self.commands += 1
+        return True
+
+    def to_write(self, call_id: int) -> Write:
+        """Build the `Write` that is proposed to the core."""
+        reads = None
+        if self.reads:
+            reads = {key: version for key, version in self.reads.items() if version or key not in self.contents}
+        return Write(call_id, self._encode(), self.deadline, reads=reads, fingerprints=self.fingerprints or None)
+
+    def _encode(self) -> Change:
+        if self._parts:
+            return encode_parts([*self._parts, self._part], self.contents)
+        if len(self.contents) > 1:
+            return encode_batch(self.contents)
+        ((key, content),) = self.contents.items()
+        return encode_single(key, content)
+
+
+class State:
+    """The view of one lane's commands: the batch so far over committed state, without expired values."""
+
+    __slots__ = ("_replica", "batch", "has_read_batch", "has_written", "now_ms", "reads", "version", "work")
+
+    def __init__(self, replica: Replica, batch: Batch, now_ms: int) -> None:
+        self._replica = replica
+        self.batch = batch
+        self.now_ms = now_ms
+        """Wall-clock time against which TTLs are checked."""
+        self.reads: dict[str, int] = {}
+        """The keys read from committed state; see `Write.reads`."""
+        self.version = 0
+        """The highest committed version that was read."""
+        self.work = 0
+        """What a command has cost beyond its keys, in keys; a script sets it."""
+        self.has_read_batch = self.has_written = False
+        """If either is set, the replies are valid only if the batch commits."""
+
+    def get(self, key: str) -> Row | None:
+        """The row of a key; `None` if it is absent or has expired. A row of the batch has version 0."""
+        row = self.stored(key)
+        return row if row is None or not row.expires_ms else alive(self._replica, key, row, self.now_ms)
+
+    def stored(self, key: str) -> Row | None:
+        """Like `get`, but also returns an expired row."""
+        contents = self.batch.contents
+        if key in contents:
+            self.has_read_batch = True
+            content = contents[key]
+            return None if content is None else make_row(0, 0, content)
+        row = self._replica.read_committed(key)
+        if row is None:
+            self.reads[key] = 0
+            return None
+        self.reads[key] = row.version if row.expires_ms > self.now_ms else 0
+        if row.version > self.version:
+            self.version = row.version
+        return row

@@ -1,0 +1,196 @@
+"""The executor's units of work: commands that share a log entry, solo writes, and per-connection lanes."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Collection, Sequence
+from itertools import chain
+from typing import Protocol
+
+import msgspec
+
+from retinue.core.entries import Change, Content, Kind, merge_changes
+from retinue.core.events import Condition, Outcome, Reason, Result, Write
+from retinue.node.writes.batch import Batch, Finish, State
+
+LARGE_BYTES = 16 << 10
+"""A lone put of this size gets its own entry: encoding and decoding it in a batch would cost more."""
+
+LISTED_KEYS, LISTED_BYTES = 10_000, 1 << 20
+"""A flush of up to so many keys, with names of this total length, reaches watchers as a delete of each."""
+
+Writes = Sequence[tuple[str, Content]]
+"""Keys with their new contents, in order; `None` deletes."""
+
+
+class Command(Protocol):
+    """Reads and writes keys as one atomic step."""
+
+    @property
+    def keys(self) -> Sequence[str]:
+        """All keys that it may read or write. `run` may add some; it is run again if those have to wait."""
+
+    @property
+    def reads(self) -> bool:
+        """Whether it depends on the current values of these keys."""
+
+    def run(self, state: State) -> Writes:
+        """Return the writes, and keep the reply for `finish`. May be called again; only the last call counts."""
+
+    def finish(self, result: Result) -> None:
+        """Send the reply if the outcome is `COMMITTED`, else an error. Called exactly once."""
+
+
+class Update(Command, Protocol):
+    """A command that computes a key's next value from its current one, for `Executor.try_update`."""
+
+    key: str
+
+    def update(self, value: bytes | None) -> str | None:
+        """Return the next value (a few bytes) and keep the reply for `finish`, or `None` to fall back to `run`.
+
+        `value` has no TTL and no encoding; it is `None` for an absent key. Must not raise.
+        """
+
+
+class FailedCommand:
+    """Replaces a command that raised or was refused: it writes nothing, whatever the outcome of the batch."""
+
+    keys: Sequence[str] = ()
+    reads = False
+
+    def __init__(self, command: Command, reason: Reason = Reason.INTERNAL_ERROR) -> None:
+        self._command = command
+        self._reason = reason
+
+    def run(self, state: State) -> Writes:
+        """Write nothing."""
+        return ()
+
+    def finish(self, result: Result) -> None:
+        """Report why nothing was written."""
+        self._command.finish(Result(Outcome.NOT_WRITTEN, self._reason))
+
+
+class SoloWrite(Batch):
+    """Changes that get a log entry of their own, if all `conditions` hold.
+
+    Used for a write that is large, or has a condition, or its own write quorum or timeout.
+    """
+
+    __slots__ = ("_change", "acks", "changes", "conditions", "finish", "keys", "request_id", "size_bytes", "traced")
+
+    def __init__(
+        self,
+        changes: Sequence[Change],
+        finish: Finish,
+        since_ms: float,
+        deadline: float,
+        *,
+        conditions: Sequence[tuple[str, Condition]] = (),
+        request_id: str = "",
+        fingerprint: int | None = None,
+        acks: int | None = None,
+        traced: bool = False,
+    ) -> None:
+        super().__init__(since_ms, deadline)
+        self.free_bytes = 0
+        self.changes = changes
+        self.finish = finish
+        self.conditions = conditions
+        self.request_id = request_id
+        if request_id and fingerprint is not None:
+            self.fingerprints[request_id] = fingerprint
+        self.acks = acks
+        self.traced = traced
+        """Whether the live page traces this write."""
+        self.keys = [change.key for change in changes] + [key for key, _ in conditions]
+        self._set_change(merge_changes(changes))
+
+    def _set_change(self, change: Change) -> None:
+        self._change = change
+        self.size_bytes = len(change.value)
+
+    def failure(self, state: State) -> Result | None:
+        """The result to return if a condition fails; `None` if all hold."""
+        for key, condition in self.conditions:
+            row = state.get(key)
+            current = 0 if row is None else row.version
+            if (reason := _unmet(condition, current)) is not None:
+                return Result(Outcome.NOT_WRITTEN, reason, current=current)
+        return None
+
+    def written_keys(self) -> Collection[str]:
+        """The keys that it puts or deletes."""
+        return {change.key for change in self.changes}
+
+    def puts(self) -> list[Change]:
+        """The changes that store a value."""
+        return [change for change in self.changes if change.kind == Kind.PUT]
+
+    def to_write(self, call_id: int) -> Write:
+        """Build the `Write` that is proposed to the core."""
+        written = self.written_keys() if self.reads else ()
+        reads = {key: version for key, version in self.reads.items() if version or key not in written}
+        return Write(call_id, self._change, self.deadline, self.request_id, self.acks, reads, self.fingerprints or None)
+
+
+class Renewal(SoloWrite):
+    """Gives the current value of a key another expiry. Its one change has key and expiry; a condition must read it."""
+
+    __slots__ = ()
+
+    def failure(self, state: State) -> Result | None:
+        """Check the conditions, and take the value."""
+        (change,) = self.changes
+        if (failure := super().failure(state)) is not None:
+            return failure
+        row = state.get(change.key)
+        assert row is not None, "the conditions of a renewal hold for no absent key"
+        self.changes = [Change(change.kind, change.key, row.value, row.encoding, change.expires_ms)]
+        self._set_change(self.changes[0])
+        return None
+
+
+class Flush(SoloWrite):
+    """Deletes all keys."""
+
+    __slots__ = ()
+
+    def __init__(self, finish: Finish, since_ms: float, deadline: float) -> None:
+        super().__init__([Change(Kind.FLUSH, "")], finish, since_ms, deadline)
+        self.keys = []
+
+    def list_keys(self, *sources: Collection[str]) -> None:
+        """List the keys that may exist before the flush, unless they are too many."""
+        keys = dict.fromkeys(chain(*sources)) if sum(map(len, sources)) <= LISTED_KEYS else None
+        is_listed = keys is not None and sum(map(len, keys)) <= LISTED_BYTES
+        self._set_change(Change(Kind.FLUSH, "", msgspec.json.encode(keys) if is_listed else b""))
+
+
+def _unmet(condition: Condition, current: int) -> Reason | None:
+    """Why a key at version `current` (0: absent) does not meet a condition; `None` if it does."""
+    if condition.present and not current:
+        return Reason.NOT_FOUND
+    if (
+        (condition.absent and current)
+        or condition.version not in (None, current)
+        or (condition.versions is not None and current not in condition.versions)
+    ):
+        return Reason.CONDITION_FAILED
+    return None
+
+
+class Lane:
+    """The queue of one connection's commands that have not run yet."""
+
+    __slots__ = ("commands", "deadline", "is_active", "needs_own_batch")
+
+    def __init__(self) -> None:
+        self.commands: deque[Command | SoloWrite] = deque()
+        self.is_active = False
+        """The lane is in the executor's queue, or waits for the result of its entry."""
+        self.deadline = 0.0
+        """The first command is refused if it has not run by then."""
+        self.needs_own_batch = False
+        """The first command writes too much to share an entry."""

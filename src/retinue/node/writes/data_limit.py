@@ -1,0 +1,127 @@
+"""Admission control for `max_data_bytes`: whether the data, with all pending writes, has room for another write.
+
+The limit keeps a balance. Far from the limit, a write is charged as if all its keys were new, which needs no lookup.
+Near it, the executor's fast paths are closed, and a write is charged what it really adds. `recount` replaces the
+charges of trusted entries by the size of the table.
+
+Only the executor asks, so replication, take-over and a start are never refused.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable
+
+from retinue.core.entries import Change, Content, Kind, RichValue, Row
+from retinue.core.replica import Replica
+from retinue.core.table import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
+from retinue.node.writes.batch import Batch, content_bytes
+from retinue.node.writes.commands import SoloWrite, Writes
+
+NEAR_FRACTION, NEAR_BYTES = 1 / 32, 8 << 20
+"""Writes are charged exactly within this fraction of the limit, and at least within more than one step can add."""
+
+TTL_FRACTION = 1 / 8
+"""A write that adds only TTLs may exceed the limit by this fraction: it is a way to free memory."""
+
+_UNLIMITED_BYTES = 1 << 59
+_NEW_KEY_BYTES = KEY_OVERHEAD_BYTES + TTL_OVERHEAD_BYTES
+
+_Size = tuple[int, bool]
+"""What a key adds to `Table.data_bytes` apart from its TTL, and whether it has one."""
+
+_ABSENT: _Size = (0, False)
+
+
+class DataLimit:
+    """The room that is left for the writes of one node."""
+
+    def __init__(self, replica: Replica) -> None:
+        self.max_bytes = 0
+        """The limit; 0 for none. A change takes effect at the next `recount`."""
+        self.spare_bytes = 0
+        """What may be charged before the limit is near; negative from then on. The fast paths charge it directly."""
+        self._replica = replica
+        self._near_bytes = 0
+        self._recounted_bytes = 0
+        """`spare_bytes` without the charges that `_pending` lacks."""
+        self._pending: deque[tuple[int, int]] = deque()
+        """Charges, each with the version from which the table includes it."""
+        self._pending_bytes = 0
+        # The writes of this step, which the log does not have yet.
+        self._sizes: dict[str, _Size] = {}
+        self._request_ids: set[str] = set()
+        self.recount(())
+
+    def recount(self, unproposed: Iterable[Batch | None]) -> None:
+        """Update the balance. All writes admitted so far must have reached the core, or be in `unproposed`."""
+        log, pending = self._replica.log, self._pending
+        if (charged := self._recounted_bytes - self.spare_bytes) > 0:
+            pending.append((log.last, charged))
+            self._pending_bytes += charged
+        while pending and (pending[0][0] <= log.trusted or not log.above):
+            self._pending_bytes -= pending.popleft()[1]
+        self._near_bytes = max(int(self.max_bytes * NEAR_FRACTION), NEAR_BYTES)
+        room_bytes = (self.max_bytes or _UNLIMITED_BYTES) - log.rows.data_bytes - self._pending_bytes
+        self.spare_bytes = self._recounted_bytes = room_bytes - self._near_bytes
+        for batch in unproposed:
+            if batch is not None and self.max_bytes:
+                sizes = [len(key) + content_bytes(content) for key, content in batch.contents.items()]
+                self.spare_bytes -= sum(sizes) + KEY_OVERHEAD_BYTES * len(sizes)
+        self._sizes.clear()
+        self._request_ids.clear()
+
+    def admit(self, writes: Writes, size_bytes: int) -> bool:
+        """Charge the writes of one command, of at most `size_bytes`. False if they add data and there is no room."""
+        return self._admit_as_new(len(writes), size_bytes) or self._admit_exactly(
+            {key: _size_of_content(key, content) for key, content in writes}
+        )
+
+    def admit_solo(self, write: SoloWrite) -> bool:
+        """Like `admit`. The retry of a write that this step has admitted is free: the core returns the first result."""
+        is_admitted = (
+            write.request_id in self._request_ids
+            or self._admit_as_new(len(write.changes), write.size_bytes + len(write.keys[0]))
+            or self._admit_exactly({change.key: _size_of_change(change) for change in write.changes})
+        )
+        if is_admitted and write.request_id:
+            self._request_ids.add(write.request_id)
+        return is_admitted
+
+    def _admit_as_new(self, keys: int, size_bytes: int) -> bool:
+        spare_bytes = self.spare_bytes - size_bytes - _NEW_KEY_BYTES * keys
+        if spare_bytes >= 0:
+            self.spare_bytes = spare_bytes
+        return spare_bytes >= 0
+
+    def _admit_exactly(self, sizes: dict[str, _Size]) -> bool:
+        log, added_bytes, added_ttls = self._replica.log, 0, 0
+        for key, (size_bytes, has_ttl) in sizes.items():
+            old_bytes, had_ttl = self._sizes.get(key) or _size_of_row(key, log.newest(key))
+            added_bytes += size_bytes - old_bytes
+            added_ttls += has_ttl - had_ttl
+        charge = added_bytes + TTL_OVERHEAD_BYTES * added_ttls
+        grace_bytes = 0 if added_bytes > 0 else int(self.max_bytes * TTL_FRACTION)
+        if charge > max(0, self.spare_bytes + self._near_bytes + grace_bytes):
+            return False
+        self.spare_bytes -= charge
+        self._sizes |= sizes
+        return True
+
+
+def _size(key: str, value_bytes: int, expires_ms: int) -> _Size:
+    return KEY_OVERHEAD_BYTES + len(key) + value_bytes, expires_ms > 0
+
+
+def _size_of_row(key: str, row: Row | None) -> _Size:
+    return _ABSENT if row is None or row.deleted else _size(key, len(row.value), row.expires_ms)
+
+
+def _size_of_change(change: Change) -> _Size:
+    return _size(change.key, len(change.value), change.expires_ms) if change.kind == Kind.PUT else _ABSENT
+
+
+def _size_of_content(key: str, content: Content) -> _Size:
+    if content is None:
+        return _ABSENT
+    return _size(key, content_bytes(content), content.expires_ms if isinstance(content, RichValue) else 0)

@@ -1,0 +1,170 @@
+"""Active TTL expiry: the leader deletes expired values. Reads treat them as absent before that (`ttl.py`).
+
+The leader's table keeps an index of its TTLs up to date (`core/ttl_index.py`); a job fills it after a take-over. Each
+tick takes the keys that are due out of it, and deletes them with ordinary commands of the executor, many keys in each.
+
+A backlog is paced by commits: each result makes room for the next command. The number of keys in flight, the *window*,
+grows with the TTLs that clients write during one such round trip, so they cannot write faster than expiry deletes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Sequence
+
+from retinue.core.events import Outcome, Result
+from retinue.core.table import Table
+from retinue.core.ttl_index import TtlIndex
+from retinue.node.writes.batch import State
+from retinue.node.writes.commands import Lane, Writes
+from retinue.node.writes.executor import Executor
+
+COMMAND_KEYS = 1000
+"""Keys in one delete command, and in one step of the job that fills the index."""
+
+MIN_WINDOW, MAX_WINDOW = 2 * COMMAND_KEYS, 128 * COMMAND_KEYS
+RETRY_MS = 1000
+"""The pause after a delete that was refused or timed out."""
+
+
+class Expiry:
+    """Deletes expired values while this node is the leader. `run_job` starts sliced work, as `Jobs.run` does."""
+
+    def __init__(self, executor: Executor, run_job: Callable[[Generator[None, None, None]], object]) -> None:
+        self.deleted = 0
+        """Number of expired keys deleted so far."""
+        self._executor = executor
+        self._replica = executor.replica
+        self._run_job = run_job
+        self._epoch = 0
+        """The epoch in which this node serves; 0 if it does not."""
+        self._table: Table | None = None
+        """The table that has the index of that epoch."""
+        self._window = MIN_WINDOW
+        self._in_flight = 0
+        self._has_backlog = False
+        self._retry_ms = 0.0
+        self._stopped = False
+
+    def __len__(self) -> int:
+        """The number of keys with a TTL."""
+        return self._replica.log.rows.ttl_count
+
+    def stop(self) -> None:
+        """Start no more deletes."""
+        self._stopped = True
+
+    def tick(self) -> None:
+        """Follow a change of the leadership or a flush, and delete what is due."""
+        epoch = self._serving_epoch
+        if epoch != self._epoch or (epoch and self._table is not self._replica.log.rows):
+            self._epoch = epoch
+            self._drop_index()
+            if epoch:
+                self._build_index()
+        if self._table is not None and self._table.ttl_count:
+            self._delete_due()
+
+    @property
+    def _serving_epoch(self) -> int:
+        return self._replica.epoch if self._replica.serving else 0
+
+    # --- the index ---
+
+    @property
+    def _index(self) -> TtlIndex | None:
+        """The index, unless the leadership has ended since the last tick."""
+        return self._table.ttl_index if self._table is not None and self._epoch == self._serving_epoch else None
+
+    def _build_index(self) -> None:
+        table = self._table = self._replica.log.rows
+        table.ttl_index = TtlIndex()
+        if table.may_expire:
+            self._run_job(_fill(table, table.ttl_index))
+
+    def _drop_index(self) -> None:
+        table, self._table = self._table, None
+        if table is not None and table.ttl_index is not None:
+            self._run_job(table.ttl_index.release())
+            table.ttl_index = None
+
+    # --- deleting ---
+
+    def _delete_due(self) -> None:
+        index, host = self._index, self._executor.host
+        if index is None or self._stopped or host.now_ms < self._retry_ms:
+            return
+        if self._in_flight and self._window < 2 * MIN_WINDOW:
+            return  # With no entry in flight, the executor need not check each key for pending writes: half the cost.
+        now_ms = host.wall_ms()
+        self._has_backlog = True
+        while self._has_backlog and self._in_flight < self._window:
+            keys = index.take(now_ms, COMMAND_KEYS)
+            self._has_backlog = len(keys) == COMMAND_KEYS
+            if keys:
+                self._in_flight += len(keys)
+                self._executor.submit(Lane(), _DeleteExpired(keys, index, self._on_result), is_limited=False)
+
+    def _on_result(self, command: _DeleteExpired, result: Result) -> None:
+        """Put the keys that still need a delete back into the index, and continue with a backlog."""
+        self._in_flight -= len(command.keys)
+        is_committed = result.outcome is Outcome.COMMITTED
+        if is_committed:
+            self.deleted += command.deleted
+        index, table = command.index, self._replica.log.rows
+        if index is not self._index:
+            return
+        self._window = min(MIN_WINDOW + 2 * (index.added - command.added_before), MAX_WINDOW)
+        if not is_committed:
+            self._retry_ms = self._executor.host.now_ms + RETRY_MS
+        # The table indexes a newer value by itself. But the same one is kept if the wall clock was set back.
+        _add(table, index, command.unexpired if is_committed else command.keys, command.ran_ms if is_committed else 0)
+        if self._has_backlog:
+            self._delete_due()
+
+
+def _add(table: Table, index: TtlIndex, keys: Sequence[str], after_ms: int = 0) -> None:
+    """Index those of these keys whose values expire after `after_ms`."""
+    for key in keys:
+        row = table.find(key)
+        if row is not None and row.expires_ms > after_ms:
+            index.add(key, row.expires_ms)
+
+
+def _fill(table: Table, index: TtlIndex) -> Generator[None, None, None]:
+    """The job that indexes the values which are older than the index. It ends early if that is dropped."""
+    for keys in table.key_pages():
+        for start in range(0, len(keys), COMMAND_KEYS):
+            if table.ttl_index is not index:
+                return
+            _add(table, index, keys[start : start + COMMAND_KEYS])
+            yield
+
+
+class _DeleteExpired:
+    """The command that deletes those of its keys whose values have expired; a newer value stays."""
+
+    reads = True
+
+    def __init__(self, keys: list[str], index: TtlIndex, on_result: Callable[[_DeleteExpired, Result], None]) -> None:
+        self.keys = keys
+        self.index = index
+        self.added_before = index.added
+        self.deleted = self.ran_ms = 0
+        self.unexpired: list[str] = []
+        self._on_result = on_result
+
+    def run(self, state: State) -> Writes:
+        now_ms = self.ran_ms = state.now_ms
+        deletes: list[tuple[str, None]] = []
+        self.unexpired = []
+        for key in self.keys:
+            row = state.stored(key)
+            if row is not None and row.expires_ms > now_ms:
+                self.unexpired.append(key)
+            elif row is not None and row.expires_ms:
+                deletes.append((key, None))
+        self.deleted = len(deletes)
+        return deletes
+
+    def finish(self, result: Result) -> None:
+        self._on_result(self, result)

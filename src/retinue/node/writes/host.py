@@ -1,0 +1,43 @@
+"""The executor's interface to its driver, implemented by the real driver and by the simulator."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Protocol
+
+from retinue.core.events import Write
+from retinue.node.writes.linger import Timer
+
+
+class Host(Protocol):
+    """Clocks, timers, and the observer's hooks."""
+
+    @property
+    def now_ms(self) -> float:
+        """The clock of all deadlines."""
+
+    @property
+    def separates_writes(self) -> bool:
+        """Whether independent writes must not share an entry now."""
+
+    @property
+    def commits_are_slow(self) -> bool:
+        """Whether a step is so expensive that it should take all queued bytes."""
+
+    def members_speak(self, protocol: int) -> bool | None:
+        """Whether all members speak this peer protocol; `None` if that is unknown of some, and true of the rest."""
+
+    def wall_ms(self) -> int:
+        """The clock of TTLs."""
+
+    def schedule(self) -> None:
+        """Call `Executor.take` soon."""
+
+    def call_later(self, delay_s: float, callback: Callable[[], None]) -> Timer:
+        """Set a timer."""
+
+    def on_write(self, write: Write, since_ms: float, traced: bool) -> None:
+        """A write that arrived at `since_ms` goes to the core."""
+
+    def on_refused(self, commands: int) -> None:
+        """Commands were refused without reaching the core."""

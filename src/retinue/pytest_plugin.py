@@ -1,0 +1,86 @@
+"""The pytest fixtures `retinue_node` and `retinue_cluster`; see docs/testing.md.
+
+pytest imports this module in every run of every project that has retinue installed, so it imports nothing else of it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+if TYPE_CHECKING:
+    from retinue.embedded.cluster import LocalCluster
+
+FIXTURES = ("retinue_node", "retinue_cluster")
+LOG_LINES = 40
+
+
+class ClusterPool:
+    """The clusters of one pytest process: for each fixture one with the defaults, and one with the last marker."""
+
+    def __init__(self) -> None:
+        self._clusters: dict[tuple[str, bool], tuple[dict[str, Any], LocalCluster]] = {}
+
+    def empty_cluster(self, request: pytest.FixtureRequest, nodes: int) -> LocalCluster:
+        """An empty, healthy cluster with the keywords of the test's markers."""
+        from retinue.embedded.cluster import LocalCluster
+
+        marked: dict[str, Any] = {}
+        for marker in request.node.iter_markers("retinue"):  # the closest first
+            if marker.args:
+                pytest.fail("The marker retinue takes keywords, such as @pytest.mark.retinue(nodes=5).", pytrace=False)
+            marked = dict(marker.kwargs) | marked
+        marked = {name: value for name, value in marked.items() if name != "nodes" or nodes > 1}
+        key = (str(request.fixturename), bool(marked))
+        if key in self._clusters and self._clusters[key][0] != marked:
+            self._clusters.pop(key)[1].stop()
+        if key not in self._clusters:
+            self._clusters[key] = (marked, LocalCluster(**{"nodes": nodes} | marked))
+        cluster = self._clusters[key][1]
+        try:
+            cluster.reset()
+        except BaseException:
+            cluster.stop()  # The next test gets new processes.
+            raise
+        return cluster
+
+    def stop(self) -> None:
+        """Stop all clusters."""
+        for _, cluster in self._clusters.values():
+            cluster.stop()
+
+
+@pytest.fixture(scope="session")
+def _retinue_pool() -> Iterator[ClusterPool]:
+    pool = ClusterPool()
+    yield pool
+    pool.stop()
+
+
+@pytest.fixture
+def retinue_node(request: pytest.FixtureRequest, _retinue_pool: ClusterPool) -> LocalCluster:
+    """An empty `retinue.LocalCluster` of one node."""
+    return _retinue_pool.empty_cluster(request, 1)
+
+
+@pytest.fixture
+def retinue_cluster(request: pytest.FixtureRequest, _retinue_pool: ClusterPool) -> LocalCluster:
+    """An empty, healthy `retinue.LocalCluster` of three nodes. The test may break it in any way."""
+    return _retinue_pool.empty_cluster(request, 3)
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Declare the marker."""
+    config.addinivalue_line("markers", "retinue(**keywords): the arguments of LocalCluster for the retinue fixtures")
+
+
+@pytest.hookimpl(hookwrapper=True)  # the older kind of wrapper, which every pytest accepts
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+    """Add the nodes' logs to the report of a failed test."""
+    report = (yield).get_result()
+    used = (getattr(item, "funcargs", None) or {}) if report.failed else {}
+    for fixture in FIXTURES:
+        if getattr(used.get(fixture), "is_running", False):
+            report.sections += [(f"Log of {fixture}: {node.name}", node.log(LOG_LINES)) for node in used[fixture].nodes]

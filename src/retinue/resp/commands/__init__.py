@@ -1,0 +1,31 @@
+"""The Redis commands, a module for each group. Importing this package fills the table.
+
+A command is one function, whose decorator declares everything else. A subcommand is a function of its own, named as in
+Redis (`client|id`), after a call of `container` for its command.
+
+A function takes the `ClientState` and the arguments, the command name first. It returns
+* `bytes`, the reply, for a read. A read runs once all earlier commands have their replies;
+* `Changes` for a blind write, which reads nothing;
+* `KeySteps` for a read-modify-write command; see `writes.py`;
+* `Atomic` for one that moves values between keys, and for a script; see `draft.py`;
+* `FlushAll`;
+* `None` for a deferred reply: the command has called `client.defer_reply` or `client.start_job`.
+"""
+
+from retinue.resp.commands import (  # noqa: F401
+    arithmetic,
+    clients,
+    expiry,
+    introspection,
+    keyspace,
+    replication,
+    scripting,
+    strings,
+    transactions,
+)
+from retinue.resp.commands.table import COMMANDS, SUBCOMMANDS, CommandSpec, find, find_for_script
+
+__all__ = ["COMMANDS", "NOT_IN_MULTI", "NOT_QUEUED", "SUBCOMMANDS", "CommandSpec", "find", "find_for_script"]
+
+NOT_IN_MULTI = frozenset(known.name for known in COMMANDS.values() if not known.in_multi)
+NOT_QUEUED = frozenset(known.name for known in COMMANDS.values() if not known.queued)

@@ -1,0 +1,78 @@
+"""Parsing and checking the arguments of a request."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+from retinue.resp.replies import CommandError
+
+if TYPE_CHECKING:
+    from retinue.resp.client_state import ClientState
+
+
+ECHOED_NAME_BYTES = 128
+
+INTEGER_MIN, INTEGER_MAX = -(1 << 63), (1 << 63) - 1
+NO_INTEGER = "ERR value is not an integer or out of range"
+SYNTAX_ERROR = "ERR syntax error"
+TOO_LONG = "ERR string exceeds maximum allowed size (proto-max-bulk-len)"
+
+INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
+
+
+def printable(raw: bytes) -> str:
+    """An argument as an error message quotes it."""
+    return raw[:ECHOED_NAME_BYTES].decode("utf-8", "backslashreplace")
+
+
+def integer_of(raw: bytes, message: str = NO_INTEGER) -> int:
+    """Parse a 64-bit integer in Redis's format. Raises `CommandError`."""
+    if INTEGER.fullmatch(raw) and INTEGER_MIN <= (number := int(raw)) <= INTEGER_MAX:
+        return number
+    raise CommandError(message)
+
+
+def integer_between(raw: bytes, low: int, high: int) -> int:
+    """Parse an integer within these bounds. Raises `CommandError`."""
+    if not low <= (number := integer_of(raw)) <= high:
+        raise CommandError(f"ERR value is out of range, value must between {low} and {high}")
+    return number
+
+
+def word_of(raw: bytes) -> str:
+    """A keyword of a command's syntax, in upper case."""
+    return raw.decode("latin-1").upper()
+
+
+def options_of(arguments: list[bytes], flags: tuple[str, ...], valued: tuple[str, ...]) -> list[tuple[str, bytes]]:
+    """Parse options, in order: `flags` have an empty value, `valued` take one. Raises `CommandError`.
+
+    An option may be repeated, as in Redis; its last value counts.
+    """
+    return list(each_option(arguments, flags, valued))
+
+
+def each_option(arguments: list[bytes], flags: tuple[str, ...], valued: tuple[str, ...]) -> Iterator[tuple[str, bytes]]:
+    """Like `options_of`, for a command that reports a bad value before a later syntax error."""
+    words = iter(arguments)
+    for raw in words:
+        word = word_of(raw)
+        value = next(words, None) if word in valued else b""
+        if value is None or word not in flags + valued:
+            raise CommandError(SYNTAX_ERROR)
+        yield word, value
+
+
+def limited(client: ClientState, value: bytes) -> bytes:
+    """Return `value`. Raises `CommandError` if it exceeds the value limit."""
+    if len(value) > client.value_limit:
+        raise CommandError(TOO_LONG)
+    return value
+
+
+def check_database(raw: bytes) -> None:
+    """Raise `CommandError` unless this is the number of the only database."""
+    if integer_between(raw, -(1 << 31), (1 << 31) - 1) != 0:
+        raise CommandError("ERR DB index is out of range")

@@ -1,0 +1,55 @@
+"""Commands that add to a number. `resp/counters.py` has the fast path of `INCR`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from retinue.resp.commands.arguments import INTEGER_MAX, INTEGER_MIN, integer_of, limited
+from retinue.resp.commands.table import ONE_KEY, WRITE, command
+from retinue.resp.floats import add_floats, parse_float
+from retinue.resp.keys import key_of
+from retinue.resp.replies import CommandError, bulk, error, integer
+from retinue.resp.writes import KeySteps, StoredValue
+
+if TYPE_CHECKING:
+    from retinue.resp.client_state import ClientState
+
+
+@command("incr decr", 2, WRITE, ONE_KEY)
+@command("incrby decrby", 3, WRITE, ONE_KEY)
+def incr(client: ClientState, arguments: list[bytes]) -> KeySteps:
+    """INCR key, INCRBY key number: adds a whole number. DECR and DECRBY subtract it."""
+    amount = integer_of(arguments[2]) if len(arguments) == 3 else 1
+    if arguments[0].lower().startswith(b"decr"):
+        if amount == INTEGER_MIN:
+            raise CommandError("ERR decrement would overflow")
+        amount = -amount
+
+    def step(stored: StoredValue | None) -> tuple[bytes, StoredValue | None]:
+        before = stored or StoredValue(b"0")
+        try:
+            number = integer_of(before.value) + amount
+        except CommandError as failed:
+            return error(str(failed)), stored
+        if not INTEGER_MIN <= number <= INTEGER_MAX:
+            return error("ERR increment or decrement would overflow"), stored
+        # A number that was written as JSON stays one.
+        return integer(number), StoredValue(b"%d" % number, before.encoding, before.expires_ms)
+
+    return KeySteps([key_of(arguments[1])], step)
+
+
+@command("incrbyfloat", 3, WRITE, ONE_KEY)
+def incrbyfloat(client: ClientState, arguments: list[bytes]) -> KeySteps:
+    """INCRBYFLOAT key number: adds a decimal number."""
+    amount = parse_float(arguments[2])
+
+    def step(stored: StoredValue | None) -> tuple[bytes, StoredValue | None]:
+        before = stored or StoredValue(b"0")
+        try:
+            value = limited(client, add_floats(parse_float(before.value), amount))
+        except CommandError as failed:
+            return error(str(failed)), stored
+        return bulk(value), before._replace(value=value)
+
+    return KeySteps([key_of(arguments[1])], step)

@@ -1,0 +1,180 @@
+"""Commands about a connection: authentication, protocol version, names, and the list of clients."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from retinue.resp import info
+from retinue.resp.commands.arguments import SYNTAX_ERROR, check_database, integer_of, options_of, printable, word_of
+from retinue.resp.commands.table import PUBLIC, READ, command, container
+from retinue.resp.replies import NULLS, OK, CommandError, array, bulk, integer, mapping, page, text
+
+if TYPE_CHECKING:
+    from retinue.resp.client_state import ClientState
+
+
+@command("ping", -1, READ, in_scripts=True)
+def ping(client: ClientState, arguments: list[bytes]) -> bytes:
+    """PING [message]: returns PONG, or the message."""
+    if len(arguments) > 2:
+        raise CommandError("ERR wrong number of arguments for 'ping' command")
+    if client.in_subscriber_mode:
+        return array([text("pong"), bulk(b"".join(arguments[1:]))])
+    return b"+PONG\r\n" if len(arguments) == 1 else bulk(arguments[1])
+
+
+@command("echo", 2, READ, in_scripts=True)
+def echo(client: ClientState, arguments: list[bytes]) -> bytes:
+    """ECHO message: returns the message."""
+    return bulk(arguments[1])
+
+
+@command("select", 2, READ, in_scripts=True)
+def select(client: ClientState, arguments: list[bytes]) -> bytes:
+    """SELECT 0: chooses the only database."""
+    check_database(arguments[1])
+    return OK
+
+
+@command("quit", -1, PUBLIC, queued=False)
+def quit_(client: ClientState, arguments: list[bytes]) -> bytes:
+    """QUIT: closes the connection."""
+    client.end()
+    return OK
+
+
+@command("reset", 1, PUBLIC, queued=False)
+def reset(client: ClientState, arguments: list[bytes]) -> bytes:
+    """RESET: resets the connection's state."""
+    client.reset()
+    return b"+RESET\r\n"
+
+
+@command("auth", -2, PUBLIC)
+def auth(client: ClientState, arguments: list[bytes]) -> bytes:
+    """AUTH [user] token: authenticates the connection."""
+    if len(arguments) > 3:
+        raise CommandError(SYNTAX_ERROR)
+    client.authenticate(arguments[1] if len(arguments) == 3 else None, arguments[-1])
+    return OK
+
+
+@command("hello", -1, PUBLIC)
+def hello(client: ClientState, arguments: list[bytes]) -> bytes:
+    """HELLO [version [AUTH user token] [SETNAME name]]: selects the protocol version."""
+    version, name = client.protocol, client.name
+    if len(arguments) > 1:
+        version = integer_of(arguments[1], "ERR Protocol version is not an integer or out of range")
+        if version not in (2, 3):
+            raise CommandError("NOPROTO unsupported protocol version")
+    options, credentials = arguments[2:], None
+    while options:
+        option = options.pop(0)
+        word = word_of(option)
+        if word == "AUTH" and len(options) > 1:
+            credentials = options.pop(0), options.pop(0)
+        elif word == "SETNAME" and options:
+            name = _client_word(options.pop(0), "Client names")
+        else:
+            raise CommandError(f"ERR Syntax error in HELLO option '{printable(option)}'")
+    if credentials is not None:
+        client.authenticate(*credentials)
+    if client.role == PUBLIC:
+        raise CommandError(
+            "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH "
+            "<user> <pass> option can be used to authenticate the client and select the RESP protocol version at the "
+            "same time"
+        )
+    client.protocol, client.name = version, name
+    fields = {
+        "server": text("redis"),
+        "version": text(info.REDIS_VERSION),
+        "proto": integer(version),
+        "id": integer(client.id),
+        "mode": text("standalone"),
+        "role": text("master" if client.node.role == "leader" else "replica"),
+        "modules": array([]),
+    }
+    return mapping(version, fields)
+
+
+container("client", in_multi=False)
+
+
+@command("client|id", 2, READ)
+def client_id(client: ClientState, arguments: list[bytes]) -> bytes:
+    """CLIENT ID: the id of this connection."""
+    return integer(client.id)
+
+
+@command("client|info", 2, READ)
+def client_info(client: ClientState, arguments: list[bytes]) -> bytes:
+    """CLIENT INFO: describes this connection."""
+    return page(client.protocol, client.describe())
+
+
+# The flag in CLIENT LIST of each type of client. No connection is to a primary: nodes replicate on another port.
+CLIENT_TYPES = {"NORMAL": "N", "PUBSUB": "P", "REPLICA": "S", "SLAVE": "S", "MASTER": "M", "PRIMARY": "M"}
+
+
+@command("client|list", -2, READ)
+def client_list(client: ClientState, arguments: list[bytes]) -> bytes:
+    """CLIENT LIST [TYPE NORMAL | PUBSUB | REPLICA | MASTER] or [ID id [id ...]]: describes connections."""
+    connections = client.server.connections
+    word, given = word_of(b"".join(arguments[2:3])), arguments[3:]
+    if len(arguments) == 2:
+        listed = list(connections.values())
+    elif word == "TYPE" and len(given) == 1:
+        if (flag := CLIENT_TYPES.get(word_of(given[0]))) is None:
+            raise CommandError(f"ERR Unknown client type '{printable(given[0])}'")
+        listed = [each for each in connections.values() if each.type_flag == flag]
+    elif word == "ID" and given:
+        ids = dict.fromkeys([integer_of(raw, "ERR Invalid client ID") for raw in given])
+        listed = [connections[number] for number in ids if number in connections]
+    else:
+        raise CommandError(SYNTAX_ERROR)
+    return page(client.protocol, "".join([each.describe() for each in listed]))
+
+
+@command("client|getname", 2, READ)
+def client_getname(client: ClientState, arguments: list[bytes]) -> bytes:
+    """CLIENT GETNAME: the name of this connection."""
+    return text(client.name) if client.name else NULLS[client.protocol]
+
+
+@command("client|setname", 3, READ)
+def client_setname(client: ClientState, arguments: list[bytes]) -> bytes:
+    """CLIENT SETNAME name: names this connection."""
+    client.name = _client_word(arguments[2], "Client names")
+    return OK
+
+
+@command("client|setinfo", 4, READ)
+def client_setinfo(client: ClientState, arguments: list[bytes]) -> bytes:
+    """CLIENT SETINFO LIB-NAME | LIB-VER text: names the client library."""
+    option = word_of(arguments[2])
+    if option not in client.library:
+        raise CommandError(f"ERR Unrecognized option '{printable(arguments[2])}'")
+    client.library[option] = _client_word(arguments[3], printable(arguments[2]))
+    return OK
+
+
+@command("client|no-evict client|no-touch", 3, READ)
+def client_no_evict(client: ClientState, arguments: list[bytes]) -> bytes:
+    """CLIENT NO-EVICT | NO-TOUCH ON | OFF: no-ops, because there is no eviction policy."""
+    options_of(arguments[2:], ("ON", "OFF"), ())
+    return OK
+
+
+@command("client|reply", 3, READ)
+def client_reply(client: ClientState, arguments: list[bytes]) -> bytes:
+    """CLIENT REPLY ON: a no-op; OFF and SKIP are refused."""
+    if "ON" not in dict(options_of(arguments[2:], ("ON", "OFF", "SKIP"), ())):
+        raise CommandError("ERR replies cannot be turned off: CLIENT REPLY accepts only ON")
+    return OK
+
+
+def _client_word(raw: bytes, what: str) -> str:
+    if any(not ord("!") <= byte <= ord("~") for byte in raw):
+        raise CommandError(f"ERR {what} cannot contain spaces, newlines or special characters.")
+    return raw.decode("ascii")

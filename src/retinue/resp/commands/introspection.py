@@ -1,0 +1,140 @@
+"""Commands that describe the node and the command table."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from retinue.resp import info
+from retinue.resp.commands.arguments import SYNTAX_ERROR, printable, word_of
+from retinue.resp.commands.table import (
+    COMMANDS,
+    NO_KEY,
+    READ,
+    SUBCOMMANDS,
+    WRITE,
+    CommandSpec,
+    command,
+    container,
+    subcommand_of,
+)
+from retinue.resp.keys import PATTERN_LIMIT_BYTES, Pattern
+from retinue.resp.replies import NULLS, CommandError, array, bulk, integer, mapping, page, statuses, strings, text
+
+if TYPE_CHECKING:
+    from retinue.resp.client_state import ClientState
+
+
+@command("info", -1, READ, in_multi=False)
+def info_(client: ClientState, arguments: list[bytes]) -> bytes:
+    """INFO [section ...]: about the node."""
+    return page(client.protocol, info.sections(client.server, {word_of(raw).lower() for raw in arguments[1:]}))
+
+
+container("config", in_multi=False)
+
+
+@command("config|get", -3, READ)
+def config(client: ClientState, arguments: list[bytes]) -> bytes:
+    """CONFIG GET pattern [pattern ...]: settings, under their Redis names."""
+    if sum(map(len, arguments)) + len(arguments) > PATTERN_LIMIT_BYTES:
+        raise CommandError(f"ERR the patterns have more than {PATTERN_LIMIT_BYTES} bytes")
+    patterns = [Pattern(raw.lower()) for raw in arguments[2:]]
+    known = info.redis_settings(client.server)
+    wanted = [name for name in known if any(pattern.matches(name.encode()) for pattern in patterns)]
+    # A setting that is requested by name is returned in the client's spelling.
+    spellings = {printable(raw.lower()): printable(raw) for raw in arguments[2:]}
+    return mapping(client.protocol, {spellings.get(name, name): text(known[name]) for name in wanted})
+
+
+@command("time", 1, READ, in_scripts=True)
+def time_(client: ClientState, arguments: list[bytes]) -> bytes:
+    """TIME: the wall clock of the node, in seconds since 1970 and microseconds."""
+    seconds, microseconds = divmod(client.view.now_ns() // 1000, 1_000_000)
+    return strings([str(seconds), str(microseconds)])
+
+
+def _named(name: bytes) -> CommandSpec | None:
+    """The command with this full name."""
+    words = name.lower().split(b"|")
+    known = COMMANDS.get(words[0])
+    found = None if known is None else subcommand_of(known, words)
+    return found if found is not None and found.full_name.encode() == name.lower() else None
+
+
+def command_info(client: ClientState, arguments: list[bytes]) -> bytes:
+    """COMMAND [INFO [name ...]]: the arity, flags and key positions of commands."""
+    wanted = map(_named, arguments[2:] or COMMANDS)
+    return array([NULLS[client.protocol] if known is None else _command_entry(client, known) for known in wanted])
+
+
+container("command", command_info, in_multi=False)
+command("command|info", -2, READ)(command_info)
+
+
+@command("command|count", 2, READ)
+def command_count(client: ClientState, arguments: list[bytes]) -> bytes:
+    """COMMAND COUNT: the number of commands."""
+    return integer(len(COMMANDS))
+
+
+@command("command|list", -2, READ)
+def command_list(client: ClientState, arguments: list[bytes]) -> bytes:
+    """COMMAND LIST [FILTERBY PATTERN pattern | MODULE name]: the names of commands and subcommands."""
+    names = [known.full_name for table in (COMMANDS, *SUBCOMMANDS.values()) for known in table.values()]
+    match [word_of(raw) for raw in arguments[2:]]:
+        case []:
+            return strings(names)
+        case ["FILTERBY", "PATTERN", _]:
+            pattern = Pattern(arguments[4].lower())
+            return strings([name for name in names if pattern.matches(name.encode())])
+        case ["FILTERBY", "MODULE", _]:
+            return array([])
+    raise CommandError(SYNTAX_ERROR)
+
+
+@command("command|getkeys", -3, READ)
+def command_getkeys(client: ClientState, arguments: list[bytes]) -> bytes:
+    """COMMAND GETKEYS command [argument ...]: the keys among the arguments of a request."""
+    request = arguments[2:]
+    known = COMMANDS.get(request[0].lower())
+    if known is None or (known := subcommand_of(known, request)) is None:
+        raise CommandError("ERR Invalid command specified")
+    if known.keys == NO_KEY and not known.movable_keys:
+        raise CommandError("ERR The command has no key arguments")
+    if not known.takes(request):
+        raise CommandError("ERR Invalid number of arguments specified for command")
+    return array([bulk(key) for key in known.keys_in(request)])
+
+
+@command("command|docs", -2, READ)
+def command_docs(client: ClientState, arguments: list[bytes]) -> bytes:
+    """COMMAND DOCS [name ...]: a summary of each command."""
+    constant = {"since": text("1.0.0"), "group": text("generic")}
+    wanted = filter(None, map(_named, arguments[2:] or COMMANDS))
+    docs = {each.full_name: mapping(client.protocol, {"summary": text(each.summary), **constant}) for each in wanted}
+    return mapping(client.protocol, docs)
+
+
+def _command_entry(client: ClientState, known: CommandSpec) -> bytes:
+    """The entry of COMMAND INFO. Clients send a command to a replica if it is `readonly`."""
+    flags, categories = [], []
+    if known.role == WRITE:
+        flags, categories = ["write"], ["@write"]
+    elif known.reads_keyspace:
+        flags, categories = ["readonly"], ["@read"]
+    if known.movable_keys:
+        flags.append("movablekeys")
+    elif known.in_multi:
+        flags.append("fast")
+    return array(
+        [
+            text(known.full_name),
+            integer(known.arity),
+            statuses(client.protocol, flags),
+            *map(integer, known.keys),
+            statuses(client.protocol, categories),
+            array([]),
+            array([]),
+            array([_command_entry(client, each) for each in SUBCOMMANDS.get(known.full_name, {}).values()]),
+        ]
+    )

@@ -1,0 +1,180 @@
+"""Commands that find, describe, move and delete keys, whatever their values are."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from retinue.resp.commands.arguments import SYNTAX_ERROR, check_database, each_option, integer_of, options_of, word_of
+from retinue.resp.commands.table import ALL_KEYS, ONE_KEY, READ, TWO_KEYS, WRITE, command, container
+from retinue.resp.draft import Atomic, Draft
+from retinue.resp.keys import KEYS_PER_SLICE, Job, Pattern, count_many, find_all, find_some, key_of, key_to_find
+from retinue.resp.replies import NULLS, OK, ONE, ZERO, CommandError, array, integer, status, text
+from retinue.resp.writes import FlushAll, KeySteps
+
+if TYPE_CHECKING:
+    from retinue.resp.client_state import ClientState
+
+
+def is_long(client: ClientState, arguments: list[bytes]) -> bool:
+    """Whether a read has too many keys for one step. In a transaction, which has its own view, it must be one."""
+    return len(arguments) > 2 * KEYS_PER_SLICE and client.view is client.server.view
+
+
+def start_read(client: ClientState, job: Job) -> None:
+    """Start the job of a long read."""
+    next(job)  # It takes its snapshot now if it can: the state is durable at this point.
+    client.start_job(job)
+
+
+@command("exists", -2, READ, ALL_KEYS)
+def exists(client: ClientState, arguments: list[bytes]) -> bytes | None:
+    """EXISTS key [key ...]: how many of these keys exist; a key that is given twice counts twice."""
+    if is_long(client, arguments):
+        start_read(client, count_many(client.view, arguments[1:]))
+        return None
+    return integer(sum([client.view.row(raw) is not None for raw in arguments[1:]]))
+
+
+@command("type", 2, READ, ONE_KEY)
+def type_(client: ClientState, arguments: list[bytes]) -> bytes:
+    """TYPE key: the type of a value."""
+    return status("none" if client.view.row(arguments[1]) is None else "string")
+
+
+container("object")
+
+
+@command("object|encoding object|refcount object|idletime object|freq", 3, READ, (2, 2, 1))
+def object_(client: ClientState, arguments: list[bytes]) -> bytes:
+    """OBJECT ENCODING | REFCOUNT | IDLETIME | FREQ key: about the value of a key."""
+    word = word_of(arguments[1])
+    if client.view.row(arguments[2]) is None:
+        return NULLS[client.protocol]
+    if word == "FREQ":
+        raise CommandError("ERR An LFU maxmemory policy is not selected, access frequency not tracked.")
+    return text("raw") if word == "ENCODING" else integer(word == "REFCOUNT")
+
+
+# Memory per row beyond key and value: the row, its table slot, and two string headers.
+ROW_OVERHEAD_BYTES = 250
+
+container("memory")
+
+
+@command("memory|usage", -3, READ, (2, 2, 1))
+def memory(client: ClientState, arguments: list[bytes]) -> bytes:
+    """MEMORY USAGE key [SAMPLES n]: how much memory a key takes."""
+    # Only the elements of a collection are sampled, so any valid number gives the same reply.
+    if any(integer_of(raw) < 0 for _, raw in each_option(arguments[3:], (), ("SAMPLES",))):
+        raise CommandError(SYNTAX_ERROR)
+    row = client.view.row(arguments[2])
+    if row is None:
+        return NULLS[client.protocol]
+    return integer(len(arguments[2]) + len(row.value) + ROW_OVERHEAD_BYTES)
+
+
+SCAN_COUNT = 10
+SCAN_COUNT_MAX = 100_000
+
+
+@command("keys", 2, READ, in_multi=False, in_scripts=True, reads_keyspace=True)
+def keys(client: ClientState, arguments: list[bytes]) -> None:
+    """KEYS pattern: the keys that match a pattern."""
+    client.start_job(find_all(client.view, Pattern(arguments[1])))
+
+
+@command("scan", -2, READ, in_multi=False, reads_keyspace=True)
+def scan(client: ClientState, arguments: list[bytes]) -> bytes | None:
+    """SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]: the keys, a page at a time."""
+    # A cursor is a number of 64 bits, as in Redis.
+    if not arguments[1].isdigit() or len(arguments[1]) > 20 or (cursor := int(arguments[1])) >= 1 << 64:
+        raise CommandError("ERR invalid cursor")
+    count, given = SCAN_COUNT, {}
+    for word, raw in each_option(arguments[2:], (), ("MATCH", "COUNT", "TYPE")):
+        given[word] = raw
+        if word == "COUNT" and (count := integer_of(raw)) < 1:
+            raise CommandError(SYNTAX_ERROR)
+    pattern = Pattern(given.get("MATCH", b"*"))
+    if word_of(given.get("TYPE", b"string")) != "STRING":
+        return array([text("0"), array([])])
+    client.start_job(find_some(client.view, cursor, pattern, min(count, SCAN_COUNT_MAX)))
+    return None
+
+
+@command("dbsize", 1, READ, in_scripts=True, reads_keyspace=True)
+def dbsize(client: ClientState, arguments: list[bytes]) -> bytes:
+    """DBSIZE: how many keys there are."""
+    return integer(client.view.count())
+
+
+@command("randomkey", 1, READ, in_scripts=True, reads_keyspace=True)
+def randomkey(client: ClientState, arguments: list[bytes]) -> bytes:
+    """RANDOMKEY: any key."""
+    key = client.view.any_key()
+    return NULLS[client.protocol] if key is None else text(key)
+
+
+@command("del unlink", -2, WRITE, ALL_KEYS)
+def delete(client: ClientState, arguments: list[bytes]) -> KeySteps:
+    """DEL key [key ...]: deletes keys; UNLINK is the same."""
+    return KeySteps(
+        list(map(key_to_find, arguments[1:])), lambda stored: (ZERO, None) if stored is None else (ONE, None)
+    )
+
+
+@command("delifeq", 3, WRITE, ONE_KEY)
+def delifeq(client: ClientState, arguments: list[bytes]) -> KeySteps:
+    """DELIFEQ key value: deletes a key if this is its value."""
+    return KeySteps(
+        [key_to_find(arguments[1])],
+        lambda stored: (ONE, None) if stored is not None and stored.value == arguments[2] else (ZERO, stored),
+    )
+
+
+@command("rename renamenx", 3, WRITE, TWO_KEYS)
+def rename(client: ClientState, arguments: list[bytes]) -> Atomic:
+    """RENAME key newkey: moves a value with its TTL. RENAMENX: only if newkey has no value."""
+    source, target, replaces = key_to_find(arguments[1]), key_of(arguments[2]), word_of(arguments[0]) == "RENAME"
+
+    def work(draft: Draft) -> bytes:
+        if (stored := draft.get(source)) is None:
+            raise CommandError("ERR no such key")
+        if not replaces and draft.find(target) is not None:
+            return ZERO
+        if source != target:
+            draft.put(source, None)
+            draft.put(target, stored)
+        return OK if replaces else ONE
+
+    return Atomic([source, target], work)
+
+
+@command("copy", -3, WRITE, TWO_KEYS)
+def copy(client: ClientState, arguments: list[bytes]) -> Atomic:
+    """COPY source destination [DB 0] [REPLACE]: copies a value with its TTL."""
+    replaces = False
+    for word, raw in each_option(arguments[3:], ("REPLACE",), ("DB",)):
+        if word == "DB":
+            check_database(raw)
+        else:
+            replaces = True
+    if arguments[1] == arguments[2]:
+        raise CommandError("ERR source and destination objects are the same")
+    source, target = key_to_find(arguments[1]), key_of(arguments[2])
+
+    def work(draft: Draft) -> bytes:
+        stored = draft.get(source)
+        if stored is None or (not replaces and draft.find(target) is not None):
+            return ZERO
+        draft.put(target, stored)
+        return ONE
+
+    return Atomic([source, target], work)
+
+
+@command("flushall flushdb", -1, WRITE, in_multi=False)
+def flushall(client: ClientState, arguments: list[bytes]) -> FlushAll:
+    """FLUSHALL [SYNC | ASYNC]: deletes all keys; FLUSHDB is the same."""
+    if len(options_of(arguments[1:], ("SYNC", "ASYNC"), ())) > 1:
+        raise CommandError(SYNTAX_ERROR)
+    return FlushAll()

@@ -1,0 +1,63 @@
+"""Commands that run and cache Lua scripts. `resp/scripts.py` has the cache."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from retinue.resp.commands.arguments import integer_of, word_of
+from retinue.resp.commands.table import READ, WRITE, command, container
+from retinue.resp.draft import Atomic
+from retinue.resp.keys import key_to_find
+from retinue.resp.replies import OK, CommandError, array, bulk, integer
+
+if TYPE_CHECKING:
+    from retinue.resp.client_state import ClientState
+
+
+@command("eval_ro evalsha_ro", -3, READ, movable_keys=True, reads_keyspace=True)
+@command("eval evalsha", -3, READ, movable_keys=True, may_write=True)
+def eval_(client: ClientState, arguments: list[bytes]) -> Atomic:
+    """EVAL script numkeys [key ...] [arg ...]: runs a Lua script atomically. EVALSHA: by its SHA-1. _RO: read-only."""
+    word, count = word_of(arguments[0]), integer_of(arguments[2])
+    if count > len(arguments) - 3:
+        raise CommandError("ERR Number of keys can't be greater than number of args")
+    if count < 0:
+        raise CommandError("ERR Number of keys can't be negative")
+    keys, args = arguments[3 : 3 + count], arguments[3 + count :]
+    work = partial(
+        client.server.scripts.evaluate, arguments[1], keys, args, is_sha="SHA" in word, is_read_only="_RO" in word
+    )
+    return Atomic(list(map(key_to_find, keys)), work)
+
+
+container("script")
+
+
+@command("script|load", 3, READ)
+def script_load(client: ClientState, arguments: list[bytes]) -> Atomic:
+    """SCRIPT LOAD script: keeps a script on this node for EVALSHA, and returns its SHA-1."""
+    return Atomic([], lambda draft: bulk(client.server.scripts.load(arguments[2], draft)))
+
+
+@command("script|exists", -3, READ)
+def script_exists(client: ClientState, arguments: list[bytes]) -> bytes:
+    """SCRIPT EXISTS sha1 [sha1 ...]: whether this node has these scripts."""
+    return array([integer(sha in client.server.scripts) for sha in arguments[2:]])
+
+
+@command("script|flush", -2, READ)
+def script_flush(client: ClientState, arguments: list[bytes]) -> bytes:
+    """SCRIPT FLUSH [SYNC | ASYNC]: drops the scripts of this node."""
+    if client.role < WRITE:
+        raise CommandError("NOPERM this user has no permissions to run the 'script|flush' command")
+    if [word_of(raw) for raw in arguments[2:]] not in ([], ["SYNC"], ["ASYNC"]):
+        raise CommandError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
+    client.server.scripts.flush()
+    return OK
+
+
+@command("script|kill", 2, READ)
+def script_kill(client: ClientState, arguments: list[bytes]) -> bytes:
+    """SCRIPT KILL: an error, because a script ends by itself before any other command runs."""
+    raise CommandError("NOTBUSY No scripts in execution right now.")

@@ -1,0 +1,168 @@
+"""The command table: how a command is declared, and how a request finds it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, NamedTuple
+
+from retinue.resp.commands.arguments import ECHOED_NAME_BYTES, INTEGER, printable, word_of
+from retinue.resp.draft import Atomic
+from retinue.resp.replies import CommandError, array, status
+from retinue.resp.writes import Changes, FlushAll, KeySteps
+from retinue.tokens import Role
+
+if TYPE_CHECKING:
+    from retinue.resp.client_state import ClientState
+
+
+PUBLIC, READ, WRITE = Role.PUBLIC, Role.READ, Role.WRITE
+
+# Key positions among the arguments: first, last, and step.
+NO_KEY, ONE_KEY, TWO_KEYS, ALL_KEYS, PAIRS = (0, 0, 0), (1, 1, 1), (1, 2, 1), (1, -1, 1), (1, -1, 2)
+
+Run = Callable[["ClientState", list[bytes]], "bytes | Changes | KeySteps | Atomic | FlushAll | None"]
+
+
+class CommandSpec(NamedTuple):
+    """An entry of the command table."""
+
+    name: str
+    """The first word of a request."""
+    full_name: str
+    """The name with its subcommand, if any."""
+    arity: int
+    """The number of arguments, including the name; negative for a minimum."""
+    role: Role
+    """The role that a client needs. A command that needs `WRITE` returns a write, never a reply."""
+    keys: tuple[int, int, int]
+    summary: str
+    """One line of help that begins with the syntax."""
+    run: Run
+    in_multi: bool = True
+    """Whether a transaction, which runs without interruption, may have it. Subcommands inherit this.
+
+    False for a command that is slow, defers its reply or needs an entry of its own.
+    """
+    queued: bool = True
+    """False if it runs immediately between MULTI and EXEC."""
+    in_scripts: bool = False
+    """Whether a script may call it. `command` assumes so if it has keys."""
+    reads_keyspace: bool = False
+    """Whether it reads keys; if it needs no `WRITE`, clients may send it to a replica. Assumed like `in_scripts`."""
+    returns_value: bool = False
+    """Whether it is a write whose reply is the value of its key; see `reply_budget.py`."""
+    movable_keys: bool = False
+    """Whether its second argument is the number of keys, which follow."""
+    may_write: bool = False
+    """Whether it runs as a write if the client and the node can write, and otherwise as a read."""
+
+    def allow(self, role: Role) -> None:
+        """Raise `CommandError` if a client with this role may not use the command."""
+        if role < self.role:
+            raise CommandError(f"NOPERM this user has no permissions to run the '{self.name}' command")
+
+    def takes(self, arguments: list[bytes]) -> bool:
+        """Whether a request has the right number of arguments."""
+        return len(arguments) == self.arity or len(arguments) >= -self.arity > 0
+
+    def keys_in(self, arguments: list[bytes]) -> list[bytes]:
+        """The keys among the arguments of a request."""
+        if self.movable_keys:
+            return arguments[3 : 3 + int(arguments[2])] if INTEGER.fullmatch(arguments[2]) else []
+        first, last, step = self.keys
+        return arguments[first : last + 1 or None : step] if first else []
+
+
+COMMANDS: dict[bytes, CommandSpec] = {}
+SUBCOMMANDS: dict[str, dict[bytes, CommandSpec]] = {}
+FAST_COMMANDS: dict[bytes, CommandSpec] = {}
+"""For the fast path of `find`: the commands that need no second look, for a subcommand or for `may_write`."""
+
+
+def command(
+    names: str, arity: int, role: Role, keys: tuple[int, int, int] = NO_KEY, **fields: bool
+) -> Callable[[Run], Run]:
+    """Register a function under these command names. The first line of its docstring is shown to clients.
+
+    `fields` are the boolean fields of `CommandSpec`. A subcommand must be registered after its command.
+    """
+    fields = {"in_scripts": keys != NO_KEY, "reads_keyspace": keys != NO_KEY} | fields
+
+    def add(run: Run) -> Run:
+        summary = (run.__doc__ or "").partition("\n")[0]
+        for full_name in names.split():
+            name, _, subcommand = full_name.partition("|")
+            word = name.encode()
+            inherited = {"in_multi": COMMANDS[word].in_multi} if subcommand else {}
+            known = CommandSpec(name, full_name, arity, role, keys, summary, run, **inherited | fields)
+            if subcommand:
+                SUBCOMMANDS[name][subcommand.encode()] = known
+            else:
+                COMMANDS[word] = known
+                if name not in SUBCOMMANDS and not known.may_write:
+                    FAST_COMMANDS[word] = known
+        return run
+
+    return add
+
+
+def help_(client: ClientState, arguments: list[bytes]) -> bytes:
+    """HELP: lists the subcommands of this command."""
+    summaries = {known.summary for known in SUBCOMMANDS[arguments[0].lower().decode()].values()}
+    return array([status(summary) for summary in sorted(summaries)])
+
+
+def container(name: str, alone: Run | None = None, **fields: bool) -> None:
+    """Register a command that has subcommands, and its HELP. `alone` runs it without a subcommand, if it can be."""
+    SUBCOMMANDS[name] = {}
+    command(name, -1 if alone else -2, READ, NO_KEY, **fields)(alone or help_)
+    command(f"{name}|help", 2, READ)(help_)
+
+
+def find(client: ClientState, arguments: list[bytes]) -> CommandSpec:
+    """Look up the command of a request. Raises `CommandError` if it is unknown or not allowed."""
+    found = FAST_COMMANDS.get(arguments[0].lower())
+    # The fast path, with `CommandSpec.takes` inlined.
+    if found is not None and client.role >= found.role:  # noqa: SIM102
+        if len(arguments) == found.arity or len(arguments) >= -found.arity > 0:
+            return found
+    found = COMMANDS.get(arguments[0].lower())
+    if client.role == PUBLIC and (found is None or found.role != PUBLIC):
+        raise CommandError("NOAUTH Authentication required.")
+    if found is None:
+        client.server.calls["unknown"] += 1
+        raise _unknown_command(arguments)
+    found.allow(client.role)
+    if (found := subcommand_of(found, arguments)) is None:
+        raise CommandError(f"ERR unknown subcommand '{printable(arguments[1])}'. Try {word_of(arguments[0])} HELP.")
+    if not found.takes(arguments):
+        raise CommandError(f"ERR wrong number of arguments for '{found.full_name}' command")
+    if found.may_write and client.role >= WRITE and (client.node.cluster.leads or client.node.cluster.is_candidate):
+        return found._replace(role=WRITE)  # Otherwise the script runs as a read, and its writes get errors.
+    return found
+
+
+def find_for_script(arguments: list[bytes]) -> CommandSpec:
+    """Look up a command that a script calls. Raises `CommandError`."""
+    found = COMMANDS.get(arguments[0].lower())
+    if found is None or (found := subcommand_of(found, arguments)) is None:
+        raise CommandError(f"ERR Unknown Redis command called from script ('{printable(arguments[0])}')")
+    if not found.takes(arguments):
+        raise CommandError("ERR Wrong number of args calling Redis command from script")
+    if not found.in_scripts:
+        raise CommandError("ERR This Redis command is not allowed from script")
+    return found
+
+
+def subcommand_of(known: CommandSpec, words: list[bytes]) -> CommandSpec | None:
+    """The subcommand that the second word names, `None` if it is unknown; without one, the command itself."""
+    return SUBCOMMANDS[known.name].get(words[1].lower()) if known.name in SUBCOMMANDS and words[1:] else known
+
+
+def _unknown_command(arguments: list[bytes]) -> CommandError:
+    given = ""
+    for argument in arguments[1:]:
+        if len(given) >= ECHOED_NAME_BYTES:
+            break
+        given += f"'{printable(argument[: ECHOED_NAME_BYTES - len(given)])}' "
+    return CommandError(f"ERR unknown command '{printable(arguments[0])}', with args beginning with: {given}")

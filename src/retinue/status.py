@@ -1,0 +1,168 @@
+"""The bodies of `GET /status` and `GET /links`, for the node, its metrics, `/openapi.json` and `retinue doctor`.
+
+A node sends every field. The defaults, and `str` in place of a list of choices, let the doctor read other releases: so
+give a new field a default. Class names, docstrings and descriptions are published.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from msgspec import Meta, Struct, field, structs
+
+
+def _about(text: str) -> Meta:
+    return Meta(description=text)
+
+
+def descriptions(schema: type[Struct], names: tuple[str, ...]) -> dict[str, str]:
+    """The descriptions of these fields."""
+    types = {each.name: each.type for each in structs.fields(schema)}
+    return {name: types[name].__metadata__[0].description for name in names}
+
+
+class MemberStatus(Struct, frozen=True):
+    """A member, as a node lists it."""
+
+    name: Annotated[str, _about("The cluster's name for it")]
+    url: Annotated[str, _about("Its HTTP address")]
+    label: Annotated[str, _about("The operator's name for it; may be empty")] = ""
+
+
+class LinkStatus(Struct, frozen=True):
+    """A node's link to another."""
+
+    connected: Annotated[bool, _about("Whether a connection is open")] = False
+    last_heard_ms: Annotated[float | None, _about("Time since data last arrived; null without a connection")] = None
+    round_trip_ms: Annotated[float | None, _about("Round trip time of a ping; null before the first")] = None
+    queued_bytes: Annotated[int, _about("Bytes that wait to be sent")] = 0
+    sent_bytes: Annotated[int, _about("Bytes sent since this node started")] = 0
+    received_bytes: Annotated[int, _about("Bytes received since this node started")] = 0
+    refused: Annotated[str, _about("Why either node refuses the link; empty if neither does")] = ""
+    unreachable: Annotated[str, _about("Why connecting fails; empty if it does not")] = ""
+    protocol: Annotated[int | None, _about("The peer protocol in use; null without a connection")] = None
+
+
+class FollowerStatus(Struct, frozen=True, kw_only=True):
+    """A follower, as the leader sees it."""
+
+    name: Annotated[str, _about("Its member name")]
+    url: Annotated[str | None, _about("Its HTTP address")] = None
+    state: Annotated[str, _about("`live`, `catching_up`, `snapshot`, `quarantined` or `unreachable`")]
+    voter: Annotated[bool, _about("Whether its acknowledgements count")] = False
+    contiguous: Annotated[int, _about("Version up to which a follower holds everything, as the leader knows it")] = 0
+    trusted: Annotated[int, _about("The highest `trusted` that it has reported")] = 0
+    lag_versions: Annotated[int, _about("Replication lag of a follower in versions")]
+    lag_ms: Annotated[float | None, _about("Replication lag of a follower in milliseconds")] = None
+    ack_ms: Annotated[float, _about("Running mean of a follower's acknowledgement time in milliseconds")] = 0.0
+    link: Annotated[LinkStatus | None, _about("The link to it")] = None
+
+
+class Tolerance(Struct, frozen=True):
+    """How many nodes may fail."""
+
+    writes: Annotated[int, _about("Followers without which the leader still commits")] = 0
+    elections: Annotated[int, _about("Nodes, the leader among them, without which the rest can elect")] = 0
+    writes_now: Annotated[int | None, _about("`writes` less those down; null under another leader")] = None
+    elections_now: Annotated[int | None, _about("The same for `elections`")] = None
+    warning: Annotated[str | None, _about("The cure, if one more failure can stop several nodes")] = None
+
+
+class Lag(Struct, frozen=True):
+    """How far a node is behind the leader; 0 on the leader."""
+
+    versions: Annotated[int, _about("Committed versions that it knows of and lacks")] = 0
+    ms: Annotated[float, _about("Time since the leader's last message")] = 0.0
+
+
+class Status(Struct, frozen=True, kw_only=True):
+    """The cluster as one node sees it."""
+
+    node: Annotated[str, _about("This node's member name")]
+    node_id: Annotated[str, _about("The id of its disk")] = ""
+    cluster_id: Annotated[str, _about("The id of its cluster; empty until it has joined one")]
+    role: Annotated[str, _about("`leader`, `candidate` or `follower`")] = ""
+    node_type: Annotated[str, _about("`leader` or `follower`, which includes a candidate")]
+    leader: Annotated[str | None, _about("The leader's name; null if none is known, or it seems to have failed")]
+    leader_url: Annotated[str | None, _about("The leader's address; null if clients should try another node")] = None
+    leader_since_s: Annotated[float, _about("Time since `leader` last changed")] = 0.0
+    leader_reason: Annotated[str | None, _about("Why that node leads, if known")] = None
+    leader_changes: Annotated[int, _about("Successive leaders that this node has followed, itself included")] = 0
+    no_leader: Annotated[str | None, _about("Why nobody leads, once that has lasted longer than an election")]
+    epoch: Annotated[int, _about("Epoch that this node has promised")]
+    serving: Annotated[bool, _about("Whether this node leads and has finished its take-over")] = False
+    caught_up: Annotated[bool, _about("Whether it has caught up far enough to serve reads")] = True
+    cluster_conflict: Annotated[str | None, _about("What to do about a member of another cluster")] = None
+    voter: Annotated[bool, _about("Whether this node's promises and acknowledgements count")]
+    quarantined: Annotated[bool, _about("Whether its history differs from the leader's")]
+    lost_commits: Annotated[bool, _about("Whether its disk has lost some of the newest writes")] = False
+    removed: Annotated[bool, _about("Whether it knows that it was removed from the cluster")] = False
+    shut_out: Annotated[
+        str | None, _about("`removed`, `replaced`, `clone`, `superseded` or `second_cluster`, if it is no member")
+    ] = None
+    healed: Annotated[str | None, _about("What it has repaired by itself since its start")] = None
+    trusted: Annotated[int, _about("Highest version up to which everything on this node is committed")]
+    last_version: Annotated[int, _about("Highest version on this node")] = 0
+    commit: Annotated[int, _about("Highest committed version that this node knows of")] = 0
+    floor: Annotated[int, _about("Version up to which superseded history may be compacted")] = 0
+    chain: Annotated[str, _about("Checksum of the history up to `trusted`, in hexadecimal")] = ""
+    keys: Annotated[int, _about("Keys on this node")] = 0
+    data_bytes: Annotated[int, _about("Size of the data on this node, as max_data_bytes counts it")] = 0
+    max_data_bytes: Annotated[
+        int, _about("Size of the data above which writes that add to it are refused; 0 for no limit")
+    ] = 0
+    pending_writes: Annotated[int, _about("Writes waiting for their quorum")] = 0
+    watchers: Annotated[int, _about("Open watches on this node")] = 0
+    write_quorum: Annotated[int, _about("Followers that must acknowledge a write")]
+    takeover_quorum: Annotated[int, _about("Nodes whose promise a new leader needs, itself included")]
+    failures_survivable: Annotated[Tolerance | None, _about("Null until this node knows its cluster")] = None
+    disk_low: Annotated[bool, _about("Whether writes are refused because the disk is nearly full")]
+    lag: Annotated[Lag, _about("This node's replication lag")] = Lag()
+    members: Annotated[list[MemberStatus], _about("All members, as far as this node knows them")]
+    without_vote: Annotated[list[str], _about("On the leader: followers that respond and have no vote yet")]
+    followers: Annotated[list[FollowerStatus], _about("On the leader: its followers")]
+    link_problems: Annotated[list[str], _about("Why needed links are down")] = field(default_factory=list)
+    redis_nodes: Annotated[list[str], _about("Members that its Sentinel knows")] = field(default_factory=list)
+    storage: Annotated[str, _about("What this node found in its data directory at its start")] = ""
+    why_not_serving: Annotated[str | None, _about("Why `GET /health` fails; null if it does not")]
+    writable: Annotated[bool, _about("Whether it leads, with the followers and disk space for a write")] = False
+    rotation: Annotated[str | None, _about("`trusting` or `signing`, while the peer secret is rotated")] = None
+    release: Annotated[str | None, _about("The release of retinue")] = None
+    peer_protocol: Annotated[int | None, _about("The newest peer protocol that it speaks")] = None
+    time_ms: Annotated[int | None, _about("This node's clock, in milliseconds since 1970")] = None
+    disk_free_bytes: Annotated[int | None, _about("Free space on the disk of the data directory")] = None
+    certificate_expiry_s: Annotated[int | None, _about("Time until its certificate expires; null without TLS")] = None
+
+    @property
+    def is_shut_out(self) -> bool:
+        """Whether the node knows that it is no member. An earlier release reports only its removal."""
+        return bool(self.shut_out or self.removed)
+
+    @property
+    def own_url(self) -> str:
+        """The URL that the node advertises; empty if it is not among its members."""
+        return next((member.url for member in self.members if member.name == self.node), "")
+
+    @property
+    def own_label(self) -> str:
+        """The operator's name for the node, or else the cluster's."""
+        return next((member.label for member in self.members if member.name == self.node), "") or self.node
+
+    @property
+    def release_name(self) -> str:
+        """The release, for a sentence."""
+        return f"release {self.release}" if self.release else "an earlier release"
+
+
+class Probe(Struct, frozen=True):
+    """The result of connecting to one member."""
+
+    name: Annotated[str, _about("Its member name")]
+    peer_address: Annotated[str, _about("The host and port that were tried")]
+    problem: Annotated[str, _about("Why there can be no link; empty if nothing is known against one")]
+
+
+class Links(Struct, frozen=True):
+    """Whether a node reaches the peer ports of the others."""
+
+    links: Annotated[list[Probe], _about("One for each other member")]

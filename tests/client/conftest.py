@@ -1,0 +1,32 @@
+"""A leader of the test's own, its client, and the clock of locks."""
+
+import time
+from types import SimpleNamespace
+
+import pytest
+
+from retinue import Client
+
+
+@pytest.fixture
+def leader(start_leader):
+    return start_leader()
+
+
+@pytest.fixture
+def client(leader):
+    with Client(leader.http.url) as opened:
+        yield opened
+
+
+@pytest.fixture
+def pass_time(monkeypatch):
+    """Advances the clock of locks, so that a TTL can be too long for any stall of the machine."""
+    skipped_s = []
+
+    def now_s(*_):
+        return time.monotonic() + sum(skipped_s)
+
+    monkeypatch.setattr("retinue.client.deadlines.time", SimpleNamespace(monotonic=now_s, clock_gettime=now_s))
+    monkeypatch.setattr("retinue.client.lease.CHECK_S", 0.01)
+    return skipped_s.append

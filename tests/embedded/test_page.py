@@ -1,0 +1,20 @@
+"""The programs of docs/testing.md and the README. Its examples are tests themselves."""
+
+import re
+from pathlib import Path
+
+ROOT = Path(__file__).parents[2]
+
+
+def programs(page):
+    return re.findall(r"```python\n(.*?)```", (ROOT / page).read_text(encoding="utf-8"), re.DOTALL)
+
+
+def test_the_programs_run(tmp_path, monkeypatch, capsys):
+    first, excerpt, durable = programs("docs/testing.md")
+    assert programs("README.md") == [first]
+    assert excerpt in (ROOT / "examples/test_stale_read.py").read_text(encoding="utf-8")
+    monkeypatch.chdir(tmp_path)
+    exec(first + durable, {})
+    assert capsys.readouterr().out == "blue\n"
+    assert (tmp_path / "data/leader/retinue.db").is_file()

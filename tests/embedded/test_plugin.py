@@ -1,0 +1,128 @@
+"""The pytest plugin, in a new project that has the package installed from its wheel."""
+
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import zipfile
+from pathlib import Path
+
+import psutil
+import pytest
+from hatchling.builders.wheel import WheelBuilder
+
+from retinue.cluster import processes
+from tests.waiting import wait_until
+
+ROOT = Path(__file__).parents[2]
+
+
+@pytest.fixture(scope="module")
+def installed(tmp_path_factory):
+    """The wheel's metadata. The code stays that of the checkout, which is compiled already."""
+    folder = tmp_path_factory.mktemp("installed")
+    (wheel,) = WheelBuilder(str(ROOT)).build(directory=str(folder), versions=["standard"])
+    with zipfile.ZipFile(wheel) as opened:
+        assert "retinue/pytest_plugin.py" in opened.namelist()
+        opened.extractall(folder, [name for name in opened.namelist() if name.endswith(("METADATA", "points.txt"))])
+    return folder
+
+
+@pytest.fixture
+def run_pytest(installed, tmp_path):
+    (tmp_path / "tmp").mkdir()
+    environment = {name: text for name, text in os.environ.items() if not name.startswith("PYTEST_")}
+    environment |= {
+        "PYTHONPATH": str(installed),
+        "TMPDIR": str(tmp_path / "tmp"),
+        "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+    }
+
+    def start(*arguments):
+        # Of all installed plugins, only these entry points: the others would take a second.
+        command = [sys.executable, "-m", "pytest", "-p", "retinue", "-p", "xdist", "--strict-markers", *arguments]
+        options = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "start_new_session": True}
+        return subprocess.Popen(command, cwd=tmp_path, env=environment, text=True, **options)
+
+    yield start
+    wait_until(lambda: not list((tmp_path / "tmp").glob("retinue-*")), "no directory is left")
+
+
+SUITE = """
+import sys
+import pytest
+
+pids = []
+
+def test_nothing_heavy_is_imported():
+    ours = {name for name in sys.modules if name.startswith("retinue")}
+    assert ours == {"retinue", "retinue._moved", "retinue.pytest_plugin"}
+
+@pytest.mark.parametrize("attempt", range(3))
+def test_each_gets_an_empty_node(retinue_node, attempt):
+    pids.append(retinue_node.leader.pid)
+    assert len(set(pids)) == 1
+    retinue_node.client().put("a", attempt, if_absent=True)
+
+def test_fails(retinue_node):
+    retinue_node.leader.kill()
+    assert False
+
+@pytest.mark.retinue(3)
+def test_a_bad_marker(retinue_node):
+    pass
+
+@pytest.mark.retinue(value_limit_bytes=7)
+class TestMarked:
+    @pytest.mark.retinue(batch_limit=5)
+    def test_settings(self, retinue_node):
+        config = retinue_node.client().request("GET", "/config")
+        assert (config["value_limit_bytes"], config["batch_limit"]) == (7, 5)
+
+def test_after_the_kill(retinue_node):
+    assert retinue_node.client().get("a") is None
+"""
+
+
+def test_the_fixture_the_marker_and_the_logs(run_pytest, tmp_path):
+    (tmp_path / "test_suite.py").write_text(SUITE)
+    output, _ = run_pytest().communicate()
+    assert "1 failed, 6 passed, 1 error" in output
+    assert "The marker retinue takes keywords" in output
+    assert "Log of retinue_node: leader" in output
+    assert output.count("it bootstrapped the cluster") == 1, "only the log of the failed test"
+
+
+WAITING = """
+import pathlib, time
+
+def test_waits(retinue_node):
+    retinue_node.leader.pause()
+    pathlib.Path("ready").touch()
+    time.sleep(100)
+"""
+
+
+@pytest.mark.long(unless=["SIGINT-0"])
+@pytest.mark.parametrize("workers", [0, 2])
+@pytest.mark.parametrize("name", ["SIGINT", "SIGKILL"])
+def test_nothing_is_left_when_pytest_is_ended(run_pytest, tmp_path, name, workers):
+    (tmp_path / "test_waiting.py").write_text(WAITING)
+    with run_pytest("-n", str(workers)) as running:
+        wait_until((tmp_path / "ready").exists, "the test runs", 60)
+        descendants = psutil.Process(running.pid).children(recursive=True)
+        (os.killpg if name == "SIGINT" else os.kill)(running.pid, signal.Signals[name])
+        assert len(descendants) >= 2
+        wait_until(lambda: not any(map(processes.alive, descendants)), "no process is left", 60)
+        running.communicate()
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+def test_the_examples_pass_in_parallel_every_time(run_pytest, tmp_path):
+    for example in (ROOT / "examples").glob("test_*.py"):
+        shutil.copy(example, tmp_path)
+    for _ in range(20):
+        output, _ = run_pytest("-n", "4").communicate()
+        assert " 4 passed in " in output, output

@@ -1,0 +1,89 @@
+"""Puts with request ids share an entry, and each is still written once."""
+
+import pytest
+
+from retinue.core.entries import Change, Kind
+from retinue.core.events import Condition, Outcome, Reason
+from retinue.core.replica import Limits
+from retinue.node.writes.commands import Renewal
+from tests.core.cluster import Cluster, silent
+from tests.core.parts import F1, L, write
+from tests.node.writes.test_executor import QUORUM, TIMEOUT_MS, Harness
+
+
+def once(harness, key, request_id):
+    """A put as the HTTP server makes it: by the fast path, or else alone."""
+    results, fingerprint = [], Change(Kind.PUT, key, b"v").fingerprint()
+    if harness.executor.try_put_once(key, "v", 1, results.append, request_id, fingerprint):
+        return results
+    return harness.solo(key, request_id=request_id)
+
+
+def test_puts_share_an_entry_and_a_retry_gets_its_version():
+    harness = Harness(Cluster())
+    first, second, duplicate = once(harness, "a", "x"), once(harness, "b", "y"), once(harness, "a", "x")
+    harness.step()
+    retry, other = once(harness, "b", "y"), once(harness, "c", "y")
+    harness.step()
+    assert [(each[0].version, each[0].replayed) for each in (first, second, duplicate, retry)] == [
+        (1, False), (1, False), (1, True), (1, True)
+    ]  # fmt: skip
+    assert other[0].reason is Reason.REQUEST_ID_REUSED
+    assert harness.cluster[L].log.last == 1
+    assert harness.cluster[F1].log.request("y") == harness.cluster[L].log.request("y")
+
+
+def test_a_retry_waits_for_the_pending_entry():
+    harness = Harness(silent())
+    once(harness, "a", "x"), once(harness, "b", "y")
+    harness.step()
+    retry = once(harness, "b", "y")
+    harness.step()
+    assert not retry
+    harness.cluster.ack(QUORUM, 1)
+    harness.deliver()
+    assert (retry[0].outcome, retry[0].version) == (Outcome.COMMITTED, 1)
+
+
+def test_a_batch_is_refused_if_the_log_gets_one_of_its_ids_while_it_waits():
+    harness = Harness(Cluster())
+    results = once(harness, "a", "x")
+    harness.cluster.propose(write(1, "a", request_id="x"))
+    harness.step()
+    assert (results[0].outcome, results[0].reason) == (Outcome.NOT_WRITTEN, Reason.RECOVERING)
+    assert harness.cluster[L].log.last == 1
+
+
+@pytest.mark.parametrize("speaks", [False, None])
+def test_no_entry_is_shared_while_a_member_may_run_an_earlier_release(speaks):
+    harness = Harness(silent())
+    harness.speaks = speaks
+    once(harness, "a", "x"), once(harness, "b", "y")
+    harness.solo("c", request_id="z", fingerprint=7)
+    harness.step()
+    ids = [entry.request_id for entry in harness.cluster[L].log.above.values()]
+    assert ids == ["x", "y", "z" if speaks is False else " z 7"]
+
+
+def test_the_number_of_retained_ids_is_bounded_by_forgetting_whole_versions():
+    harness = Harness(Cluster(limits=Limits(retention=3)))
+    for keys in "ab", "cd":
+        for key in keys:
+            once(harness, key, key)
+        harness.step()
+    harness.cluster[L].compact(None, disk_low=False)
+    assert list(harness.cluster[L].log.requests) == ["c", "d"]
+
+
+def test_a_renewal_keeps_the_value_and_its_retry_keeps_the_first_expiry():
+    harness, results = Harness(Cluster()), []
+    harness.solo("k", value=b"kept")
+    for key, request_id, expires_ms in ("k", "x", 10**6), ("k", "x", 10**7), ("absent", "y", 10**6):
+        harness.step()
+        changes, conditions = [Change(Kind.PUT, key, expires_ms=expires_ms)], [(key, Condition(present=True))]
+        options = {"conditions": conditions, "request_id": request_id, "fingerprint": 1}
+        harness.submit(Renewal(changes, results.append, 0, harness.now_ms + TIMEOUT_MS, **options))
+    harness.step()
+    assert [(each.reason, each.version) for each in results] == [(Reason.OK, 2), (Reason.OK, 2), (Reason.NOT_FOUND, 0)]
+    row = harness.cluster[L].read_committed("k")
+    assert (row.value, row.expires_ms) == (b"kept", 10**6)
