@@ -155,6 +155,30 @@ def a_wrong_address_changes_nothing(replica):
     return outcomes == [Outcome.NOT_WRITTEN, Outcome.COMMITTED] and not cluster.leading().progress
 
 
+def adds_a_node_that_waited(replica, fault):
+    """Whether a node is added to which this happens after it has caught up, while its entry waits for the cover."""
+    cluster = Growing(2, 1, replica)
+    cluster.hold_appends(F1, F2)
+    cluster.propose(write(9))
+    cluster.add(2, F3, 2, timeout_ms=3000)
+    assert cluster.leading().reconfiguration.change.version == 0
+    fault(cluster)
+    cluster.release()
+    cluster.advance(100, 35)
+    cluster.assert_committed(9)
+    return cluster.result(2).outcome is not Outcome.NOT_WRITTEN
+
+
+@catches("adds-lost-node")
+def a_lost_node_is_not_added(replica):
+    faults = [
+        lambda cluster: cluster.restart(F3),
+        lambda cluster: cluster.stop(F3),
+        lambda cluster: cluster.replace(F3),
+    ]
+    return [adds_a_node_that_waited(replica, fault) for fault in faults] == [True, False, False]
+
+
 # --- take-overs ---
 
 
@@ -442,6 +466,19 @@ def test_an_accepted_loss_admits_several_replacements_at_once():
     cluster.advance(100, 5)
     cluster.assert_committed(2, 3, 4, 70)
     assert [each.url for each in cluster[F1].trusted_configuration.roster.values()] == ["", "", *lost]
+
+
+def test_an_accepted_loss_does_not_wait_for_a_lost_node_whose_addition_is_undecided():
+    cluster = Growing(3, 2)
+    cluster.hold_appends(F1, F2, F3)
+    cluster.add(2, F4, 2)
+    assert cluster.leading().reconfiguration.pending
+    cluster.stop(F4)
+    cluster.replace(F2, F3)
+    cluster.release()
+    cluster.promote(L, accept_loss=True, within=100)
+    cluster.advance(100, 5)
+    cluster.assert_committed(70)
 
 
 def test_a_new_disk_of_an_added_member_leads_in_no_epoch_of_its_old_one():

@@ -4,7 +4,8 @@ One configuration entry adds or removes one member. `Reconfiguration` proposes i
 needs the write quorum of the old roster and of the new one. Around that entry:
 
 * *Copy first.* A new member is only in the leader's memory until it has caught up, so a wrong address changes nothing.
-* *Cover.* The entry gets its version when the write quorum of the new roster holds all that was assigned before.
+* *Cover.* The entry gets its version when the write quorum of the new roster holds all that was assigned before,
+  and only while a new member is still there: without it, the new roster would tolerate one loss fewer.
 * *Propagate.* The change is reported when that quorum trusts the entry. Then no take-over needs the old roster.
 
 A replacement keeps the name. The leader dials the new location, and treats the node there like a new disk: the entry
@@ -170,6 +171,16 @@ class MemberChanges:
     def has_caught_up(self, newcomer: Newcomer) -> bool:
         """Whether a node may be added now."""
         return newcomer.progress.has_caught_up
+
+    def reaches_added(self, configuration: Configuration) -> bool:
+        """Whether a member that no entry has added yet is still linked, with the disk that the configuration names."""
+        reconfiguration, membership = self.reconfiguration, self.leadership.replica.membership
+        known = membership.others_in([reconfiguration.trusted, *reconfiguration.pending.values()])
+        added = reconfiguration.followers_in(configuration).difference(known)
+        return all(
+            each.linked and not each.silent and each.node_id == configuration.members[each.name]
+            for each in map(self.leadership.progress.__getitem__, added)
+        )
 
     def _voters(self) -> list[Progress]:
         return list(filter(_votes, self.reconfiguration.followers))

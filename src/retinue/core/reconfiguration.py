@@ -209,7 +209,7 @@ class Reconfiguration:
             self._admit_first()
             if self.change is None and self.members.is_busy:
                 self.members.advance()
-        elif not change.version and self._covered(change):
+        elif not change.version and self._covered(change) and self.members.reaches_added(change.configuration):
             value = msgspec.json.encode(change.configuration)
             change.version = leadership.log.last + 1
             self.pending[change.version] = change.configuration

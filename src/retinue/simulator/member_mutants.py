@@ -83,6 +83,12 @@ class _AddsBeforeCopy(MemberChanges):
         return True
 
 
+@mutant("a new member is still there when its entry gets a version", draw_members)
+class _AddsLostNode(MemberChanges):
+    def reaches_added(self, configuration: Configuration) -> bool:
+        return True
+
+
 @mutant("an added member votes before it knows of its entry", draw_members)
 class _NewcomerMustKnow(Takeover):
     def _added(self, voters: Mapping[str, Promise]) -> dict[str, Promise]:
