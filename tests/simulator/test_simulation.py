@@ -10,6 +10,7 @@ import random
 import msgspec
 import pytest
 
+from retinue.core.messages import Confirm
 from retinue.simulator import command as simulate_command
 from retinue.simulator.faults import draw_rolled_back
 from retinue.simulator.member_faults import draw_members
@@ -25,7 +26,7 @@ MUTANT_SEEDS = 400
 
 KILLED_BY = {
     "acknowledges-before-durable": 7,
-    "any-disk-votes": 102,
+    "any-disk-votes": 61,
     "batches-break": 8,
     "conditions-on-pending": 0,
     "damage-unnoticed": 2,
@@ -50,7 +51,7 @@ KILLED_BY = {
     "overtakes-readers": 4,
     "pipelines-overlap": 13,
     "promise-not-durable": 12,
-    "reads-before-recovery": 11,
+    "reads-before-recovery": 12,
     "reads-give-no-token": 4,
     "reads-past-closed-batch": 1,
     "refused-retry-is-definite": 2,
@@ -128,6 +129,23 @@ def test_a_first_leader_that_is_removed_or_wiped_leaves_one_cluster(seed: int, v
     simulation = Simulation(seed, plan=draw_members(random.Random(f"plan {seed}")))
     assert not simulation.run().violations
     assert simulation.oracle.verdicts["leader"] == verdict
+
+
+def test_a_request_does_not_reach_a_process_that_started_after_its_link_was_opened() -> None:
+    """An old disk would acknowledge for the new one, without the handshake that every real link has."""
+    simulation = Simulation(0, tracing=True)
+    cluster = simulation.cluster
+    for name in cluster.nodes:
+        cluster.start(name)
+    cluster.time.run_until(1000)
+    assert ("leader", "follower1") in cluster.network.links
+    cluster.nodes["leader"].pause()  # so that it does not dial again
+    cluster.kill("follower1")
+    cluster.start("follower1")
+    for name in "follower1", "follower2":
+        cluster.network.send("leader", name, Confirm(1, 777))
+    cluster.time.run_until(1100)
+    assert {line.split()[1] for line in cluster.time.trace if "Confirm(epoch=1, round=777)" in line} == {"follower2"}
 
 
 @pytest.mark.long(unless=["6618"])

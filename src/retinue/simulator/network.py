@@ -1,9 +1,10 @@
 """The simulated network: messages between nodes, and client calls.
 
 A message needs a link: requests use the link that the sender dialed, responses the link that the receiver dialed. A
-message reaches only the process that it was sent to, never a later incarnation. A response is lost when its link goes
-down, because the node that closed the link is the one that would have read it. A request may still be read by the other
-side after a new link is up. In a partition a message is lost, or delayed until it can get through, which may take long.
+message reaches only the process at the other end of its link, never a later incarnation. A response is lost when its
+link goes down, because the node that closed the link is the one that would have read it. A request may still be read by
+the other side after a new link is up. In a partition a message is lost, or delayed until it can get through, which may
+take long.
 """
 
 from __future__ import annotations
@@ -171,7 +172,8 @@ class SimulatedNetwork:
         network_faults, random = self.network_faults, self.time.random.random
         if network_faults.loss and random() < network_faults.loss:
             return
-        route = (sender, to, self.nodes[to].incarnation, None if is_request else link, message)
+        incarnation = link.incarnation if is_request else self.nodes[to].incarnation
+        route = (sender, to, incarnation, None if is_request else link, message)
         low, high = network_faults.latency_ms
         latency = low + (high - low) * random()
         if network_faults.straggler and random() < network_faults.straggler:
