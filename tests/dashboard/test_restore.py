@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from contextlib import closing
 from typing import Any
 
 import pytest
 
+from retinue.client.pool import Pools
 from retinue.cluster.ports import free_ports
-from retinue.dashboard.restore import GRACE_S
+from retinue.dashboard import restore
+from retinue.dashboard.nodes import PolledNodes
+from retinue.dashboard.restore import GRACE_S, ConfigRestorer
+from retinue.dashboard.writes import Writes
 from tests.dashboard.conftest import Live
 from tests.dashboard.test_process import dashboard
 from tests.dashboard.watching import Watching
 from tests.serving import Client
-from tests.waiting import wait_until
+from tests.waiting import in_loop, wait_until
 
 STORY = {"write_quorum": 1, "max_delay_ms": 50, "links": {"follower1": {"min_ms": 5, "max_ms": 20}}}
 OTHER_STORY = {"write_quorum": 3, "max_delay_ms": 100}
@@ -75,6 +80,25 @@ def test_a_hidden_page_gets_its_config_back_on_resume(live: Live) -> None:
     with closing(Watching(live.record.port, live.record.token, resumes=True)):
         assert current_config(live) == played
     wait_until(lambda: current_config(live) == original, "it has gone for good")
+
+
+@in_loop
+async def test_a_restore_that_falls_due_during_a_resume_does_not_undo_it(start_leader, monkeypatch) -> None:
+    monkeypatch.setattr(restore, "GRACE_S", -1)
+    monkeypatch.setattr(restore, "POLL_S", 0)
+    leader, is_open = start_leader(), False
+    with closing(Pools("")) as pools:
+        nodes = PolledNodes(pools, {"leader": leader.http.url})
+        await nodes.poll()
+        restorer = ConfigRestorer(Writes(pools, nodes))
+        (await restorer.change(b'{"max_delay_ms": 50}', {"content-type": "application/json"})).checked()
+        await restorer.restore()
+        running = asyncio.create_task(restorer.run(lambda: is_open))
+        await restorer.resume()
+        is_open = True
+        response = await restorer.change(b"{}", {"content-type": "application/json"})  # queues behind the restore
+        running.cancel()
+    assert response.json_object["max_delay_ms"] == 50
 
 
 def test_a_quorum_that_cannot_be_changed_now_is_restored_later(healed: Live) -> None:

@@ -50,15 +50,14 @@ class ConfigRestorer:
             idle_s = 0 if watched() else idle_s + POLL_S
             if idle_s > GRACE_S:
                 with suppress(RetinueError):  # Without a leader or a quorum, retry later.
-                    await self.restore()
+                    async with self._lock:
+                        if not watched():  # A page may have resumed while the lock was held.
+                            await self._restore()
 
     async def restore(self) -> None:
         """Restore the config, if pages have changed it. Raises `RetinueError`."""
         async with self._lock:
-            if self._original is not None:
-                self._last_set = self._last_set or await self._read()
-                await self._write(self._original)
-                self._original = None
+            await self._restore()
 
     async def resume(self) -> None:
         """Reapply the config of a hidden page that resumes its story, unless another page has changed it since."""
@@ -68,6 +67,12 @@ class ConfigRestorer:
                     self._original = self._original or await self._read()
                     await self._write(self._last_set)
                     self._last_set = None
+
+    async def _restore(self) -> None:
+        if self._original is not None:
+            self._last_set = self._last_set or await self._read()
+            await self._write(self._original)
+            self._original = None
 
     async def _read(self) -> Mapping[str, Any]:
         """Read the current config, which only the leader knows. An empty patch is not sent on to other nodes."""
