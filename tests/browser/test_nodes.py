@@ -70,6 +70,7 @@ def test_without_the_token_of_the_dashboard_a_page_offers_no_changes(tmp_path: P
             expect(page.locator("#source")).to_have_text("live, 2 processes on this machine")
             expect(page.locator("#followers button").first).to_be_visible()
             assert "token" not in page.url
+            page.close()  # It would reconnect to the stopped dashboard, which logs an error.
         finally:
             process.stop(tmp_path)
 
@@ -81,3 +82,4 @@ def test_the_page_follows_a_member_change(tmp_path: Path, open_page: OpenPage) -
         cluster.request("leader", "DELETE", "/members/follower1", timeout_s=15).checked()
         expect(reader.page.locator("#followers h2")).to_have_text(["follower 2", "follower 3"])
         expect(reader.page.locator("#source")).to_have_text("live, 3 nodes")
+        reader.page.close()  # It would reconnect to the stopped leader, which logs an error.
