@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import re
-from contextlib import closing
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 
 import msgspec
 import pytest
@@ -27,6 +28,18 @@ def place(key: str) -> int:
 
 def marked(bits: str) -> set[int]:
     return {number for number, bit in enumerate(f"{int(bits, 16):0128b}") if bit == "1"}
+
+
+@contextmanager
+def held_back(live: Live, *names: str) -> Iterator[None]:
+    """These followers drop the leader's writes until the block ends."""
+    try:
+        for name in names:
+            live.cluster.request(name, "PATCH", "/config", {"held_back": True}).checked()
+        yield
+    finally:
+        for name in names:
+            live.cluster.request(name, "PATCH", "/config", {"held_back": False}).checked()
 
 
 def test_the_load_paints_a_picture_at_its_rate(healed: Live) -> None:
@@ -92,15 +105,16 @@ async def test_writes_may_complete_while_a_new_leader_is_checked(live: Live) -> 
 
 def test_a_write_lost_with_its_only_replicas_is_reported(healed: Live) -> None:
     """The story "Fire": the write quorum is 1, and the one follower that is near dies with the leader."""
-    healed("PATCH", "/config", {"write_quorum": 1, "min_delay_ms": 800, "max_delay_ms": 1000}).checked()
-    healed("PATCH", "/config", {"links": {"follower1": {"min_ms": 0, "max_ms": 1}}}).checked()
     key = "canvas/7,3"
-    with healed.watching() as page:
+    with healed.watching() as page:  # Without a viewer, the dashboard would restore the config.
+        healed("PATCH", "/config", {"write_quorum": 1, "min_delay_ms": 800, "max_delay_ms": 1000}).checked()
+        healed("PATCH", "/config", {"links": {"follower1": {"min_ms": 0, "max_ms": 1}}}).checked()
         page.until(lambda tick: tick["config"]["write_quorum"] == 1)
-        assert healed("PUT", f"/kv/{key}", {"value": 3}).json_object["acks"] == 1
-        for name in ("leader", "follower1"):
-            healed.action(name, "kill")
-        refusal = healed("POST", "/nodes/follower3/promote")
+        with held_back(healed, "follower2", "follower3"):  # The kills may take longer than the delay.
+            assert healed("PUT", f"/kv/{key}", {"value": 3}).json_object["acks"] == 1
+            for name in ("leader", "follower1"):
+                healed.action(name, "kill")
+            refusal = healed("POST", "/nodes/follower3/promote")
         assert refusal.status >= 400
         assert "accept" in refusal.json_object["detail"]
         healed.action("follower3", "promote", accept_loss=True)
