@@ -10,7 +10,7 @@ import pytest
 
 from retinue.errors import ClusterError
 from retinue.lab.experiments.contract import Run
-from retinue.lab.experiments.throughput import MAX_VIRTUAL_REQUESTS, LoadSample, Throughput, ThroughputSettings
+from retinue.lab.experiments.throughput import KEYS, MAX_VIRTUAL_REQUESTS, LoadSample, Throughput, ThroughputSettings
 from retinue.lab.reports.figures import png
 from retinue.lab.results import NO, YES
 from retinue.lab.targets.contract import Target, Unsuitable
@@ -122,7 +122,7 @@ def test_clients_whose_connection_breaks_are_counted() -> None:
         where = {"dialect": "set", "write_quorum": 1}
         async with (
             rude_server(response) as follower,
-            rude_server(*[response] * 250, None) as leader,
+            rude_server(*[response] * KEYS, None) as leader,  # It breaks while the keys are filled.
             open_target(Where(url=leader.url, followers=(follower.url,), **where), settings) as target,  # type: ignore[arg-type]
         ):
             return await measured(target, settings)
