@@ -7,6 +7,8 @@ import json
 import signal
 import subprocess
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 
 import psutil
@@ -18,6 +20,7 @@ from retinue.errors import ClusterError
 from retinue.lab.loss import Successor
 from retinue.lab.options import ENGINES, PROMOTING, Delivery, ExperimentSettings
 from retinue.lab.targets.engines import etcd, postgres, valkey
+from retinue.lab.targets.redis import info
 from retinue.lab.theory import delay_dist, latency_dist
 from tests.lab.engines import started
 from tests.waiting import in_loop, until, wait_until
@@ -176,7 +179,9 @@ def test_etcd_lets_no_member_lead_that_lacks_a_write(capsys: pytest.CaptureFixtu
 async def test_all_replicas_of_valkey_follow_from_the_beginning(tmp_path, monkeypatch, confirm_ms):
     monkeypatch.setattr(valkey, "CONFIRM_MS", confirm_ms)
     async with started(valkey.cluster(ExperimentSettings(followers=5, memory=True), tmp_path)) as target:
-        written = await target.write("key", "value", 5, timeout_ms=400)
+        for replica in target.nodes[1:]:  # Only the command stream brings a message, and it may start a second late.
+            assert "cmdstat_publish" in await info(target._readers[replica], "commandstats")
+        written = await target.write("key", "value", 5)
         assert written.outcome is Outcome.COMMITTED, written.detail
 
 
@@ -203,6 +208,16 @@ async def test_all_standbys_of_postgresql_can_be_read_from_the_beginning(
         assert [await target.dump(node) for node in target.nodes] == [{}, {}, {}]
 
 
+@contextmanager
+def paused(pid: int) -> Iterator[None]:
+    process = psutil.Process(pid)
+    process.suspend()
+    try:
+        yield
+    finally:
+        process.resume()
+
+
 @in_loop
 async def test_writes_of_postgresql_wait_for_a_quorum_of_standbys(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -211,13 +226,16 @@ async def test_writes_of_postgresql_wait_for_a_quorum_of_standbys(
     settings = ExperimentSettings(followers=2, memory=True, distances_ms=(0, 400), delivery=Delivery.IN_ORDER)
     async with started(postgres.cluster(settings, tmp_path)) as target:
         await target.simulate(settings.conditions)
-        for quorum, least_ms, most_ms in ((1, 0, 400), (2, 400, 5000), (1, 0, 400)):
+        ((receiver,),) = await target.execute("replica2", "SELECT pid FROM pg_stat_wal_receiver")
+        for quorum, least_ms in ((1, 0), (2, 400), (1, 0)):
             await target.set_quorum(quorum)
-            written = await target.write("key", f"value {quorum}")
+            with paused(receiver) if quorum == 1 else nullcontext():
+                written = await target.write("key", f"value {quorum}")
             assert written.outcome is Outcome.COMMITTED
-            assert least_ms <= written.latency_ms < most_ms
+            assert least_ms <= written.latency_ms < 5000
         await target.set_quorum(2)
-        late = await target.write("key", "kept", timeout_ms=300)
+        with paused(receiver):
+            late = await target.write("key", "kept", timeout_ms=300)
         assert late.outcome is Outcome.UNKNOWN
         assert "the primary keeps it" in late.detail
         assert (await target.dump("primary"))["key"].value == "kept"
