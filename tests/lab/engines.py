@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import socket
 import statistics
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -32,6 +33,12 @@ async def started(engine: AbstractAsyncContextManager[T]) -> AsyncIterator[T]:
         except ProgramMissing as error:
             pytest.skip(error.detail)
         yield running
+
+
+def listens(port: int) -> bool:
+    """Whether a server accepts connections. A probe that binds the port could take it from a server that starts."""
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
 def at_distances(distances_ms: Sequence[tuple[float, float]]) -> Network:

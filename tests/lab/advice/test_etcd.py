@@ -12,13 +12,13 @@ import pytest
 
 from retinue import cli
 from retinue.client.exchange import parse_address, tls_context
-from retinue.cluster.ports import free_ports, taken_port
+from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError, SettingsError, Unauthorized
 from retinue.lab.advice.quorums import advise, table_of
 from retinue.lab.targets.engines import etcd
 from retinue.lab.targets.engines.etcd import EtcdServers, Gateway, in_base64
 from retinue.lab.targets.engines.programs import program
-from tests.lab.engines import NOISE_MS, at_distances, errors_ms, started
+from tests.lab.engines import NOISE_MS, at_distances, errors_ms, listens, started
 from tests.waiting import in_loop, until
 
 DISTANCES_MS = [(80, 90), (0, 2), (90, 95), (40, 50)]
@@ -126,7 +126,7 @@ async def test_a_member_that_wants_a_certificate_gets_that_of_etcdctl(
         options |= {"initial-cluster": f"default={peer_url}", "client-cert-auth": "true", "peer-auto-tls": "true"}
         options |= {"cert-file": file, "key-file": key, "trusted-ca-file": file}
         servers.launch("tls", [await program("etcd"), *(f"--{name}={value}" for name, value in options.items())])
-        await until(lambda: taken_port("127.0.0.1", [client]), "the member listens")
+        await until(lambda: listens(client), "the member listens")
 
         monkeypatch.setenv("ETCDCTL_CACERT", file)
         tls_context.cache_clear()

@@ -9,12 +9,13 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from retinue.cluster.ports import free_ports, taken_port
+from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError
 from retinue.lab.advice.probes import postgresql
 from retinue.lab.advice.quorums import advise, summary_of
 from retinue.lab.targets.engines.postgres import PostgresServers, connect, execute
 from retinue.lab.targets.engines.programs import ProgramMissing
+from tests.lab.engines import listens
 from tests.waiting import in_loop, until
 
 ALL = "ANY 1 (replica1, replica2)"
@@ -90,7 +91,7 @@ async def test_the_clients_of_a_pooler_inherit_nothing(servers):
         f"auth_file = {servers.folder / 'users'}\npool_mode = transaction\ndefault_pool_size = 1\n"
     )
     servers.launch("pgbouncer", [pgbouncer, servers.folder / "pool.ini"])
-    await until(lambda: taken_port("127.0.0.1", [port]), "PgBouncer listens")
+    await until(lambda: listens(port), "PgBouncer listens")
     pooled = servers.address(port=port)
     session = "SELECT pg_backend_pid(), array_agg(name || setting), (SELECT count(*) FROM pg_prepared_statements)"
     before = await sql(pooled, f"{session} FROM pg_settings")

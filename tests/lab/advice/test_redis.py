@@ -11,14 +11,14 @@ import pytest
 
 from retinue import cli
 from retinue.client.exchange import tls_context
-from retinue.cluster.ports import free_ports, taken_port
+from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError, SettingsError, Unauthorized
 from retinue.lab.advice.quorums import advise, summary_of
 from retinue.lab.targets.engines.programs import program
 from retinue.lab.targets.engines.valkey import ValkeyServers
 from retinue.lab.targets.redis import RedisConnection
 from retinue.lab.targets.redis import info as read_info
-from tests.lab.engines import NOISE_MS, at_distances, errors_ms, started
+from tests.lab.engines import NOISE_MS, at_distances, errors_ms, listens, started
 from tests.waiting import in_loop, until
 
 DISTANCES_MS = [(70, 80), (0, 2), (30, 40)]
@@ -36,8 +36,14 @@ async def command(port: int, *words: str) -> object:
 
 
 async def info(port: int) -> dict[str, str]:
+    """The server's `INFO`, once it has noticed that all other clients have gone."""
+
+    async def is_alone() -> bool:
+        return (await read_info(connection, "clients"))["connected_clients"] == "1"
+
     connection = await RedisConnection.dial("127.0.0.1", port)
     try:
+        await until(is_alone, "the other connections are closed")
         return await read_info(connection, "everything")
     finally:
         connection.close()
@@ -177,7 +183,7 @@ async def test_the_disk_limits_rights_and_sentinels_are_explained(server):
         configuration = servers.folder / "sentinel.conf"
         configuration.write_text(f"bind 127.0.0.1\nport {sentinel}\nsentinel monitor main 127.0.0.1 {port} 1\n")
         servers.launch("sentinel", [await program(server), configuration, "--sentinel"])
-        await until(lambda: taken_port("127.0.0.1", [sentinel]), "the Sentinel listens")
+        await until(lambda: listens(sentinel), "the Sentinel listens")
         with pytest.raises(ClusterError, match=f"is a Sentinel: give the address of a primary, {url}"):
             await advise(f"redis://127.0.0.1:{sentinel}", 1)
 
@@ -188,7 +194,7 @@ async def test_a_password_that_the_server_echoes_is_not_shown():
         (port,) = free_ports(1)
         options = ["--bind", "127.0.0.1", "--port", port, "--rename-command", "AUTH", "LOGIN"]
         servers.launch("renamed", [await program("valkey-server"), *options, "--dir", servers.folder])
-        await until(lambda: taken_port("127.0.0.1", [port]), "the server listens")
+        await until(lambda: listens(port), "the server listens")
         with pytest.raises(Unauthorized, match="unknown command") as refused:
             await advise(f"redis://:{'SECRET' * 40}@127.0.0.1:{port}", 1)
     assert "SECRET" not in refused.value.detail
