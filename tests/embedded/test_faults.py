@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import signal
 import subprocess
 
 import psutil
@@ -160,6 +161,16 @@ def test_a_wait_in_vain_says_why_with_the_logs(retinue_cluster):
     with pytest.raises(ClusterError, match=r"(?s)leader leads, but takes no writes.*Log of follower2:.*serves http"):
         cluster.wait_for_leader(0.1)
     assert cluster.url == leader.url
+
+
+def test_a_wait_reports_a_crash_at_once_and_only_once(retinue_node):
+    cluster, node = retinue_node, retinue_node.leader
+    os.kill(node.pid, signal.SIGUSR2)  # fatal, and not one of the faults
+    wait_until(lambda: not node.is_running, "the node has crashed")
+    with pytest.raises(ClusterError, match=r"(?s)^leader has exited: .*Log of leader:"):
+        cluster.wait_for_leader()
+    with pytest.raises(ClusterError, match="No node leads"):
+        cluster.wait_for_leader(0)
 
 
 def test_a_reset_leaves_nothing_but_the_processes(retinue_cluster):

@@ -29,10 +29,12 @@ from retinue.cluster.ports import release_ports, reserve_ports
 from retinue.cluster.supervisor import STOP_TIMEOUT_S
 from retinue.embedded import program
 from retinue.embedded.options import ClusterArguments
-from retinue.errors import ClusterError
+from retinue.errors import EXIT_DONE, ClusterError
 from retinue.settings import PREFIX, RESP_PORT_OFFSET
 
 _RESET_TIMEOUT_S = 3.0
+_INTENDED_EXITS = (EXIT_DONE, -signal.SIGTERM, -signal.SIGKILL, -program.RESET_SIGNAL, None)
+"""The exit codes of a node that was stopped, killed or reset. They are all `None` if the program ignores SIGCHLD."""
 
 T = TypeVar("T")
 
@@ -71,6 +73,7 @@ class ChildCluster(Cluster):
         self.has_ended = False
         self._launching = threading.Lock()
         self._owner = os.getpid()
+        self._unreported: dict[str, psutil.Process] = {}
         self.is_temporary = options.directory is None
         place = options.directory or Path(tempfile.gettempdir(), f"retinue-{secrets.token_hex(8)}")
         super().__init__(place, ports, options.settings)
@@ -163,6 +166,20 @@ class ChildCluster(Cluster):
         """An error with the logs of these nodes."""
         return ClusterError("\n\n".join([message, *(f"Log of {name}:\n{self.log(name)}" for name in names)]))
 
+    def unreported_crashes(self) -> list[str]:
+        """The nodes that have exited by themselves, and were in no `exit_failure` since."""
+        return [
+            name
+            for name, process in self._unreported.copy().items()
+            if name in self.names and _has_crashed(process) and not self.running(name)  # A subcommand may restart it.
+        ]
+
+    def exit_failure(self, names: Sequence[str]) -> ClusterError:
+        """An error that says why these nodes have exited."""
+        for name in names:
+            self._unreported.pop(name, None)
+        return self.failure(f"{names[0]} has exited: {self.last_words(names[0]).removeprefix('retinue: ')}", names)
+
     def _command(self) -> list[str]:
         return program.command()
 
@@ -192,7 +209,7 @@ class ChildCluster(Cluster):
         for key, earlier in list(self._children.items()):
             if not processes.alive(earlier):
                 self._keeper.release(self._children.pop(key))
-        process = super()._spawn(name)
+        process = self._unreported[name] = super()._spawn(name)
         self._keeper.keep(process)
         return process
 
@@ -203,6 +220,12 @@ class ChildCluster(Cluster):
             has_children = bool(self._children)
         if has_children:
             self.stop(timeout_s=0 if self.is_temporary else STOP_TIMEOUT_S)
+
+
+def _has_crashed(process: psutil.Process) -> bool:
+    with suppress(psutil.TimeoutExpired):
+        return process.wait(0) not in _INTENDED_EXITS
+    return False
 
 
 def _is_active(process: psutil.Process) -> bool:

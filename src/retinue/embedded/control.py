@@ -48,7 +48,7 @@ class ControlledCluster(ChildCluster):
         quorum = self._leader_settings.write_quorum
         if self.wait_for_leader().write_quorum != quorum:
             self.configure({"write_quorum": quorum})
-        self.wait_for_replication()
+        self._wait_for_all()
 
     def reset(self) -> None:
         """Replace the cluster by a new one in the same processes, as far as they still run."""
@@ -62,7 +62,7 @@ class ControlledCluster(ChildCluster):
             for name in names:
                 self.resume(name)
             self._wait_for_ports(names)
-        self.wait_for_replication()
+        self._wait_for_all()
 
     def configure(self, changes: Mapping[str, Any]) -> None:
         """Change the write quorum and the simulated network. Raises a node's refusal; then nothing has changed."""
@@ -200,21 +200,34 @@ class ControlledCluster(ChildCluster):
         if is_expected and self._network.get("loss") != 1:
             self.wait_for_replication()
 
+    def _wait_for_all(self) -> None:
+        """Wait for replication, which does not miss a follower that has exited."""
+        self.wait_for_replication()
+        self._check_running(self.names)
+
+    def _check_running(self, names: Sequence[str]) -> None:
+        if gone := [name for name in names if not self.running(name)]:
+            raise self.exit_failure(gone)
+
     def _wait_for_ports(self, names: Sequence[str]) -> None:
         def why_not() -> str:
-            if gone := [name for name in names if not self.running(name)]:
-                raise self.failure(f"{gone[0]} has exited: {self.last_words(gone[0]).removeprefix('retinue: ')}", gone)
+            self._check_running(names)
             return next(filter(None, map(self._why_not_listening, names)), "")
 
         self._wait(why_not, names)
 
     def _wait(self, why_not: Callable[[], str], names: Sequence[str], timeout_s: float = START_TIMEOUT_S) -> None:
-        """Poll until `why_not` returns "", at first often. The error has its last reason, and these nodes' logs."""
+        """Poll until `why_not` returns "", at first often. The error has its last reason, and these nodes' logs.
+
+        A crash may be why it waits, so each crash ends one wait. A later one can then wait for the other nodes.
+        """
         started_s = time.monotonic()
         while reason := why_not():
             waited_s = time.monotonic() - started_s
             if self.has_ended:
                 raise ClusterError("The LocalCluster was stopped meanwhile.")
+            if crashed := self.unreported_crashes():
+                raise self.exit_failure(crashed)
             if waited_s >= timeout_s:
                 raise self.failure(f"After {timeout_s:g} s: {reason}", names)
             time.sleep(min(max(waited_s / 8, _MIN_POLL_S), _MAX_POLL_S))
