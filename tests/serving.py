@@ -15,7 +15,7 @@ from msgspec import structs
 
 from retinue.client.blocking import Connections
 from retinue.client.exchange import Request, Response, encoded, parse_address
-from retinue.cluster.ports import free_ports
+from retinue.cluster.ports import free_ports, release_ports, reserve_ports
 from retinue.core.entries import Change, Kind
 from retinue.errors import RetinueError
 from retinue.http.requests import NodeRequest
@@ -35,11 +35,15 @@ Reply = Response
 
 def ports_in_a_row(count: int) -> int:
     """The first of `count` free ports in a row."""
-    for _ in range(100):
-        ports = free_ports(count)
-        if ports == list(range(ports[0], ports[0] + count)):
-            return ports[0]
-    raise AssertionError("no free ports in a row")
+    held, row = reserve_ports(count), []
+    try:
+        # Earlier tests have shuffled the ports. If none are in a row any more, this ends in a new block.
+        while not (firsts := [port for port in held if set(held).issuperset(range(port, port + count))]):
+            held += reserve_ports(1)
+        row = list(range(firsts[0], firsts[0] + count))
+        return row[0]
+    finally:
+        release_ports([port for port in held if port not in row] + row)
 
 
 class Headers(dict[str, str]):
