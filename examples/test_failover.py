@@ -1,5 +1,7 @@
 """An application on redis-py's Sentinel keeps its data, and goes on, when the leader dies."""
 
+from contextlib import closing
+
 import redis
 from redis.backoff import ConstantBackoff, NoBackoff
 from redis.retry import Retry
@@ -16,12 +18,16 @@ class Sessions:
         """Each attempt asks the Sentinels for the leader again."""
         return self.retry.call_with_retry(lambda: self.leader.execute_command(*command), lambda error: None)
 
+    def close(self):
+        for client in (self.leader, *self.sentinel.sentinels):
+            client.close()
+
 
 def test_a_session_survives_a_failover(retinue_cluster):
-    sessions = Sessions(retinue_cluster.sentinels)
-    sessions.call("SET", "session:1", "alice")
+    with closing(Sessions(retinue_cluster.sentinels)) as sessions:
+        sessions.call("SET", "session:1", "alice")
 
-    retinue_cluster.leader.kill()
+        retinue_cluster.leader.kill()
 
-    sessions.call("SET", "session:2", "bob")
-    assert sessions.call("MGET", "session:1", "session:2") == ["alice", "bob"]
+        sessions.call("SET", "session:2", "bob")
+        assert sessions.call("MGET", "session:1", "session:2") == ["alice", "bob"]

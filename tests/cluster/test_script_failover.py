@@ -27,7 +27,7 @@ def test_a_lock_and_a_rate_limit_survive_a_failover(retinue_cluster: LocalCluste
     url = f"redis+sentinel://{','.join([f'{host}:{port}' for host, port in nodes])}/mymaster"
     storage = limits.storage.storage_from_string(url, sentinel_kwargs=BRIEF, **BRIEF)
     limiter, limit = limits.strategies.FixedWindowRateLimiter(storage), limits.parse("3/day")
-    with sentinel.master_for("mymaster") as leader:
+    with sentinel, storage.sentinel, storage.get_connection(), sentinel.master_for("mymaster") as leader:
         lock = leader.lock("lock", timeout=100)
         assert lock.acquire()
         assert lock.extend(100)
