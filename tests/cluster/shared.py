@@ -48,6 +48,7 @@ class SharedCluster:
         """Heal the cluster and wait until all nodes have converged. No client may write meanwhile."""
         self.heal()
         wait_for_agreement(self.cluster, 60)
+        wait_until(self._are_all_live, "the leader has a link to each follower", 60)
 
     def heal(self) -> None:
         """Get all nodes running, connected and following `leader`, with the baseline settings."""
@@ -63,6 +64,10 @@ class SharedCluster:
         config = cluster.request("leader", "GET", "/config").checked().json_object
         if any(config[name] != value for name, value in self._settings.items()):
             self.configure(**self._settings)
+
+    def _are_all_live(self) -> bool:
+        """A follower that has missed no write agrees with the others before its link is back."""
+        return {each["state"] for each in status(self.cluster, "leader")["followers"]} == {"live"}
 
     def _responds(self, name: str) -> bool:
         try:

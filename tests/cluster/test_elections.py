@@ -110,10 +110,9 @@ def test_the_configured_leader_leads_again_after_a_start(start_cluster: StartClu
     cluster = start_cluster(followers=2, write_quorum=1)
     put(cluster, "color", "blue")
     cluster.kill("leader")
-    wait_until(lambda: cluster.leader() is not None, "another node leads", 30)
-    put(cluster, "color", "green", str(cluster.leader()))
+    put(cluster, "color", "green", led(cluster))
     cluster.start(["leader"])
-    wait_until(lambda: cluster.leader() == "leader", "the configured leader leads again", 30)
+    wait_until(lambda: led(cluster) == "leader", "the configured leader leads again", 30)
     assert cluster.request("leader", "GET", "/kv/color").json_object["value"] == "green"
     assert "took the leadership back" in status(cluster, "leader")["leader_reason"]
 
@@ -121,9 +120,9 @@ def test_the_configured_leader_leads_again_after_a_start(start_cluster: StartClu
 def test_a_cluster_without_enough_nodes_reports_the_missing_ones(start_cluster: StartCluster) -> None:
     cluster = start_cluster(followers=2, write_quorum=2)
     cluster.kill("leader")
-    wait_until(lambda: status(cluster, "follower1")["no_leader"], "follower1 reports why there is no leader", 30)
-    body = cluster.request("follower1", "GET", "/health").json_object
-    assert "3 of the 3 nodes must take part in an election, and 2 are here. Start leader." in body["no_leader"]
+    why = "3 of the 3 nodes must take part in an election, and 2 are here. Start leader."
+    wait_until(lambda: why in (status(cluster, "follower1")["no_leader"] or ""), "follower1 reports why", 30)
+    assert why in cluster.request("follower1", "GET", "/health").json_object["no_leader"]
     assert b'retinue_member_missing{member="leader"} 1' in cluster.request("follower1", "GET", "/metrics").body
     wait_until(lambda: "Nobody leads" in cluster.log_file("follower1").read_text(), "it is logged too")
     cluster.start(["leader"])

@@ -106,13 +106,17 @@ def verify(cluster: Cluster, history: Sequence[Operation]) -> None:
 
 
 def led(cluster: Cluster) -> str:
-    """Wait until all running nodes follow one leader, and return its name."""
+    """Wait until all running nodes follow one leader that takes writes, and return its name."""
     leaders: set[str | None] = set()
 
     def agreed() -> bool:
         leaders.clear()
         leaders.update(status(cluster, name)["leader"] for name in cluster.names if cluster.running(name))
-        return len(leaders) == 1 and None not in leaders
+        name, *others = leaders or {None}
+        # The followers name a dead leader until they notice, and a new one before it serves.
+        if others or name not in cluster.names or not cluster.running(name):
+            return False
+        return cluster.request(name, "GET", "/leader").status == 200
 
     wait_until(agreed, "all nodes follow one leader", 60)
     return str(leaders.pop())
