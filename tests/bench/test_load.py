@@ -37,7 +37,13 @@ def cluster() -> Iterator[LocalCluster]:
 
 
 def load(mode: str, port: int, *, pipeline: int = 1) -> Load:
-    return Load(mode=mode, port=port, connections=4, seconds=0.3, warm_up=0.0, keys=100, pipeline=pipeline, replicas=1)
+    """One request for each key, however long that takes."""
+    return Load(mode=mode, port=port, connections=4, seconds=60, keys=100, fill=True, pipeline=pipeline, replicas=1)
+
+
+def timed(mode: str, port: int, *, pipeline: int = 1) -> Load:
+    """Requests to random keys, for longer than a busy machine stalls."""
+    return replace(load(mode, port, pipeline=pipeline), fill=False, seconds=1.5, warm_up=0.0)
 
 
 @pytest.fixture(scope="module")
@@ -62,13 +68,12 @@ def test_it_writes_values_of_the_configured_size_over_http(generator: Path, clus
     assert len(stored[0]["value"]) == 100
 
 
-@pytest.mark.parametrize("pipeline", [1, 16])
-def test_it_fills_and_reads_over_the_redis_protocol(generator: Path, resp_port: int, pipeline: int) -> None:
-    filling = Load(mode="resp-set", port=resp_port, connections=4, seconds=60, keys=100, fill=True, pipeline=pipeline)
-    filled = run(generator, filling)
+@pytest.mark.parametrize(("pipeline", "reads"), [(1, load), (16, timed)])
+def test_it_fills_and_reads_over_the_redis_protocol(generator: Path, resp_port: int, pipeline: int, reads) -> None:
+    filled = run(generator, load("resp-set", resp_port, pipeline=pipeline))
     assert filled.errors == {}
     assert filled.count >= 100
-    reading = run(generator, load("resp-get", resp_port, pipeline=pipeline))
+    reading = run(generator, reads("resp-get", resp_port, pipeline=pipeline))
     assert reading.count > 0
     assert reading.errors == {}
 
@@ -86,7 +91,7 @@ def test_refusals_are_counted_as_errors_by_kind(generator: Path, cluster: LocalC
 
 
 def test_missing_keys_are_errors(generator: Path, resp_port: int) -> None:
-    result = run(generator, Load(mode="resp-get", port=resp_port, connections=1, seconds=0.3, keys=10**9, warm_up=0.0))
+    result = run(generator, replace(load("resp-get", resp_port), keys=1000))
     assert result.errors.get("no such key", 0) > 0
 
 
@@ -102,8 +107,8 @@ def test_an_incr_reply_is_not_mistaken_for_a_replica_count(generator, resp_port,
 
 
 def test_an_open_loop_keeps_its_pace_and_reports_the_acknowledged_writes(generator: Path, resp_port: int) -> None:
-    result = run(generator, replace(load("resp-set", resp_port, pipeline=8), rate=2000.0))
-    assert 0 < result.count <= result.sent <= result.offered <= 600
+    result = run(generator, replace(timed("resp-set", resp_port, pipeline=8), rate=2000.0))
+    assert 0 < result.count <= result.sent <= result.offered <= 3000
     assert (len(result.acknowledged), result.errors) == (100, {})
     with closing(Raw(resp_port)) as conn:
         assert paced_number(conn("GET", f"key:{0:012}").split()[1]) >= result.acknowledged[0] > 0

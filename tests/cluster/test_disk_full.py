@@ -17,6 +17,8 @@ from tests.cluster.verification import status, stop_cleanly, wait_for_agreement
 from tests.waiting import wait_until
 
 VALUE = "x" * 60_000
+FULL_DISK_TIMEOUT_MS = 500
+"""For writes that may meet a full disk, and then wait for their whole timeout."""
 
 
 def may_mount() -> bool:
@@ -59,8 +61,8 @@ def fill(cluster: Cluster, name: str, left_bytes: int) -> Path:
     return ballast
 
 
-def put(cluster: Cluster, key: str, value: str = "v") -> tuple[int, object]:
-    response = cluster.request("leader", "PUT", f"/kv/{key}?timeout_ms=500", {"value": value}, timeout_s=10)
+def put(cluster: Cluster, key: str, value: str = "v", timeout_ms: int = 10_000) -> tuple[int, object]:
+    response = cluster.request("leader", "PUT", f"/kv/{key}?timeout_ms={timeout_ms}", {"value": value}, timeout_s=20)
     return response.status, response.json_object["outcome"]
 
 
@@ -83,7 +85,7 @@ def test_a_full_disk_of_the_leader_which_is_stopped_and_comes_back(tmp_path: Pat
     with cluster_on_small_disk(tmp_path, "leader", 16, min_free_bytes=0) as cluster:
         assert put(cluster, "color") == (200, "committed")
         ballast = fill(cluster, "leader", 1 << 20)
-        outcomes = [put(cluster, f"big{number}", VALUE) for number in range(40)]
+        outcomes = [put(cluster, f"big{number}", VALUE, FULL_DISK_TIMEOUT_MS) for number in range(40)]
         assert set(outcomes) <= {(200, "committed"), (504, "unknown"), (503, "not_written")}
         wait_until(lambda: status(cluster, "leader")["disk_low"], "the leader notices")
         assert outcomes.count((504, "unknown")) <= 2
@@ -95,7 +97,7 @@ def test_a_full_disk_of_the_leader_which_is_stopped_and_comes_back(tmp_path: Pat
         ballast.unlink()
         wait_until(lambda: put(cluster, "color", "w") == (200, "committed"), "writes resume")
         ballast = fill(cluster, "leader", 1 << 20)
-        wait_until(lambda: put(cluster, "big", VALUE)[0] == 503, "the disk is full again")
+        wait_until(lambda: put(cluster, "big", VALUE, FULL_DISK_TIMEOUT_MS)[0] == 503, "the disk is full again")
         stop_cleanly(cluster)
         ballast.unlink()
         cluster.start()
