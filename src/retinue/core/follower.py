@@ -72,6 +72,10 @@ class Follower:
     def request(self, sender: str, message: Request) -> None:
         """Apply the epoch rules to a request from a leader or candidate, then handle it."""
         replica = self.replica
+        if type(message) is Append and message.epoch == replica.promised and sender == replica.leader:
+            self.heard_ms = replica.now  # That sender and epoch have passed the rules before.
+            self._on_append(sender, message)
+            return
         if isinstance(message, Seal):
             if replica.cluster_id not in ("", message.cluster_id):
                 replica.out.append(Send(sender, Rejected(message.epoch, replica.promised, foreign=True)))
@@ -166,9 +170,9 @@ class Follower:
     # --- entries: accept, acknowledge, trust ---
 
     def _on_append(self, sender: str, message: Append) -> None:
-        if not self._follows(sender, message.start):
-            return
         replica, log = self.replica, self.replica.log
+        if (self.start is None or replica.quarantined) and not self._follows(sender, message.start):
+            return
         horizon = self.contiguous + 2 * replica.limits.window
         accepted: list[int] = []
         fresh: list[Entry] = []
@@ -196,23 +200,27 @@ class Follower:
     def _acknowledge(self, sender: str, accepted: list[int]) -> None:
         """Acknowledge what is durable here: everything up to `contiguous`, and the accepted versions above it."""
         replica, contiguous = self.replica, self.contiguous
-        beyond = [version for version in accepted if version > contiguous]
+        beyond = [version for version in accepted if version > contiguous] if replica.log.last > contiguous else []
         if not replica.quarantined:
             replica.out.append(Send(sender, Ack(replica.promised, beyond, contiguous, replica.log.trusted)))
 
     def _advance(self, sender: str, commit: int) -> None:
         """Extend the trusted prefix towards the commit point, checking for divergence at each version."""
         replica, log, before = self.replica, self.replica.log, self.replica.log.trusted
-        self.commit = max(self.commit, commit)
+        if commit > self.commit:
+            self.commit = commit
         while log.trusted < self.commit and not replica.quarantined:
             entry = log.above.get(log.trusted + 1)
             if entry is None or not self.may_trust(entry):
                 break
             log.trust_next()
-            self._compare(sender)
+            if log.trusted == self.checkpoint[0]:
+                self._compare(sender)
         if log.trusted > before:
-            self.contiguous = max(self.contiguous, log.trusted)
-            replica.update_vote()
+            if log.trusted > self.contiguous:
+                self.contiguous = log.trusted
+            if log.configuration_version > before or not replica.voter:
+                replica.update_vote()
 
     def may_trust(self, entry: Entry) -> bool:
         """Whether this entry of a committed version came from the current leader."""

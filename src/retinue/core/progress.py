@@ -126,6 +126,9 @@ class Progress:
     def acknowledge(self, versions: list[int], contiguous: int, decided: int) -> list[int]:
         """Record an acknowledgement. Return the versions above `decided` that it newly covers, in ascending order."""
         before, acked = self.contiguous, self.acked
+        if before + 1 == contiguous <= self.sent and not (versions or acked):  # The usual case: the next version.
+            self.contiguous = contiguous
+            return [contiguous] if contiguous > decided else []
         self.contiguous = max(before, contiguous)
         newly_acked = list(range(max(before, decided) + 1, contiguous + 1))
         if versions or acked:  # Some versions are acknowledged above a hole.

@@ -4,7 +4,7 @@ No operation takes time in proportion to the number of keys, because the node do
 
 * A large table is split into shards by a hash of the key, its *place*. That bounds a resize, and gives `SCAN` its
   order. A small table is one dictionary, which saves the hash.
-* The size is kept up to date by each write.
+* The size is kept up to date by each write. Replacing a short value by one of the same length needs no arithmetic.
 * A snapshot of a large table copies nothing. It keeps the old rows of keys that are written before it has read them.
 * The ordered index is built on first use, in steps (`sort`).
 
@@ -20,10 +20,11 @@ from abc import abstractmethod
 from bisect import bisect_left, bisect_right
 from collections.abc import Generator, Iterable, Iterator, Mapping
 from itertools import chain, islice
+from typing import Any
 
 from zlib_ng.zlib_ng import crc32
 
-from retinue.core.entries import Entry, Row, make_row
+from retinue.core.entries import Content, Entry, Kind, Row
 from retinue.core.sorted_keys import SortedKeys, shrink
 from retinue.core.ttl_index import TtlIndex
 
@@ -50,6 +51,7 @@ TTL_OVERHEAD_BYTES = 128
 
 _SHIFT = PLACE_BITS - (SHARDS - 1).bit_length()
 _HEAD = struct.Struct("<qq")
+_HEAD_BYTES, _PUT = _HEAD.size, int(Kind.PUT)
 _PACKED_BYTES = 256  # Each read copies a packed value, even to check that it exists.
 
 _Stored = Row | bytes
@@ -60,14 +62,10 @@ def place_of(key: str) -> int:
     return crc32(key.encode())
 
 
-def _packed(row: Row) -> _Stored:
-    if row.encoding or row.expires_ms or len(row.value) > _PACKED_BYTES:
-        return row
-    return _HEAD.pack(row.version, row.epoch) + row.value
-
-
-def _value_bytes(stored: _Stored) -> int:
-    return len(stored) - _HEAD.size if isinstance(stored, bytes) else len(stored.value)
+def _stored(version: int, epoch: int, value: bytes, encoding: int, expires_ms: int) -> _Stored:
+    if encoding or expires_ms or len(value) > _PACKED_BYTES:
+        return Row(version, epoch, value, encoding, expires_ms)
+    return _HEAD.pack(version, epoch) + value
 
 
 class _Rows(Mapping[str, Row]):
@@ -122,7 +120,7 @@ class Table(_Rows):
         if not isinstance(row, bytes):
             return row
         version, epoch = _HEAD.unpack_from(row)
-        return Row(version, epoch, row[_HEAD.size :])
+        return Row(version, epoch, row[_HEAD_BYTES:])
 
     def __len__(self) -> int:
         return self._count
@@ -205,72 +203,102 @@ class Table(_Rows):
 
     def apply(self, entry: Entry) -> None:
         """Put and delete the keys of an entry."""
-        contents, head = entry.contents(), _HEAD.pack(entry.version, entry.epoch)
-        if self._snapshots:
-            self._preserve(contents)
-        small, shards, grown_bytes = self._small, self._shards, 0
-        for key, content in contents.items():
-            rows = shards[crc32(key.encode()) >> _SHIFT] if small is None else small
-            if type(content) is str and len(content) <= _PACKED_BYTES:
-                old, packed = rows.get(key), head + content.encode()
-                if type(old) is bytes:  # The usual write, without a call.
-                    rows[key] = packed
-                    grown_bytes += len(packed) - len(old)
-                else:
-                    self._put(rows, key, packed)
-            elif content is None:
-                self._delete(rows, key)
-            else:
-                self._put(rows, key, _packed(make_row(entry.version, entry.epoch, content)))
-        self.size_bytes += grown_bytes
+        small, shards, version, epoch = self._small, self._shards, entry.version, entry.epoch
+        if entry.kind == _PUT and not self._snapshots:
+            key, stored = entry.key, _stored(version, epoch, entry.value, entry.encoding, entry.expires_ms)
+            self._put(shards[crc32(key.encode()) >> _SHIFT] if small is None else small, key, stored)
+        else:
+            contents = entry.contents()
+            if self._snapshots:
+                self._preserve(contents)
+            writes = iter(contents.items())
+            if (unusual := self._overwrite(writes, _HEAD.pack(version, epoch))) is not None:
+                self._write_each(chain([unusual], writes), version, epoch)
         if small is not None and self._count > SMALL_KEYS:
             self._split()
+
+    def _overwrite(self, writes: Iterator[tuple[str, Any]], head: bytes) -> tuple[str, Content] | None:
+        """Replace packed rows by short texts, up to the first other write, which is returned.
+
+        Every node does this for most writes. Testing the types first would cost a third more than one exception.
+        """
+        small, shards = self._small, self._shards
+        for key, content in writes:
+            rows: dict[str, Any] = shards[crc32(key.encode()) >> _SHIFT] if small is None else small
+            try:
+                packed = head + content.encode()
+                if len(packed) != len(rows[key]):
+                    if len(content) > _PACKED_BYTES:
+                        return key, content
+                    self.size_bytes += len(packed) - len(rows[key])
+            except (AttributeError, KeyError, TypeError):  # Not text, a new key, or an old row that is not packed.
+                return key, content
+            rows[key] = packed
+        return None
+
+    def _write_each(self, writes: Iterable[tuple[str, Content]], version: int, epoch: int) -> None:
+        small, shards, head = self._small, self._shards, _HEAD.pack(version, epoch)
+        for key, content in writes:
+            rows = shards[crc32(key.encode()) >> _SHIFT] if small is None else small
+            if content is None:
+                self._delete(rows, key)
+            elif isinstance(content, str):
+                value = content.encode()
+                self._put(rows, key, head + value if len(value) <= _PACKED_BYTES else Row(version, epoch, value))
+            else:
+                value = content.base64 or content.text.encode()
+                self._put(rows, key, _stored(version, epoch, value, content.encoding, content.expires_ms))
 
     def load(self, loaded: Mapping[str, Row]) -> None:
         """Put these rows, from a checkpoint or a snapshot, into a table that is not in use yet."""
         small, shards = self._small, self._shards
         for key, row in loaded.items():
-            self._put(shards[crc32(key.encode()) >> _SHIFT] if small is None else small, key, _packed(row))
+            stored = _stored(row.version, row.epoch, row.value, row.encoding, row.expires_ms)
+            self._put(shards[crc32(key.encode()) >> _SHIFT] if small is None else small, key, stored)
         if small is not None and self._count > SMALL_KEYS:
             self._split()
 
     def _put(self, rows: dict[str, _Stored], key: str, stored: _Stored) -> None:
         old = rows.get(key)
         rows[key] = stored
-        if type(old) is Row and old.expires_ms:
-            self._forget_ttl(key, old.expires_ms)
+        if old is None:
+            self._count += 1
+            self.size_bytes += len(key)
+            if self._order is not None:
+                self._order.add(key)
+        elif isinstance(old, bytes):
+            self.size_bytes -= len(old) - _HEAD_BYTES
+        else:
+            self._forget(key, old)
         if isinstance(stored, bytes):
-            self.size_bytes += len(stored) - _HEAD.size
+            self.size_bytes += len(stored) - _HEAD_BYTES
         else:
             self.size_bytes += len(stored.value)
             if stored.expires_ms:
                 self.ttl_count += 1
                 if self.ttl_index is not None:
                     self.ttl_index.add(key, stored.expires_ms)
-        if old is not None:
-            self.size_bytes -= _value_bytes(old)
-            return
-        self._count += 1
-        self.size_bytes += len(key)
-        if self._order is not None:
-            self._order.add(key)
 
     def _delete(self, rows: dict[str, _Stored], key: str) -> None:
         old = rows.pop(key, None)
         if old is not None:
             self._count -= 1
-            self.size_bytes -= len(key) + _value_bytes(old)
+            self.size_bytes -= len(key)
+            if isinstance(old, Row):
+                self._forget(key, old)
+            else:
+                self.size_bytes -= len(old) - _HEAD_BYTES
             if not len(rows) & 15:  # Checking at every delete would cost a tenth of it.
                 shrink(rows)
             if self._order is not None:
                 self._order.discard(key)
-            if type(old) is Row and old.expires_ms:
-                self._forget_ttl(key, old.expires_ms)
 
-    def _forget_ttl(self, key: str, expires_ms: int) -> None:
-        self.ttl_count -= 1
-        if self.ttl_index is not None:
-            self.ttl_index.discard(key, expires_ms)
+    def _forget(self, key: str, old: Row) -> None:
+        self.size_bytes -= len(old.value)
+        if old.expires_ms:
+            self.ttl_count -= 1
+            if self.ttl_index is not None:
+                self.ttl_index.discard(key, old.expires_ms)
 
     def _split(self) -> None:
         assert self._small is not None
@@ -358,7 +386,7 @@ class TableSnapshot(_Rows):
             if not isinstance(row, bytes):
                 return row
             version, epoch = _HEAD.unpack_from(row)
-            return Row(version, epoch, row[_HEAD.size :])
+            return Row(version, epoch, row[_HEAD_BYTES:])
         return self._table.find(key)
 
     def __len__(self) -> int:

@@ -46,7 +46,7 @@ class TtlIndex:
             return
         if index and not chunk:
             del self._starts[index], self._chunks[index]
-        else:
+        elif not len(chunk) & 15:
             shrink(chunk)
 
     def take(self, until_ms: int, count: int) -> list[str]:

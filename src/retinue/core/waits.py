@@ -56,6 +56,8 @@ class Pending(msgspec.Struct):
     acked: list[tuple[str, float]]
     """The followers that have acknowledged it, each with the milliseconds since `assigned_ms`."""
     committed: bool = False
+    counts_each_ack: bool = False
+    """A client has requested its own number of acknowledgements, so one below the write quorum may end its wait."""
 
 
 class PendingVersions:
@@ -89,10 +91,13 @@ class PendingVersions:
         if version not in self.versions:
             holders = self.leadership.holders(version)
             self.versions[version] = Pending(version, self.leadership.replica.now, [], holders, committed=True)
-        self.versions[version].waiters.append(Waiter(write.call_id, write.acks, write.deadline, replayed))
+        pending = self.versions[version]
+        pending.waiters.append(Waiter(write.call_id, write.acks, write.deadline, replayed))
+        if write.acks is not None:
+            pending.counts_each_ack = True
         if write.deadline < math.inf:
             heapq.heappush(self._deadlines, (write.deadline, version))
-        return self.versions[version]
+        return pending
 
     def decided(self) -> int:
         """The version up to which further acknowledgements no longer matter."""

@@ -13,7 +13,7 @@ from __future__ import annotations
 import enum
 import re
 import struct
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterable, Iterator
 
 import msgspec
 from zlib_ng.zlib_ng import crc32
@@ -149,7 +149,8 @@ def decode_frame(payload: bytes | memoryview) -> Frame:
     try:
         frame = _decoder.decode(payload)
         for entry in getattr(frame, "entries", ()):
-            _check_content(entry)
+            if entry.kind >= _BATCH or entry.request_id:
+                _check_content(entry)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise FrameError(f"a frame of {len(payload)} bytes is not a message: {error}") from None
     return frame
@@ -199,8 +200,14 @@ class FrameReader:
         self.limit_bytes = limit_bytes  # may be raised once the peer is authenticated
         self._partial = bytearray()
 
-    def feed(self, data: bytes) -> Iterator[bytes | memoryview]:
-        """Yield the payloads that `data` completes. Raises `FrameError` for an oversized frame, before buffering it."""
+    def feed(self, data: bytes) -> Iterable[bytes | memoryview]:
+        """The payloads that `data` completes. Iterating raises `FrameError` for an oversized frame, unbuffered."""
+        length = len(data) - LENGTH_BYTES
+        if not self._partial and 0 <= length <= self.limit_bytes and _unpack_length(data)[0] == length:
+            return (memoryview(data)[LENGTH_BYTES:],)
+        return self._split(data)
+
+    def _split(self, data: bytes) -> Iterator[bytes | memoryview]:
         at, size = 0, len(data)
         view = memoryview(data)
         while self._partial:

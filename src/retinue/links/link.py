@@ -210,8 +210,8 @@ class Link(asyncio.Protocol):
 
     def send_now(self, frame: bytes) -> None:
         """Send a frame, after those already queued, without waiting for the end of the loop iteration."""
-        blocked = self._queue or self._urgent or self._paused or self.is_closed or self._peers.network.cut(self.peer)
-        if blocked or len(frame) > FRAME_LIMIT_BYTES:
+        blocked, network = self._queue or self._urgent or self._paused or self.is_closed, self._peers.network
+        if blocked or len(frame) > FRAME_LIMIT_BYTES or (not network.quiet and network.cut(self.peer)):
             self.enqueue(frame)
             self.flush()
         else:
@@ -340,10 +340,11 @@ class Link(asyncio.Protocol):
             self._peers.refused_by_tls(self, ONLY_REMOTE_HAS_TLS)
             return
         self.received_bytes += len(data)
-        cut = self._peers.network.cut(self.peer)
+        network = self._peers.network
+        cut = not network.quiet and network.cut(self.peer)
         if not cut:
             self.last_received_s = time.monotonic()
-        is_held_back = self._peers.network.is_held_back and not self.dialed  # A candidate still fetches what it lacks.
+        is_held_back = network.is_held_back and not self.dialed  # A candidate still fetches what it lacks.
         received: list[Received] = []
         problem = ""
         try:

@@ -340,7 +340,7 @@ class Peers:
         With `more`, it is queued until `flush`, so that all messages for one link go out in one write.
         """
         link = self._route(to, message)
-        if link is not None and not self.network.lost(to):
+        if link is not None and (self.network.quiet or not self.network.lost(to)):
             (link.enqueue if more else link.send_now)(encode_frame(message))
 
     def replicate(self, to: list[str], message: Append, since_s: float | None = None) -> dict[str, list[float]] | None:

@@ -39,6 +39,8 @@ class GroupCommit:
     def __init__(self, store: AnyStore, on_failure: Callable[[RetinueError], None]) -> None:
         self.disk_full = False
         """Whether the transaction in flight waits for disk space."""
+        self.busy = False
+        """Whether a transaction is in flight; no other may begin."""
         self._store = store
         self._on_failure = on_failure
         self._in_flight: asyncio.Future[None] | None = None
@@ -46,11 +48,6 @@ class GroupCommit:
         self._average_ms = 0.0
         self._stopped = False
         self._is_reclaiming = False
-
-    @property
-    def busy(self) -> bool:
-        """Whether a transaction is in flight; no other may begin."""
-        return self._in_flight is not None
 
     @property
     def is_slow(self) -> bool:
@@ -77,10 +74,12 @@ class GroupCommit:
 
     def commit(self, saves: Sequence[Save], then: Callable[[], None]) -> None:
         """Make `saves` durable in one transaction, then call `then`: synchronously, or when the thread is done."""
-        if not self.is_slow and Install not in map(type, saves):
-            self._on_done(self._save(saves), saves, then)
-            return
-        self._commit_in_thread(saves, then)
+        if self.is_slow or Install in map(type, saves):
+            self._commit_in_thread(saves, then)
+        elif (error := self._save(saves)) is None and not self.disk_full:
+            then()
+        else:
+            self._on_done(error, saves, then)
 
     def reclaim(self, then: Callable[[], None]) -> None:
         """Let the store reclaim space until it is done, unless it does already. `then` is called after each step."""
@@ -100,7 +99,7 @@ class GroupCommit:
             self._commit_in_thread((), stepped)
 
     def _commit_in_thread(self, saves: Sequence[Save], then: Callable[[], None]) -> None:
-        self._in_flight = self._loop.create_future()
+        self._in_flight, self.busy = self._loop.create_future(), True
         work = self._loop.run_in_executor(self._executor, self._save, saves)
         work.add_done_callback(lambda done: self._on_done(done.result(), saves, then))
 
@@ -133,7 +132,7 @@ class GroupCommit:
             log.error("%s", error.detail)
         self.disk_full = True
         self._finish()
-        self._in_flight = self._loop.create_future()
+        self._in_flight, self.busy = self._loop.create_future(), True
         self._loop.call_later(DISK_RETRY_S, self._retry, saves, then)
 
     def _retry(self, saves: Sequence[Save], then: Callable[[], None]) -> None:
@@ -142,6 +141,6 @@ class GroupCommit:
             self.commit(saves, then)
 
     def _finish(self) -> None:
-        ended, self._in_flight = self._in_flight, None
+        ended, self._in_flight, self.busy = self._in_flight, None, False
         if ended is not None:
             ended.set_result(None)

@@ -24,7 +24,7 @@ import math
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
-from itertools import takewhile
+from itertools import chain, takewhile
 from typing import cast, get_args
 
 import msgspec
@@ -239,7 +239,7 @@ class Driver:
         self._inbox += received
         if self.replica.leadership is None:
             self._run()
-        else:
+        elif not self._scheduled:
             self.schedule()
 
     def _receive_while_idle(self, received: list[Received]) -> None:
@@ -287,8 +287,7 @@ class Driver:
 
     def is_syncing(self) -> bool:
         """Whether this node exposes a commit that may not be durable yet; see `synced`."""
-        leadership = self.replica.leadership
-        return self._commits.busy and leadership is not None and leadership.quorum == 0
+        return self._commits.busy and (leadership := self.replica.leadership) is not None and leadership.quorum == 0
 
     settled, is_unsettled = synced, is_syncing  # the earlier names
 
@@ -302,9 +301,9 @@ class Driver:
         others: list[Effect] = []
         try:
             events, self._inbox = iter(self._inbox), []
-            for event in self._with_writes(events, others) if self.executor.pending else events:
+            for event in chain(events, self._writes(others)) if self.executor.pending else events:
                 # Each event gets its own timestamp, so that earlier events do not count towards a write's latency.
-                now_ms = self.now_ms
+                now_ms = time.monotonic() * 1000
                 effects = self.replica.step(event, now_ms)
                 for effect in effects:
                     if type(effect) is Replicate:
@@ -345,9 +344,8 @@ class Driver:
                 # A bug in a listener must not close the link that triggered this step.
                 log.exception("a step listener failed")
 
-    def _with_writes(self, events: Iterator[Event], others: list[Effect]) -> Iterator[Event]:
-        """Yield the events and, once they are stepped, the executor's writes. Its replies are added to `others`."""
-        yield from events
+    def _writes(self, others: list[Effect]) -> Iterator[Event]:
+        """Yield the executor's writes, once the other events are stepped. Its replies are added to `others`."""
         if self.executor.has_work and not self.is_loading:
             writes, replies = self.executor.take()
             others += replies
