@@ -225,7 +225,9 @@ class PipelineClient:
             ((one,), {one: None}, lambda found: found[one] is not None),  # GETDEL
             ((other,), {one: value}, lambda _: True),  # MULTI, GET, SET, EXEC
         ]
-        operation = _Operation(self, *self.random.choice(choices))
+        return self._with_random_ttl(_Operation(self, *self.random.choice(choices)))
+
+    def _with_random_ttl(self, operation: _Operation) -> _Operation:
         if self.time.chance(0.4):
             operation.expires_ms = (
                 int(self.time.now_ms + self.random.choice((-10, 10, 40, 200)) * self.random.random()) + 1
@@ -259,10 +261,12 @@ class PipelineClient:
 
     def _puts(self, executor: Executor) -> None:
         """The fast path of puts."""
-        puts = [(self.random.choice(KEYS), self._new_value(), 100) for _ in range(self.random.choice((1, 1, 3)))]
-        operations = self._arrived(
-            executor, [_Operation(self, (), {key: value}, lambda _: True) for key, value, _ in puts]
-        )
+        operations, puts = [], []
+        for _ in range(self.random.choice((1, 1, 3))):
+            key, value = self.random.choice(KEYS), self._new_value()
+            operations.append(self._with_random_ttl(_Operation(self, (), {key: value}, lambda _: True)))
+            puts.append((key, content_of(value.encode(), 0, operations[-1].expires_ms), 100))
+        self._arrived(executor, operations)
 
         def finish(result: Result) -> None:
             for operation in operations:
