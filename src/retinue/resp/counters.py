@@ -39,9 +39,9 @@ class Increment(StepsCommand):
         """The next value of the counter."""
         if value is not None and not _is_small(value):
             return None
-        number = int(value or 0) + self._amount
-        self.commit_reply = b":%d\r\n" % number
-        return str(number)
+        number = f"{int(value or 0) + self._amount}"
+        self.commit_reply = f":{number}\r\n".encode()
+        return number
 
     def run(self, state: State) -> Writes:
         """Run as the ordinary command."""

@@ -114,7 +114,7 @@ class Draft(View):
     def _row(self, key: str) -> Row | None:
         if key in self._changed:
             stored = self._changed[key]
-            return None if stored is None else Row(0, 0, *stored)
+            return None if stored is None else Row(0, 0, stored.value, stored.encoding, stored.expires_ms)
         return super()._row(key) if self._state is None else self._state.stored(key)
 
     def _untrusted(self) -> list[str]:
@@ -140,7 +140,7 @@ class Draft(View):
             result = command.run(self.client, arguments)
             if isinstance(result, Atomic):
                 return result.work(self)
-            assert isinstance(result, bytes | tuple), "a flush or a command with a deferred reply is never run here"
+            assert isinstance(result, bytes | tuple | KeySteps), "a flush or a deferred reply is never run here"
             return result if isinstance(result, bytes) else self._write(result)
         except CommandError as failed:
             return error(str(failed))

@@ -77,7 +77,8 @@ class View:
 
     def find(self, key: str) -> Row | None:
         """Like `row`, for a decoded key."""
-        return alive(self._replica, key, self._row(key))
+        row = self._row(key)
+        return row if row is None or not row.expires_ms else alive(self._replica, key, row)
 
     def _row(self, key: str) -> Row | None:
         replica = self._replica
@@ -88,7 +89,7 @@ class View:
                 return replica.read_local(key)
             except NotServing:
                 raise CommandError(LOADING_SNAPSHOT) from None
-        if not replica.serving:
+        if not replica.leadership.recovered:
             raise CommandError(LOADING)
         return replica.read_committed(key)
 

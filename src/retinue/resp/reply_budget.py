@@ -8,6 +8,7 @@ meanwhile, the replies count towards the server's buffer limit, and beyond `REPL
 from __future__ import annotations
 
 from contextlib import suppress
+from itertools import product
 from typing import TYPE_CHECKING
 
 from retinue.resp.replies import REPLY_LIMIT_BYTES, CommandError, error
@@ -18,6 +19,8 @@ if TYPE_CHECKING:
     from retinue.resp.keys import View
 
 BUDGET_BYTES = 1 << 20
+
+_GET = frozenset(map(bytes, product(b"Gg", b"Ee", b"Tt")))
 
 SMALL_REPLY_BYTES = 1024
 """Replies up to this size are not counted: the write window bounds their number."""
@@ -62,7 +65,7 @@ class ReplyBudget:
 def returns_value(command: CommandSpec, arguments: list[bytes]) -> bool:
     """Whether the reply to this write is the value of its key."""
     if command.name == "set":
-        return len(arguments) > 3 and any(len(word) == 3 and word.upper() == b"GET" for word in arguments[3:])
+        return not _GET.isdisjoint(arguments[3:])
     return command.returns_value
 
 

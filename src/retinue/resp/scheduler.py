@@ -125,7 +125,8 @@ class Scheduler:
     def charge(self, begun_s: float) -> None:
         """Take the time since `begun_s` from the budget."""
         self.left_s -= time.monotonic() - begun_s
-        self._schedule()
+        if not self._is_scheduled:
+            self._schedule()
 
     def _run_turn(self, connection: RespConnection, *, may_write: bool) -> None:
         begun_s = time.monotonic()

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
+
+import msgspec
 
 from retinue.core.entries import Change, Content, Encoding, RichValue, Row, content_of
 from retinue.core.events import Outcome, Result
@@ -18,11 +20,11 @@ if TYPE_CHECKING:
     from retinue.resp.connection import RespConnection
 
 
-class StoredValue(NamedTuple):
+class StoredValue(msgspec.Struct, frozen=True, gc=False):
     """A key's value, with its encoding and expiry timestamp."""
 
     value: bytes
-    encoding: int = Encoding.RAW
+    encoding: int = int(Encoding.RAW)
     expires_ms: int = 0
 
 
@@ -35,7 +37,7 @@ It returns the identical object if nothing is to be written, and has no side eff
 """
 
 
-class KeySteps(NamedTuple):
+class KeySteps(msgspec.Struct, frozen=True):
     """A read-modify-write command: one step, applied to each key. With several keys, the integer replies are summed."""
 
     keys: list[str]
@@ -55,8 +57,9 @@ def content_for(stored: StoredValue | None) -> Content:
     """Convert a stored value to its form in a batch."""
     if stored is None:
         return None
-    # As text it would be copied twice, and JSON escapes could make it six times as long.
-    return RichValue("", *stored) if len(stored.value) >= LARGE_BYTES else content_of(*stored)
+    if len(stored.value) >= LARGE_BYTES:  # As text it would be copied twice, and JSON could make it six times as long.
+        return RichValue("", stored.value, stored.encoding, stored.expires_ms)
+    return content_of(stored.value, stored.encoding, stored.expires_ms)
 
 
 def sum_of(replies: Sequence[bytes]) -> bytes:
@@ -89,9 +92,7 @@ class PutCommand(Slot):
         """Return the values."""
         return self._writes
 
-    def finish(self, result: Result) -> None:
-        """Reply."""
-        self.resolve(result)
+    finish = Slot.resolve
 
 
 class StepsCommand(Slot):
@@ -112,7 +113,8 @@ class StepsCommand(Slot):
         """Run the step on each key."""
         if len(self.keys) == 1:
             key = self.keys[0]
-            before = stored_value_of(state.get(key))
+            row = state.get(key)
+            before = None if row is None else stored_value_of(row)
             self.commit_reply, after = self._step(before)
             if len(self.commit_reply) > SMALL_REPLY_BYTES:
                 if self.connection.reply_budget.held_bytes > REPLY_LIMIT_BYTES:
@@ -143,7 +145,7 @@ class _Chunk(StepsCommand):
     def __init__(
         self, connection: RespConnection, steps: KeySteps, count: int, ended: list[tuple[Result, bytes]]
     ) -> None:
-        super().__init__(connection, *steps)
+        super().__init__(connection, steps.keys, steps.step)
         self._count = count
         self._ended = ended
 
@@ -161,8 +163,6 @@ class _Chunk(StepsCommand):
 
 def commands_for(connection: RespConnection, steps: KeySteps) -> list[StepsCommand]:
     """One atomic command; several if there are more keys than `batch_limit`."""
-    if len(steps.keys) == 1:
-        return [StepsCommand(connection, steps.keys, steps.step)]
     keys, limit = list(dict.fromkeys(steps.keys)), connection.node.settings.batch_limit
     if len(keys) <= limit:
         return [StepsCommand(connection, keys, steps.step)]

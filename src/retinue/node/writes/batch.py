@@ -9,7 +9,6 @@ from retinue.core.entries import (
     ROW_BYTES,
     Change,
     Content,
-    RichValue,
     Row,
     encode_batch,
     encode_parts,
@@ -36,11 +35,9 @@ Finish = Callable[[Result], object]
 
 def content_bytes(content: Content) -> int:
     """The length of a value in bytes; 0 for a delete."""
-    if isinstance(content, RichValue):
-        return len(content.base64) or content_bytes(content.text)
-    if content is None:
-        return 0
-    return len(content) if content.isascii() else len(content.encode())
+    if isinstance(content, str):
+        return len(content) if content.isascii() else len(content.encode())
+    return 0 if content is None else len(content.base64) or content_bytes(content.text)
 
 
 class Batch:

@@ -164,7 +164,7 @@ class Executor:
         if len(self._updates) == 1:
             self._updates_deadline = self.host.now_ms + self.timeout_ms
             self._linger.begin()
-        if self.waiting() == self._linger.enough:
+        if 0 < self._linger.enough <= self.pending and self.waiting() == self._linger.enough:
             self._linger.end()
         return True
 
@@ -175,11 +175,11 @@ class Executor:
         batch = self._open or self.batch_class(deadline - self.timeout_ms, deadline)
         may_run = leadership is not None and self._can_batch_updates(leadership)
         blocked = self._held | batch.exclusive
-        pending = self.replica.log.versions_of
+        pending, rows, watchers = self.replica.log.versions_of, self.replica.log.rows, self.watchers
         for command in updates:
             key = command.key
-            is_free = may_run and key not in blocked and key not in pending and key not in self.watchers
-            if not (is_free and batch.try_update(command, self.replica.log.rows)):
+            is_free = may_run and key not in blocked and key not in pending and not (watchers and key in watchers)
+            if not (is_free and batch.try_update(command, rows)):
                 lane = Lane()
                 lane.commands.append(command)
                 lane.is_active, lane.deadline = True, deadline
@@ -244,7 +244,7 @@ class Executor:
             self._linger.end()
             return
         lane.deadline = self.host.now_ms + self.timeout_ms
-        if self._linger.enough and self.waiting() == self._linger.enough:
+        if 0 < self._linger.enough <= self.pending and self.waiting() == self._linger.enough:
             self._linger.end()
         else:
             self._linger.begin()
@@ -314,11 +314,12 @@ class Executor:
             first = lane.commands[0]
             if self._step_bytes <= 0 or self._step_keys <= 0:
                 self.hold(lane)
-            elif isinstance(first, Flush):
-                self._run_flush(lane, first, leadership, now_ms)
             elif isinstance(first, SoloWrite):
-                reason = leadership.reason_to_refuse(first.acks, reachable, quorum) if first.conditions else None
-                self._run_solo(lane, first, leadership, reason, now_ms)
+                if isinstance(first, Flush):
+                    self._run_flush(lane, first, leadership, now_ms)
+                else:
+                    reason = leadership.reason_to_refuse(first.acks, reachable, quorum) if first.conditions else None
+                    self._run_solo(lane, first, leadership, reason, now_ms)
             elif refusal is not None:
                 self._refuse_lane(lane, leadership.refusal(refusal, quorum))
             else:
@@ -361,13 +362,14 @@ class Executor:
                 # This is a step of the driver: an exception would stop the node.
                 log.exception("a command failed and wrote nothing")
                 command, writes = FailedCommand(command), ()
-            self._step_keys -= (len(command.keys) or 1) + state.work
+            used_keys = len(command.keys)
+            self._step_keys -= (used_keys or 1) + state.work
             state.work = 0
-            if len(command.keys) > known_keys and self.must_wait(command.keys, True, state, leadership):
+            if used_keys > known_keys and self.must_wait(command.keys, True, state, leadership):
                 break
             size_bytes = 0
             for key, content in writes:
-                size_bytes += ROW_BYTES + len(key) + content_bytes(content)
+                size_bytes += ROW_BYTES + len(key) + (0 if content is None else content_bytes(content))
             lane.needs_own_batch = size_bytes > PIPELINE_BYTES and bool(batch.contents)  # To fit into a frame.
             if lane.needs_own_batch:
                 break
@@ -388,14 +390,14 @@ class Executor:
 
     def _append(self, writes: Writes, size_bytes: int, state: State) -> None:
         """Add the writes of a command to the batch."""
-        batch = state.batch
+        batch, watchers = state.batch, self.watchers
         batch.free_bytes -= size_bytes
-        state.has_written = state.has_written or bool(writes)
         for key, content in writes:
+            state.has_written = True
             self._owners[key] = batch
             batch.write(key, content, 0)
-            if content is not None and key in self.watchers:
-                self.watchers.mark(key)
+            if watchers and content is not None and key in watchers:
+                watchers.mark(key)
 
     def _run_solo(
         self, lane: Lane, write: SoloWrite, leadership: Leadership, refusal: Reason | None, now_ms: int
@@ -494,9 +496,10 @@ class Executor:
             self._open = batch
         batch.clients.append(partial(self.finish_lane, lane, ran))
         batch.commands += len(ran)
-        batch.deadline = max(batch.deadline, lane.deadline)
+        if lane.deadline > batch.deadline:
+            batch.deadline = lane.deadline
         if state.reads:
-            batch.reads.update(state.reads)
+            batch.reads |= state.reads
             for key in state.reads:
                 self._owners.setdefault(key, batch)
 

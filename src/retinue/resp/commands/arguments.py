@@ -59,8 +59,8 @@ def each_option(arguments: list[bytes], flags: tuple[str, ...], valued: tuple[st
     words = iter(arguments)
     for raw in words:
         word = word_of(raw)
-        value = next(words, None) if word in valued else b""
-        if value is None or word not in flags + valued:
+        value = b"" if word in flags else next(words, None) if word in valued else None
+        if value is None:
             raise CommandError(SYNTAX_ERROR)
         yield word, value
 

@@ -50,6 +50,6 @@ def incrbyfloat(client: ClientState, arguments: list[bytes]) -> KeySteps:
             value = limited(client, add_floats(parse_float(before.value), amount))
         except CommandError as failed:
             return error(str(failed)), stored
-        return bulk(value), before._replace(value=value)
+        return bulk(value), StoredValue(value, before.encoding, before.expires_ms)
 
     return KeySteps([key_of(arguments[1])], step)

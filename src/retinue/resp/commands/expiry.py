@@ -41,7 +41,7 @@ def timestamp_of(
 
 def with_expiry(stored: StoredValue, expires_ms: int) -> StoredValue | None:
     """The same value with another expiry time (0: none). A time in the past deletes it."""
-    return None if expires_ms == _PAST else stored._replace(expires_ms=expires_ms)
+    return None if expires_ms == _PAST else StoredValue(stored.value, stored.encoding, expires_ms)
 
 
 @command("ttl pttl expiretime pexpiretime", 2, READ, ONE_KEY)
@@ -88,6 +88,6 @@ def persist(client: ClientState, arguments: list[bytes]) -> KeySteps:
     """PERSIST key: removes the TTL of a key."""
 
     def step(stored: StoredValue | None) -> tuple[bytes, StoredValue | None]:
-        return (ZERO, stored) if stored is None or not stored.expires_ms else (ONE, stored._replace(expires_ms=0))
+        return (ZERO, stored) if stored is None or not stored.expires_ms else (ONE, with_expiry(stored, 0))
 
     return KeySteps([key_to_find(arguments[1])], step)

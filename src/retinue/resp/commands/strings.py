@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING
 
 from retinue.core.entries import Change, Encoding, Kind
@@ -18,7 +20,7 @@ if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
 
 
-_PUT = int(Kind.PUT)  # a bare int, because it is compared and encoded with every entry
+_PUT, _RAW = int(Kind.PUT), int(Encoding.RAW)  # Each access to an enum member costs a lookup.
 
 
 @command("get", 2, READ, ONE_KEY)
@@ -67,35 +69,49 @@ def set_(client: ClientState, arguments: list[bytes]) -> Changes | KeySteps:
     key, value = key_of(arguments[1]), limited(client, arguments[2])
     if len(arguments) == 3:
         return (Change(_PUT, key, value),)
-    options = options_of(arguments[3:], ("NX", "XX", "GET", "KEEPTTL"), ("IFEQ", *EXPIRY_OPTIONS))
+    words = arguments[3:]
+    given, timed = (_short_set_options if sum(map(len, words)) < 32 else _set_options)(*words)
+    expires_ms = timestamp_of(given[timed], timed, arguments[0], client.view.now_ms) if timed else 0
+    if timed and len(given) == 1:
+        return (Change(_PUT, key, value, _RAW, expires_ms),)
+    return KeySteps([key], partial(_set_if, client, given, StoredValue(value, _RAW, expires_ms)))
+
+
+def _set_options(*words: bytes) -> tuple[Mapping[str, bytes], str]:
+    """The options of `SET`, and the one that gives a TTL, if any. Raises `CommandError`."""
+    options = options_of(list(words), ("NX", "XX", "GET", "KEEPTTL"), ("IFEQ", *EXPIRY_OPTIONS))
     given = dict(options)
     timed = [word for word in EXPIRY_OPTIONS if word in given]
     # Unlike NX and XX, IFEQ may not be repeated.
     conditions = ("NX" in given) + ("XX" in given) + [word for word, _ in options].count("IFEQ")
     if len(timed) + ("KEEPTTL" in given) > 1 or conditions > 1:
         raise CommandError(SYNTAX_ERROR)
-    expires_ms = timestamp_of(given[timed[0]], timed[0], arguments[0], client.view.now_ms) if timed else 0
-    if len(given) == len(timed):
-        return (Change(_PUT, key, value, Encoding.RAW, expires_ms),)
+    return given, "".join(timed)
 
-    def step(stored: StoredValue | None) -> tuple[bytes, StoredValue | None]:
-        if (
-            ("NX" in given and stored is not None)
-            or ("XX" in given and stored is None)
-            or ("IFEQ" in given and (stored is None or stored.value != given["IFEQ"]))
-        ):
-            return _old(client, stored) if "GET" in given else NULLS[client.protocol], stored
-        until_ms = stored.expires_ms if "KEEPTTL" in given and stored is not None else expires_ms
-        return _old(client, stored) if "GET" in given else OK, StoredValue(value, Encoding.RAW, until_ms)
 
-    return KeySteps([key], step)
+_short_set_options = lru_cache(256)(_set_options)
+"""A program repeats a few forms, such as `NX PX 30000`."""
+
+
+def _set_if(
+    client: ClientState, given: Mapping[str, bytes], wanted: StoredValue, stored: StoredValue | None
+) -> tuple[bytes, StoredValue | None]:
+    """The step of `SET` with these options."""
+    if stored is None:
+        is_allowed = "XX" not in given and "IFEQ" not in given
+    else:
+        is_allowed = "NX" not in given and given.get("IFEQ", stored.value) == stored.value
+        if "KEEPTTL" in given:
+            wanted = StoredValue(wanted.value, _RAW, stored.expires_ms)
+    reply = _old(client, stored) if "GET" in given else OK if is_allowed else NULLS[client.protocol]
+    return reply, wanted if is_allowed else stored
 
 
 @command("setex psetex", 4, WRITE, ONE_KEY)
 def setex(client: ClientState, arguments: list[bytes]) -> Changes:
     """[P]SETEX key time value: sets a value that expires after some seconds or milliseconds."""
     expires_ms = timestamp_of(arguments[2], word_of(arguments[0]), arguments[0], client.view.now_ms)
-    return (Change(_PUT, key_of(arguments[1]), limited(client, arguments[3]), Encoding.RAW, expires_ms),)
+    return (Change(_PUT, key_of(arguments[1]), limited(client, arguments[3]), _RAW, expires_ms),)
 
 
 @command("mset", -3, WRITE, PAIRS)
@@ -177,7 +193,7 @@ def append(client: ClientState, arguments: list[bytes]) -> KeySteps:
             value = limited(client, before.value + arguments[2])
         except CommandError as failed:
             return error(str(failed)), stored
-        return integer(len(value)), StoredValue(value, Encoding.RAW, before.expires_ms)
+        return integer(len(value)), StoredValue(value, _RAW, before.expires_ms)
 
     return KeySteps([key_of(arguments[1])], step)
 
@@ -196,6 +212,6 @@ def setrange(client: ClientState, arguments: list[bytes]) -> KeySteps:
         if not part:
             return integer(len(before.value)), stored
         value = before.value[:offset].ljust(offset, b"\0") + part + before.value[offset + len(part) :]
-        return integer(len(value)), StoredValue(value, Encoding.RAW, before.expires_ms)
+        return integer(len(value)), StoredValue(value, _RAW, before.expires_ms)
 
     return KeySteps([key_of(arguments[1])], step)
