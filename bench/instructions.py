@@ -3,6 +3,7 @@
     python bench/instructions.py                     # this checkout
     python bench/instructions.py HEAD~1              # a commit beside it
     python bench/instructions.py a018815 HEAD --workload SET --workload GET --sharded
+    python bench/instructions.py --client            # `bench/client_calls.py`
 
 It needs valgrind, and takes about a minute for each commit. `bench/lockstep.py` has the workloads. The counts include
 their clients, about three thousand a request, and exclude the kernel, ticks and cache misses.
@@ -39,13 +40,13 @@ def _source_of(commit: str, folder: Path) -> Path:
     return folder / "src"
 
 
-def count(commit: str, arguments: Sequence[str]) -> dict[str, float]:
+def count(commit: str, script: str, arguments: Sequence[str]) -> dict[str, float]:
     """Thousands of instructions per operation, by workload. Raises `CalledProcessError`."""
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         environment = os.environ | {"PYTHONPATH": str(_source_of(commit, folder)), "PYTHONHASHSEED": "0"}
         valgrind = ["valgrind", "-q", "--tool=callgrind", "--instr-atstart=no", "--dump-before=getppid"]
-        program = [sys.executable, "-P", str(CHECKOUT / "bench/lockstep.py"), "--callgrind", *arguments]
+        program = [sys.executable, "-P", str(CHECKOUT / "bench" / script), "--callgrind", *arguments]
         printed = subprocess.check_output([*valgrind, f"--callgrind-out-file={folder}/out", *program], env=environment)
         counts = {}
         for number, (workload, operations) in enumerate(map(json.loads, printed.splitlines()), 1):
@@ -60,12 +61,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("commits", nargs="*", metavar="COMMIT", help="fewer than two are followed by this checkout")
     parser.add_argument("--workload", action="append", default=[], help="only this one; may be repeated")
     parser.add_argument("--sharded", action="store_true", help="on a table that is split into shards")
+    parser.add_argument("--client", action="store_true", help="count the blocking client instead, beside redis-py")
     parsed = parser.parse_args(arguments)
+    script = "client_calls.py" if parsed.client else "lockstep.py"
     if shutil.which("valgrind") is None:
         parser.error("valgrind is not installed (on Debian: apt install valgrind)")
     commits = parsed.commits if len(parsed.commits) > 1 else [*parsed.commits, WORKING_TREE]
     try:
-        counts = [count(commit, ["--sharded"] * parsed.sharded + parsed.workload) for commit in commits]
+        counts = [count(commit, script, ["--sharded"] * parsed.sharded + parsed.workload) for commit in commits]
     except subprocess.CalledProcessError as error:
         print(f"{error.cmd[0]} failed: see above. An old commit may lack a workload.", file=sys.stderr)
         return EXIT_FAILED

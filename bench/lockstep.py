@@ -241,8 +241,15 @@ class CallCounter:
             self.by_function[f"{name}: {role}"] = {function: round(n, 2) for function, n in each.items() if n >= 0.1}
 
 
+def start_callgrind() -> None:
+    """Switch its instrumentation on: the start ran several times as fast without it."""
+    vgdb = subprocess.Popen(["vgdb", f"--pid={os.getpid()}", "instrumentation", "on"], stdout=2)
+    while vgdb.poll() is None:
+        pass
+
+
 @contextmanager
-def _dumped(name: str, operations: int) -> Iterator[None]:
+def dumped(name: str, operations: int) -> Iterator[None]:
     """Callgrind writes its counts before each call of `getppid`."""
     os.getppid()
     yield
@@ -253,12 +260,10 @@ def _dumped(name: str, operations: int) -> Iterator[None]:
 async def _run(loop: StoppableLoop, parsed: argparse.Namespace) -> None:
     nodes, counter = Lockstep(loop), CallCounter()
     await nodes.start(SHARDED_KEYS if parsed.sharded else 0)
-    if parsed.callgrind:  # The start ran several times as fast without it.
-        vgdb = subprocess.Popen(["vgdb", f"--pid={os.getpid()}", "instrumentation", "on"], stdout=2)  # noqa: ASYNC220
-        while vgdb.poll() is None:
-            pass
+    if parsed.callgrind:
+        start_callgrind()
     for name in parsed.workloads or (*WORKLOADS, EXPIRY):
-        await nodes.run(name, _dumped if parsed.callgrind else counter.measure)
+        await nodes.run(name, dumped if parsed.callgrind else counter.measure)
     if not parsed.callgrind:
         print(json.dumps(counter.by_function if parsed.functions else counter.calls, indent=1), flush=True)
 

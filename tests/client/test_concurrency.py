@@ -70,7 +70,7 @@ def test_close_ends_a_watch_blocked_in_another_thread(
     start_leader: StartLeader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("retinue.node.watches.BOOKMARK_S", 3600)
-    monkeypatch.setattr("retinue.client.blocking.SILENCE_S", 30)
+    monkeypatch.setattr("retinue.client.blocking_pool.SILENCE_S", 30)
     leader = start_leader()
     with ThreadPoolExecutor(1) as threads:
         with Client(leader.http.url) as client:

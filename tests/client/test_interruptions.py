@@ -48,7 +48,7 @@ ERRORS = [
     lambda: Unreachable("of a call in the handler"),
     lambda: ValueError("of the application"),
 ]
-IN_LIBRARIES = ERRORS[:6]  # `http.client` catches a `ValueError` here and there.
+IN_LIBRARIES = ERRORS[:6]  # The standard library catches a `ValueError` here and there.
 IN_TASKS = [make for make in ERRORS if make not in (KeyboardInterrupt, SystemExit)]  # Those two end the event loop.
 
 

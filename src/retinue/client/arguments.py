@@ -116,6 +116,8 @@ def flag(argument: object, name: str) -> bool:
 
 def key_text(argument: object, name: str = "A key") -> str:
     """Convert a key, or a part of one, from a string or UTF-8 bytes."""
+    if type(argument) is str and argument.isascii():
+        return argument
     if not isinstance(argument, (str, *BYTES_TYPES)):
         raise BadRequest(f"{name} must be a string, not {type(argument).__name__}: convert it with str().")
     try:
@@ -173,7 +175,7 @@ def entity_tag(version: object) -> str:
 
 def idempotency_key(argument: object) -> str:
     """Validate `request_id`, which may also be a UUID or an integer. Returns "" if there is none."""
-    if argument is None:
+    if argument is None or argument == "":
         return ""
     if isinstance(argument, bytes):
         argument = argument.decode("latin-1")

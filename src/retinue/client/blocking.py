@@ -2,29 +2,19 @@
 
 from __future__ import annotations
 
-import http.client
-import math
-import os
-import select
-import socket
 import time
-import weakref
-from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from contextlib import closing
 from types import TracebackType
-from typing import Any, NoReturn, Self, TypeVar, Unpack
-
-from msgspec import structs
+from typing import Any, Self, TypeVar, Unpack
 
 from retinue.client.arguments import Duration
+from retinue.client.blocking_pool import Connections as Connections
+from retinue.client.blocking_pool import EventStream as EventStream
 from retinue.client.cluster_url import destination
-from retinue.client.deadlines import DeadlinePassed, now_s
+from retinue.client.deadlines import DeadlinePassed
 from retinue.client.exchange import (
-    CHUNK_BYTES,
-    IDLE_LIMIT_S,
     JSON_LINES,
-    Address,
     NotSent,
     Request,
     Response,
@@ -32,17 +22,13 @@ from retinue.client.exchange import (
     encoded,
     explained,
     parse_address,
-    reason_of,
-    upload_failure,
 )
-from retinue.client.interruptions import is_interruption, reraise_interruption, suppress_own
 from retinue.client.lease import LockStep, LockSteps, Pause, Read
 from retinue.client.locks import DEFAULT_TTL_S, Lock
 from retinue.client.router import KeyValue, Listing, Router, WriteOptions, WriteReceipt
-from retinue.client.trust import Ca, Trust, connect
+from retinue.client.trust import Ca, Trust
 from retinue.client.wakeup import Wakeup
-from retinue.client.watching import SILENCE_S, ClientClosed, KeyChange, Watching
-from retinue.tokens import checked
+from retinue.client.watching import ClientClosed, KeyChange, Watching
 
 DEFAULT_TIMEOUT_S = 10.0
 
@@ -294,194 +280,3 @@ def download(client: Client, path: str, *, at_leader: bool) -> Generator[bytes, 
     with closing(EventStream(client._connections)) as stream:
         client._run(steps, stream.send)
         yield from iter(stream.read, b"")
-
-
-class Connections:
-    """A thread-safe pool of keep-alive connections, each used for one request at a time.
-
-    A forked process opens its own connections: on a shared one it would read the responses of other processes. `token`
-    is sent with every request. Raises `SettingsError` if it is not a valid header value.
-    """
-
-    def __init__(self, token: str = "", trust: Trust | None = None) -> None:
-        self.closed = False
-        self.trust = trust or Trust()
-        self._token = token
-        self._headers = {"Authorization": f"Bearer {checked(token)}"} if token else {}
-        self._idle: dict[tuple[int, Address], deque[tuple[float, http.client.HTTPConnection]]] = {}
-        self.streams: set[weakref.ref[EventStream]] = set()
-
-    def __reduce__(self) -> tuple[object, ...]:
-        """A pickled copy is open, and has no connections yet."""
-        return Connections, (self._token, self.trust)
-
-    def send(self, request: Request) -> Response:
-        """Send one request and read the whole response. Raises `NotSent` or `ResponseLost`."""
-        connection = self._acquire(request.address, request.timeout_s)
-        try:
-            # Left to its finalizer, closing the response would swallow an exception of the application.
-            with self.begin(connection, request) as response:
-                content = response.read()
-        except BaseException as error:
-            _fail(connection, error)
-        ended_s = time.perf_counter()
-        if request.is_upload:
-            connection.close()
-        if connection.sock is not None:  # None: the server closes the connection after this response
-            self._idle.setdefault((os.getpid(), request.address), deque()).append((ended_s, connection))
-        if self.closed:
-            self._close_idle(math.inf)
-        return Response(response.status, _header_dict(response), content, ended_s)
-
-    def begin(self, connection: http.client.HTTPConnection, request: Request) -> http.client.HTTPResponse:
-        """Send a request, and read the response up to the end of its headers."""
-        headers = {**self._headers, **request.headers}
-        path = request.address.prefix + request.path
-        if request.body is not None and request.is_upload:
-            connection.request(request.method, path, None, {**headers, "Content-Length": str(len(request.body))})
-            return _upload(connection.sock, request)
-        connection.request(request.method, path, request.body, headers)
-        return connection.getresponse()
-
-    def close(self) -> None:
-        """Close all connections; one that is in use is closed after its response."""
-        self.closed = True
-        self._close_idle(math.inf)
-        for reference in self.streams.copy():
-            if (stream := reference()) is not None:
-                stream.interrupt()
-
-    def _close_idle(self, used_before_s: float) -> None:
-        """Close the connections last used before `used_before_s`, and those inherited from a parent process."""
-        own_pid = os.getpid()
-        for (pid, _), idle in self._idle.copy().items():
-            with suppress_own(IndexError):  # Empty; another thread may take the last one at any time.
-                while idle[0][0] < used_before_s or pid != own_pid:
-                    idle.popleft()[1].close()
-
-    def _acquire(self, address: Address, timeout_s: float) -> http.client.HTTPConnection:
-        """Return a recently used idle connection, or a new one."""
-        self._close_idle(time.perf_counter() - IDLE_LIMIT_S)
-        with suppress_own(KeyError, IndexError):
-            while True:
-                _, connection = self._idle[os.getpid(), address].pop()
-                if not _is_dropped(connection.sock):
-                    connection.sock.settimeout(timeout_s)
-                    return connection
-                connection.close()
-        return connect(address, self.trust, timeout_s)
-
-
-class EventStream:
-    """The event stream of a watch, on a dedicated connection. Other requests go through `connections`."""
-
-    def __init__(self, connections: Connections) -> None:
-        self._connections = connections
-        self._connection: http.client.HTTPConnection | None = None
-        self._response: http.client.HTTPResponse | None = None
-        self._socket: socket.socket | None = None
-        self._pid = 0
-
-    def send(self, request: Request) -> Response:
-        """Like `Connections.send`; if the response is a stream, continue with `read`. Raises `ClientClosed`."""
-        if self._connections.closed:
-            raise ClientClosed
-        if not request.is_stream:
-            return self._connections.send(request)
-        self.close()
-        connection = self._connection = connect(request.address, self._connections.trust, request.timeout_s)
-        try:
-            self._socket = connection.sock  # The connection drops it on `Connection: close`.
-            self._pid = os.getpid()
-            self._connections.streams.add(weakref.ref(self, self._connections.streams.discard))
-            response = self._response = self._connections.begin(connection, request)
-            head = Response(response.status, _header_dict(response), b"", time.perf_counter())
-            if head.is_stream:
-                return head
-            return structs.replace(head, body=response.read())
-        except BaseException as error:
-            _fail(connection, error)
-
-    def read(self, deadline_s: float = math.inf) -> bytes:
-        """Return the next chunk; empty once the stream ends or times out, at the deadline, after `close` or a fork."""
-        assert self._response is not None, "a stream has begun"
-        assert self._socket is not None
-        if self._is_over() or (left_s := deadline_s - now_s()) <= 0:
-            return b""
-        try:
-            self._socket.settimeout(min(left_s, SILENCE_S))
-            chunk = self._response.read1(CHUNK_BYTES)
-        except (OSError, http.client.HTTPException) as error:
-            reraise_interruption(error)
-            return b""
-        return b"" if self._is_over() else chunk
-
-    def _is_over(self) -> bool:
-        return self._connections.closed or self._pid != os.getpid()
-
-    def interrupt(self) -> None:
-        """Wake a thread blocked in `read`. A forked child must not: a shutdown affects the parent's socket too."""
-        if self._socket is not None and self._pid == os.getpid():
-            with suppress_own(OSError):
-                # `SSLSocket.shutdown` would remove the TLS layer under the reading thread.
-                socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
-
-    def close(self) -> None:
-        """Close the connection."""
-        self._connections.streams.discard(weakref.ref(self))
-        if self._response is not None:
-            self._response.close()
-        if self._connection is not None:
-            self._connection.close()
-
-
-def _is_dropped(sock: socket.socket) -> bool:
-    """Whether the server has closed an idle connection. A write sent on it would have an unknown outcome."""
-    if not hasattr(select, "poll"):
-        return bool(select.select([sock], [], [], 0)[0])
-    poller = select.poll()
-    poller.register(sock, select.POLLIN)
-    return bool(poller.poll(0))
-
-
-def _upload(sock: socket.socket, request: Request) -> http.client.HTTPResponse:
-    """Send the body until it ends or the server responds, and read the headers. Each chunk has the timeout."""
-    response = http.client.HTTPResponse(sock, method=request.method)
-    try:
-        try:
-            for chunk in request.chunks():
-                if _has_begun(response, sock, request.timeout_s):
-                    break
-                sock.sendall(chunk)
-        except OSError as error:
-            reraise_interruption(error)
-            if not _has_begun(response, sock, request.timeout_s):
-                raise upload_failure(reason_of(error)) from None
-        response.begin()
-    except BaseException:
-        response.close()
-        raise
-    return response
-
-
-def _has_begun(response: http.client.HTTPResponse, sock: socket.socket, timeout_s: float) -> bool:
-    """Whether a byte of the response has arrived. With TLS, a socket is also readable for other reasons."""
-    sock.settimeout(0)
-    try:
-        with suppress_own(OSError):
-            return bool(response.fp.peek(1))
-        return False
-    finally:
-        sock.settimeout(timeout_s)
-
-
-def _fail(connection: http.client.HTTPConnection, error: BaseException) -> NoReturn:
-    """Close the connection of a failed request. Network and protocol errors become `ResponseLost`."""
-    connection.close()
-    if isinstance(error, OSError | http.client.HTTPException) and not is_interruption(error):
-        raise ResponseLost(reason_of(error)) from None
-    raise error
-
-
-def _header_dict(response: http.client.HTTPResponse) -> dict[str, str]:
-    return {name.lower(): text for name, text in response.getheaders()}

@@ -30,6 +30,7 @@ JSON = "application/json"
 EVENTS = "text/event-stream"
 JSON_LINES = "application/jsonl"
 _STREAMS = (EVENTS, JSON_LINES)
+_QUOTED_ASCII = [quote(chr(code), safe="") for code in range(128)]
 
 
 class NotSent(Exception):
@@ -181,6 +182,8 @@ def is_visible(text: str) -> bool:
 
 def quoted(key: str) -> str:
     """Percent-encode a key as one path segment. Raises `BadRequest` if it is not UTF-8."""
+    if key.isascii():
+        return key.translate(_QUOTED_ASCII)
     try:
         return quote(key, safe="")
     except UnicodeEncodeError:

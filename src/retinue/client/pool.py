@@ -14,18 +14,14 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-import traceback
 import weakref
 from collections import deque
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, cast
 
-import httptools
-
 from retinue.client.deadlines import now_s
 from retinue.client.exchange import (
-    EVENTS,
     IDLE_LIMIT_S,
     Address,
     NotSent,
@@ -41,6 +37,7 @@ from retinue.client.interruptions import is_interruption, reraise_interruption
 from retinue.client.trust import Trust, dialed_host
 from retinue.client.wakeup import wait_for_event
 from retinue.client.watching import SILENCE_S
+from retinue.client.wire import ResponseParser, encode_head, host_header
 from retinue.tokens import checked
 
 CONNECT_TIMEOUT_S = 5.0
@@ -56,6 +53,8 @@ class ServerConnection(asyncio.Protocol):
     `limit_bytes`: the largest response, with its headers.
     """
 
+    _may_stream = False
+
     def __init__(
         self,
         address: Address,
@@ -67,17 +66,14 @@ class ServerConnection(asyncio.Protocol):
         self._limit_bytes = limit_bytes or RESPONSE_LIMIT_BYTES
         self._trust = trust or Trust("")
         self.used_s = 0.0
-        fixed = {"Host": address.authority, **(headers or {})}
-        self._head = "".join(f"\r\n{name}: {text}" for name, text in fixed.items())
+        self._headers = {**host_header(address), **(headers or {})}
         self._transport: asyncio.Transport | None = None
         self._response: asyncio.Future[Response] | None = None
-        self._parser: httptools.HttpResponseParser | None = None
-        self._keeps_alive = False
+        self._parser: ResponseParser
         self._resumed: asyncio.Future[None] | None = None
         """Pending while the transport's buffer is full."""
         self._interruption: BaseException | None = None
         """An exception of the application that was raised in a callback. The caller gets it."""
-        self._begin_message()
 
     @property
     def connected(self) -> bool:
@@ -94,7 +90,7 @@ class ServerConnection(asyncio.Protocol):
         try:
             transport = await self._connect(request.timeout_s)
             response = await self._exchange(transport, request)
-            keep = self._keeps_alive and not request.is_upload
+            keep = (self._parser.keeps_alive and not request.is_upload) or self._parser.is_streaming
         finally:
             if not keep:
                 self.close()
@@ -114,24 +110,16 @@ class ServerConnection(asyncio.Protocol):
         if error is not None:
             raise error
 
-    def _encode_head(self, request: Request) -> bytes:
-        head = f"{request.method} {self.address.prefix}{request.path} HTTP/1.1{self._head}"
-        for name, text in request.headers.items():
-            head += f"\r\n{name}: {text}"
-        if request.body is None:
-            length = "" if request.method in ("GET", "HEAD", "OPTIONS") else "\r\nContent-Length: 0"
-            return f"{head}{length}\r\n\r\n".encode("latin-1")
-        return f"{head}\r\nContent-Length: {len(request.body)}\r\n\r\n".encode("latin-1")
-
     async def _exchange(self, transport: asyncio.Transport, request: Request) -> Response:
         loop, timeout_s, timer = asyncio.get_running_loop(), request.timeout_s, None
         response: asyncio.Future[Response] = loop.create_future()
         self._response = response
         try:
+            self._parser.expect(request.method, may_stream=self._may_stream)
             if request.is_upload:
                 await self._upload(transport, request, response)
             else:
-                transport.write(self._encode_head(request) + (request.body or b""))
+                transport.write(encode_head(request, self._headers) + (request.body or b""))
             timer = loop.call_later(timeout_s, self._fail, f"no response within {timeout_s:g} s")
             return await response
         finally:
@@ -141,7 +129,7 @@ class ServerConnection(asyncio.Protocol):
 
     async def _upload(self, transport: asyncio.Transport, request: Request, response: asyncio.Future[Response]) -> None:
         """Send a request until it ends or the server responds. Each chunk has the request's timeout."""
-        transport.write(self._encode_head(request))
+        transport.write(encode_head(request, self._headers))
         for chunk in request.chunks():
             await asyncio.sleep(0)
             if self._resumed is not None:
@@ -186,16 +174,15 @@ class ServerConnection(asyncio.Protocol):
 
     def _fail(self, reason: str) -> None:
         if self._response is not None and not self._response.done():
-            self._response.set_exception(ResponseLost(reason, begun=self._begun))
+            self._response.set_exception(ResponseLost(reason, begun=self._parser.received_bytes > 0))
         self.close()
 
-    # --- callbacks of asyncio and httptools ---
+    # --- callbacks of asyncio ---
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Start a new parser for the new connection."""
-        self._parser = httptools.HttpResponseParser(self)
+        self._parser = ResponseParser(self._limit_bytes)
         self._resumed = None
-        self._begin_message()
         self._transport = cast(asyncio.Transport, transport)
 
     def pause_writing(self) -> None:
@@ -212,86 +199,37 @@ class ServerConnection(asyncio.Protocol):
         """Parse a chunk of the response."""
         try:
             self._parse(data)
+        except ResponseLost as lost:
+            self._fail(str(lost))
         except BaseException as error:
-            # httptools wraps what its callbacks raise, but loses that if the loop runs within an `except` clause.
-            cause = error.__context__ if isinstance(error, httptools.HttpParserCallbackError) else error
-            self._fail("the response is not HTTP")
-            if cause is None or not (cause is error or _is_from_callback(cause)):
-                return
-            if isinstance(cause, KeyboardInterrupt | SystemExit):
-                raise cause from None  # These end the event loop.
-            if not isinstance(cause, httptools.HttpParserError | httptools.HttpParserUpgrade):
-                self._interruption = cause
+            self._fail("interrupted")
+            if isinstance(error, KeyboardInterrupt | SystemExit):
+                raise  # These end the event loop.
+            self._interruption = error
 
     def _parse(self, data: bytes) -> None:
-        assert self._parser is not None
-        if self._response is None:
+        if self._response is None or self._response.done():
             self.close()  # a response without a request
-            return
-        self._begun = True
-        self._received_bytes += len(data)
-        if self._received_bytes > self._limit_bytes:
-            self._fail(f"the response is larger than {self._limit_bytes >> 20} MiB")
-            return
-        self._parser.feed_data(data)
-
-    def on_header(self, name: bytes, value: bytes) -> None:
-        """Collect a response header."""
-        self._headers[name.decode("latin-1").lower()] = value.decode("latin-1")
-
-    def on_headers_complete(self) -> None:
-        """Record that the headers are complete."""
-        self._headers_complete = True
-
-    def on_body(self, body: bytes) -> None:
-        """Collect a chunk of the body."""
-        self._body.append(body)
-
-    def on_message_complete(self) -> None:
-        """Complete the request, unless this is an interim (1xx) response."""
-        assert self._parser is not None
-        status = self._parser.get_status_code()
-        if status >= 200:
-            self._keeps_alive = self._parser.should_keep_alive()
-            self._complete(status)
-        self._begin_message()
+        elif (response := self._parser.feed(data)) is not None:
+            self._response.set_result(response)
 
     def connection_lost(self, error: Exception | None) -> None:
         """Complete a response that is delimited by the close; fail any other request in flight."""
         self._transport = None
-        self._keeps_alive = False
         if error is not None and is_interruption(error):
             self._interruption = error
-        if self._headers_complete and self._is_close_delimited() and self._parser is not None:
-            self._complete(self._parser.get_status_code())
+        if self._response is not None and not self._response.done() and (response := self._parser.feed_eof()):
+            self._response.set_result(response)
         self._fail(f"connection lost ({reason_of(error)})" if error else "connection closed without a response")
-
-    def _is_close_delimited(self) -> bool:
-        return not self._headers.keys() & {"content-length", "transfer-encoding"}
-
-    def _complete(self, status: int) -> None:
-        if self._response is not None and not self._response.done():
-            body = self._body[0] if len(self._body) == 1 else b"".join(self._body)
-            self._response.set_result(Response(status, self._headers, body, time.perf_counter()))
-
-    def _begin_message(self) -> None:
-        self._headers: dict[str, str] = {}
-        self._body: list[bytes] = []
-        self._received_bytes = 0
-        self._headers_complete = False
-        self._begun = False
-
-
-def _is_from_callback(error: BaseException) -> bool:
-    return any(frame.f_globals is globals() for frame, _ in traceback.walk_tb(error.__traceback__))
 
 
 class _EventConnection(ServerConnection):
     """A connection for one response. For an event stream, `send` returns after the headers and `read` continues."""
 
+    _may_stream = True
+
     def __init__(self, address: Address, headers: Mapping[str, str], trust: Trust | None = None) -> None:
         super().__init__(address, headers, trust)
-        self._is_stream = False
         self._unread = bytearray()
         self._readable = asyncio.Event()
 
@@ -312,32 +250,17 @@ class _EventConnection(ServerConnection):
         self._readable.set()
 
     def _parse(self, data: bytes) -> None:
-        if not self._is_stream:
+        parser = self._parser
+        if parser.is_streaming:
+            parser.feed(data)
+        else:
             super()._parse(data)
-            return
-        assert self._parser is not None
-        self._parser.feed_data(data)
-
-    def on_headers_complete(self) -> None:
-        super().on_headers_complete()
-        assert self._parser is not None
-        self._is_stream = self._headers.get("content-type", "").startswith(EVENTS)
-        if self._is_stream:
-            self._keeps_alive = True
-            self._complete(self._parser.get_status_code())
-
-    def on_body(self, body: bytes) -> None:
-        if not self._is_stream:
-            super().on_body(body)
-            return
-        self._unread += body
-        self._readable.set()
-        if len(self._unread) > UNREAD_BYTES and self._transport is not None:
-            self._transport.pause_reading()
-
-    def on_message_complete(self) -> None:
-        super().on_message_complete()
-        if self._is_stream:
+        if parser.is_streaming and (chunk := parser.read()):
+            self._unread += chunk
+            self._readable.set()
+            if len(self._unread) > UNREAD_BYTES and self._transport is not None:
+                self._transport.pause_reading()
+        if parser.is_streaming and parser.has_ended:
             self.close()
 
     def connection_lost(self, error: Exception | None) -> None:

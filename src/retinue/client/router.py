@@ -26,13 +26,14 @@ from __future__ import annotations
 import base64
 import json
 import math
+import os
 import random
-import secrets
 import time
 from collections.abc import Callable, Generator, Iterable, Mapping
-from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, TypedDict, TypeVar, Unpack
+
+import msgspec
 
 from retinue.client import arguments
 from retinue.client.arguments import Duration
@@ -88,6 +89,8 @@ AVOID_S = 5.0
 
 MAX_DEADLINE_MS = 3_600_000.0
 
+_JSON_ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+
 _LEADER_ERRORS = (NoQuorum, QuorumTimeout, Overloaded, DiskLowError)
 """Errors that only a current or recent leader returns."""
 
@@ -107,11 +110,10 @@ T = TypeVar("T")
 Steps = Generator[Request, Response, T]
 
 
-@dataclass
-class _Round:
+class _Round(msgspec.Struct):
     """One pass over the nodes, with the errors that are more informative than the last one."""
 
-    tried: set[Address] = field(default_factory=set)
+    tried: set[Address]
     leader_error: RetinueError | None = None
     """An error returned by a leader."""
     unlisted_leader: RetinueError | None = None
@@ -166,21 +168,22 @@ class Router:
         **options: Unpack[WriteOptions],
     ) -> Steps[WriteReceipt]:
         """Store a value."""
-        if arguments.flag(if_absent, "if_absent") and if_version is not None:
+        if if_absent and arguments.flag(if_absent, "if_absent") and if_version is not None:
             raise BadRequest("A write takes one condition: a version, or that the key is absent.")
         if ttl is not None:
             body, headers = _json(_value_fields(value) | _ttl_field(ttl)), {"Content-Type": JSON}
         elif isinstance(value, arguments.BYTES_TYPES):
             body, headers = bytes(value), {"Content-Type": "application/octet-stream"}
         else:
-            body, headers = _json({"value": value}), {"Content-Type": JSON}
+            body, headers = _json({"value": value}, is_text=type(value) is str), {"Content-Type": JSON}
         if if_absent:
             headers["If-None-Match"] = "*"
         key = arguments.key_text(key)
+        if if_version is None:
+            return self._write("PUT", key, body, headers, **options)
         sent = self.tags.resolve(key, if_version)
-        return self._conditional(
-            self._write("PUT", key, body, headers | _if_match(sent), **options), key, if_version, sent
-        )
+        steps = self._write("PUT", key, body, headers | _if_match(sent), **options)
+        return self._conditional(steps, key, if_version, sent)
 
     def delete(
         self, key: str, *, if_version: int | str | None = None, **options: Unpack[WriteOptions]
@@ -241,29 +244,25 @@ class Router:
         request_id: str = "",
     ) -> Steps[WriteReceipt]:
         """Write one key, or a batch if `key` is `None`."""
-        timeout_ms = arguments.milliseconds(timeout_ms)
-        headers["Idempotency-Key"] = arguments.idempotency_key(request_id) or secrets.token_urlsafe(16)
+        headers["Idempotency-Key"] = arguments.idempotency_key(request_id) or os.urandom(12).hex()
         headers["Retinue-Forward"] = "no"  # A refusal names the leader, which saves all later writes a hop.
         path = "/batch" if key is None else f"/kv/{quoted(key)}"
-        path += query_of({"w": w, "timeout_ms": timeout_ms, **(query or {})})
-        send = partial(
-            self.send_with_retries,
-            method,
-            path,
-            body,
-            at_leader=True,
-            wait_s=self._attempt_timeout_s(deadline_ms=timeout_ms),
-        )
-        sent, has_version = self.seen.state, "If-Match" in headers
-        cluster = cluster_header(sent.cluster) if has_version else self._cluster_header()
+        if query or w is not None or timeout_ms is not None:
+            timeout_ms = arguments.milliseconds(timeout_ms)
+            path += query_of({"w": w, "timeout_ms": timeout_ms, **(query or {})})
+        sent, has_version, wait_s = self.seen.state, "If-Match" in headers, self._attempt_timeout_s(timeout_ms)
+        cluster = cluster_header(sent.cluster) if has_version else _recovered_header(sent.cluster)
         try:
-            response = yield from send(headers | cluster)
+            response = yield from self.send_with_retries(
+                method, path, body, headers | cluster, at_leader=True, wait_s=wait_s
+            )
         except Conflict as error:
             reraise_interruption(error)
             if not self.try_restart_session(sent, error):
                 raise
             # A version of the old cluster means nothing here. No key has version 0, so this condition fails.
-            response = yield from send(headers | _if_match(0 if has_version else None) | self._cluster_header())
+            headers |= _if_match(0 if has_version else None) | _recovered_header(self.seen.state.cluster)
+            response = yield from self.send_with_retries(method, path, body, headers, at_leader=True, wait_s=wait_s)
         fields, etag = _fields(response, key, QuorumTimeout), response.headers.get("etag", "")
         if key is not None:
             self.tags.record(key, fields, etag)
@@ -271,11 +270,6 @@ class Router:
         # An uncommitted version may be lost, and then no node could ever serve this session.
         self.seen.learn(sent, response.cluster, receipt.session if receipt.committed else "")
         return receipt
-
-    def _cluster_header(self) -> dict[str, str]:
-        """The header that keeps a write from the predecessor of a recovered cluster, which has a base version."""
-        cluster = self.seen.state.cluster
-        return cluster_header(cluster if base_version(cluster) else "")
 
     def get(self, key: str, *, read: str = "", min_version: str | int = "") -> Steps[KeyValue | None]:
         """Read a key. Without a read level any node may serve it, at this client's session or later."""
@@ -406,7 +400,7 @@ class Router:
         wait_s = min(FIRST_TIMEOUT_S, max_wait_s) if fail_fast else max_wait_s
         # Without retries each node gets the full timeout, because it is tried only once.
         end_s = time.monotonic() + self.timeout_s * (1 if self._retry else len(self.named))
-        this_round, in_doubt, backoff_s = _Round(), False, MIN_BACKOFF_S
+        this_round, in_doubt, backoff_s = _Round(set()), False, MIN_BACKOFF_S
         while True:
             this_round.tried.add(address)
             try:
@@ -434,7 +428,7 @@ class Router:
                 # The leader's error is more informative than the followers' redirects.
                 raise _final(this_round.leader_error or this_round.unlisted_leader or _without_leader(error), in_doubt)
             if following is None:
-                this_round, backoff_s = _Round(), min(2 * backoff_s, MAX_BACKOFF_S)
+                this_round, backoff_s = _Round(set()), min(2 * backoff_s, MAX_BACKOFF_S)
             address = following or self._first(at_leader=at_leader)
 
     def _may_continue(self, error: RetinueError, this_round: _Round, cluster: str) -> bool:
@@ -476,7 +470,8 @@ class Router:
             if isinstance(failure, ResponseLost):
                 self._avoided_until_s[address] = time.monotonic() + AVOID_S
             raise explained(failure, address.url, method) from None
-        self._avoided_until_s.pop(address, None)
+        if self._avoided_until_s:
+            self._avoided_until_s.pop(address, None)
         self._refuse_predecessor(address, method, response)
         try:
             return response.checked()
@@ -491,7 +486,8 @@ class Router:
     def _refuse_predecessor(self, address: Address, method: str, response: Response) -> None:
         """Raise if the response is from a cluster that the session's cluster has replaced."""
         cluster = response.json_object.get("cluster") if response.status == 409 else response.cluster
-        if isinstance(cluster, str) and supersedes(self.seen.state.cluster, cluster):
+        own = self.seen.state.cluster
+        if cluster != own and isinstance(cluster, str) and supersedes(own, cluster):
             detail = (
                 f"{address.url} still belongs to the cluster from before `retinue recover`: run `retinue leave "
                 "--force` on that machine, and give this client the address of a present member."
@@ -526,8 +522,9 @@ class Router:
     def _first(self, *, at_leader: bool) -> Address:
         """The node to try first: the last one that succeeded, unless it has stopped responding."""
         last = self._leader if at_leader else self._reader
-        others = (node for node in self.named if not self._is_avoided(node))
-        return next(others, last) if self._is_avoided(last) else last
+        if not (self._avoided_until_s and self._is_avoided(last)):
+            return last
+        return next((node for node in self.named if not self._is_avoided(node)), last)
 
     def _is_avoided(self, address: Address) -> bool:
         """Whether a node has recently failed to respond."""
@@ -543,6 +540,11 @@ class Router:
         """Start the next read at another node, chosen at random because several nodes may be partitioned together."""
         others = [node for node in self.named if node != self._reader]
         self._reader = random.choice(others or self.named)  # noqa: S311 - no secret
+
+
+def _recovered_header(cluster: str) -> dict[str, str]:
+    """The header that keeps a write from the predecessor of a recovered cluster, which has a base version."""
+    return cluster_header(cluster) if base_version(cluster) else {}
 
 
 def _is_foreign(error: RetinueError, cluster: str) -> bool:
@@ -618,9 +620,10 @@ def _ttl_field(ttl: Duration | None) -> dict[str, object]:
     return {} if ttl is None else {"ttl": arguments.ttl_seconds(ttl)}
 
 
-def _json(value: object) -> bytes:
+def _json(value: object, *, is_text: bool = False) -> bytes:
+    """Msgspec is several times as fast, but only for text does it accept and refuse what `json` does."""
     try:
-        return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
+        return msgspec.json.encode(value) if is_text else _JSON_ENCODER.encode(value).encode()
     except UnicodeEncodeError:
         raise BadRequest("A key or value is not UTF-8 text: pass binary data as a value of type bytes.") from None
     except (TypeError, ValueError, RecursionError) as error:

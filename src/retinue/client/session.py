@@ -74,7 +74,9 @@ def _learned(state: SessionState, sent: SessionState, cluster: str, token: str) 
     if cluster and state.cluster and cluster != state.cluster:
         return _restarted(state, sent, cluster, token)
     if sent.generation == state.generation or cluster != sent.cluster:
-        return SessionState(state.cluster or cluster, newer(state.token, token), state.generation)
+        token = newer(state.token, token)
+        if token != state.token or not state.cluster:
+            return SessionState(state.cluster or cluster, token, state.generation)
     return state
 
 
@@ -97,4 +99,4 @@ def version_of(token: str) -> int:
 
 def newer(token: str, other: str) -> str:
     """The newer of two tokens; the first if they have the same version."""
-    return max(token, other, key=version_of)
+    return other if other != token and version_of(other) > version_of(token) else token

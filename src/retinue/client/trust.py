@@ -2,23 +2,23 @@
 
 from __future__ import annotations
 
-import http.client
 import os
 import socket
 import ssl
 from collections.abc import Sequence
-from contextlib import closing
 from functools import cached_property
 from pathlib import Path
 
-from retinue.client.exchange import Address, NotSent, reason_of, tls_context
+from retinue.client.blocking_connection import BlockingConnection
+from retinue.client.exchange import Address, NotSent, Request, ResponseLost, reason_of, tls_context
 from retinue.client.interruptions import reraise_interruption, suppress_own
+from retinue.client.wire import host_header
 from retinue.errors import SettingsError
 from retinue.parsing import unquoted
 from retinue.tls.identity import CA_ORGANIZATION, NODE_NAME, ca_hash, parse_hashes, split_certificates
 from retinue.tls.pem import read_pem
 
-CA_LIMIT_BYTES = 65_536
+CA_LIMIT_BYTES = 1 << 20
 
 Ca = str | os.PathLike[str] | None
 """A PEM file, PEM text, or comma-separated SHA-256 fingerprints."""
@@ -133,12 +133,11 @@ def dialed_host(address: Address) -> str:
     return CONNECT_TO.get((address.host, address.port), address.host)
 
 
-def connect(address: Address, trust: Trust, timeout_s: float) -> http.client.HTTPConnection:
+def connect(address: Address, trust: Trust, timeout_s: float) -> BlockingConnection:
     """Open a blocking connection; with TLS, to a verified server. Raises `NotSent`."""
     try:
-        if not address.tls:
-            return _open(address, timeout_s, None, "")
-        return _open(address, timeout_s, trust.context(address, timeout_s), trust.server_name(address))
+        context, name = (trust.context(address, timeout_s), trust.server_name(address)) if address.tls else (None, "")
+        return BlockingConnection(_open(address, timeout_s, context, name), host_header(address))
     except (OSError, UnicodeError) as error:
         reraise_interruption(error)
         raise trust.failure(error) from None
@@ -148,15 +147,15 @@ def download_cas(address: Address, timeout_s: float) -> dict[str, str]:
     """The certificates in `/ca.pem` by their hashes. They are unverified, so nothing else is sent. Raises `NotSent`."""
     unverified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     unverified.check_hostname, unverified.verify_mode = False, ssl.CERT_NONE
+    request = Request(address=address, method="GET", path="/ca.pem", body=None, headers={}, timeout_s=timeout_s)
     try:
-        with closing(_open(address, timeout_s, unverified, NODE_NAME)) as connection:
+        with _open(address, timeout_s, unverified, NODE_NAME) as sock:
             # Every node accepts this name.
-            connection.request("GET", f"{address.prefix}/ca.pem", headers={"Host": "localhost"})
-            with connection.getresponse() as response:
-                status, pem = response.status, response.read(CA_LIMIT_BYTES).decode("latin-1")
-    except (OSError, UnicodeError, http.client.HTTPException) as error:
+            response = BlockingConnection(sock, {"Host": "localhost"}, CA_LIMIT_BYTES).send(request)
+    except (OSError, UnicodeError, ResponseLost) as error:
         reraise_interruption(error)
         raise _not_connected(error) from None
+    status, pem = response.status, response.body.decode("latin-1")
     with suppress_own(ValueError):
         if status == 200 and (certificates := split_certificates(pem)):
             return {ca_hash(certificate): certificate for certificate in certificates}
@@ -172,19 +171,14 @@ def _matching(offered: dict[str, str], hashes: Sequence[str]) -> dict[str, str]:
     )
 
 
-def _open(address: Address, timeout_s: float, context: ssl.SSLContext | None, name: str) -> http.client.HTTPConnection:
-    connection = http.client.HTTPConnection(address.host, address.port, timeout=timeout_s)
-    connection.auto_open = 0  # It would reconnect without TLS.
+def _open(address: Address, timeout_s: float, context: ssl.SSLContext | None, name: str) -> socket.socket:
     try:
-        connection.sock = _dial(dialed_host(address), address.port, timeout_s)
-        if context is not None:
-            connection.default_port = http.client.HTTPS_PORT
-            connection.sock = context.wrap_socket(connection.sock, server_hostname=name)
+        sock = _dial(dialed_host(address), address.port, timeout_s)
+        return sock if context is None else context.wrap_socket(sock, server_hostname=name)
     except BaseException as error:
         if error.__cause__ is not None:  # Python 3.11 wraps what is raised while it encodes a host name.
             reraise_interruption(error.__cause__)
         raise
-    return connection
 
 
 def _dial(host: str, port: int, timeout_s: float) -> socket.socket:
