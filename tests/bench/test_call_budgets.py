@@ -1,0 +1,52 @@
+"""Python calls per operation, against a budget. Unlike a time, they do not depend on the machine or its load.
+
+After a gain, lower the budget. `bench/lockstep.py --functions` shows where the calls are. They miss the work inside a
+loop, which `bench/instructions.py` counts.
+"""
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+BENCH = Path(__file__).parents[2] / "bench"
+TOLERANCE = 1.05
+
+BUDGETS = {
+    "SET, one client": {"leader": 179, "follower": 38},
+    "SET, pipelines of 16": {"leader": 15.5, "follower": 2.7},
+    "SET": {"leader": 7.8, "follower": 0.7},
+    "GET": {"leader": 9, "follower": 0},
+    "SET EX": {"leader": 34.9, "follower": 3.7},
+    "SET NX": {"leader": 49.2, "follower": 1.7},
+    "INCR": {"leader": 18, "follower": 0.7},
+    "script": {"leader": 136.2, "follower": 3.7},
+    "HTTP PUT": {"leader": 71.8, "follower": 0.7},
+    "expiry": {"leader": 7.4, "follower": 2.1},
+}
+"""On Python 3.11; later versions make fewer calls."""
+
+
+def counted(script, *options):
+    return json.loads(subprocess.check_output([sys.executable, "-P", BENCH / script, *options], timeout=100))
+
+
+@pytest.mark.parametrize("options", [[], ["--sharded"]], ids=["small table", "sharded table"])
+def test_each_operation_keeps_its_budget_on_each_role(options):
+    calls = counted("lockstep.py", *options)
+    assert calls.keys() == BUDGETS.keys()
+    wrong = {
+        (workload, role): calls[workload][role]
+        for workload, budgets in BUDGETS.items()
+        for role, budget in budgets.items()
+        if not budget / 2 <= calls[workload][role] <= budget * TOLERANCE
+    }
+    assert wrong == {}
+
+
+def test_the_blocking_client_keeps_its_budget():
+    calls = counted("client_calls.py")
+    assert 27 <= calls["Client.put"] <= 54 * TOLERANCE
+    assert 27 <= calls["Client.get"] <= 55 * TOLERANCE
