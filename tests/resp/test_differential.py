@@ -8,6 +8,7 @@ from __future__ import annotations
 import io
 import re
 import shlex
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
@@ -185,6 +186,41 @@ def test_valkey_gives_the_same_replies_and_keeps_the_same_data(
         found = compare(cluster, valkey_port, Sequence(seed).rounds(STEPS), protocols)
         failures += [f"seed {seed}: {text}" for text in found[:1]]
     assert not failures, "\n".join(failures)
+
+
+FAST_STATES = [
+    [b"DEL", b"k"],
+    *([b"SET", b"k", value] for value in (b"", b"41", b"041", b"-1", b"9" * 18, b"9" * 19, b"\xff", b"x" * 20_000)),
+    [b"SET", b"k", b"41", b"EX", b"5000"],
+    [b"SET", b"k", b"41", b"PXAT", b"1"],
+]
+FAST_REQUESTS = [
+    *map(bytes.split, (b"GET k", b"get \xff", b"INCR k", b"incrby k 7", b"SET k \xc3\xa9", b"SET k \xff PX 7000000")),
+    *map(bytes.split, (b"SETEX k 7000 v", b"SET k v EXAT 1")),
+]
+
+
+def test_the_fast_paths_are_taken_and_give_the_same_replies(host: Host, cluster: Cluster, valkey_port: int) -> None:
+    taken = set()
+
+    def note_success(frame, event, returned):
+        if event == "return" and returned is True:
+            taken.add(frame.f_code.co_qualname)
+
+    async def profile(function):
+        sys.setprofile(function)
+
+    turns = [[request] for request in FAST_REQUESTS] + [[[b"SET", b"k", b"1"], [b"SET", b"k", b"2"]]]
+    result = [[b"GET", b"k"], [b"TTL", b"k"]]
+    steps = [step for state in FAST_STATES for turn in turns for step in ([state], turn, result)]
+    host.run(profile(note_success))
+    try:
+        for protocol in 2, 3:
+            assert compare(cluster, valkey_port, [Round(0, step) for step in steps], [protocol]) == []
+    finally:
+        host.run(profile(None))
+    paths = ("_try_get", "_try_put", "_begin_sets")
+    assert taken >= {*(f"RespConnection.{name}" for name in paths), "Executor.try_put", "Batch.try_update"}
 
 
 def test_every_data_command_is_generated() -> None:
