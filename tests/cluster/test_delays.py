@@ -33,6 +33,7 @@ async def test_a_write_takes_the_kth_smallest_delay(shared: SharedCluster) -> No
             assert len(delays_ms) == FOLLOWERS
             assert receipt["required_quorum"] == quorum
             assert receipt["total_time_ms"] - delays_ms[quorum - 1] >= NEVER_EARLY_MS
+        assert min(receipt["acks"] for receipt in receipts) == quorum
         if quorum < FOLLOWERS:  # A stall of the machine adds to all times, so only the clearest case is asserted.
             assert any(each["total_time_ms"] < max(each["delays_ms"].values()) + NEVER_EARLY_MS for each in receipts)
     await client.close()
