@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import http.client
+import math
 import socket
 import threading
 from collections.abc import Callable, Coroutine, Iterator
@@ -17,11 +18,13 @@ from retinue.client.blocking import Connections
 from retinue.client.exchange import Request, Response, encoded, parse_address
 from retinue.cluster.ports import free_ports, release_ports, reserve_ports
 from retinue.core.entries import Change, Kind
+from retinue.core.events import Tick
 from retinue.errors import RetinueError
 from retinue.http.requests import NodeRequest
 from retinue.node.node import Node
 from retinue.server import NodeServer, open_store
 from retinue.settings import Settings
+from tests.waiting import until
 from tests.waiting import wait_until as wait_until
 
 WAIT_S = 20.0
@@ -188,6 +191,17 @@ class Host:
         self._served.remove(served)
         served.client.close()
         self.run(served.server.stop())
+
+    def finish_saving(self, served: Served) -> None:
+        """Save the trusted prefix now. A later tick would, and its commit would be the first to meet a locked disk."""
+        driver = served.node.driver
+
+        async def save() -> None:
+            driver.replica.save_trusted(math.inf)
+            driver.post(Tick())
+            await until(lambda: not (driver._inbox or driver._commits.busy))
+
+        self.run(save())
 
     def delete_expiring_keys(self) -> None:
         """Delete the keys that have a TTL, on every node that leads."""

@@ -180,11 +180,12 @@ def test_a_snapshot_ends_the_watches_of_a_follower(host: Host) -> None:
 
 
 def test_a_change_is_sent_once_it_is_durable(
-    start_leader: StartLeader, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    host: Host, start_leader: StartLeader, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With write quorum 0 a leader trusts a write before it is on disk. Here an SQLite lock blocks the disk."""
     leader = start_leader(memory=False, data_dir=tmp_path)
     put(leader, "slow", 1)
+    host.finish_saving(leader)
     monkeypatch.setattr("retinue.node.driver.commits.SLOW_MS", -1)  # Commits run in a thread, and block no request.
     with (
         closing(sqlite3.connect(tmp_path / "retinue.db", isolation_level=None)) as shell,

@@ -137,6 +137,7 @@ def test_a_step_that_saves_nothing_is_followed_by_the_next(host: Host) -> None:
 def test_on_a_slow_disk_large_writes_share_one_fsync(host: Host, tmp_path: Path) -> None:
     """The disk is slow because a shell has a transaction open."""
     served = lone_leader(host, memory=False, data_dir=tmp_path)
+    host.finish_saving(served)
     with closing(sqlite3.connect(tmp_path / "retinue.db", isolation_level=None)) as shell, ThreadPoolExecutor() as pool:
         shell.execute("BEGIN IMMEDIATE")
         before = served.last_version
@@ -174,7 +175,9 @@ def test_a_put_waits_only_briefly_for_the_entry_in_flight(host: Host) -> None:
 
 def test_puts_stalled_by_a_slow_disk_time_out_at_their_deadline(host: Host, tmp_path: Path) -> None:
     """The disk is slow because a shell has a transaction open: no commit of the node ends before that one."""
-    driver = lone_leader(host, memory=False, data_dir=tmp_path, write_timeout_ms=200).node.driver
+    served = lone_leader(host, memory=False, data_dir=tmp_path, write_timeout_ms=200)
+    driver = served.node.driver
+    host.finish_saving(served)
 
     async def write(keys: str) -> list[CoreResult]:
         futures = []
@@ -192,6 +195,7 @@ def test_puts_stalled_by_a_slow_disk_time_out_at_their_deadline(host: Host, tmp_
         shell.execute("ROLLBACK")
         assert [type(result) for result in first.result()] == [Result]
         wait_until(lambda: driver.commits_are_slow)
+        host.finish_saving(served)
         shell.execute("BEGIN IMMEDIATE")  # From now on the node commits in a thread, and its event loop continues.
         in_commit, queued = host.run(write("bc"))
         assert (in_commit, queued) == (
