@@ -6,10 +6,13 @@ from types import SimpleNamespace
 import pytest
 
 from retinue import Client
+from tests.serving import WAIT_S
 
 
 @pytest.fixture
-def leader(start_leader):
+def leader(start_leader, monkeypatch):
+    # This node always responds, so only a stall of the machine could make a lock give up its cleanup.
+    monkeypatch.setattr("retinue.client.lease.CLEANUP_S", WAIT_S)
     return start_leader()
 
 

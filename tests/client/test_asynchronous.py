@@ -15,6 +15,8 @@ from retinue.client.pool import Pool, Pools
 from retinue.cluster.ports import free_ports
 from retinue.errors import SettingsError
 from tests.lab.serving import Rude, rude_server
+from tests.serving import WAIT_S
+from tests.waiting import until
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}"
 
@@ -30,7 +32,7 @@ def exchange(
             try:
                 responses = []
                 for _ in range(times):
-                    responses.append(await pool.request(method, "/x", timeout_s=1))
+                    responses.append(await pool.request(method, "/x", timeout_s=WAIT_S))
                     await asyncio.sleep(0.01)
                 return responses, server
             finally:
@@ -82,8 +84,10 @@ def test_a_lost_response(raw: bytes | None, reason: str) -> None:
 
 def test_a_request_timeout() -> None:
     async def run() -> None:
-        async with rude_server(b"") as server:
-            await Pool(parse_address(server.url)).request("GET", "/", timeout_s=0.05)
+        async with rude_server(OK, b"") as server:
+            pool = Pool(parse_address(server.url))
+            await pool.request("GET", "/")  # So that the timeout cannot pass while connecting.
+            await pool.request("GET", "/", timeout_s=0.05)
 
     with pytest.raises(ResponseLost, match=r"within 0\.05 s"):
         asyncio.run(run())
@@ -106,8 +110,11 @@ def test_a_cancelled_request_closes_its_connection() -> None:
     async def run() -> int:
         async with rude_server(b"", OK) as server:
             pool = Pool(parse_address(server.url))
-            with pytest.raises(TimeoutError):
-                await asyncio.wait_for(pool.request("GET", "/first"), 0.05)
+            first = asyncio.create_task(pool.request("GET", "/first"))
+            await until(lambda: server.requests)
+            first.cancel()
+            with pytest.raises(asyncio.CancelledError):
+                await first
             response = await pool.request("GET", "/second")
             pool.close()
             assert response.status == 200
