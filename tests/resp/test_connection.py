@@ -9,7 +9,9 @@ import socket
 import struct
 import threading
 import time
+from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -100,8 +102,21 @@ def test_a_client_that_dies_does_not_disturb_others(alone: Served, connect: Conn
     wait_until(lambda: len(alone.resp.connections) == 1)
 
 
-def test_a_client_that_never_reads_costs_little_and_is_closed(start_leader: StartLeader, connect: Connect) -> None:
-    served = start_leader(idle_timeout_s=1.0)
+@pytest.fixture
+def pass_time(monkeypatch: pytest.MonkeyPatch) -> Callable[[float], None]:
+    """Advances the clock of Redis connections, so that a timeout can be too long for any stall of the machine."""
+    skipped_s: list[float] = []
+    clock = SimpleNamespace(monotonic=lambda: time.monotonic() + sum(skipped_s))
+    for module in "client_state", "connection", "scheduler", "server":
+        monkeypatch.setattr(f"retinue.resp.{module}.time", clock)
+    monkeypatch.setattr("retinue.resp.server.SWEEP_INTERVAL_S", 0.05)
+    return skipped_s.append
+
+
+def test_a_client_that_never_reads_costs_little_and_is_closed(
+    start_leader: StartLeader, connect: Connect, pass_time: Callable[[float], None]
+) -> None:
+    served = start_leader(idle_timeout_s=300)
     conn, other = connect(served), connect(served)
     conn.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
     assert other("SET", "large", "x" * 1_000_000) == b"+OK"
@@ -122,8 +137,9 @@ def test_a_client_that_never_reads_costs_little_and_is_closed(start_leader: Star
         assert other("STRLEN", "large") == b":1000000"
     assert connection.transport.get_write_buffer_size() < 4_000_000
     assert connection.parser.buffered_bytes + sum(len(each) for each in connection.backlog) < 2_000_000
+    # The timeout starts again whenever the kernel takes more of the replies.
+    wait_until(lambda: pass_time(301) or connection.id not in served.resp.connections)
     assert refused.wait(20)
-    wait_until(lambda: connection.id not in served.resp.connections)
 
 
 def test_a_client_that_reads_for_longer_than_the_limit_gets_everything(
@@ -483,19 +499,21 @@ def test_without_a_token_nothing_is_allowed(guarded: tuple[Served, dict[str, str
     assert conn.rest() == b"-ERR Protocol error: unauthenticated multibulk length\r\n"
 
 
-def test_an_unauthenticated_client_is_closed(start_leader: StartLeader, connect: Connect, tmp_path: Path) -> None:
+def test_an_unauthenticated_client_is_closed(
+    start_leader: StartLeader, connect: Connect, tmp_path: Path, pass_time: Callable[[float], None]
+) -> None:
     file = tmp_path / "tokens"
     token = tokens.create(file, "read")
-    served = start_leader(token_file=file, idle_timeout_s=1.0)
+    served = start_leader(token_file=file, idle_timeout_s=300)
     quiet, busy, known = (connect(served) for _ in range(3))
     assert known("AUTH", token) == b"+OK"
-    busy.send(encoded("PING"))
-    with contextlib.suppress(OSError):
-        while busy.line():
-            busy.send(encoded("PING"))
-    assert quiet.rest() == b""
+    pass_time(200)
+    assert busy("PING").startswith(b"-NOAUTH")
+    pass_time(101)
+    assert busy.rest() == quiet.rest() == b""
     assert known("GET", "k") == b"$-1"
     assert known("RESET") == b"+RESET"
+    pass_time(301)
     assert known.rest() == b""
 
 
