@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import socket
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
+from tests.fast_forward import is_silent
 from tests.serving import WAIT_S
 
 
@@ -46,6 +48,13 @@ class Raw:
         """Send a command; its reply, without the end of the line where that is all of it."""
         self.send(encoded(*arguments))
         return self.reply().removesuffix(b"\r\n")
+
+    async def call_in_loop(self, *arguments: bytes | str | int) -> bytes:
+        """A call with a short reply, in the node's event loop: the node cannot run on while the caller is stalled."""
+        self.send(encoded(*arguments))
+        while is_silent(self.socket):  # noqa: ASYNC110 - one check in each loop iteration
+            await asyncio.sleep(0)
+        return self.line()
 
     def read(self, count: int) -> bytes:
         """Read raw bytes; fewer than `count` only if the node has closed the connection."""

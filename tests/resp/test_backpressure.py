@@ -87,10 +87,15 @@ def test_without_commits_waiting_writes_fail_and_reads_are_served(host, connect)
         served = cluster.leader
         (*conns, other), ends = clients(served, connect, 6)
         assert served("PATCH", "/config", {"min_delay_ms": 30_000, "max_delay_ms": 30_000}).status == 200
-        for conn in conns:
-            conn.send(encoded("SET", "k", "v") * 500 + encoded("MULTI") + encoded("INCR", "n") + encoded("EXEC"))
-        wait_until(lambda: any(end.is_waiting for end in ends))
-        other.send(encoded("PING") * 300 + encoded("INFO", "server"))
+        writes = encoded("SET", "k", "v") * 500 + encoded("MULTI") + encoded("INCR", "n") + encoded("EXEC")
+
+        async def read_while_writes_wait():  # They wait only until the first one times out.
+            for end in ends[:-1]:
+                end.data_received(writes)
+            assert any(end.is_waiting for end in ends)
+            ends[-1].data_received(encoded("PING") * 300 + encoded("INFO", "server"))
+
+        host.run(read_while_writes_wait())
         assert [other.reply()[:1] for _ in range(301)] == [b"+"] * 300 + [b"$"]
         # At ten writes in each timeout, this would take 75 s.
         replies = [[conn.reply().split()[0] for _ in range(503)] for conn in conns]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import re
-import select
 import socket
 import struct
 import threading
@@ -20,6 +19,7 @@ from retinue.cluster.ports import free_ports
 from retinue.errors import SettingsError
 from retinue.resp.connection import QUEUE_LIMIT, RespConnection
 from retinue.resp.server import BUFFER_LIMIT_BYTES
+from tests.fast_forward import is_silent
 from tests.resp.serving import Connect, Raw, encoded
 from tests.serving import Host, Served, StartLeader
 from tests.waiting import wait_until
@@ -157,14 +157,23 @@ def test_a_client_that_reads_for_longer_than_the_limit_gets_everything(
         count += len(chunk)
 
 
-def test_a_delete_of_many_keys_does_not_keep_others_waiting(start_leader: StartLeader, connect: Connect) -> None:
+def test_a_delete_of_many_keys_does_not_keep_others_waiting(
+    host: Host, start_leader: StartLeader, connect: Connect
+) -> None:
     served = start_leader(write_timeout_ms=60_000)
-    conn, other = connect(served), connect(served)
-    conn.send(encoded("DEL", *range(60_000)))
-    pongs = 0
-    while not select.select([conn.socket], [], [], 0)[0]:
-        assert other("PING") == b"+PONG"
-        pongs += 1
+    conn, connection = both_ends(served, connect)
+    other = connect(served)
+    assert other("PING") == b"+PONG"
+
+    async def pongs_meanwhile() -> int:
+        connection.data_received(encoded("DEL", *range(60_000)))
+        count = 0
+        while is_silent(conn.socket):
+            assert await other.call_in_loop("PING") == b"+PONG"
+            count += 1
+        return count
+
+    pongs = host.run(pongs_meanwhile())
     assert conn.reply() == b":0\r\n"
     # If the command ran in one go, the first PING would wait for its end.
     assert pongs > 1

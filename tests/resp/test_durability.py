@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
@@ -22,6 +23,8 @@ from retinue.resp.keys import View
 from retinue.settings import Settings
 from retinue.storage.store import Store
 from tests.resp.serving import encoded
+from tests.serving import WAIT_S
+from tests.waiting import until
 
 
 class SlowStore(Store):
@@ -29,9 +32,13 @@ class SlowStore(Store):
 
     durable = b""
     commits = 0
+    gate: threading.Event | None = None
+    """If there is one, commits of entries wait for it."""
 
     def commit(self, saves: Sequence[Save]) -> None:
         time.sleep(0.03)
+        if self.gate and SaveEntries in map(type, saves):
+            self.gate.wait(WAIT_S)
         super().commit(saves)
         self.commits += 1
         for save in saves:
@@ -205,14 +212,15 @@ def test_pipelined_counters_do_not_starve_an_http_read_that_waits_for_the_disk(t
 def test_a_long_read_sleeps_until_its_snapshot_is_durable(tmp_path: Path) -> None:
     async def work(store: SlowStore, port: int) -> None:
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        store.gate = threading.Event()
         writer.write(encoded("SET", "k", "new"))
-        while not store.node.is_syncing():  # noqa: ASYNC110 - the node has no event
-            await asyncio.sleep(0)
+        await until(lambda: store.node.replica.read_local("k"))
         pauses, seen = [], []
 
         def job():
             for pause in View(store.node).read_many([b"k"], lambda rows: seen.append((rows[0].value, store.durable))):
                 pauses.append(pause)
+                store.gate.set()
                 yield pause
 
         await store.node.jobs.run(job())

@@ -1,5 +1,6 @@
 """Scripts as commands of a node: replication, atomicity, roles, limits and the cache."""
 
+import asyncio
 import hashlib
 import subprocess
 import sys
@@ -103,14 +104,20 @@ def test_a_transaction_stops_as_soon_as_its_values_are_too_large(conn, keys, lim
     assert limit in conn("EXEC")
 
 
-def test_other_requests_pass_waiting_scripts(start_leader, connect):
+def test_other_requests_pass_waiting_scripts(host, start_leader, connect):
     served = start_leader()
     other, *conns = [connect(served) for _ in range(21)]
-    for conn in conns:
-        conn.send(encoded("EVAL_RO", HOSTILE[0], 0))
-    wait_until(lambda: served.resp.calls["eval_ro"])
-    assert other("PING") == b"+PONG"
-    assert served.resp.calls["eval_ro"] < len(conns)
+    wait_until(lambda: len(served.resp.connections) == 21)
+
+    async def scripts_before_a_pong():
+        for conn in conns:
+            conn.send(encoded("EVAL_RO", HOSTILE[0], 0))
+        while not served.resp.calls["eval_ro"]:  # noqa: ASYNC110 - one check in each loop iteration
+            await asyncio.sleep(0)
+        assert await other.call_in_loop("PING") == b"+PONG"
+        return served.resp.calls["eval_ro"]
+
+    assert host.run(scripts_before_a_pong()) < len(conns)
 
 
 def test_a_follower_runs_a_script_until_it_writes(new_cluster, connect):
