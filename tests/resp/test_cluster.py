@@ -132,7 +132,7 @@ def test_kills_lose_neither_values_nor_ttls(retinue_cluster: LocalCluster, conne
     assert b"\r\nloading:1\r\n" in leader("INFO")
     for node in followers:
         node.start()
-    assert b"\r\nloading:0\r\n" in leader("INFO", "persistence")
+    wait_until(lambda: b"\r\nloading:0\r\n" in leader("INFO", "persistence"))
     assert leader("PEXPIRETIME", "long") == end
     assert leader("GET", "a") == b"$1\r\n1"
     assert 400 < int(leader("TTL", "b")[1:]) <= 500

@@ -186,9 +186,22 @@ CONVERSATION: list[tuple[str, str]] = [
 ]  # fmt: skip
 
 
-def test_a_long_conversation(conn: Raw) -> None:
+def converse(conn: Raw) -> list[bytes]:
+    """The replies to `CONVERSATION`. A TTL of 100 s counts as that if it has lost only the time that has passed."""
+    replies, began_s = [], time.monotonic()
     for sent, expected in CONVERSATION:
-        assert (sent, conn(*sent.split()).decode()) == (sent, expected)
+        previous_began_s, began_s = began_s, time.monotonic()
+        reply = conn(*sent.split())
+        if sent.startswith("TTL") and expected == ":100":
+            lost_s = round(time.monotonic() - previous_began_s + 0.002)  # Servers count whole milliseconds.
+            reply = b":100" if 100 - lost_s <= int(reply[1:]) <= 100 else reply
+        replies.append(reply)
+    return replies
+
+
+def test_a_long_conversation(conn: Raw) -> None:
+    for (sent, expected), reply in zip(CONVERSATION, converse(conn), strict=True):
+        assert (sent, reply.decode()) == (sent, expected)
 
 
 # Replies that differ from those of Valkey on purpose.
@@ -212,7 +225,7 @@ def test_valkey_gives_the_same_replies(
         theirs = Raw(port_of(server))
         for conn in (ours, theirs):
             conn("HELLO", version)
-        replies = [(sent, ours(*sent.split()), theirs(*sent.split())) for sent, _ in CONVERSATION]
+        replies = list(zip([sent for sent, _ in CONVERSATION], converse(ours), converse(theirs), strict=True))
         theirs.close()
     assert [reply for reply in replies if reply[1] != reply[2] and reply[0] not in OUR_OWN] == []
     assert {sent for sent, our, their in replies if our != their} == set(OUR_OWN)
