@@ -11,9 +11,10 @@ import pytest
 import redis
 
 from retinue.cluster.ports import free_ports
+from retinue.core.events import Paced
 from retinue.settings import Settings
 from tests.resp.serving import Connect, Raw, encoded
-from tests.serving import Cluster, Host, Served
+from tests.serving import WAIT_S, Cluster, Host, Served
 from tests.waiting import wait_until
 
 NAME = "mymaster"
@@ -88,7 +89,10 @@ def test_a_query_waits_for_a_leader(host: Host, connect: Connect) -> None:
     host.stop(follower)
 
 
-def test_while_the_leader_changes_nodes_name_the_old_or_the_new_one(cluster: Cluster, connect: Connect) -> None:
+def test_while_the_leader_changes_nodes_name_the_old_or_the_new_one(
+    cluster: Cluster, connect: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("retinue.resp.sentinel.HOLD_S", WAIT_S)  # A stall must not end a query's wait for the leader.
     observer, transferee = connect(cluster.followers[1]), cluster.followers[0]
     replies = [address(cluster.leader)]
     with ThreadPoolExecutor(1) as pool:
@@ -102,6 +106,12 @@ def test_while_the_leader_changes_nodes_name_the_old_or_the_new_one(cluster: Clu
 def test_a_deposed_leader_replies_to_requests_in_flight_and_closes(cluster: Cluster, connect: Connect) -> None:
     idle, writing, reader = connect(cluster.leader), connect(cluster.leader), connect(cluster.followers[1])
     assert idle("PING") == reader("PING") == b"+PONG"
+
+    async def extend_transfer_timeout() -> None:  # It follows the retransmission timeout, which a stall could reach.
+        for served in cluster.leader, cluster.followers[0]:
+            served.node.driver.post(Paced(WAIT_S * 1000))
+
+    cluster.host.run(extend_transfer_timeout())
     before = cluster.leader.last_version
     writing.send(encoded("SET", "k", "v"))
     wait_until(lambda: cluster.leader.last_version > before)
