@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+
 import pytest
 
 from tests.resp.serving import Connect, encoded, in_threads, scanned
@@ -43,13 +45,14 @@ def test_a_hot_counter_costs_far_fewer_versions_than_increments(slow: Served, co
 def test_set_and_expire_in_a_pipeline_cost_one_version_per_key(slow: Served, connect: Connect) -> None:
     """Only the first `EXPIRE` of the pipeline waits; from then on both commands on a key are written together."""
     conn = connect(slow)
-    before = slow.last_version
+    before, began_s = slow.last_version, time.monotonic()
     conn.send(
         b"".join([encoded("SET", f"timed:{n}", n) + encoded("EXPIRE", f"timed:{n}", 1000 + n) for n in range(300)])
     )
     assert [conn.reply() for _ in range(600)] == [b"+OK\r\n", b":1\r\n"] * 300
     assert slow.last_version - before < 320
-    assert conn("TTL", "timed:299") in (b":1299", b":1298")
+    ttl_s = int(conn("TTL", "timed:299")[1:])
+    assert 1298 - (time.monotonic() - began_s) <= ttl_s <= 1299
 
 
 def test_sets_between_increments_lose_nothing(slow: Served, connect: Connect) -> None:
