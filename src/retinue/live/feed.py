@@ -213,7 +213,7 @@ class Reporter:
         took = self._traces.tick()
         if self._polled < self._since:
             took = Latencies(0, [])
-        self._polled = now
+        self._polled = max(self._polled, now)  # `wall_ms` reads two clocks, so it can step back a little.
         return [*(NoteEvent(now, text) for text in changes), self._tick(now, took)]
 
     def _tick(self, now: float, took: Latencies) -> TickEvent:
