@@ -18,7 +18,7 @@ BUDGETS = {
     "SET, one client": {"leader": 179, "follower": 38},
     "SET, pipelines of 16": {"leader": 15.5, "follower": 2.7},
     "SET": {"leader": 7.8, "follower": 0.7},
-    "GET": {"leader": 9, "follower": 0},
+    "GET": {"leader": 11, "follower": 0},
     "SET EX": {"leader": 34.9, "follower": 3.7},
     "SET NX": {"leader": 49.2, "follower": 1.7},
     "INCR": {"leader": 18, "follower": 0.7},

@@ -434,6 +434,29 @@ def test_a_lone_write_gets_its_reply_before_later_requests(host, start_leader, c
     assert (conn("PING"), connection.written_version > 0) == (b"+PONG", True)
 
 
+@pytest.mark.parametrize(
+    ("behind", "reply"),
+    [("GET n", b"$1\r\n7\r\n"), ("SET n 8", b"+OK\r\n"), ("INCR n", b":8\r\n"), ("WAIT 1 0", None), (None, None)],
+)
+def test_a_lone_get_has_its_reply_whatever_follows_before_the_flush(host, start_leader, connect, behind, reply):
+    conn, connection = both_ends(start_leader(), connect)
+    assert conn("SET", "n", 7) == b"+OK"
+
+    async def receive():
+        connection.data_received(encoded("GET", "n"))
+        if behind:
+            connection.data_received(encoded(*behind.split()))
+        else:
+            connection.end()
+
+    host.run(receive())
+    assert conn.reply() == b"$1\r\n7\r\n"
+    if reply:
+        assert (conn.reply(), conn("PING")) == (reply, b"+PONG")
+    elif not behind:
+        assert conn.rest() == b""
+
+
 @pytest.mark.parametrize("behind", [[], [encoded("PING")]], ids=["stays alone", "another command follows"])
 def test_wait_knows_the_version_of_a_lone_set(
     host: Host, start_leader: StartLeader, connect: Connect, behind: list[bytes]
