@@ -178,7 +178,7 @@ class MemberChanges:
         known = membership.others_in([reconfiguration.trusted, *reconfiguration.pending.values()])
         added = reconfiguration.followers_in(configuration).difference(known)
         return all(
-            each.linked and not each.silent and each.node_id == configuration.members[each.name]
+            each.is_active and not each.silent and each.node_id == configuration.members[each.name]
             for each in map(self.leadership.progress.__getitem__, added)
         )
 
