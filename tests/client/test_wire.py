@@ -4,6 +4,7 @@ import math
 
 import pytest
 
+from retinue.client.blocking import call
 from retinue.client.exchange import Request, ResponseLost, parse_address
 from retinue.client.wire import ResponseParser, encode_head, host_header
 
@@ -60,6 +61,18 @@ def test_bytes_after_a_response_end_only_the_connection(headers):
     parser = ResponseParser(math.inf)
     assert parser.feed(OK + headers + b"Content-Length: 2\r\n\r\nhi there").body == b"hi"
     assert not parser.keeps_alive
+
+
+@pytest.mark.parametrize("second", [SIZED.replace(b"200", b"408"), b"HTTP/1.1 408 T\r\nbad\r\n", b"HTTP/1.1 4"])
+def test_a_second_response_is_never_taken_for_the_first(second):
+    with pytest.raises(ResponseLost, match="more than one"):
+        ResponseParser(math.inf).feed(SIZED + second)
+
+
+def test_a_call_takes_headers_in_any_case_and_of_simple_types(alone):
+    headers = {"host": "localhost", "content-length": 2, "idempotency-key": b"of-a-call"}
+    assert call(alone.http.url, "PUT", "/kv/called", b"hi", headers).status == 200
+    assert call(alone.http.url, "GET", "").status == 200
 
 
 @pytest.mark.parametrize(

@@ -3,6 +3,7 @@
 `blocking.py` has `Client` and `asynchronous.py` has `AsyncClient`; `retinue` exports both. Read `router.py` first: it
 has their leader discovery, retries and failover. `session.py` has the session token, `arguments.py` validates
 arguments, and `results.py` has the result types. `locks.py` has `Lock` and `AsyncLock`, and `lease.py` their protocol.
+`blocking_pool.py` and `pool.py` are the two transports, which share the HTTP code in `wire.py`.
 An exception of the application may strike at any line: read `interruptions.py` before you write an `except` clause.
 
 For a single request without retries there are `blocking.call` and `pool.Pools`, which the laboratory measures with.

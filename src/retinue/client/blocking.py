@@ -257,12 +257,13 @@ def call(
     a read was lost, and `QuorumTimeout` (outcome unknown) if the response to a write was lost.
     """
     content, content_type = encoded(body)
+    given = {name.title(): _header_text(value) for name, value in (headers or {}).items()}
     request = Request(
         address=parse_address(url),
         method=method,
-        path=path,
+        path=path or "/",
         body=content,
-        headers={**content_type, **(headers or {})},
+        headers={**content_type, **given},
         timeout_s=timeout_s,
     )
     connections = Connections(token, Trust(ca))
@@ -272,6 +273,10 @@ def call(
         raise explained(failure, request.address.url, method) from None
     finally:
         connections.close()
+
+
+def _header_text(value: object) -> str:
+    return value.decode("latin-1") if isinstance(value, bytes) else str(value)
 
 
 def download(client: Client, path: str, *, at_leader: bool) -> Generator[bytes, None, None]:

@@ -79,12 +79,13 @@ class ResponseParser:
         if self.received_bytes > self._limit_bytes and not self.is_streaming:
             raise ResponseLost(f"the response is larger than {self._limit_bytes / (1 << 20):g} MiB", begun=True)
         is_valid = self._parse(data)
-        # An interim (1xx) response is skipped.
-        if self._state != _IN_HEAD and not self.is_streaming and self._parser.get_status_code() >= 200:
-            if self._may_stream and (head := self._response(b"")).is_stream:
+        if self._state != _IN_HEAD and not self.is_streaming:
+            if self._parser.get_status_code() < 200:  # An interim response is skipped.
+                self._fields.clear()
+            elif self._may_stream and (head := self._response(b"")).is_stream:
                 self.is_streaming = True
                 return head
-            if self._state == _ENDED or self._is_head:
+            elif self._state == _ENDED or self._is_head:
                 return self._complete(is_valid=is_valid)
         if not is_valid:
             raise ResponseLost("the response is not HTTP", begun=True)
@@ -96,13 +97,15 @@ class ResponseParser:
             self._parser.feed_data(data)
         except (httptools.HttpParserError, httptools.HttpParserUpgrade):
             is_valid = False
-            if log[-2:] == [_ENDED, _IN_HEAD]:  # What follows a complete response does not spoil it.
-                log.pop()
+            if log[-2:] == [_ENDED, _IN_HEAD] and b"HTTP/" not in data[1:]:
+                log.pop()  # Bytes beyond a wrong `Content-Length` do not spoil the response.
         for item in log:
-            if isinstance(item, int):
-                self._state = item
-            else:
+            if not isinstance(item, int):
                 self._body.append(item)
+            elif item == _IN_HEAD and self._body:  # The status and headers of the first one are overwritten.
+                raise ResponseLost("the server sent more than one response", begun=True)
+            else:
+                self._state = item
         log.clear()
         return is_valid
 
