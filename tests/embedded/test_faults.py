@@ -173,6 +173,16 @@ def test_a_wait_reports_a_crash_at_once_and_only_once(retinue_node):
         cluster.wait_for_leader(0)
 
 
+def test_a_crash_of_another_node_does_not_end_an_isolation(retinue_cluster):
+    isolated, crashing = retinue_cluster.followers
+    retinue_cluster.isolate(isolated)
+    isolated.kill()
+    os.kill(crashing.pid, signal.SIGUSR2)
+    wait_until(lambda: not crashing.is_running, "the node has crashed")
+    isolated.start()
+    assert len(config(isolated)["cut"]) == 2
+
+
 def test_a_reset_leaves_nothing_but_the_processes(retinue_cluster):
     cluster, client = retinue_cluster, retinue_cluster.client()
     pids, urls, before = [node.pid for node in cluster.nodes], cluster.urls, config(cluster.leader)

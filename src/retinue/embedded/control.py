@@ -219,14 +219,14 @@ class ControlledCluster(ChildCluster):
     def _wait(self, why_not: Callable[[], str], names: Sequence[str], timeout_s: float = START_TIMEOUT_S) -> None:
         """Poll until `why_not` returns "", at first often. The error has its last reason, and these nodes' logs.
 
-        A crash may be why it waits, so each crash ends one wait. A later one can then wait for the other nodes.
+        A crash of one of them may be why it waits, so each crash ends one wait. A later one can wait for the others.
         """
         started_s = time.monotonic()
         while reason := why_not():
             waited_s = time.monotonic() - started_s
             if self.has_ended:
                 raise ClusterError("The LocalCluster was stopped meanwhile.")
-            if crashed := self.unreported_crashes():
+            if crashed := [name for name in self.unreported_crashes() if name in names]:
                 raise self.exit_failure(crashed)
             if waited_s >= timeout_s:
                 raise self.failure(f"After {timeout_s:g} s: {reason}", names)
