@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from retinue.core.compaction import MAX_ROWS, MAX_SLICES, SHRINK_SLICES, Compaction
+from retinue.core.compaction import FALLING_TICKS, MAX_ROWS, MAX_SLICES, SHRINK_SLICES, Compaction
 from retinue.core.entries import HardState, encode_batch
 from retinue.core.events import DropLog, SaveEntries, SaveSlice, SaveState
 from retinue.core.log import MARK_BYTES, Log
@@ -42,6 +42,10 @@ class Node:
         self.disk.commit([*saves, SaveState(HardState("d.1", trusted=self.log.trusted, floor=self.log.floor))])
         return saves
 
+    def wait(self):
+        """Tick for as long as a checkpoint waits for further deletes."""
+        assert not any(only(self.tick(), SaveSlice) for _ in range(FALLING_TICKS))
+
     def rest(self):
         """Tick until nothing is saved. Returns the bytes by which each tick shortened the log."""
         steps = []
@@ -60,6 +64,7 @@ def test_the_log_is_dropped_in_even_steps_although_its_entries_are_uneven():
     node.fill()
     for key in range(2000):
         node.write([key], None)
+    node.wait()
     steps = node.rest()
     assert len(steps) < 15
     assert max(steps) < SHRINK_SLICES * SLICE_BYTES + MARK_BYTES
@@ -83,14 +88,35 @@ def test_the_store_is_told_to_shrink_even_if_no_log_is_dropped():
     node = Node()
     node.fill(15)
     node.write(range(15), None)
+    node.wait()
     assert only(node.tick(), DropLog) == [DropLog(0, shrink=True)]
     assert node.tick() == []
+
+
+def test_no_checkpoint_saves_keys_that_a_mass_delete_is_about_to_reach():
+    node = Node()
+    node.fill()
+    for key in range(190):
+        node.write([key], None)
+        assert not only(node.tick() + node.tick(), SaveSlice)
+    saves = [save for _ in range(2 * FALLING_TICKS) for save in node.tick()]
+    assert sum(len(save.slice.rows) for save in only(saves, SaveSlice)) == 10
+
+
+def test_keys_that_come_and_go_do_not_put_checkpoints_off():
+    node = Node()
+    for _ in range(100):
+        for value in VALUE, None:
+            node.write(range(4), value)
+            node.tick()
+    assert node.log_bytes < 4 * LOG_BYTES
 
 
 def test_shrinking_goes_on_after_a_restart():
     node = Node()
     node.fill()
     node.write(range(200), None)
+    node.wait()
     assert only(node.tick(), DropLog)
     node.restart()
     assert only(node.tick(), DropLog)[0].shrink
@@ -118,6 +144,7 @@ def test_shrinking_waits_for_the_store():
     node = Node()
     node.fill()
     node.write(range(200), None)
+    node.wait()
     node.compaction.store_is_behind = True
     assert 0 < max(node.rest()) < 4 * SLICE_BYTES
 

@@ -10,7 +10,8 @@ version, and the trusted prefix is saved with each slice, so a restart replays i
 
 A checkpoint is due when the log has outgrown the state, or when the state has halved. In the second case the node is
 *shrinking*: it takes larger steps, and tells the store to return the freed space. A workload that only overwrites never
-gets there, so its file keeps the size that each cycle needs again.
+gets there, so its file keeps the size that each cycle needs again. No checkpoint begins while deletes free more than
+the log grows: it would save keys that are about to go.
 
 A restart loads the slices in the order in which they were written, then replays the log. An incomplete checkpoint is
 harmless, because the log still has everything since the previous one.
@@ -32,6 +33,9 @@ SNAPSHOT_LOG_FACTOR = 4
 
 SHRINK_SLICES = 24
 """While the node is shrinking, a tick saves or drops the size of this many slices."""
+
+FALLING_TICKS = 10
+"""A checkpoint waits until state and log together have not reached a new low for this many ticks."""
 
 MAX_SLICES = 64
 MAX_ROWS = 8192
@@ -61,6 +65,7 @@ class Compaction:
         self._begun_bytes = self._interpolate(_VERSION, log.covered)  # `log.written_bytes` when it began
         self._peak_bytes = log.peak_bytes  # the largest size of the state since the node last began to shrink
         self._is_shrinking = self._begun_bytes > 2 * log_bytes  # A restart interrupted the truncation.
+        self._low_bytes = self._falling_ticks = 0
 
     def step(self, snapshot_version: int | None = None, *, disk_low: bool = False) -> list[Save]:
         """Return what to save and delete now. The amount keeps pace with writes, so that no backlog builds up.
@@ -85,6 +90,8 @@ class Compaction:
         if not self._slice_bytes:
             log.covered = log.trusted
             return
+        if self._is_falling() and self._slices is None:
+            return
         if has_halved := self._has_halved():
             self._is_shrinking = True  # A checkpoint in progress speeds up, and another one follows it.
         if self._slices is None:
@@ -103,6 +110,17 @@ class Compaction:
                 budget -= part.size_bytes
                 rows += len(part.rows)
             yield SaveSlice(self._begun, part or Slice(), is_last=part is None)
+
+    def _is_falling(self) -> bool:
+        """Count a tick. Only a new low extends the wait, so the log grows by less than the state's size meanwhile."""
+        total_bytes = self._log.rows.size_bytes + self._log.written_bytes
+        if total_bytes < self._low_bytes - self._slice_bytes:
+            self._low_bytes, self._falling_ticks = total_bytes, FALLING_TICKS
+        elif self._falling_ticks:
+            self._falling_ticks -= 1
+        else:
+            self._low_bytes = total_bytes
+        return self._falling_ticks > 0
 
     def _has_halved(self) -> bool:
         """Whether the state has lost half of its size, and enough to be worth a checkpoint."""
