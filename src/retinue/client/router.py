@@ -621,7 +621,7 @@ def _ttl_field(ttl: Duration | None) -> dict[str, object]:
 
 
 def _json(value: object, *, is_text: bool = False) -> bytes:
-    """Msgspec is several times as fast, but only for text does it accept and refuse what `json` does."""
+    """Encode a body. msgspec is faster, but accepts and refuses the same as `json` only if the value `is_text`."""
     try:
         return msgspec.json.encode(value) if is_text else _JSON_ENCODER.encode(value).encode()
     except UnicodeEncodeError:
