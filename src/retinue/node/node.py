@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from retinue.core.entries import ROW_BYTES, Change, Kind, Row, content_of
+from retinue.core.entries import Change, Kind, Row, content_of
 from retinue.core.events import (
     Condition,
     Injected,
@@ -26,7 +26,6 @@ from retinue.core.events import (
     SessionRead,
     StrongRead,
 )
-from retinue.core.table import TTL_OVERHEAD_BYTES
 from retinue.errors import (
     ConditionFailed,
     KeyNotFound,
@@ -55,7 +54,7 @@ from retinue.node.ttl import alive, alive_now, now_ms, read_time
 from retinue.node.versions import check_not_before_restore, check_session
 from retinue.node.view import ClusterView
 from retinue.node.watches import Watches
-from retinue.node.writes.batch import Finish
+from retinue.node.writes.batch import Finish, put_bytes
 from retinue.node.writes.commands import LARGE_BYTES, Flush, Lane, Renewal, SoloWrite
 from retinue.node.writes.watched_keys import WatchedKeys
 from retinue.settings import Settings
@@ -291,7 +290,7 @@ class Node:
         key, value = change.key, change.value
         if len(value) >= LARGE_BYTES:
             return False
-        size_bytes = ROW_BYTES + len(key) + len(value) + (TTL_OVERHEAD_BYTES if change.expires_ms else 0)
+        size_bytes = put_bytes(change)
         content = content_of(value, change.encoding, change.expires_ms)
         if not request_id:
             return self.executor.try_put(key, content, size_bytes, finish, exclusive=True)

@@ -17,7 +17,7 @@ from retinue.core.entries import (
 )
 from retinue.core.events import Result, Write
 from retinue.core.replica import Replica
-from retinue.core.table import Table
+from retinue.core.table import TTL_OVERHEAD_BYTES, Table
 from retinue.node.ttl import alive
 
 if TYPE_CHECKING:
@@ -38,6 +38,11 @@ def content_bytes(content: Content) -> int:
     if isinstance(content, str):
         return len(content) if content.isascii() else len(content.encode())
     return 0 if content is None else len(content.base64) or content_bytes(content.text)
+
+
+def put_bytes(change: Change) -> int:
+    """What a put on the fast path is charged, in its batch and against the data limit."""
+    return ROW_BYTES + len(change.key) + len(change.value) + (TTL_OVERHEAD_BYTES if change.expires_ms else 0)
 
 
 class Batch:
