@@ -11,7 +11,8 @@ So a version does not commit before an earlier one that
 * has read one of its keys.
 
 A flush involves all keys: it waits for every earlier version, and every later one waits for it. So a flush is trusted
-as soon as it commits.
+as soon as it commits. So is a patch of a collection, which also waits for every earlier version: committed state never
+has a patch that is not applied.
 
 It is still replicated immediately. Links deliver in order, so this matters only with simulated delays or after a
 message is lost.
@@ -41,7 +42,8 @@ class CommitOrder:
         if version == self._log.trusted + 1:
             return False
         keys = self._log.keys_at(version)
-        if not (self.follows_flush(version) or self.follows_batch(version, keys) or self.follows_reader(version, keys)):
+        is_in_order = self.follows_flush(version) or self.has_patch(version)
+        if not (is_in_order or self.follows_batch(version, keys) or self.follows_reader(version, keys)):
             return False
         self.deferred.add(version)
         return True
@@ -49,6 +51,10 @@ class CommitOrder:
     def follows_flush(self, version: int) -> bool:
         """Whether `version` or an untrusted one below it is a flush."""
         return any(flush <= version for flush in self._log.flushes)
+
+    def has_patch(self, version: int) -> bool:
+        """Whether `version` changes a collection."""
+        return self._log.has_patch(version)
 
     def follows_batch(self, version: int, keys: Collection[str]) -> bool:
         """Whether an uncommitted batch below `version` writes one of `keys`."""

@@ -14,6 +14,8 @@ from typing import Annotated
 import msgspec
 from zlib_ng.zlib_ng import crc32, crc32_combine
 
+from retinue.core.collection import HASH, STREAM, Collection
+
 
 class Kind(enum.IntEnum):
     """The type of a log entry."""
@@ -32,7 +34,7 @@ KindNumber = Annotated[int, msgspec.Meta(ge=min(Kind).value, le=max(Kind).value)
 
 
 class Encoding(enum.IntEnum):
-    """The interpretation of a value's bytes."""
+    """The interpretation of a string's bytes. Higher numbers are the types of collections (`collection.py`)."""
 
     RAW = 0
     """A byte string. A JSON string is stored as its UTF-8 bytes."""
@@ -46,8 +48,8 @@ Number = Annotated[int, msgspec.Meta(ge=0, lt=1 << 53)]
 Timestamp = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 """Wall-clock time in milliseconds since 1970; 0 means never."""
 
-EncodingNumber = Annotated[int, msgspec.Meta(ge=Encoding.RAW.value, le=Encoding.JSON.value)]
-"""An `Encoding` as an `int`."""
+EncodingNumber = Annotated[int, msgspec.Meta(ge=Encoding.RAW.value, le=STREAM)]
+"""An `Encoding` as an `int`, or the type of a collection: then the value is a patch."""
 
 
 class Change(msgspec.Struct, frozen=True, gc=False):
@@ -81,6 +83,32 @@ class Row(msgspec.Struct, frozen=True, array_like=True, gc=False):
     encoding: EncodingNumber = 0
     expires_ms: Timestamp = 0
     deleted: bool = False
+
+    @property
+    def size_bytes(self) -> int:
+        """The size of the value."""
+        return len(self.value)
+
+
+class CollectionRow(Row, frozen=True, kw_only=True, gc=False):
+    """The row of a collection in memory, with an empty `value`. A plain `Row` with its `encoding` holds a patch."""
+
+    collection: Collection
+
+    @property
+    def size_bytes(self) -> int:
+        """The memory that the collection takes, about."""
+        return self.collection.size_bytes
+
+
+def patched_row(old: object, patch: Row, *, is_final: bool = False) -> CollectionRow:
+    """The row that a patch makes of `old`. Anything but a collection of its type counts as an empty one."""
+    if isinstance(old, CollectionRow) and old.encoding == patch.encoding:
+        base = old.collection
+    else:
+        base = Collection(patch.encoding)
+    collection = base.patched(patch.value, is_final=is_final)
+    return CollectionRow(patch.version, patch.epoch, b"", patch.encoding, patch.expires_ms, collection=collection)
 
 
 # --- batches: several keys in one entry ---
@@ -393,11 +421,23 @@ class Slice(msgspec.Struct, frozen=True, array_like=True):
 def cut_slices(
     all_rows: Iterable[tuple[str, Row]], all_requests: Mapping[str, tuple[int, int]], size_bytes: int
 ) -> Iterator[Slice]:
-    """Slices of about `size_bytes`, each made when it is needed. A larger value shares its slice with few others."""
-    rows, requests, held = {}, {}, 0
+    """Slices of about `size_bytes`, each made when it is needed. A larger value shares its slice with few others.
+
+    A collection becomes *chunks*: rows of its key in successive slices, each with a patch of some of its elements.
+    """
+    rows: dict[str, Row] = {}
+    requests, held = {}, 0
     for key, row in all_rows:
-        rows[key] = row
-        held += ROW_BYTES + len(key) + len(row.value)
+        if row.encoding >= HASH and isinstance(row, CollectionRow):
+            for chunk in row.collection.chunks(size_bytes):
+                if key in rows:
+                    yield Slice(rows, {})
+                    rows, held = {}, 0
+                rows[key] = Row(row.version, row.epoch, chunk, row.encoding, row.expires_ms)
+            held += ROW_BYTES + len(key) + row.size_bytes
+        else:
+            rows[key] = row
+            held += ROW_BYTES + len(key) + len(row.value)
         if held >= size_bytes:
             yield Slice(rows, {})
             rows, held = {}, 0
@@ -421,6 +461,6 @@ class Image(msgspec.Struct, frozen=True):
     entries: Iterable[Entry]
     """The log above the floor, in order. It has whatever the slices lack."""
     slices: Iterable[Slice] = []
-    """The checkpointed state, in the order in which it was saved. The last row of a key wins."""
+    """The checkpointed state, in the order in which it was saved. The last row of a key wins; chunks add up."""
     covered: int = 0
     """The version of the last complete checkpoint."""

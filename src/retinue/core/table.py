@@ -22,9 +22,11 @@ from collections.abc import Generator, Iterable, Iterator, Mapping
 from itertools import chain, islice
 from typing import Any
 
+import msgspec
 from zlib_ng.zlib_ng import crc32
 
-from retinue.core.entries import Content, Entry, Kind, Row
+from retinue.core.collection import HASH, POP_RECEIPTS_KEY
+from retinue.core.entries import CollectionRow, Content, Entry, Kind, Row, patched_row
 from retinue.core.sorted_keys import SortedKeys, shrink
 from retinue.core.ttl_index import TtlIndex
 
@@ -68,6 +70,13 @@ def _stored(version: int, epoch: int, value: bytes, encoding: int, expires_ms: i
     return _HEAD.pack(version, epoch) + value
 
 
+def _detached(stored: _Stored) -> _Stored:
+    """A row as a snapshot keeps it."""
+    if isinstance(stored, CollectionRow):
+        return msgspec.structs.replace(stored, collection=stored.collection.detached())
+    return stored
+
+
 class _Rows(Mapping[str, Row]):
     """The mapping methods that a table and its snapshots share."""
 
@@ -86,7 +95,8 @@ class Table(_Rows):
 
     def __init__(self) -> None:
         self.size_bytes = 0
-        """The length of all keys and values."""
+        """The length of all keys and strings, and the size of all collections."""
+        self.collection_count = 0
         self.ttl_count = 0
         """The number of rows with a TTL."""
         self.ttl_index: TtlIndex | None = None
@@ -123,7 +133,7 @@ class Table(_Rows):
         return Row(version, epoch, row[_HEAD_BYTES:])
 
     def __len__(self) -> int:
-        return self._count
+        return self._count - (self.collection_count > 0 and POP_RECEIPTS_KEY in self)
 
     def __iter__(self) -> Iterator[str]:
         return chain.from_iterable(self.key_pages())
@@ -145,7 +155,9 @@ class Table(_Rows):
             self._split()
         if self._small is not None:
             frozen = Table()
-            frozen._small, frozen._count = self._small.copy(), self._count
+            frozen._small, frozen._count = self._small.copy(), len(self)
+            if self.collection_count:
+                frozen._small = {key: _detached(stored) for key, stored in self._small.items()}
             return TableSnapshot(frozen)
         snapshot = TableSnapshot(self)
         self._snapshots.append(weakref.ref(snapshot))
@@ -204,7 +216,7 @@ class Table(_Rows):
     def apply(self, entry: Entry) -> None:
         """Put and delete the keys of an entry."""
         small, shards, version, epoch = self._small, self._shards, entry.version, entry.epoch
-        if entry.kind == _PUT and not self._snapshots:
+        if entry.kind == _PUT and entry.encoding < HASH and not self._snapshots:
             key, stored = entry.key, _stored(version, epoch, entry.value, entry.encoding, entry.expires_ms)
             self._put(shards[crc32(key.encode()) >> _SHIFT] if small is None else small, key, stored)
         else:
@@ -245,18 +257,34 @@ class Table(_Rows):
             elif isinstance(content, str):
                 value = content.encode()
                 self._put(rows, key, head + value if len(value) <= _PACKED_BYTES else Row(version, epoch, value))
-            else:
+            elif content.encoding < HASH:
                 value = content.base64 or content.text.encode()
                 self._put(rows, key, _stored(version, epoch, value, content.encoding, content.expires_ms))
+            else:
+                self._patch(rows, key, Row(version, epoch, content.value, content.encoding, content.expires_ms))
 
     def load(self, loaded: Mapping[str, Row]) -> None:
         """Put these rows, from a checkpoint or a snapshot, into a table that is not in use yet."""
         small, shards = self._small, self._shards
         for key, row in loaded.items():
-            stored = _stored(row.version, row.epoch, row.value, row.encoding, row.expires_ms)
-            self._put(shards[crc32(key.encode()) >> _SHIFT] if small is None else small, key, stored)
+            rows = shards[crc32(key.encode()) >> _SHIFT] if small is None else small
+            if row.encoding < HASH:
+                self._put(rows, key, _stored(row.version, row.epoch, row.value, row.encoding, row.expires_ms))
+            else:
+                self._patch(rows, key, row)
         if small is not None and self._count > SMALL_KEYS:
             self._split()
+
+    def _patch(self, rows: dict[str, _Stored], key: str, patch: Row) -> None:
+        """Apply a patch or a chunk. A chunk adds to what is there: an incomplete checkpoint may lack the others.
+
+        Over a fuzzy checkpoint, a replayed patch may meet no collection, or a later one. An entry then follows that
+        replaces the key.
+        """
+        row = patched_row(rows.get(key), patch, is_final=True)
+        self._put(rows, key, row)
+        self.size_bytes += row.size_bytes
+        self.collection_count += 1
 
     def _put(self, rows: dict[str, _Stored], key: str, stored: _Stored) -> None:
         old = rows.get(key)
@@ -274,7 +302,7 @@ class Table(_Rows):
             self.size_bytes += len(stored) - _HEAD_BYTES
         else:
             self.size_bytes += len(stored.value)
-            if stored.expires_ms:
+            if stored.expires_ms and key != POP_RECEIPTS_KEY:
                 self.ttl_count += 1
                 if self.ttl_index is not None:
                     self.ttl_index.add(key, stored.expires_ms)
@@ -294,8 +322,12 @@ class Table(_Rows):
                 self._order.discard(key)
 
     def _forget(self, key: str, old: Row) -> None:
-        self.size_bytes -= len(old.value)
-        if old.expires_ms:
+        if old.encoding < HASH:
+            self.size_bytes -= len(old.value)
+        else:
+            self.size_bytes -= old.size_bytes
+            self.collection_count -= 1
+        if old.expires_ms and key != POP_RECEIPTS_KEY:
             self.ttl_count -= 1
             if self.ttl_index is not None:
                 self.ttl_index.discard(key, old.expires_ms)
@@ -317,6 +349,8 @@ class Table(_Rows):
         """Free the rows of a table that was replaced, a shard a step. Its live snapshots raise from now on."""
         for snapshot in self.live_snapshots():
             snapshot.is_void = True
+        if self._small is not None and self.collection_count > SMALL_SCAN_KEYS:
+            self._split()
         for rows in self._shards if self._small is None else [self._small]:
             rows.clear()
             yield
@@ -364,14 +398,16 @@ class TableSnapshot(_Rows):
             return
         old = self._old.setdefault(shard, {})
         if key not in old:
-            old[key] = self._table._shards[shard].get(key)
+            stored = self._table._shards[shard].get(key)
+            old[key] = None if stored is None else _detached(stored)
         if is_deleted and old[key] is not None:
             self._deleted.add(key)
 
     def override(self, key: str, row: Row | None) -> None:
         """Show this row for `key` instead, such as one that is not trusted yet."""
-        self._count += (row is not None) - (self.find(key) is not None)
-        self._old.setdefault(place_of(key) >> _SHIFT, {})[key] = row
+        if key != POP_RECEIPTS_KEY:
+            self._count += (row is not None) - (self.find(key) is not None)
+        self._old.setdefault(place_of(key) >> _SHIFT, {})[key] = None if row is None else _detached(row)
         self._deleted.add(key)
 
     def _check(self) -> None:

@@ -47,7 +47,7 @@ class Increment(StepsCommand):
         """Run as the ordinary command."""
         steps = incr(self.connection, self._arguments)
         assert isinstance(steps, KeySteps)
-        self._step = steps.step
+        self._step, self._needs_string = steps.step, True
         return super().run(state)
 
 

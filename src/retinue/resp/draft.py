@@ -12,13 +12,14 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from retinue.core.entries import Row
+from retinue.core.collection import ELEMENT_BYTES, POP_RECEIPTS_KEY
+from retinue.core.entries import CollectionRow, Row
 from retinue.core.events import Result
 from retinue.node.ttl import alive
 from retinue.node.writes.batch import State
 from retinue.node.writes.commands import Writes
 from retinue.resp.keys import View
-from retinue.resp.replies import OK, REPLY_LIMIT_BYTES, CommandError, error
+from retinue.resp.replies import OK, REPLY_LIMIT_BYTES, WRONG_TYPE, CommandError, error
 from retinue.resp.reply_budget import SMALL_REPLY_BYTES, TOO_MANY_REPLIES, charge_reply
 from retinue.resp.script_budget import ScriptBudget
 from retinue.resp.slots import Slot
@@ -31,6 +32,14 @@ if TYPE_CHECKING:
 
 COMPUTED_BYTES = 256 << 20
 """The limit on all values that the work writes, also those that it overwrites: each may have to be copied."""
+
+MAX_CHANGES = 10_000
+"""The elements of collections that the work may add, change or remove."""
+
+TOO_MANY_CHANGES = (
+    f"ERR a command, transaction or script changes at most {MAX_CHANGES} elements. Nothing was written: change them in "
+    "several parts."
+)
 
 KEY_S = 2.5e-6
 """The time of a script counts towards a step of the executor like one key for each such span."""
@@ -63,6 +72,7 @@ class Draft(View):
         begun_ns = time.time_ns()
         self.now_ns, self.now_ms = lambda: begun_ns, lambda: begun_ns // 1_000_000
         self.is_writable = state is not None
+        self.changed_elements = 0
         self._state = state
         self._now_ms = self.now_ms() if state is None else state.now_ms
         self._changed: dict[str, StoredValue | None] = {}
@@ -88,7 +98,9 @@ class Draft(View):
                 f"ERR a transaction or script wrote values of more than {COMPUTED_BYTES >> 20} MiB in all. Nothing was "
                 "written: rewrite large values less often."
             )
-        if len(self._changed) > 1:
+        if self.changed_elements > MAX_CHANGES:
+            raise CommandError(TOO_MANY_CHANGES)
+        if len(self._changed) > 1 or self.changed_elements > 1:
             check_batch(self.client, len(self._changed), self._changed_bytes)
 
     # --- reading ---
@@ -114,19 +126,28 @@ class Draft(View):
     def _row(self, key: str) -> Row | None:
         if key in self._changed:
             stored = self._changed[key]
+            if stored is not None and stored.patch is not None:
+                return CollectionRow(0, 0, b"", stored.encoding, stored.expires_ms, collection=stored.patch.collection)
             return None if stored is None else Row(0, 0, stored.value, stored.encoding, stored.expires_ms)
         return super()._row(key) if self._state is None else self._state.stored(key)
 
     def _untrusted(self) -> list[str]:
-        return list({*super()._untrusted(), *self._changed, *(self._state.batch.contents if self._state else ())})
+        batch = self._state.batch.contents if self._state else ()
+        return list({*super()._untrusted(), *self._changed, *batch} - {POP_RECEIPTS_KEY})
 
     # --- writing ---
 
     def put(self, key: str, stored: StoredValue | None) -> None:
-        """Change a key; `None` deletes it."""
+        """Change a key; `None` deletes it. A patch that is not fresh must build on what the key has."""
         if (before := self._changed.get(key)) is not None:
             self._changed_bytes -= len(before.value)
-        if stored is not None:
+        if stored is not None and (patch := stored.patch) is not None:
+            self.changed_elements += len(patch.changes)
+            self._changed_bytes += patch.size_bytes - ELEMENT_BYTES[stored.encoding] * len(patch.changes)
+            if before is not None and before.patch is not None and not patch.is_fresh:
+                before.patch.absorb(patch)
+                stored = msgspec.structs.replace(stored, patch=before.patch)
+        elif stored is not None:
             self._changed_bytes += len(stored.value)
             self._computed_bytes += len(stored.value)
         self._changed[key] = stored
@@ -153,6 +174,8 @@ class Draft(View):
         replies = []
         for key in wanted.keys:
             before = self.get(key)
+            if wanted.needs_string and before is not None and before.patch is not None:
+                raise CommandError(WRONG_TYPE)
             reply, after = wanted.step(before)
             if after is not before:
                 self.put(key, after)

@@ -11,12 +11,24 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING
 
-from retinue.core.entries import Row
+from retinue.core.collection import HASH, POP_RECEIPTS_KEY, TYPE_NAMES, Collection
+from retinue.core.entries import CollectionRow, Row
 from retinue.core.table import PLACE_BITS, Table, TableReplaced, place_of
 from retinue.errors import NotServing
 from retinue.node.jobs import Pause
 from retinue.node.ttl import alive, alive_now, now_ms
-from retinue.resp.replies import LOADING, REPLY_LIMIT_BYTES, CommandError, array, bulk, integer, shut_out, strings, text
+from retinue.resp.replies import (
+    LOADING,
+    REPLY_LIMIT_BYTES,
+    WRONG_TYPE,
+    CommandError,
+    array,
+    bulk,
+    integer,
+    shut_out,
+    strings,
+    text,
+)
 from retinue.settings import KEY_LIMIT_BYTES
 
 if TYPE_CHECKING:
@@ -80,6 +92,26 @@ class View:
         row = self._row(key)
         return row if row is None or not row.expires_ms else alive(self._replica, key, row)
 
+    def string(self, raw_key: bytes) -> Row | None:
+        """Like `row`. Raises `CommandError` for a collection."""
+        row = self.find(key_to_find(raw_key))
+        if row is not None and row.encoding >= HASH:
+            raise CommandError(WRONG_TYPE)
+        return row
+
+    def collection(self, raw_key: bytes, type_: int) -> Collection:
+        """The collection of a key; an empty one if it has no value. Raises `CommandError` for another type."""
+        row = self.find(key_to_find(raw_key))
+        if row is None:
+            return Collection(type_)
+        if row.encoding != type_ or not isinstance(row, CollectionRow):
+            raise CommandError(WRONG_TYPE)
+        return row.collection
+
+    def type_of(self, key: str) -> str:
+        """The type of a key's value, as `TYPE` names it."""
+        return "none" if (row := self.find(key)) is None else TYPE_NAMES[row.encoding]
+
     def _row(self, key: str) -> Row | None:
         replica = self._replica
         if self._exclusion.verdict:
@@ -107,7 +139,7 @@ class View:
             raise CommandError(shut_out(self._node))
         if self._replica.leadership is not None and not self._replica.serving:
             raise CommandError(LOADING)
-        return list(self._replica.log.versions_of)
+        return [key for key in self._replica.log.versions_of if key != POP_RECEIPTS_KEY]
 
     def _exists(self, key: str) -> bool:
         return self.find(key) is not None
@@ -247,7 +279,7 @@ def _one_of(listed: bytes, negated: bytes) -> bytes:
 
 
 class MgetReply:
-    """The reply to MGET, built in parts. `null` is the reply for an absent key."""
+    """The reply to MGET, built in parts. `null` is the reply for a key without a string."""
 
     def __init__(self, null: bytes) -> None:
         self._null = null
@@ -258,7 +290,7 @@ class MgetReply:
         """Add the next rows. Raises `CommandError` as soon as the reply gets too large."""
         found, size_bytes = [], self._size_bytes
         for row in rows:
-            found.append(row)
+            found.append(row if row is not None and row.encoding < HASH else None)
             size_bytes += 0 if row is None else len(row.value)
             if size_bytes > REPLY_LIMIT_BYTES:
                 raise CommandError(
@@ -299,13 +331,13 @@ def find_all(view: View, pattern: Pattern) -> Job:
     return b"".join([b"*%d\r\n" % count, *encoded])
 
 
-def find_some(view: View, cursor: int, pattern: Pattern, count: int) -> Job:
-    """The reply to SCAN: the next cursor, and the keys that match among the next `count`."""
+def find_some(view: View, cursor: int, pattern: Pattern, count: int, type_name: str | None = None) -> Job:
+    """The reply to SCAN: the next cursor, and the keys that match, and have this type, among the next `count`."""
     matching: list[str] = []
     size_bytes = 0
     while True:
         cursor, found = view.page(cursor, min(count, KEYS_PER_SLICE))
-        more = yield from pattern.among(found)
+        more = yield from pattern.among([key for key in found if type_name is None or view.type_of(key) == type_name])
         matching += more
         count -= len(found)
         size_bytes += sum(map(len, more))

@@ -19,6 +19,8 @@ NO_LIST = {2: b"*-1\r\n", 3: NULLS[3]}
 
 REPLY_LIMIT_BYTES = 64 << 20
 
+WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
+
 
 class CommandError(Exception):
     """An error reply: its code and message, in Redis's wording."""

@@ -7,11 +7,12 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from retinue.core.entries import Change, Content, Encoding, RichValue, Row, content_of
+from retinue.core.collection import HASH, Patch
+from retinue.core.entries import Change, CollectionRow, Content, Encoding, RichValue, Row, content_of
 from retinue.core.events import Outcome, Result
-from retinue.node.writes.batch import State
+from retinue.node.writes.batch import State, patch_content
 from retinue.node.writes.commands import LARGE_BYTES, Writes
-from retinue.resp.replies import REPLY_LIMIT_BYTES, CommandError, integer
+from retinue.resp.replies import REPLY_LIMIT_BYTES, WRONG_TYPE, CommandError, error, integer
 from retinue.resp.reply_budget import SMALL_REPLY_BYTES, TOO_MANY_REPLIES, charge_reply
 from retinue.resp.slots import Slot
 
@@ -26,6 +27,8 @@ class StoredValue(msgspec.Struct, frozen=True, gc=False):
     value: bytes
     encoding: int = int(Encoding.RAW)
     expires_ms: int = 0
+    patch: Patch | None = None
+    """Of a collection, whose `value` is empty: what is to be written, and the outcome."""
 
 
 Changes = tuple[Change, ...]
@@ -42,6 +45,11 @@ class KeySteps(msgspec.Struct, frozen=True):
 
     keys: list[str]
     step: KeyStep
+    needs_string: bool = False
+    """Whether a collection is an error."""
+
+
+WRONG_TYPE_REPLY = error(WRONG_TYPE)
 
 
 class FlushAll:
@@ -50,13 +58,19 @@ class FlushAll:
 
 def stored_value_of(row: Row | None) -> StoredValue | None:
     """The stored value of a row."""
-    return None if row is None else StoredValue(row.value, row.encoding, row.expires_ms)
+    if row is None:
+        return None
+    if row.encoding >= HASH and isinstance(row, CollectionRow):
+        return StoredValue(b"", row.encoding, row.expires_ms, Patch(row.collection))
+    return StoredValue(row.value, row.encoding, row.expires_ms)
 
 
 def content_for(stored: StoredValue | None) -> Content:
     """Convert a stored value to its form in a batch."""
     if stored is None:
         return None
+    if stored.patch is not None:
+        return patch_content(stored.patch, stored.expires_ms)
     if len(stored.value) >= LARGE_BYTES:  # As text it would be copied twice, and JSON could make it six times as long.
         return RichValue("", stored.value, stored.encoding, stored.expires_ms)
     return content_of(stored.value, stored.encoding, stored.expires_ms)
@@ -98,13 +112,14 @@ class PutCommand(Slot):
 class StepsCommand(Slot):
     """Reads each of its keys once, and may write it."""
 
-    __slots__ = ("_step", "commit_reply", "keys")
+    __slots__ = ("_needs_string", "_step", "commit_reply", "keys")
     reads = True
 
-    def __init__(self, connection: RespConnection, keys: list[str], step: KeyStep) -> None:
+    def __init__(self, connection: RespConnection, keys: list[str], step: KeyStep, needs_string: bool = False) -> None:
         self.connection = connection
         self.reply = None
         self.keys = keys
+        self._needs_string = needs_string
         self._step = step
         self.commit_reply = b""
         """The reply if the entry commits."""
@@ -114,6 +129,9 @@ class StepsCommand(Slot):
         if len(self.keys) == 1:
             key = self.keys[0]
             row = state.get(key)
+            if row is not None and row.encoding >= HASH and self._needs_string:
+                self.commit_reply = WRONG_TYPE_REPLY
+                return ()
             before = None if row is None else stored_value_of(row)
             self.commit_reply, after = self._step(before)
             if len(self.commit_reply) > SMALL_REPLY_BYTES:

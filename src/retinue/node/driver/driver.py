@@ -29,6 +29,7 @@ from typing import cast, get_args
 
 import msgspec
 
+from retinue.core.containers import free_garbage, garbage
 from retinue.core.events import (
     CloseLinks,
     DiskLow,
@@ -128,6 +129,7 @@ class Driver:
         self.on_access_change: Callable[[], None] = lambda: None
         self.on_synced: list[Callable[[], None]] = []  # Called once, when the transaction in flight is durable.
         self._decided = 0
+        self._freeing: asyncio.Future[None] | None = None
         self._inbox: list[Event] = []
         self._scheduled = self._has_blocked_reads = False
         self._commits = GroupCommit(store, self.fail)
@@ -500,6 +502,8 @@ class Driver:
         self.expiry.tick()
         if self.replica.log.flushed:
             self._free_flushed()
+        if garbage and (self._freeing is None or self._freeing.done()):
+            self._freeing = self.jobs.run(free_garbage())
         self.replica.compaction.store_is_behind = self.store.is_behind
         self._commits.reclaim(partial(self._committed, []))
         if self._commits.busy or self.is_loading:

@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING
 
+from retinue.core.collection import Patch
 from retinue.core.entries import (
     ROW_BYTES,
     Change,
+    CollectionRow,
     Content,
+    RichValue,
     Row,
     encode_batch,
     encode_parts,
@@ -33,10 +36,29 @@ Finish = Callable[[Result], object]
 """Called once, with the result of a client's writes."""
 
 
+class PatchContent(RichValue, frozen=True, kw_only=True):
+    """The content of a collection while its batch is open, with a patch that is not encoded yet."""
+
+    patch: Patch
+
+
+def patch_content(patch: Patch, expires_ms: int) -> PatchContent | None:
+    """The content that a patch gives its key. A collection without elements is deleted."""
+    return PatchContent("", b"", patch.base.type, expires_ms, patch=patch) if patch.collection.count else None
+
+
+def _encoded(content: Content) -> Content:
+    if not isinstance(content, PatchContent):
+        return content
+    return RichValue("", content.patch.encode(), content.encoding, content.expires_ms)
+
+
 def content_bytes(content: Content) -> int:
-    """The length of a value in bytes; 0 for a delete."""
+    """The length of a value or a patch in bytes; 0 for a delete."""
     if isinstance(content, str):
         return len(content) if content.isascii() else len(content.encode())
+    if type(content) is PatchContent:
+        return content.patch.size_bytes
     return 0 if content is None else len(content.base64) or content_bytes(content.text)
 
 
@@ -50,7 +72,7 @@ class Batch:
 
     __slots__ = (
         "_part", "_parts", "clients", "commands", "contents", "deadline", "exclusive", "fingerprints", "free_bytes",
-        "reads", "since_ms",
+        "has_patches", "reads", "since_ms",
     )  # fmt: skip
 
     def __init__(self, since_ms: float, deadline: float) -> None:
@@ -63,6 +85,7 @@ class Batch:
         self.free_bytes = FULL_BYTES
         self.contents: dict[str, Content] = {}
         """The latest content of each key."""
+        self.has_patches = False
         self.exclusive: set[str] = set()
         """Keys that no other write in this batch may change: a client gets the version as the ETag of its value."""
         self.reads: dict[str, int] = {}
@@ -80,6 +103,16 @@ class Batch:
             self._part = {}
         self._part[key] = self.contents[key] = content
         self.free_bytes -= size_bytes
+
+    def patch(self, key: str, content: PatchContent) -> None:
+        """Append a patch. Only the last content of a key is applied, so it takes the place of the one it builds on."""
+        self.has_patches = True
+        earlier = self.contents.get(key)
+        if isinstance(earlier, PatchContent) and not content.patch.is_fresh:
+            earlier.patch.absorb(content.patch)
+            content = PatchContent("", b"", content.encoding, content.expires_ms, patch=earlier.patch)
+            next(part for part in (self._part, *reversed(self._parts)) if key in part).pop(key)
+        self.write(key, content, 0)
 
     def written_keys(self) -> Collection[str]:
         """The keys that it puts or deletes."""
@@ -110,6 +143,10 @@ class Batch:
         return Write(call_id, self._encode(), self.deadline, reads=reads, fingerprints=self.fingerprints or None)
 
     def _encode(self) -> Change:
+        if self.has_patches:
+            parts = [{key: _encoded(content) for key, content in part.items()} for part in (*self._parts, self._part)]
+            *self._parts, self._part = filter(None, parts)
+            self.contents = {key: content for part in parts for key, content in part.items()}
         if self._parts:
             return encode_parts([*self._parts, self._part], self.contents)
         if len(self.contents) > 1:
@@ -148,6 +185,10 @@ class State:
         if key in contents:
             self.has_read_batch = True
             content = contents[key]
+            if type(content) is PatchContent:
+                return CollectionRow(
+                    0, 0, b"", content.encoding, content.expires_ms, collection=content.patch.collection
+                )
             return None if content is None else make_row(0, 0, content)
         row = self._replica.read_committed(key)
         if row is None:

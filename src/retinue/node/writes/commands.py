@@ -9,7 +9,8 @@ from typing import Protocol
 
 import msgspec
 
-from retinue.core.entries import Change, Content, Kind, merge_changes
+from retinue.core.collection import Patch
+from retinue.core.entries import Change, CollectionRow, Content, Kind, merge_changes
 from retinue.core.events import Condition, Outcome, Reason, Result, Write
 from retinue.node.writes.batch import Batch, Finish, State
 
@@ -147,7 +148,8 @@ class Renewal(SoloWrite):
             return failure
         row = state.get(change.key)
         assert row is not None, "the conditions of a renewal hold for no absent key"
-        self.changes = [Change(change.kind, change.key, row.value, row.encoding, change.expires_ms)]
+        value = Patch(row.collection).encode() if isinstance(row, CollectionRow) else row.value
+        self.changes = [Change(change.kind, change.key, value, row.encoding, change.expires_ms)]
         self._set_change(self.changes[0])
         return None
 

@@ -12,10 +12,11 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable
 
+from retinue.core.collection import POP_RECEIPTS_KEY
 from retinue.core.entries import Change, Content, Kind, RichValue, Row
 from retinue.core.replica import Replica
 from retinue.core.table import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
-from retinue.node.writes.batch import Batch, content_bytes
+from retinue.node.writes.batch import Batch, PatchContent, content_bytes
 from retinue.node.writes.commands import SoloWrite, Writes
 
 NEAR_FRACTION, NEAR_BYTES = 1 / 32, 8 << 20
@@ -72,9 +73,12 @@ class DataLimit:
         self._request_ids.clear()
 
     def admit(self, writes: Writes, size_bytes: int) -> bool:
-        """Charge the writes of one command, of at most `size_bytes`. False if they add data and there is no room."""
+        """Charge the writes of one command, of at most `size_bytes`. False if they add data and there is no room.
+
+        Pop receipts are free, or a full queue could not be drained.
+        """
         return self._admit_as_new(len(writes), size_bytes) or self._admit_exactly(
-            {key: _size_of_content(key, content) for key, content in writes}
+            {key: _size_of_content(key, content) for key, content in writes if key != POP_RECEIPTS_KEY}
         )
 
     def admit_solo(self, write: SoloWrite) -> bool:
@@ -95,9 +99,9 @@ class DataLimit:
         return spare_bytes >= 0
 
     def _admit_exactly(self, sizes: dict[str, _Size]) -> bool:
-        log, added_bytes, added_ttls = self._replica.log, 0, 0
+        added_bytes = added_ttls = 0
         for key, (size_bytes, has_ttl) in sizes.items():
-            old_bytes, had_ttl = self._sizes.get(key) or _size_of_row(key, log.newest(key))
+            old_bytes, had_ttl = self._sizes.get(key) or _size_of_row(key, self._replica.read_local(key))
             added_bytes += size_bytes - old_bytes
             added_ttls += has_ttl - had_ttl
         charge = added_bytes + TTL_OVERHEAD_BYTES * added_ttls
@@ -114,7 +118,7 @@ def _size(key: str, value_bytes: int, expires_ms: int) -> _Size:
 
 
 def _size_of_row(key: str, row: Row | None) -> _Size:
-    return _ABSENT if row is None or row.deleted else _size(key, len(row.value), row.expires_ms)
+    return _ABSENT if row is None else _size(key, row.size_bytes, row.expires_ms)
 
 
 def _size_of_change(change: Change) -> _Size:
@@ -124,4 +128,6 @@ def _size_of_change(change: Change) -> _Size:
 def _size_of_content(key: str, content: Content) -> _Size:
     if content is None:
         return _ABSENT
+    if isinstance(content, PatchContent):
+        return _size(key, content.patch.collection.size_bytes, content.expires_ms)
     return _size(key, content_bytes(content), content.expires_ms if isinstance(content, RichValue) else 0)

@@ -40,7 +40,7 @@ from retinue.core.table import KEY_OVERHEAD_BYTES
 from retinue.links.handshake import FLUSH_PROTOCOL, SHARED_IDS_PROTOCOL
 from retinue.node.requests import CoreResult, Requests
 from retinue.node.ttl import is_pinned
-from retinue.node.writes.batch import PIPELINE_BYTES, Batch, Finish, State, content_bytes
+from retinue.node.writes.batch import PIPELINE_BYTES, Batch, Finish, PatchContent, State, content_bytes
 from retinue.node.writes.commands import Command, FailedCommand, Flush, Lane, SoloWrite, Update, Writes
 from retinue.node.writes.data_limit import DataLimit
 from retinue.node.writes.host import Host
@@ -395,7 +395,11 @@ class Executor:
         for key, content in writes:
             state.has_written = True
             self._owners[key] = batch
-            batch.write(key, content, 0)
+            if type(content) is PatchContent:
+                self._step_keys -= len(content.patch.changes)
+                batch.patch(key, content)
+            else:
+                batch.write(key, content, 0)
             if watchers and content is not None and key in watchers:
                 watchers.mark(key)
 

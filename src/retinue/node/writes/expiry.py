@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
 
+from retinue.core.collection import POP_RECEIPTS_KEY
 from retinue.core.events import Outcome, Result
 from retinue.core.table import Table
 from retinue.core.ttl_index import TtlIndex
@@ -126,7 +127,7 @@ def _add(table: Table, index: TtlIndex, keys: Sequence[str], after_ms: int = 0) 
     """Index those of these keys whose values expire after `after_ms`."""
     for key in keys:
         row = table.find(key)
-        if row is not None and row.expires_ms > after_ms:
+        if row is not None and row.expires_ms > after_ms and key != POP_RECEIPTS_KEY:
             index.add(key, row.expires_ms)
 
 

@@ -16,6 +16,7 @@ from retinue.resp.commands import (  # noqa: F401
     arithmetic,
     clients,
     expiry,
+    hashes,
     introspection,
     keyspace,
     replication,

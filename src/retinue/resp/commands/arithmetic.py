@@ -36,7 +36,7 @@ def incr(client: ClientState, arguments: list[bytes]) -> KeySteps:
         # A number that was written as JSON stays one.
         return integer(number), StoredValue(b"%d" % number, before.encoding, before.expires_ms)
 
-    return KeySteps([key_of(arguments[1])], step)
+    return KeySteps([key_of(arguments[1])], step, needs_string=True)
 
 
 @command("incrbyfloat", 3, WRITE, ONE_KEY)
@@ -52,4 +52,4 @@ def incrbyfloat(client: ClientState, arguments: list[bytes]) -> KeySteps:
             return error(str(failed)), stored
         return bulk(value), StoredValue(value, before.encoding, before.expires_ms)
 
-    return KeySteps([key_of(arguments[1])], step)
+    return KeySteps([key_of(arguments[1])], step, needs_string=True)

@@ -41,7 +41,7 @@ def timestamp_of(
 
 def with_expiry(stored: StoredValue, expires_ms: int) -> StoredValue | None:
     """The same value with another expiry time (0: none). A time in the past deletes it."""
-    return None if expires_ms == _PAST else StoredValue(stored.value, stored.encoding, expires_ms)
+    return None if expires_ms == _PAST else StoredValue(stored.value, stored.encoding, expires_ms, stored.patch)
 
 
 @command("ttl pttl expiretime pexpiretime", 2, READ, ONE_KEY)

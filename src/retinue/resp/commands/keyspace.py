@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from retinue.core.collection import TYPE_NAMES
 from retinue.resp.commands.arguments import SYNTAX_ERROR, check_database, each_option, integer_of, options_of, word_of
 from retinue.resp.commands.table import ALL_KEYS, ONE_KEY, READ, TWO_KEYS, WRITE, command, container
 from retinue.resp.draft import Atomic, Draft
+from retinue.resp.edits import copy_of
 from retinue.resp.keys import KEYS_PER_SLICE, Job, Pattern, count_many, find_all, find_some, key_of, key_to_find
 from retinue.resp.replies import NULLS, OK, ONE, ZERO, CommandError, array, integer, status, text
 from retinue.resp.writes import FlushAll, KeySteps
@@ -38,21 +40,24 @@ def exists(client: ClientState, arguments: list[bytes]) -> bytes | None:
 @command("type", 2, READ, ONE_KEY)
 def type_(client: ClientState, arguments: list[bytes]) -> bytes:
     """TYPE key: the type of a value."""
-    return status("none" if client.view.row(arguments[1]) is None else "string")
+    return status(client.view.type_of(key_to_find(arguments[1])))
 
 
 container("object")
+
+# What Redis calls its representations of large values.
+_ENCODINGS = ("raw", "raw", "hashtable", "hashtable", "skiplist", "quicklist", "stream")
 
 
 @command("object|encoding object|refcount object|idletime object|freq", 3, READ, (2, 2, 1))
 def object_(client: ClientState, arguments: list[bytes]) -> bytes:
     """OBJECT ENCODING | REFCOUNT | IDLETIME | FREQ key: about the value of a key."""
     word = word_of(arguments[1])
-    if client.view.row(arguments[2]) is None:
+    if (row := client.view.row(arguments[2])) is None:
         return NULLS[client.protocol]
     if word == "FREQ":
         raise CommandError("ERR An LFU maxmemory policy is not selected, access frequency not tracked.")
-    return text("raw") if word == "ENCODING" else integer(word == "REFCOUNT")
+    return text(_ENCODINGS[row.encoding]) if word == "ENCODING" else integer(word == "REFCOUNT")
 
 
 # Memory per row beyond key and value: the row, its table slot, and two string headers.
@@ -64,13 +69,13 @@ container("memory")
 @command("memory|usage", -3, READ, (2, 2, 1))
 def memory(client: ClientState, arguments: list[bytes]) -> bytes:
     """MEMORY USAGE key [SAMPLES n]: how much memory a key takes."""
-    # Only the elements of a collection are sampled, so any valid number gives the same reply.
+    # Sizes are known without sampling, so any valid number gives the same reply.
     if any(integer_of(raw) < 0 for _, raw in each_option(arguments[3:], (), ("SAMPLES",))):
         raise CommandError(SYNTAX_ERROR)
     row = client.view.row(arguments[2])
     if row is None:
         return NULLS[client.protocol]
-    return integer(len(arguments[2]) + len(row.value) + ROW_OVERHEAD_BYTES)
+    return integer(len(arguments[2]) + row.size_bytes + ROW_OVERHEAD_BYTES)
 
 
 SCAN_COUNT = 10
@@ -95,9 +100,10 @@ def scan(client: ClientState, arguments: list[bytes]) -> bytes | None:
         if word == "COUNT" and (count := integer_of(raw)) < 1:
             raise CommandError(SYNTAX_ERROR)
     pattern = Pattern(given.get("MATCH", b"*"))
-    if word_of(given.get("TYPE", b"string")) != "STRING":
+    type_name = word_of(given["TYPE"]).lower() if "TYPE" in given else None
+    if type_name not in (None, *TYPE_NAMES):
         return array([text("0"), array([])])
-    client.start_job(find_some(client.view, cursor, pattern, min(count, SCAN_COUNT_MAX)))
+    client.start_job(find_some(client.view, cursor, pattern, min(count, SCAN_COUNT_MAX), type_name))
     return None
 
 
@@ -128,6 +134,7 @@ def delifeq(client: ClientState, arguments: list[bytes]) -> KeySteps:
     return KeySteps(
         [key_to_find(arguments[1])],
         lambda stored: (ONE, None) if stored is not None and stored.value == arguments[2] else (ZERO, stored),
+        needs_string=True,
     )
 
 
@@ -142,8 +149,8 @@ def rename(client: ClientState, arguments: list[bytes]) -> Atomic:
         if not replaces and draft.find(target) is not None:
             return ZERO
         if source != target:
+            draft.put(target, copy_of(stored))
             draft.put(source, None)
-            draft.put(target, stored)
         return OK if replaces else ONE
 
     return Atomic([source, target], work)
@@ -166,7 +173,7 @@ def copy(client: ClientState, arguments: list[bytes]) -> Atomic:
         stored = draft.get(source)
         if stored is None or (not replaces and draft.find(target) is not None):
             return ZERO
-        draft.put(target, stored)
+        draft.put(target, copy_of(stored))
         return ONE
 
     return Atomic([source, target], work)

@@ -26,7 +26,7 @@ _PUT, _RAW = int(Kind.PUT), int(Encoding.RAW)  # Each access to an enum member c
 @command("get", 2, READ, ONE_KEY)
 def get(client: ClientState, arguments: list[bytes]) -> bytes:
     """GET key: the value of a key."""
-    row = client.view.row(arguments[1])
+    row = client.view.string(arguments[1])
     return NULLS[client.protocol] if row is None else bulk(row.value)
 
 
@@ -44,7 +44,7 @@ def mget(client: ClientState, arguments: list[bytes]) -> bytes | None:
 @command("strlen", 2, READ, ONE_KEY)
 def strlen(client: ClientState, arguments: list[bytes]) -> bytes:
     """STRLEN key: the length of a value."""
-    row = client.view.row(arguments[1])
+    row = client.view.string(arguments[1])
     return integer(0 if row is None else len(row.value))
 
 
@@ -52,7 +52,7 @@ def strlen(client: ClientState, arguments: list[bytes]) -> bytes:
 def getrange(client: ClientState, arguments: list[bytes]) -> bytes:
     """GETRANGE key start end: a part of a value, with both ends; negative numbers count from the end."""
     first, last = integer_of(arguments[2]), integer_of(arguments[3])
-    row = client.view.row(arguments[1])
+    row = client.view.string(arguments[1])
     if row is None or 0 > first > last:
         return bulk(b"")
     first, last = [max(end + len(row.value), 0) if end < 0 else end for end in (first, last)]
@@ -74,7 +74,8 @@ def set_(client: ClientState, arguments: list[bytes]) -> Changes | KeySteps:
     expires_ms = timestamp_of(given[timed], timed, arguments[0], client.view.now_ms) if timed else 0
     if timed and len(given) == 1:
         return (Change(_PUT, key, value, _RAW, expires_ms),)
-    return KeySteps([key], partial(_set_if, client, given, StoredValue(value, _RAW, expires_ms)))
+    step = partial(_set_if, client, given, StoredValue(value, _RAW, expires_ms))
+    return KeySteps([key], step, needs_string="GET" in given or "IFEQ" in given)
 
 
 def _set_options(*words: bytes) -> tuple[Mapping[str, bytes], str]:
@@ -155,13 +156,13 @@ def setnx(client: ClientState, arguments: list[bytes]) -> KeySteps:
 def getset(client: ClientState, arguments: list[bytes]) -> KeySteps:
     """GETSET key value: sets a value and returns the one before."""
     after = StoredValue(limited(client, arguments[2]))
-    return KeySteps([key_of(arguments[1])], lambda stored: (_old(client, stored), after))
+    return KeySteps([key_of(arguments[1])], lambda stored: (_old(client, stored), after), needs_string=True)
 
 
 @command("getdel", 2, WRITE, ONE_KEY, returns_value=True)
 def getdel(client: ClientState, arguments: list[bytes]) -> KeySteps:
     """GETDEL key: deletes a key and returns its value."""
-    return KeySteps([key_to_find(arguments[1])], lambda stored: (_old(client, stored), None))
+    return KeySteps([key_to_find(arguments[1])], lambda stored: (_old(client, stored), None), needs_string=True)
 
 
 @command("getex", -2, WRITE, ONE_KEY, returns_value=True)
@@ -180,7 +181,7 @@ def getex(client: ClientState, arguments: list[bytes]) -> KeySteps:
             return _old(client, stored), stored
         return bulk(stored.value), with_expiry(stored, timestamps[0])
 
-    return KeySteps([key_to_find(arguments[1])], step)
+    return KeySteps([key_to_find(arguments[1])], step, needs_string=True)
 
 
 @command("append", 3, WRITE, ONE_KEY)
@@ -195,7 +196,7 @@ def append(client: ClientState, arguments: list[bytes]) -> KeySteps:
             return error(str(failed)), stored
         return integer(len(value)), StoredValue(value, _RAW, before.expires_ms)
 
-    return KeySteps([key_of(arguments[1])], step)
+    return KeySteps([key_of(arguments[1])], step, needs_string=True)
 
 
 @command("setrange", 4, WRITE, ONE_KEY)
@@ -214,4 +215,4 @@ def setrange(client: ClientState, arguments: list[bytes]) -> KeySteps:
         value = before.value[:offset].ljust(offset, b"\0") + part + before.value[offset + len(part) :]
         return integer(len(value)), StoredValue(value, _RAW, before.expires_ms)
 
-    return KeySteps([key_of(arguments[1])], step)
+    return KeySteps([key_of(arguments[1])], step, needs_string=True)
