@@ -12,7 +12,7 @@ from retinue.core.table import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
 from retinue.http import admin, connection, forwarding, schemas, values
 from retinue.live import feed
 from retinue.node.writes.commands import LISTED_KEYS
-from retinue.resp import keys, parser, psync, replies, script_budget, scripts, sentinel, server
+from retinue.resp import keys, parser, psync, pubsub, replies, script_budget, scripts, server
 from retinue.resp.commands import keyspace
 from retinue.settings import DEFINITIONS, KEY_LIMIT_BYTES, MIB, TIMEOUT_LIMIT_MS, Settings
 from tests.resp.serving import Raw, encoded
@@ -63,7 +63,7 @@ def test_the_other_values_are_those_of_the_source():
         "[forwarded writes]": DEFAULTS.max_connections // 2,
         "wait for the leader's": forwarding.GRACE_S,
         "clients of": feed.VIEWERS,
-        "subscriptions": sentinel.SUBSCRIPTIONS_LIMIT,
+        "subscriptions": pubsub.SUBSCRIPTIONS_LIMIT,
         "full syncs": psync.MAX_FULL_SYNCS,
         "log kept": Limits().log_bytes,
         "`timeout_ms`": TIMEOUT_LIMIT_MS / 1000,
@@ -107,7 +107,6 @@ REDIS = {
     "Redis request": lambda: encoded("MGET", *range(100_000)),
     "inline": lambda: b"x" * 65_537,
     "pattern": lambda: encoded("KEYS", "*" * 1025),
-    "subscriptions": lambda: encoded("SUBSCRIBE", *range(65)),
 }
 
 

@@ -165,7 +165,11 @@ CONVERSATION: list[tuple[str, str]] = [
     ("GET a b", "-ERR wrong number of arguments for 'get' command"),
     ("FOO", "-ERR unknown command 'FOO', with args beginning with: "),
     ("FLUSHALL a b", f"-{SYNTAX}"),
-    ("PUBLISH a b", "-ERR unknown command 'PUBLISH', with args beginning with: 'a' 'b' "),
+    ("FOO a b", "-ERR unknown command 'FOO', with args beginning with: 'a' 'b' "),
+    ("PUBLISH c:news b", ":0"),
+    ("PUBSUB NUMSUB c:news", "*2\r\n$6\r\nc:news\r\n:0"),
+    ("PUBSUB CHANNELS c:*", "*0"),
+    ("CLIENT KILL ID 999999999", ":0"),
     ("AUTH x", f"-{NO_TOKENS}"),
     ("AUTH default x", "+OK"),
     ("AUTH somebody x", "-WRONGPASS invalid username-password pair or user is disabled."),
@@ -211,7 +215,6 @@ OUR_OWN = {
     "MEMORY USAGE c:a": "other memory",
     "CONFIG GET appendonly databases": "one database",
     "CONFIG SET a b": "not there",
-    "PUBLISH a b": "not there",
     "SCAN 18446744073709551615": "cursors of our own",
 }
 
@@ -231,7 +234,7 @@ def test_valkey_gives_the_same_replies(
     assert {sent for sent, our, their in replies if our != their} == set(OUR_OWN)
 
 
-@pytest.mark.parametrize("command", ["CLIENT", "COMMAND", "CONFIG", "MEMORY", "OBJECT", "SCRIPT"])
+@pytest.mark.parametrize("command", ["CLIENT", "COMMAND", "CONFIG", "MEMORY", "OBJECT", "PUBSUB", "SCRIPT"])
 def test_the_help_that_errors_refer_to_exists(conn: Raw, command: str) -> None:
     refused = conn(command, "FOO")
     assert refused.endswith(f"Try {command} HELP.".encode())

@@ -30,7 +30,7 @@ CLOCK_TOLERANCE_S = 100
 NOT_DATA_COMMANDS = {
     *("auth", "client", "command", "config", "echo", "hello", "info", "ping", "quit", "reset", "select", "time"),
     *("cluster", "psync", "readonly", "readwrite", "replconf", "role", "sentinel", "sync", "wait", "waitaof"),
-    *("psubscribe", "punsubscribe", "subscribe", "unsubscribe"),
+    *("psubscribe", "publish", "pubsub", "punsubscribe", "subscribe", "unsubscribe"),  # in test_pubsub.py
 }
 
 # The rows of the table in docs/redis.md, each with examples whose last reply shows the difference.
@@ -46,7 +46,7 @@ DIFFERENCES = {
     "`MULTI`": ["MULTI; KEYS *", "MULTI; FLUSHALL"],
     "`WATCH`": ["WATCH k; EVAL 'redis.call([[incr]], KEYS[1]) redis.call([[del]], KEYS[1])' 1 k; MULTI; EXEC"],
     "scripts": ["EVAL 'return redis.call([[scan]], 0)' 0", "EVAL 'return cmsgpack.pack(1)' 0"],
-    "subscriptions": ["SUBSCRIBE news; GET k"],
+    "subscriptions": ["SUBSCRIBE news; GET k", "PUBLISH +switch-master forged"],
     "`INCRBYFLOAT`": ["INCRBYFLOAT k 1e-20", "INCRBYFLOAT k 0x10"],
     "`OBJECT`, `MEMORY USAGE`": ["SET k 1; OBJECT ENCODING k", "SET k 1; MEMORY USAGE k"],
     "`SCAN`, `KEYS`": ["SCAN +0"],

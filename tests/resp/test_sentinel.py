@@ -170,4 +170,3 @@ def test_subscriptions_end(conn: Raw) -> None:
     assert conn("UNSUBSCRIBE") == b"*3\r\n$11\r\nunsubscribe\r\n$1\r\na\r\n:1"
     assert conn("UNSUBSCRIBE") == b"*3\r\n$11\r\nunsubscribe\r\n$-1\r\n:1"
     assert conn("PUNSUBSCRIBE", "a") == b"*3\r\n$12\r\npunsubscribe\r\n$1\r\na\r\n:0"
-    assert conn("SUBSCRIBE", *map(str, range(65))) == b"-ERR a client has at most 64 subscriptions"

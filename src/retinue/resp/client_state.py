@@ -6,6 +6,7 @@ import time
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING
 
+from retinue.resp.pubsub import Subscriptions
 from retinue.resp.transactions import TransactionState
 from retinue.tokens import Role
 
@@ -13,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from retinue.node.node import Node
-    from retinue.resp.keys import Job, Pattern, View
+    from retinue.resp.keys import Job, View
     from retinue.resp.psync import PsyncReplica
     from retinue.resp.server import RespServer
     from retinue.resp.slots import Slot
@@ -28,6 +29,7 @@ class ClientState(ABC):
     __slots__ = (
         "address",
         "connected_at_s",
+        "has_failed_write",
         "id",
         "last_command",
         "library",
@@ -82,8 +84,10 @@ class ClientState(ABC):
     """The token that the client authenticated with. Other clients must never see it."""
     transaction: TransactionState
     """The watched keys, and the commands queued since `MULTI`."""
-    subscriptions: dict[tuple[bytes, bytes], Pattern]
-    """Subscriptions by kind and name; see `sentinel.py`."""
+    subscriptions: Subscriptions
+    """Its channels and patterns; only `pubsub.py` changes them."""
+    has_failed_write: bool
+    """A write has failed since the client last had all its replies, so the rest of its pipeline must not publish."""
     written_version: int
     """The highest version among the client's completed writes; `WAIT` waits for it."""
 
@@ -108,6 +112,8 @@ class ClientState(ABC):
         self.last_command = "NULL"
         self.library = {"LIB-NAME": "", "LIB-VER": ""}
         self.written_version = 0
+        self.subscriptions = Subscriptions()
+        self.has_failed_write = False
         self.supports_eof = self.rdb_only = self.rdb_without_keys = False
         self.psync_replica = None
         self.value_limit = server.settings.value_limit_bytes
@@ -120,7 +126,7 @@ class ClientState(ABC):
         self.name = ""
         self.reset_at_s = time.monotonic()
         self.discard()
-        self.subscriptions = {}
+        self.drop_subscriptions()
         self.set_role(self.server.default_role)
 
     @property
@@ -142,7 +148,7 @@ class ClientState(ABC):
         """The client's line in `CLIENT LIST`."""
         # Not the user name that the client sent: any name is accepted with a token, and it may itself be a token.
         user = self.role.name.lower() if self.token else "default"
-        patterns = sum([kind == b"pmessage" for kind, _ in self.subscriptions])
+        patterns = len(self.subscriptions.patterns)
         queued = self.transaction.queued if self.transaction.begun else -1
         flags = self.type_flag if queued < 0 else self.type_flag.replace("N", "") + "x"
         return (
@@ -186,3 +192,11 @@ class ClientState(ABC):
     @abstractmethod
     def end(self) -> None:
         """Close gracefully: reply to the requests in flight, and start no more."""
+
+    @abstractmethod
+    def abort(self) -> None:
+        """Close at once, without the pending replies."""
+
+    @abstractmethod
+    def drop_subscriptions(self) -> None:
+        """End all subscriptions, without a reply."""

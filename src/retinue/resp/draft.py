@@ -8,17 +8,19 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import TYPE_CHECKING
 
 import msgspec
 
 from retinue.core.collection import ELEMENT_BYTES, POP_RECEIPTS_KEY
 from retinue.core.entries import CollectionRow, Row
-from retinue.core.events import Result
+from retinue.core.events import Outcome, Result
 from retinue.node.ttl import alive
 from retinue.node.writes.batch import State
 from retinue.node.writes.commands import Writes
 from retinue.resp.keys import View
+from retinue.resp.pubsub import COMPARISON_S, EARLIER_WRITE_FAILED, Message, Outbox
 from retinue.resp.replies import OK, REPLY_LIMIT_BYTES, WRONG_TYPE, CommandError, error
 from retinue.resp.reply_budget import SMALL_REPLY_BYTES, TOO_MANY_REPLIES, charge_reply
 from retinue.resp.script_budget import ScriptBudget
@@ -69,6 +71,8 @@ class Draft(View):
         """The keys that were read or changed."""
         self.budget = ScriptBudget(client.node.settings.failover_ms)
         """That of all its scripts."""
+        self.outbox = Outbox()
+        """The messages to send if the work commits."""
         begun_ns = time.time_ns()
         self.now_ns, self.now_ms = lambda: begun_ns, lambda: begun_ns // 1_000_000
         self.is_writable = state is not None
@@ -86,6 +90,7 @@ class Draft(View):
             reply = work(self)
             self.check_size()
         except (Aborted, CommandError) as failed:
+            self.outbox.messages.clear()
             return error(str(failed)), ()
         finally:
             client.view = view
@@ -186,7 +191,7 @@ class Draft(View):
 class AtomicCommand(Slot):
     """Atomic work as the executor runs it."""
 
-    __slots__ = ("_commit_reply", "_work", "keys")
+    __slots__ = ("_commit_reply", "_has_writes", "_messages", "_work", "keys")
     reads = True
 
     def __init__(self, connection: RespConnection, atomic: Atomic) -> None:
@@ -194,19 +199,29 @@ class AtomicCommand(Slot):
         self.keys = list(dict.fromkeys(atomic.keys))
         self._work = atomic.work
         self._commit_reply = b""
+        self._messages: list[Message] = []
+        self._has_writes = False
 
     def run(self, state: State) -> Writes:
         """Do the work, and add the keys that it turned out to use."""
         connection, draft = self.connection, Draft(self.connection, state)
         reply, writes = draft.run(self._work)
         self.keys = list(dict.fromkeys(self.keys) | draft.used)
-        state.work = int(draft.budget.cpu_s / KEY_S)
-        if len(reply) > SMALL_REPLY_BYTES and connection.reply_budget.held_bytes > REPLY_LIMIT_BYTES:
-            self._commit_reply = TOO_MANY_REPLIES
+        outbox = draft.outbox
+        state.work = int((draft.budget.cpu_s + outbox.comparisons * COMPARISON_S) / KEY_S)
+        is_large = len(reply) + outbox.size_bytes > SMALL_REPLY_BYTES
+        if is_large and connection.reply_budget.held_bytes > REPLY_LIMIT_BYTES:
+            self._commit_reply, self._messages = TOO_MANY_REPLIES, []
             return ()
-        self._commit_reply = charge_reply(connection, reply)
+        self._commit_reply = charge_reply(connection, reply, outbox.size_bytes)
+        self._messages, self._has_writes = outbox.messages, bool(writes)
         return writes
 
     def finish(self, result: Result) -> None:
-        """Reply."""
-        self.resolve(result, self._commit_reply)
+        """Deliver the messages, and reply."""
+        if not self._messages or result.outcome is not Outcome.COMMITTED:
+            self.resolve(result, self._commit_reply)
+        elif self.connection.has_failed_write:  # One that was refused alone, in the same batch.
+            self.resolve(result, self._commit_reply if self._has_writes else error(EARLIER_WRITE_FAILED))
+        else:
+            self.connection.server.pubsub.publish(self._messages, partial(self.resolve, result, self._commit_reply))

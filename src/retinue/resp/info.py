@@ -126,8 +126,6 @@ def _persistence(server: RespServer) -> Section:
 
 
 def _stats(server: RespServer) -> Section:
-    subscriptions = {each for client in server.connections.values() for each in client.subscriptions}
-    patterns = sum([kind == b"pmessage" for kind, _ in subscriptions])
     return {
         "total_connections_received": server.accepted,
         "total_commands_processed": server.commands_processed,
@@ -135,8 +133,8 @@ def _stats(server: RespServer) -> Section:
         "rejected_connections": server.refused,
         "expired_keys": server.node.expiry.deleted,
         "evicted_keys": 0,
-        "pubsub_channels": len(subscriptions) - patterns,
-        "pubsub_patterns": patterns,
+        "pubsub_channels": len(server.pubsub.channels),
+        "pubsub_patterns": len(server.pubsub.patterns),
     }
 
 

@@ -114,8 +114,8 @@ def shut_out(node: Node) -> str:
     return f"MASTERDOWN {node.exclusion.message}"
 
 
-def read_only(node: Node) -> str:
-    """The error for a write on a follower."""
+def read_only(node: Node, why: str = "You can't write against a read only replica.") -> str:
+    """The error for a write on a follower, or for another command that needs the leader."""
     address = leader_address(node)
     if node.exclusion.verdict:
         where = node.exclusion.message
@@ -125,7 +125,7 @@ def read_only(node: Node) -> str:
         where = f"The leader does not serve the Redis protocol; its HTTP address is {url}"
     else:
         where = "No leader is known here."
-    return f"READONLY You can't write against a read only replica. {where}"
+    return f"READONLY {why} {where}"
 
 
 def refusal(node: Node, result: Result) -> bytes:

@@ -69,10 +69,11 @@ def returns_value(command: CommandSpec, arguments: list[bytes]) -> bool:
     return command.returns_value
 
 
-def charge_reply(connection: RespConnection, reply: bytes) -> bytes:
-    """Account for a reply that waits for its commit, and return it; or nothing if the client is gone."""
+def charge_reply(connection: RespConnection, reply: bytes, message_bytes: int = 0) -> bytes:
+    """Account for a reply and messages that wait for their commit. Returns the reply; nothing if the client is gone."""
+    connection.reply_budget.held_bytes += message_bytes
     if connection.transport.is_closing():
         return b""
     connection.reply_budget.held_bytes += len(reply)
-    connection.server.track_buffered(len(reply))
+    connection.server.track_buffered(len(reply) + message_bytes)
     return reply

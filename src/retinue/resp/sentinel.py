@@ -8,20 +8,17 @@ of the replicas are announced by `+slave`, `+sdown` and `-sdown`.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
 from retinue.resp.keys import Pattern
 from retinue.resp.replies import (
     NO_LIST,
-    NULLS,
     CommandError,
     array,
-    bulk,
-    integer,
     leader_address,
     mapping,
-    push,
     status,
     strings,
     text,
@@ -41,7 +38,15 @@ MASTER = "mymaster"
 # How long a query for the leader waits while none is known. Clients would back off for longer before a retry.
 HOLD_S = 0.4
 
-SUBSCRIPTIONS_LIMIT = 64
+_PUBLISHED = (b"+switch-master", b"+slave", b"+sdown", b"-sdown")
+
+# Clients also subscribe to events that only Redis's Sentinel has. Nearly all of these are words after a sign.
+_UNSIGNED = rb"switch-master|failover-[a-z-]+|(?:no-good|selected)-slave|fix-slave-config|__sentinel__:hello"
+_EVENT = re.compile(rb"[+-][a-z][a-z-]*|" + _UNSIGNED)
+_EVENT_PATTERN = re.compile(rb"(?:\\?[+-]|\[[+-]+\]|__sentinel__:|failover-)[a-z*?-]+|" + _UNSIGNED)
+
+# StackExchange.Redis subscribes to this on every node that it connects to.
+_RECONFIGURATION = b"__Booksleeve_MasterChanged"
 
 Address = tuple[str, int]
 Handler = Callable[["ClientState"], bytes]
@@ -156,6 +161,18 @@ def _describe(client: ClientState, name: str, where: Address, flags: str, more: 
 # --- failover and replica events ---
 
 
+def is_event(channel: bytes) -> bool:
+    """Whether this is a channel of Sentinel's events, to which no client may publish."""
+    return _EVENT.fullmatch(channel) is not None
+
+
+def is_for_events(name: bytes, pattern: Pattern | None) -> bool:
+    """Whether a subscription to this channel, or pattern, follows the leader and is thus possible on any node."""
+    if pattern is None:
+        return is_event(name) or name == _RECONFIGURATION
+    return _EVENT_PATTERN.fullmatch(name) is not None or any(map(pattern.matches, _PUBLISHED))
+
+
 class SentinelEvents:
     """Notifies this node's clients of a new leader, immediately, and of changes of the replicas."""
 
@@ -168,6 +185,11 @@ class SentinelEvents:
         self._replicas: dict[str, Address] = {}
         self._down: set[str] = set()
         self._checked_ms = 0.0
+
+    @property
+    def is_leading(self) -> bool:
+        """Whether this node leads, and will close its clients when that ends."""
+        return self._has_led and self._node.cluster.leads
 
     def poll(self) -> None:
         """Publish what has changed. Called after each step of the core, so it saves the calls of the view."""
@@ -201,53 +223,15 @@ class SentinelEvents:
                 self._down.discard(name)
 
     def _disconnect_clients(self) -> None:
-        """Close all connections except those of subscribers: this node is no longer the leader, or cannot write."""
+        """Close all connections but those that only follow events: this node no longer leads, or cannot write."""
         for connection in list(self._server.connections.values()):
-            if not connection.subscriptions:
+            if not connection.subscriptions or connection.subscriptions.needing_leader:
                 connection.end()
 
     def _publish(self, channel: bytes, message: str) -> None:
-        for connection in self._server.connections.values():
-            for (kind, name), pattern in connection.subscriptions.items():
-                if kind == _MESSAGE and name == channel:
-                    items = [bulk(kind), bulk(channel), text(message)]
-                elif kind == _PATTERN_MESSAGE and pattern.matches(channel):
-                    items = [bulk(kind), bulk(name), bulk(channel), text(message)]
-                else:
-                    continue
-                connection.send_reply(push(connection.protocol, items))
+        self._server.pubsub.publish([(channel, message.encode())])
 
 
 def _replica_event(replica: Address, master: Address) -> str:
     host, port = replica
     return f"slave {host}:{port} {host} {port} @ {MASTER} {master[0]} {master[1]}"
-
-
-# The message kinds of channel and pattern subscriptions.
-_MESSAGE, _PATTERN_MESSAGE = b"message", b"pmessage"
-
-
-def _kind(word: bytes) -> bytes:
-    return _PATTERN_MESSAGE if word.startswith(b"p") else _MESSAGE
-
-
-def subscribe(client: ClientState, word: bytes, names: list[bytes]) -> bytes:
-    """Subscribe a client to these channels or patterns."""
-    known = client.subscriptions
-    if len(known) + len(names) > SUBSCRIPTIONS_LIMIT:
-        raise CommandError(f"ERR a client has at most {SUBSCRIPTIONS_LIMIT} subscriptions")
-    replies = []
-    for name in names:
-        known[_kind(word), name] = Pattern(name)
-        replies.append(push(client.protocol, [bulk(word), bulk(name), integer(len(known))]))
-    return b"".join(replies)
-
-
-def unsubscribe(client: ClientState, word: bytes, names: list[bytes]) -> bytes:
-    """End these subscriptions, or all of that kind."""
-    known = client.subscriptions
-    replies = []
-    for name in names or [name for kind, name in known if kind == _kind(word)]:
-        known.pop((_kind(word), name), None)
-        replies.append(push(client.protocol, [bulk(word), bulk(name), integer(len(known))]))
-    return b"".join(replies) or push(client.protocol, [bulk(word), NULLS[client.protocol], integer(len(known))])

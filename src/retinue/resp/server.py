@@ -15,11 +15,11 @@ from prometheus_client.registry import Collector
 
 from retinue.errors import NotServing, SettingsError
 from retinue.node.admin.tokens import is_cluster_token
-from retinue.node.jobs import Pause
 from retinue.resp.commands import COMMANDS, find_for_script
 from retinue.resp.connection import RespConnection
 from retinue.resp.keys import View
-from retinue.resp.replies import INTERNAL_ERROR, CommandError, error
+from retinue.resp.pubsub import PubSub
+from retinue.resp.replies import CommandError, error
 from retinue.resp.scheduler import Scheduler
 from retinue.resp.scripts import Scripts
 from retinue.resp.sentinel import SentinelEvents
@@ -27,7 +27,7 @@ from retinue.tls.layer import TlsPort
 from retinue.tokens import Authenticator, Role
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Iterator
+    from collections.abc import Iterator
 
     from prometheus_client import CollectorRegistry, Metric
 
@@ -78,6 +78,7 @@ class RespServer(Collector):
         self.view = View(node)
         self.scripts = Scripts(find_for_script)
         self.scheduler = Scheduler(self)
+        self.pubsub = PubSub(self)
         self.sentinel_events = SentinelEvents(self)
         self.connections: dict[int, RespConnection] = {}
         self.port = settings.resp_port
@@ -131,6 +132,7 @@ class RespServer(Collector):
         self.port = self._server.sockets[0].getsockname()[1]
         self.node.advertise_resp_port(self.port)
         self.node.add_step_listener(self.sentinel_events.poll)
+        self.sentinel_events.poll()  # An idle core takes no step.
         self.node.set_access_listener(self._check_tokens)
         self._sweep()
         return True
@@ -264,7 +266,7 @@ class RespServer(Collector):
 
     def start_job(self, slot: Slot, job: Job) -> None:
         """Run a job in slices, and fill the slot with its reply."""
-        self.node.jobs.run(_fill(slot, job))
+        self.node.jobs.run(slot.fill_from(job))
 
     # --- one flush per loop iteration ---
 
@@ -279,17 +281,3 @@ class RespServer(Collector):
         for connection in dirty:
             if not connection.closed:
                 connection.flush()
-
-
-def _fill(slot: Slot, job: Job) -> Generator[Pause, None, None]:
-    """Step a job while its client is connected."""
-    try:
-        while not slot.connection.closed:
-            yield next(job)
-    except StopIteration as done:
-        slot.fill(done.value)
-    except CommandError as failed:
-        slot.fill(error(str(failed)))
-    except Exception:
-        log.exception("the job of a command failed")
-        slot.fill(error(INTERNAL_ERROR))

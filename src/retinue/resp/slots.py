@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
+import logging
 from typing import TYPE_CHECKING
 
 from retinue.core.events import Outcome, Reason, Result
-from retinue.resp.replies import OK, refusal
+from retinue.resp.replies import INTERNAL_ERROR, OK, CommandError, error, refusal
 
 if TYPE_CHECKING:
+    from collections.abc import Generator
+
+    from retinue.node.jobs import Pause
     from retinue.resp.connection import RespConnection
+    from retinue.resp.keys import Job
+
+log = logging.getLogger(__name__)
 
 # Each access to an enum member costs a lookup.
 _COMMITTED = Outcome.COMMITTED
@@ -35,6 +42,7 @@ class Slot:
     def resolve(self, result: Result, reply: bytes = OK, count: int = 1) -> None:
         """Finish a write: with `reply` if it has committed, else with its error. `count` commands share this slot."""
         if result.outcome is not _COMMITTED:
+            self.connection.has_failed_write = True
             if result.reason in (Reason.TIMEOUT, Reason.EXPIRED):
                 self.connection.scheduler.note_timeout()
             self.fill(refusal(self.connection.node, result) * count)
@@ -44,6 +52,19 @@ class Slot:
             self.fill(reply * count, result.version)
 
     settle = resolve  # the earlier name
+
+    def fill_from(self, job: Job) -> Generator[Pause, None, None]:
+        """Step a job while its client is connected, and set its reply."""
+        try:
+            while not self.connection.closed:
+                yield next(job)
+        except StopIteration as done:
+            self.fill(done.value)
+        except CommandError as failed:
+            self.fill(error(str(failed)))
+        except Exception:
+            log.exception("the job of a command failed")
+            self.fill(error(INTERNAL_ERROR))
 
 
 class DeferredSlot(Slot):

@@ -155,6 +155,8 @@ def conversation(port: int, protocol: int) -> None:
         messages = [pubsub.get_message(timeout=10) for _ in range(4)]
         equal([each and each["type"] for each in messages], ["subscribe", "psubscribe", "unsubscribe", "punsubscribe"])
         pubsub.close()
+        equal(client.publish("nobody", "hello"), 0)
+        equal(client.pubsub_numsub("nobody"), [(b"nobody", 0)])
         equal(client.execute_command("RESET") in ("RESET", b"RESET"), True)
         equal(client.execute_command("QUIT"), True)
 

@@ -19,6 +19,7 @@ from retinue.resp.commands import (  # noqa: F401
     hashes,
     introspection,
     keyspace,
+    pubsub,
     replication,
     scripting,
     strings,

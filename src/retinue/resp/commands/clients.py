@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from retinue.resp import info
 from retinue.resp.commands.arguments import SYNTAX_ERROR, check_database, integer_of, options_of, printable, word_of
-from retinue.resp.commands.table import PUBLIC, READ, command, container
+from retinue.resp.commands.table import PUBLIC, READ, WRITE, command, container
 from retinue.resp.replies import NULLS, OK, CommandError, array, bulk, integer, mapping, page, text
 
 if TYPE_CHECKING:
@@ -125,8 +125,7 @@ def client_list(client: ClientState, arguments: list[bytes]) -> bytes:
     if len(arguments) == 2:
         listed = list(connections.values())
     elif word == "TYPE" and len(given) == 1:
-        if (flag := CLIENT_TYPES.get(word_of(given[0]))) is None:
-            raise CommandError(f"ERR Unknown client type '{printable(given[0])}'")
+        flag = _type_flag(given[0])
         listed = [each for each in connections.values() if each.type_flag == flag]
     elif word == "ID" and given:
         ids = dict.fromkeys([integer_of(raw, "ERR Invalid client ID") for raw in given])
@@ -134,6 +133,57 @@ def client_list(client: ClientState, arguments: list[bytes]) -> bytes:
     else:
         raise CommandError(SYNTAX_ERROR)
     return page(client.protocol, "".join([each.describe() for each in listed]))
+
+
+@command("client|kill", -3, READ)
+def client_kill(client: ClientState, arguments: list[bytes]) -> bytes:
+    """CLIENT KILL address, or [ID id] [TYPE type] [ADDR address] [LADDR address] [SKIPME YES | NO]: closes clients."""
+    if client.role < WRITE:
+        raise CommandError("NOPERM this user has no permissions to run the 'client|kill' command")
+    is_old_form = len(arguments) == 3
+    filters = [b"ADDR", arguments[2], b"SKIPME", b"NO"] if is_old_form else arguments[2:]
+    killed = [each for each in _filtered(client, filters) if each.role <= client.role]
+    if is_old_form and not killed:
+        raise CommandError("ERR No such client")
+    for each in killed:
+        if each is client:
+            each.end()
+        else:
+            each.abort()
+    return OK if is_old_form else integer(len(killed))
+
+
+def _filtered(client: ClientState, filters: list[bytes]) -> list[ClientState]:
+    """The clients that pass all filters of `CLIENT KILL`."""
+    if len(filters) % 2:
+        raise CommandError(SYNTAX_ERROR)
+    found: list[ClientState] = list(client.server.connections.values())
+    skips_self = True
+    for option, value in dict(zip(map(word_of, filters[::2]), filters[1::2], strict=True)).items():
+        match option:
+            case "ID":
+                not_an_id = "ERR client-id should be greater than 0"
+                if (number := integer_of(value, not_an_id)) < 1:
+                    raise CommandError(not_an_id)
+                found = [each for each in found if each.id == number]
+            case "TYPE":
+                flag = _type_flag(value)
+                found = [each for each in found if each.type_flag == flag]
+            case "ADDR":
+                found = [each for each in found if each.address.encode() == value]
+            case "LADDR":
+                found = [each for each in found if each.local_address.encode() == value]
+            case "SKIPME" if word_of(value) in ("YES", "NO"):
+                skips_self = word_of(value) == "YES"
+            case _:
+                raise CommandError(SYNTAX_ERROR)
+    return [each for each in found if not (skips_self and each is client)]
+
+
+def _type_flag(raw: bytes) -> str:
+    if (flag := CLIENT_TYPES.get(word_of(raw))) is None:
+        raise CommandError(f"ERR Unknown client type '{printable(raw)}'")
+    return flag
 
 
 @command("client|getname", 2, READ)

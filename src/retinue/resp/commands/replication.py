@@ -136,15 +136,3 @@ def cluster(client: ClientState, arguments: list[bytes]) -> bytes:
 def readonly(client: ClientState, arguments: list[bytes]) -> bytes:
     """READONLY, READWRITE: no-ops. Tools send them before they read from a replica."""
     return OK
-
-
-@command("subscribe psubscribe", -2, READ, in_multi=False)
-def subscribe(client: ClientState, arguments: list[bytes]) -> bytes:
-    """SUBSCRIBE channel [channel ...], PSUBSCRIBE pattern [pattern ...]: subscribes to Sentinel events."""
-    return sentinel.subscribe(client, arguments[0].lower(), arguments[1:])
-
-
-@command("unsubscribe punsubscribe", -1, READ, in_multi=False)
-def unsubscribe(client: ClientState, arguments: list[bytes]) -> bytes:
-    """UNSUBSCRIBE [channel ...], PUNSUBSCRIBE [pattern ...]: ends subscriptions."""
-    return sentinel.unsubscribe(client, arguments[0].lower(), arguments[1:])

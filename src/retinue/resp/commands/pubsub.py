@@ -1,0 +1,98 @@
+"""Commands that publish messages and subscribe to them. `resp/pubsub.py` delivers them."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from retinue.resp import sentinel
+from retinue.resp.commands.arguments import printable
+from retinue.resp.commands.table import READ, WRITE, command, container
+from retinue.resp.draft import Aborted, Atomic, Draft
+from retinue.resp.keys import Job, Pattern
+from retinue.resp.pubsub import CHANNEL_LIMIT_BYTES, EARLIER_WRITE_FAILED, MATCHING_LIMIT, MESSAGE_OVERHEAD_BYTES
+from retinue.resp.replies import REPLY_LIMIT_BYTES, CommandError, array, bulk, integer
+
+if TYPE_CHECKING:
+    from retinue.resp.client_state import ClientState
+
+
+@command("publish", 3, WRITE, in_scripts=True)
+def publish(client: ClientState, arguments: list[bytes]) -> Atomic:
+    """PUBLISH channel message: sends a message to the subscribers on the leader, and returns their number."""
+    _, channel, payload = arguments
+    if len(channel) > CHANNEL_LIMIT_BYTES:
+        raise CommandError(f"ERR a channel has at most {CHANNEL_LIMIT_BYTES} bytes")
+    if sentinel.is_event(channel):
+        raise CommandError(f"ERR the channel '{printable(channel)}' is reserved for Sentinel's events: use another")
+    return Atomic([], partial(_publish, channel, payload))
+
+
+def _publish(channel: bytes, payload: bytes, draft: Draft) -> bytes:
+    client, outbox = draft.client, draft.outbox
+    if client.has_failed_write:
+        raise Aborted(EARLIER_WRITE_FAILED)
+    outbox.size_bytes += len(channel) + len(payload) + MESSAGE_OVERHEAD_BYTES
+    if outbox.messages and outbox.size_bytes > (limit_bytes := client.node.settings.batch_limit_bytes):
+        raise Aborted(
+            f"ERR a transaction or script publishes at most {limit_bytes} bytes (batch_limit_bytes). Nothing was "
+            "written or sent: use a plain pipeline."
+        )
+    outbox.comparisons += client.server.pubsub.comparisons(channel)
+    if outbox.comparisons > MATCHING_LIMIT:
+        raise Aborted(
+            "ERR matching so many messages against all subscribed patterns is too much work for one transaction or "
+            "script. Nothing was written or sent: use a plain pipeline, or fewer patterns."
+        )
+    outbox.messages.append((channel, payload))
+    return integer(client.server.pubsub.count_receivers(channel))
+
+
+@command("subscribe psubscribe", -2, READ, in_multi=False)
+def subscribe(client: ClientState, arguments: list[bytes]) -> None:
+    """SUBSCRIBE channel [channel ...], PSUBSCRIBE pattern [pattern ...]: subscribes to messages or Sentinel events."""
+    client.server.pubsub.subscribe(client, arguments[1:], is_pattern=arguments[0].lower() == b"psubscribe")
+
+
+@command("unsubscribe punsubscribe", -1, READ, in_multi=False)
+def unsubscribe(client: ClientState, arguments: list[bytes]) -> None:
+    """UNSUBSCRIBE [channel ...], PUNSUBSCRIBE [pattern ...]: ends subscriptions."""
+    client.server.pubsub.unsubscribe(client, arguments[1:], is_pattern=arguments[0].lower() == b"punsubscribe")
+
+
+container("pubsub", in_multi=False)
+
+
+@command("pubsub|channels", -2, READ)
+def pubsub_channels(client: ClientState, arguments: list[bytes]) -> None:
+    """PUBSUB CHANNELS [pattern]: the channels that have subscribers on this node."""
+    if len(arguments) > 3:
+        raise CommandError(
+            f"ERR unknown subcommand or wrong number of arguments for '{printable(arguments[1])}'. Try PUBSUB HELP."
+        )
+    client.start_job(_matching(list(client.server.pubsub.channels), Pattern(arguments[2] if arguments[2:] else b"*")))
+
+
+def _matching(channels: list[bytes], pattern: Pattern) -> Job:
+    found, size_bytes = [], 0
+    for channel in channels:
+        if pattern.matches(channel):
+            found.append(bulk(channel))
+            size_bytes += len(channel)
+        if size_bytes > REPLY_LIMIT_BYTES:
+            raise CommandError(f"ERR the channels have more than {REPLY_LIMIT_BYTES} bytes: give a narrower pattern")
+        yield None
+    return array(found)
+
+
+@command("pubsub|numsub", -2, READ, in_multi=True, in_scripts=True)
+def pubsub_numsub(client: ClientState, arguments: list[bytes]) -> bytes:
+    """PUBSUB NUMSUB [channel ...]: each channel with the number of its subscribers on this node."""
+    channels = client.server.pubsub.channels
+    return array([item for name in arguments[2:] for item in (bulk(name), integer(len(channels.get(name, ()))))])
+
+
+@command("pubsub|numpat", 2, READ, in_multi=True, in_scripts=True)
+def pubsub_numpat(client: ClientState, arguments: list[bytes]) -> bytes:
+    """PUBSUB NUMPAT: the number of different patterns that have subscribers on this node."""
+    return integer(len(client.server.pubsub.patterns))

@@ -1,0 +1,296 @@
+"""Subscriptions, and the delivery of messages to them.
+
+`PUBLISH` writes no log entry. It runs in its connection's lane, and leaves its message in the `Outbox` of its draft.
+The message goes to those who are subscribed once that work has committed, so a client that subscribes and then reads a
+key misses neither the write nor its message. The publisher gets its reply after them, which is the backpressure.
+
+Deliveries and changes of subscriptions can be long. They run one after the other, in slices, as one job of the node.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable, Generator
+from typing import TYPE_CHECKING
+
+from retinue.node.jobs import Pause
+from retinue.resp import sentinel
+from retinue.resp.keys import PATTERN_LIMIT_BYTES, Job, Pattern
+from retinue.resp.replies import LOADING, NULLS, CommandError, bulk, integer, push, read_only
+from retinue.resp.slots import DeferredSlot
+
+if TYPE_CHECKING:
+    from retinue.resp.client_state import ClientState
+    from retinue.resp.connection import RespConnection
+    from retinue.resp.server import RespServer
+
+log = logging.getLogger(__name__)
+
+SUBSCRIPTIONS_LIMIT = 100_000
+"""Of one client."""
+MEMORY_LIMIT_BYTES, SUBSCRIPTION_OVERHEAD_BYTES = 128 << 20, 400
+"""For the subscriptions of all clients; each counts as its name and the overhead."""
+
+CHANNEL_LIMIT_BYTES = PATTERN_LIMIT_BYTES
+PATTERNS_LIMIT, WILDCARDS_LIMIT_BYTES = 2048, 8 << 10
+"""The different patterns of a node, and their total length from the first `*` on: that part is tried at each byte."""
+MATCHING_LIMIT = 12_000_000
+"""The comparisons that the messages of a transaction or script may need. One message never needs more."""
+COMPARISON_S = 3e-9
+_COMPARISONS_PER_PATTERN = 128
+
+UNREAD_LIMIT_BYTES = 32 << 20
+"""A subscriber that has not read this much is closed, as in Redis."""
+MESSAGE_OVERHEAD_BYTES = 128
+
+_SENDS_BYTES, _SEND_OVERHEAD_BYTES = 4 << 20, 4 << 10
+"""What one loop iteration may deliver. The cost comes after the slice, when the connections are flushed."""
+_FEW_SUBSCRIPTIONS = 64
+
+EARLIER_WRITE_FAILED = (
+    "ERR an earlier write of this pipeline has failed, so this command wrote and published nothing: send both again"
+)
+_FOLLOWER = "Only the leader delivers messages: on other nodes, subscribe only to Sentinel's events."
+
+Message = tuple[bytes, bytes]
+"""A channel and a payload."""
+Task = Generator[Pause, None, None]
+
+
+class Outbox:
+    """The messages of one run of a transaction, a script or a lone `PUBLISH`."""
+
+    __slots__ = ("comparisons", "messages", "size_bytes")
+
+    def __init__(self) -> None:
+        self.messages: list[Message] = []
+        self.size_bytes = self.comparisons = 0
+
+
+class Subscriptions:
+    """The subscriptions of one client, in the order in which it made them."""
+
+    __slots__ = ("channels", "needing_leader", "patterns")
+
+    def __init__(self) -> None:
+        self.channels: dict[bytes, bool] = {}
+        """Whether each needs the leader: all do but those to Sentinel's events. Likewise for `patterns`."""
+        self.patterns: dict[bytes, bool] = {}
+        self.needing_leader = 0
+
+    def __len__(self) -> int:
+        return len(self.channels) + len(self.patterns)
+
+    def of(self, is_pattern: bool) -> dict[bytes, bool]:
+        """The patterns, or the channels."""
+        return self.patterns if is_pattern else self.channels
+
+
+class PubSub:
+    """The subscribers of one node, by channel and by pattern."""
+
+    def __init__(self, server: RespServer) -> None:
+        self.channels: dict[bytes, dict[RespConnection, None]] = {}
+        self.patterns: dict[bytes, dict[RespConnection, None]] = {}
+        self._server = server
+        self._compiled: dict[bytes, Pattern] = {}
+        self._size_bytes = self._pattern_bytes = self._wildcard_bytes = self._sent_bytes = 0
+        self._tasks: deque[Task] = deque()
+
+    # --- the job ---
+
+    def _start(self, task: Task) -> None:
+        self._tasks.append(task)
+        if len(self._tasks) == 1:
+            self._server.node.jobs.run(self._run_tasks())
+
+    def _run_tasks(self) -> Task:
+        while self._tasks:
+            try:
+                yield from self._tasks[0]
+            except Exception:
+                log.exception("a message could not be delivered, or a subscription not be changed")
+            self._tasks.popleft()
+
+    # --- publishing ---
+
+    def comparisons(self, channel: bytes) -> int:
+        """An upper bound of the work to match a channel against all patterns."""
+        fixed = len(self._compiled) * _COMPARISONS_PER_PATTERN + self._pattern_bytes
+        return fixed + self._wildcard_bytes * len(channel)
+
+    def count_receivers(self, channel: bytes) -> int:
+        """How many subscriptions a message to this channel would reach now."""
+        matching = [len(self.patterns[name]) for name, pattern in self._compiled.items() if pattern.matches(channel)]
+        return len(self.channels.get(channel, ())) + sum(matching)
+
+    def publish(self, messages: list[Message], then: Callable[[], None] = lambda: None) -> None:
+        """Deliver messages, after all earlier ones, and call `then`."""
+        self._start(self._deliver(messages, then))
+
+    def _deliver(self, messages: list[Message], then: Callable[[], None]) -> Task:
+        for channel, payload in messages:
+            items = [bulk(channel), bulk(payload)]
+            if channel in self.channels:
+                yield from self._fan_out(channel, False, [bulk(b"message"), *items])
+            for name, pattern in list(self._compiled.items()):
+                if pattern.matches(channel):
+                    yield from self._fan_out(name, True, [bulk(b"pmessage"), bulk(name), *items])
+                yield None
+            yield None
+        then()
+
+    def _fan_out(self, name: bytes, is_pattern: bool, items: list[bytes]) -> Task:
+        encoded: dict[int, bytes] = {}
+        for connection in list(self._index(is_pattern).get(name, ())):
+            # It may have been reset or closed meanwhile.
+            if name in connection.subscriptions.of(is_pattern) and not connection.transport.is_closing():
+                if connection.protocol not in encoded:
+                    encoded[connection.protocol] = push(connection.protocol, items)
+                self._send(connection, encoded[connection.protocol])
+            if self._sent_bytes > _SENDS_BYTES:
+                self._sent_bytes = 0
+                flushed = self._server.loop.create_future()
+                self._server.loop.call_soon(flushed.set_result, None)
+                yield flushed
+
+    def _send(self, connection: RespConnection, message: bytes) -> None:
+        """Send a message after the pending replies; but a client that is only blocked gets it at once, as in Redis."""
+        if connection.buffered_bytes > UNREAD_LIMIT_BYTES:
+            log.warning(
+                "the Redis subscriber at %s has not read %d MiB: closed", connection.address, UNREAD_LIMIT_BYTES >> 20
+            )
+            connection.abort()
+            return
+        slots = connection.slots
+        if not slots or (len(slots) == 1 and isinstance(slots[0], DeferredSlot) and slots[0].reply is None):
+            connection.write(message)
+        else:
+            connection.reply_budget.held_bytes += len(message) + MESSAGE_OVERHEAD_BYTES
+            connection.send_reply(message)
+        self._sent_bytes += len(message) + _SEND_OVERHEAD_BYTES
+        self._server.track_buffered(len(message))
+
+    # --- subscribing ---
+
+    def subscribe(self, client: ClientState, names: list[bytes], *, is_pattern: bool) -> None:
+        """Subscribe a client to all of these channels or patterns, or to none, and reply."""
+        slot = client.defer_reply()
+        self._start(slot.fill_from(self._subscribe(slot.connection, names, is_pattern)))
+
+    def unsubscribe(self, client: ClientState, names: list[bytes], *, is_pattern: bool) -> None:
+        """End these subscriptions, or all of that kind, and reply."""
+        slot = client.defer_reply()
+        self._start(slot.fill_from(self._unsubscribe(slot.connection, names, is_pattern)))
+
+    def drop(self, client: RespConnection) -> None:
+        """End all subscriptions of a client, without a reply."""
+        if own := client.subscriptions:
+            client.subscriptions = Subscriptions()
+            removal = self._remove_all(client, own)
+            if len(own) > _FEW_SUBSCRIPTIONS:
+                self._start(removal)
+            else:
+                deque(removal, maxlen=0)
+
+    def _subscribe(self, client: RespConnection, names: list[bytes], is_pattern: bool) -> Job:
+        own = client.subscriptions.of(is_pattern)
+        new = dict.fromkeys([name for name in names if name not in own], True)
+        yield None
+        self._check_limits(client, new, is_pattern)
+        compiled = {}
+        for name in new:
+            yield None
+            if is_pattern:
+                compiled[name] = self._compiled.get(name) or Pattern(name)
+            new[name] = not sentinel.is_for_events(name, compiled.get(name))
+        if any(new.values()):
+            self._check_leader()
+        replies = []
+        for name in names:
+            if name in new and name not in client.subscriptions.of(is_pattern):
+                self._add(client, name, compiled.get(name), new[name])
+            replies.append(_confirmation(client, b"psubscribe" if is_pattern else b"subscribe", bulk(name)))
+            yield None
+        if client.subscriptions.needing_leader and not self._server.sentinel_events.is_leading:  # It ended meanwhile.
+            client.end()
+        return b"".join(replies)
+
+    def _check_leader(self) -> None:
+        node = self._server.node
+        if not self._server.sentinel_events.is_leading:
+            raise CommandError(LOADING if node.cluster.is_candidate else read_only(node, _FOLLOWER))
+
+    def _check_limits(self, client: ClientState, new: dict[bytes, bool], is_pattern: bool) -> None:
+        if max(map(len, new), default=0) > CHANNEL_LIMIT_BYTES:
+            raise CommandError(f"ERR a channel or pattern has at most {CHANNEL_LIMIT_BYTES} bytes")
+        count = len(client.subscriptions) + len(new)
+        if count > SUBSCRIPTIONS_LIMIT:
+            raise CommandError(f"ERR a client has at most {SUBSCRIPTIONS_LIMIT} subscriptions: unsubscribe from some")
+        size_bytes = self._size_bytes + sum(map(len, new)) + len(new) * SUBSCRIPTION_OVERHEAD_BYTES
+        # A few are always possible, so that no client can keep the others from hearing of a failover.
+        if size_bytes > MEMORY_LIMIT_BYTES and count > _FEW_SUBSCRIPTIONS:
+            raise CommandError(
+                f"ERR the subscriptions of all clients take at most {MEMORY_LIMIT_BYTES >> 20} MiB: unsubscribe from "
+                "some"
+            )
+        patterns = [name for name in new if name not in self.patterns] if is_pattern else []
+        if len(self.patterns) + len(patterns) > PATTERNS_LIMIT:
+            raise CommandError(f"ERR all clients have at most {PATTERNS_LIMIT} different patterns: use SUBSCRIBE")
+        if self._wildcard_bytes + sum(map(_wildcard_bytes, patterns)) > WILDCARDS_LIMIT_BYTES:
+            raise CommandError(
+                f"ERR the patterns of all clients have at most {WILDCARDS_LIMIT_BYTES} bytes from their first * on: "
+                "use SUBSCRIBE, or patterns that end with their only *"
+            )
+
+    def _unsubscribe(self, client: RespConnection, names: list[bytes], is_pattern: bool) -> Job:
+        word, replies = b"punsubscribe" if is_pattern else b"unsubscribe", []
+        for name in names or list(client.subscriptions.of(is_pattern)):
+            own = client.subscriptions
+            if name in own.of(is_pattern):
+                own.needing_leader -= own.of(is_pattern).pop(name)
+                self._remove(client, name, is_pattern)
+            replies.append(_confirmation(client, word, bulk(name)))
+            yield None
+        return b"".join(replies) or _confirmation(client, word, NULLS[client.protocol])
+
+    # --- the index ---
+
+    def _index(self, is_pattern: bool) -> dict[bytes, dict[RespConnection, None]]:
+        return self.patterns if is_pattern else self.channels
+
+    def _add(self, client: RespConnection, name: bytes, pattern: Pattern | None, needs_leader: bool) -> None:
+        client.subscriptions.of(pattern is not None)[name] = needs_leader
+        client.subscriptions.needing_leader += needs_leader
+        self._index(pattern is not None).setdefault(name, {})[client] = None
+        self._size_bytes += len(name) + SUBSCRIPTION_OVERHEAD_BYTES
+        if pattern is not None and name not in self._compiled:
+            self._compiled[name] = pattern
+            self._pattern_bytes += len(name)
+            self._wildcard_bytes += _wildcard_bytes(name)
+
+    def _remove(self, client: RespConnection, name: bytes, is_pattern: bool) -> None:
+        index = self._index(is_pattern)
+        del index[name][client]
+        self._size_bytes -= len(name) + SUBSCRIPTION_OVERHEAD_BYTES
+        if not index[name]:
+            del index[name]
+            if is_pattern:
+                del self._compiled[name]
+                self._pattern_bytes -= len(name)
+                self._wildcard_bytes -= _wildcard_bytes(name)
+
+    def _remove_all(self, client: RespConnection, own: Subscriptions) -> Task:
+        for is_pattern in (False, True):
+            for name in own.of(is_pattern):
+                self._remove(client, name, is_pattern)
+                yield None
+
+
+def _confirmation(client: ClientState, word: bytes, name: bytes) -> bytes:
+    return push(client.protocol, [bulk(word), name, integer(len(client.subscriptions))])
+
+
+def _wildcard_bytes(pattern: bytes) -> int:
+    return len(pattern) - len(pattern.partition(b"*")[0])
