@@ -163,7 +163,24 @@ def test_keys_in_a_script_sees_its_own_writes_and_is_bounded(start_leader, conne
     script = "redis.call('rename', 'k0', 'k2'); return redis.call('keys', 'k*')"
     assert conn("EVAL", script, 0) == b"*2\r\n$2\r\nk1\r\n$2\r\nk2"
     fill(conn, MAX_KEYS + 1)
-    assert b"use SCAN" in conn("EVAL", "return redis.call('keys', 'none')", 0)
+    assert b"use SCAN" in conn("EVAL", "return redis.call('keys', 'k*none')", 0)
+    assert conn("EVAL", "redis.call('del', 'k999') return #redis.call('keys', 'k999*')", 0) == b":10"
+
+
+def test_keys_in_a_script_builds_the_index_and_is_cheap_with_it(start_leader, connect):
+    conn = connect(start_leader())
+    fill(conn, 2 * MAX_KEYS)
+    script = "for i = 1, 100 do redis.call('keys', 'x' .. redis.call('incr', 'x') .. '*') end return 1"
+    assert conn("EVAL", script, 0).startswith(b"-LOADING KEYS in a script needs an index")
+    wait_until(lambda: conn("EVAL", script, 0) == b":1", "the index")
+    assert conn("GET", "x") == b"$3\r\n100"
+    assert conn("EVAL", "redis.call('set', 'x1', 1) return redis.call('keys', 'x?')", 0) == b"*1\r\n$2\r\nx1"
+
+
+def test_keys_in_a_script_needs_no_index_for_one_pass(start_leader, connect):
+    conn = connect(start_leader())
+    fill(conn, 2 * MAX_KEYS)
+    assert conn("EVAL", "return #redis.call('keys', 'k1999*')", 0) == b":11"
 
 
 def test_a_node_does_not_import_lua_before_the_first_script():

@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable
 from functools import partial
+from itertools import chain
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -124,9 +125,17 @@ class Draft(View):
         """The stored value of a key."""
         return stored_value_of(self.find(key))
 
-    def candidates(self) -> Iterable[str]:
-        """Every key that may exist, once."""
-        return {*self._rows, *self._untrusted()}
+    def start_index(self) -> bool:
+        """Whether the ordered index of keys is ready. If not, a job builds it."""
+        if not self._rows.is_sorted:
+            self._node.jobs.run(self._rows.sort())
+        return self._rows.is_sorted
+
+    def candidates(self, prefix: str) -> Iterable[str]:
+        """Every key with `prefix` that may exist, perhaps twice. Without the index, this passes over all keys."""
+        rows = self._rows
+        keys = chain(rows.sorted_keys(prefix) if rows.is_sorted else rows, self._untrusted())
+        return (key for key in keys if key.startswith(prefix))
 
     def _row(self, key: str) -> Row | None:
         if key in self._changed:

@@ -7,11 +7,13 @@ from __future__ import annotations
 
 import hashlib
 from functools import cached_property, partial
+from itertools import islice
 from typing import TYPE_CHECKING
 
 from retinue.resp.draft import Aborted, Draft
 from retinue.resp.keys import Pattern
 from retinue.resp.replies import CommandError, error, read_only, strings
+from retinue.resp.script_budget import GUARANTEED_WORK
 from retinue.tokens import Role
 
 if TYPE_CHECKING:
@@ -24,9 +26,11 @@ CACHE_BYTES = 16 << 20
 SCRIPT_OVERHEAD_BYTES = 256
 
 MAX_KEYS = 10_000
-"""`KEYS` in a script works on so many keys."""
+"""`KEYS` in a script works on so many keys with the literal prefix of its pattern."""
 
-_KEY_WORK, _COMPARISON_WORK = 2, 0.001
+_LOOKUP_WORK, _KEY_WORK, _COMPARISON_WORK = 50, 2, 0.001
+_SCAN_WORK = 0.4
+"""The work for each key of the node, until the ordered index is built."""
 
 MGET_BYTES = 8 << 20
 
@@ -119,9 +123,15 @@ def _check_mget(draft: Draft, keys: list[bytes]) -> None:
 
 def _keys(draft: Draft, pattern: Pattern) -> bytes:
     """The reply to `KEYS`, which a script cannot get in slices."""
-    if draft.count() > MAX_KEYS:
-        raise CommandError(f"ERR KEYS in a script needs at most {MAX_KEYS} keys: use SCAN outside")
-    keys = sorted(draft.candidates())
-    if draft.budget.spend(len(keys) * _KEY_WORK + sum(map(len, keys)) * pattern.size * _COMPARISON_WORK):
+    scan_work = 0 if draft.start_index() else draft.count() * _SCAN_WORK
+    if scan_work and draft.budget.work + scan_work > GUARANTEED_WORK:
+        raise Aborted("LOADING KEYS in a script needs an index, which is being built. Nothing was written: retry.")
+    keys = list(islice(draft.candidates(pattern.prefix), MAX_KEYS + 1))
+    work = scan_work + _LOOKUP_WORK + len(keys) * _KEY_WORK + sum(map(len, keys)) * pattern.size * _COMPARISON_WORK
+    if draft.budget.spend(work):
         raise Aborted("ERR KEYS is too much work for this script. Nothing was written: use SCAN outside.")
-    return strings([key for key in keys if pattern.matches(key.encode()) and draft.find(key) is not None])
+    if len(keys) > MAX_KEYS:
+        raise CommandError(
+            f"ERR KEYS in a script needs at most {MAX_KEYS} keys that begin as its pattern does: use SCAN outside"
+        )
+    return strings([key for key in sorted(set(keys)) if pattern.matches(key.encode()) and draft.find(key) is not None])
