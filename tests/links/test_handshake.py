@@ -91,7 +91,7 @@ def test_refusal_reasons_for_misconfigured_nodes() -> None:
     assert "is follower2, not follower1" in refuse_welcome(welcome, called, challenge, SECRET)
     newer = Hello(99, "cluster-1", "node-a", "leader", "follower1", MEMBERS, called.nonce)
     assert "speaks version 99" in refuse_hello(newer, challenge, FOLLOWER, SECRET)
-    assert "speaks version 9" in refuse_challenge(Challenge(9, challenge.nonce))
+    assert "speaks version 99" in refuse_challenge(Challenge(99, challenge.nonce))
     assert "wrong size" in refuse_challenge(Challenge(6, b""))
 
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import msgspec
 
-from retinue.core.entries import Configuration, Row, Slice, cut_slices
+from retinue.core.entries import COLLECTIONS_FLAG, Configuration, Encoding, Row, Slice, cut_slices
 from retinue.core.events import SaveSlice, SaveState
 from retinue.core.origin import base_version
 from retinue.core.quorum import next_epoch
@@ -53,10 +53,15 @@ def seed(
     name: str = "leader",
     nodes: int = 1,
 ) -> None:
-    """Save the keys as a checkpoint, and the state of a node that has bootstrapped the cluster and led it."""
+    """Save the keys as a checkpoint, and the state of a node that has bootstrapped the cluster and led it.
+
+    With a collection among them, the configuration gets the collections flag.
+    """
     blank, base = store.load().hard, base_version(cluster_id)
     for part in cut_slices(rows, requests, SLICE_BYTES):
         store.commit([SaveSlice(base, part, is_last=False)])
+        if any(row.encoding > Encoding.JSON for row in part.rows.values()):
+            configuration = configuration.changed(metadata=configuration.metadata | COLLECTIONS_FLAG)
     hard = msgspec.structs.replace(
         blank,
         name=name,

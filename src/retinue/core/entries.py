@@ -333,6 +333,10 @@ class Location(msgspec.Struct, frozen=True):
     """The operator's name for the member, such as its host name."""
 
 
+COLLECTIONS_FLAG = {"feature/collections": "on"}
+"""The item of the metadata that is committed before the first collection, and never removed."""
+
+
 class Configuration(msgspec.Struct, frozen=True, omit_defaults=True):
     """The cluster configuration, stored in the log: the write quorum, the members, and which disk votes for each."""
 
@@ -356,6 +360,11 @@ class Configuration(msgspec.Struct, frozen=True, omit_defaults=True):
     def is_extended(self) -> bool:
         """Whether it has fields that releases with peer protocol 6 would silently drop."""
         return bool(self.roster or self.metadata)
+
+    @property
+    def allows_collections(self) -> bool:
+        """Whether it has the collections flag, which ends links with older releases and downgrades to them."""
+        return COLLECTIONS_FLAG.keys() <= self.metadata.keys()
 
     def changed(self, **fields: object) -> Configuration:
         """The next configuration, which differs in these fields. Surviving voters concern only their own entry."""

@@ -86,6 +86,7 @@ class Reason(enum.Enum):
     STILL_ANSWERS = "still_answers"
     NO_NUMBER_LEFT = "no_number_left"
     OLD_MEMBER = "old_member"
+    NO_COLLECTIONS = "no_collections"
     INTERNAL_ERROR = "internal_error"
 
 

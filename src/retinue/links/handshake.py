@@ -40,7 +40,7 @@ class Protocols(NamedTuple):
         return version if version >= max(self.oldest, other.oldest) else None
 
 
-PROTOCOLS = Protocols(6, 8)
+PROTOCOLS = Protocols(6, 9)
 """A new kind of message or entry, or a field that must not be dropped, raises `newest`. A message may use it only on a
 link of that version, and an entry only when the links to all members have it. Raising `oldest` ends rolling upgrades
 from the releases below it."""
@@ -56,6 +56,9 @@ ROTATION_PROTOCOL = 7
 
 INQUIRY_PROTOCOL = 8
 """The version from which a node understands an `Inquiry` and `RolledBack`."""
+
+COLLECTIONS_PROTOCOL = 9
+"""The version from which a node understands collections: their patches in entries, and their chunks in snapshots."""
 
 NONCE_BYTES = 32
 

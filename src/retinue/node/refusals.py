@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from retinue.core.events import Outcome, Reach, Reason, Result
 from retinue.errors import (
     ConditionFailed,
@@ -39,6 +41,17 @@ def lack_of_followers(reach: Reach, required: int, naming: Naming = UNLABELLED) 
         parts.append(f"{naming.names(learners)} {has} for a vote, which needs {required} others.")
         if len(able) + len(missing) < required:
             parts.append(f"If the old disks are permanently lost, run {ACCEPT_LOSS} on this node.")
+    return " ".join(parts)
+
+
+def no_collections(lacking: Mapping[str, int], naming: Naming = UNLABELLED) -> str:
+    """Explain why the first collection was refused. `lacking` has each member's peer protocol, or 0 if unknown."""
+    parts = ["Nothing was written: the first hash, list, set, sorted set or stream needs this release on all members."]
+    if older := tuple(name for name, protocol in lacking.items() if protocol):
+        parts.append(f"Upgrade and start {naming.names(older)}, last seen with an older release.")
+    if unknown := tuple(name for name, protocol in lacking.items() if not protocol):
+        parts.append(f"Start {naming.names(unknown)}, whose release this node does not know.")
+    parts.append("Try again when `retinue status` shows all followers live. Remove a member that is gone for good.")
     return " ".join(parts)
 
 

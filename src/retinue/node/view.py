@@ -127,6 +127,10 @@ class ClusterView:
         """Whether the members have ever changed, so that the log lists them instead of the settings."""
         return bool(self._replica.trusted_configuration.roster)
 
+    def lacking_collections(self) -> dict[str, int]:
+        """The members that rule out the first collection, each with its peer protocol; 0 if that is unknown."""
+        return self._driver.features.lacking_collections()
+
     @property
     def next_name(self) -> str:
         """The name that a new member would get."""

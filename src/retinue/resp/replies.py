@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from retinue.core.events import Outcome, Reason, Result
-from retinue.node.refusals import write_error
+from retinue.node.refusals import no_collections, write_error
 
 if TYPE_CHECKING:
     from retinue.node.node import Node
@@ -143,6 +143,8 @@ def refusal(node: Node, result: Result) -> bytes:
         return error(OUT_OF_MEMORY)
     if reason is Reason.OLD_MEMBER:
         return error(OLD_MEMBER)
+    if reason is Reason.NO_COLLECTIONS:
+        return error(f"ERR {no_collections(node.cluster.lacking_collections(), node.naming)}")
     if reason is Reason.INTERNAL_ERROR:
         return error(INTERNAL_ERROR)
     failure = write_error(result, "", None, node.naming)

@@ -73,7 +73,7 @@ class MemberFaults(FaultInjector):
                 node.deliver(ConfigureRequested(call_id, quorum, deadline))
             else:
                 before = replica.trusted_configuration.metadata
-                node.deliver(MetadataRequested(call_id, before, {"call": str(call_id)}, deadline))
+                node.deliver(MetadataRequested(call_id, before, before | {"call": str(call_id)}, deadline))
 
     def _new_location(self) -> Location:
         return Location(f"{self.time.now_ms}", "")

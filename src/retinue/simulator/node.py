@@ -9,6 +9,7 @@ node does nothing, but its disk completes the transaction in flight.
 from __future__ import annotations
 
 import enum
+import math
 from collections.abc import Callable, Generator, Iterator
 from typing import TYPE_CHECKING, cast, get_args
 
@@ -19,6 +20,7 @@ from retinue.core.events import (
     CloseLinks,
     Effect,
     Event,
+    MetadataRequested,
     OpenLinks,
     Proposed,
     RangeCut,
@@ -44,6 +46,7 @@ from retinue.core.standing import Verdict, judge, standing_of, was_rolled_back
 from retinue.node.requests import Requests
 from retinue.node.writes.executor import Executor
 from retinue.node.writes.expiry import Expiry
+from retinue.node.writes.host import flag_request
 from retinue.simulator.disk import SimulatedDisk
 from retinue.simulator.network import Query
 from retinue.simulator.oracle import BrokenPromise
@@ -425,6 +428,14 @@ class _Host:
         return not self._node.cluster.network.delays.quiet
 
     def members_speak(self, protocol: int) -> bool:
+        return True
+
+    def request_collections(self) -> bool:
+        node = self._node
+        assert node.replica is not None
+        request = flag_request(node.replica, node.cluster.calls.new_call_id(), math.inf)
+        if request is not None and MetadataRequested not in map(type, node.inbox):
+            node.deliver(request)
         return True
 
     def wall_ms(self) -> int:

@@ -24,7 +24,8 @@ import psutil
 from retinue.errors import DataDirError, DiskFull, StorageError, SyncFailed
 from retinue.platforms import boot_id, file_system_type
 from retinue.storage import format3
-from retinue.storage.rows import APPLICATION_ID, EXTENDED_FORMAT, FORMAT
+from retinue.storage.formats import COLLECTIONS_FORMAT
+from retinue.storage.rows import APPLICATION_ID, FORMAT
 
 DATABASE_NAME = "retinue.db"
 LOCK_NAME = "lock"
@@ -333,10 +334,10 @@ def is_blank(db: Database, where: str) -> bool:
 def read_format(db: Database, where: str) -> int:
     """Read the store format. Raises `DataDirError` if this release does not support it."""
     row = db.execute("SELECT value FROM meta WHERE name = 'format'").fetchone()
-    if row is None or row[0] not in (str(format3.FORMAT), str(FORMAT), str(EXTENDED_FORMAT)):
+    if row is None or row[0] not in map(str, range(format3.FORMAT, COLLECTIONS_FORMAT + 1)):
         raise DataDirError(
             f"{where} has format {row[0] if row else 'unknown'} and this release reads formats {format3.FORMAT} to"
-            f" {EXTENDED_FORMAT}: start the release that wrote it, or choose another directory with the setting"
+            f" {COLLECTIONS_FORMAT}: start the release that wrote it, or choose another directory with the setting"
             " data_dir."
         )
     return int(row[0])

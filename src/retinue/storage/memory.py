@@ -18,6 +18,7 @@ class MemoryStore:
     """The interface of `retinue.storage.store.Store`, without persistence."""
 
     can_reclaim = is_behind = False
+    format = None
 
     def __init__(self, node_id: str = "") -> None:
         self.opened = OpenReport("The store in memory", fresh=True, clean=True, lost_commits=False, rows_checked=0)

@@ -30,7 +30,6 @@ import msgspec
 
 from retinue.core.entries import Entry, HardState, Image, Kind, Slice
 from retinue.core.events import DropLog, Install, Save, SaveEntries, SaveEpoch, SaveSlice, SaveState
-from retinue.core.log import decode_configuration
 from retinue.errors import DataDirError, DiskFull, StorageError, SyncFailed
 from retinue.storage import format3
 from retinue.storage.directory import (
@@ -49,11 +48,17 @@ from retinue.storage.directory import (
     read_format,
     storage_error,
 )
+from retinue.storage.formats import (
+    COLLECTIONS_FORMAT,
+    ENCODING_FIELD,
+    LAST_STRING_ENCODING,
+    format_of_configuration,
+    format_of_entries,
+)
 from retinue.storage.migration import migrate_format3, update_views
 from retinue.storage.reading import StoredRows, check_structure, clean_marker, read_epochs
 from retinue.storage.rows import (
     APPLICATION_ID,
-    EXTENDED_FORMAT,
     FORMAT,
     INSERT_ENTRY,
     INSERT_SLICE,
@@ -81,7 +86,7 @@ _COMMIT_BYTES = 3 * 4096  # The pages that every commit rewrites: the tail of th
 _ROW_BYTES = 64  # A row without key and value, roughly.
 
 _PUT_META = "INSERT OR REPLACE INTO meta VALUES (?, ?, ?)"
-_CONFIG = int(Kind.CONFIG)
+_BATCH = int(Kind.BATCH)
 _RESERVED = ("clean", "format", "state")
 
 _state_encoder = msgspec.json.Encoder()
@@ -101,6 +106,8 @@ class Store:
 
     opened: OpenReport
     """Set once everything is loaded."""
+    format: int
+    """The store format. It rises in the transaction that first saves what needs it (`formats.py`), and never falls."""
     can_reclaim = False
     """Whether a commit without saves may find old slices to delete or free space to return."""
     is_behind = False
@@ -175,6 +182,7 @@ class Store:
                 " directory of this node with the setting data_dir."
             )
         self._clean = self._get("clean")
+        self.format = max(stored_format, FORMAT)
         self._migrated_from = None if stored_format >= FORMAT else stored_format
         if self._migrated_from is not None:
             self._migrate()
@@ -305,12 +313,12 @@ class Store:
             if not saves:
                 self._reclaim()
                 return
-            before = self._slice, self._place, self._first_slice
+            before = self._slice, self._place, self._first_slice, self.format
             try:
                 if not self._commit_one(saves):
                     self._transact(self._apply, saves)
             except BaseException:
-                self._slice, self._place, self._first_slice = before
+                self._slice, self._place, self._first_slice, self.format = before
                 raise
             for save in saves:
                 if type(save) is not SaveEntries:
@@ -341,14 +349,18 @@ class Store:
         save = saves[0]
         if len(saves) > 1 or type(save) is not SaveEntries or len(save.entries) != 1 or save.removed:
             return False
-        if save.entries[0].kind >= _CONFIG:
-            return False
+        entry = save.entries[0]
+        if entry.kind > _BATCH or (
+            self.format < COLLECTIONS_FORMAT
+            and (entry.encoding > LAST_STRING_ENCODING or (entry.kind == _BATCH and ENCODING_FIELD in entry.value))
+        ):
+            return False  # It may raise the format.
         self._raise_if_broken()
         try:
-            self._control.execute(INSERT_ENTRY, row_of(save.entries[0]))
+            self._control.execute(INSERT_ENTRY, row_of(entry))
         except BaseException as error:
             self._abort(error)
-        self._log_bytes += _COMMIT_BYTES + _ROW_BYTES + len(save.entries[0].value)
+        self._log_bytes += _COMMIT_BYTES + _ROW_BYTES + len(entry.value)
         return True
 
     def _apply(self, saves: Sequence[Save]) -> None:
@@ -359,13 +371,13 @@ class Store:
                     if removed:
                         self._db.executemany("DELETE FROM entries WHERE version = ?", [(each,) for each in removed])
                     self._db.executemany(INSERT_ENTRY, map(row_of, entries))
-                    if any(_is_extended(entry) for entry in entries if entry.kind >= _CONFIG):
-                        self._put("format", str(EXTENDED_FORMAT))
+                    if self.format < COLLECTIONS_FORMAT:
+                        self._raise_format(format_of_entries(entries))
                     self._log_bytes += sum([_ROW_BYTES + len(entry.value) for entry in entries])
                 case SaveState(hard=hard):
                     self._put_state(hard)
-                    if hard.configuration is not None and hard.configuration.is_extended:
-                        self._put("format", str(EXTENDED_FORMAT))
+                    if hard.configuration is not None:
+                        self._raise_format(format_of_configuration(hard.configuration))
                 case SaveEpoch(epoch=epoch, start=start):
                     row = (epoch, start, text_checksum(epoch, start))
                     self._execute("INSERT OR IGNORE INTO epochs VALUES (?, ?, ?)", row)
@@ -381,6 +393,11 @@ class Store:
                     self._place = 0
                     for number, part in enumerate(slices, 1):
                         self._save_slice(trusted, part, is_last=number == len(slices))
+
+    def _raise_format(self, needed: int) -> None:
+        if needed > self.format:
+            self._put("format", str(needed))
+            self.format = needed
 
     def _save_slice(self, version: int, part: Slice, *, is_last: bool) -> None:
         state = encode_state(part)
@@ -533,8 +550,3 @@ class Store:
             ctypes.pythonapi.Py_IncRef(ctypes.py_object(self._db))
         else:
             self._db.close()
-
-
-def _is_extended(entry: Entry) -> bool:
-    """Whether an entry needs `EXTENDED_FORMAT`."""
-    return entry.kind == Kind.FLUSH or (entry.kind == Kind.CONFIG and decode_configuration(entry).is_extended)

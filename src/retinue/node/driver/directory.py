@@ -16,16 +16,24 @@ import msgspec
 from retinue.core.entries import Configuration, Location
 from retinue.core.events import Joined
 from retinue.errors import DiskFull, StorageError
-from retinue.links.handshake import ROSTER_PROTOCOL, Member
+from retinue.links.handshake import COLLECTIONS_PROTOCOL, ROSTER_PROTOCOL, Member
 from retinue.node.driver.addresses import members_of, refuse_members, refuse_roster, with_own_url
 from retinue.node.driver.moves import Moves
 from retinue.node.naming import Naming
 from retinue.settings import HOME_IDENTITY_FILE
+from retinue.storage.formats import COLLECTIONS_FORMAT
 
 if TYPE_CHECKING:
     from retinue.node.driver.driver import Driver
 
 log = logging.getLogger("retinue.node.members")
+
+
+def _protocol_of(configuration: Configuration) -> int:
+    """The peer protocol that a configuration needs; 0 if any will do."""
+    if configuration.allows_collections:
+        return COLLECTIONS_PROTOCOL
+    return ROSTER_PROTOCOL if configuration.is_extended else 0
 
 
 class Directory:
@@ -39,14 +47,14 @@ class Directory:
         """This node's label as a founder, which the first roster records."""
         self.former_name = ""
         """The name that this node had when it last ran with data, if its home knows it."""
-        self.requests = 0
-        """The member changes in flight. They change whom to dial in any step."""
+        self.requests: list[int] = []
+        """The peer protocol that each change in flight needs. They change whom to dial in any step."""
         self.moves = Moves(driver)
         is_in_home = not driver.settings.memory and (driver.settings.data_dir.parent / HOME_IDENTITY_FILE).exists()
         self.naming = Naming(lambda name: self.label_of(name) or name, is_in_home)
         self._driver = driver
         self._synced: object = None
-        self._protocols, self._was_extended = driver.peers.protocols, False
+        self._oldest_protocol = driver.peers.protocols.oldest  # It only rises, whatever becomes of an entry.
         driver.peers.on_roster = self.on_roster
         driver.peers.is_leader = lambda name: driver.replica.heard_leader == name
         self.sync()
@@ -67,21 +75,28 @@ class Directory:
         return list(self.moves.pending)
 
     @contextmanager
-    def changing(self) -> Iterator[None]:
-        """Count a request for a member change. Older releases get no link from now on, unless it is refused."""
+    def changing(self, protocol: int = ROSTER_PROTOCOL) -> Iterator[None]:
+        """Count a request for a change that needs `protocol`. Older peers get no link from now on, unless it fails."""
         peers, replica = self._driver.peers, self._driver.replica
-        peers.require_protocol(ROSTER_PROTOCOL)
-        self.requests += 1
+        peers.require_protocol(protocol)
+        self.requests.append(protocol)
         try:
             yield
         finally:
-            self.requests -= 1
-            is_pending = replica.leadership is not None and replica.leadership.reconfiguration.change is not None
-            if not (self.requests or is_pending or self._was_extended or self._is_extended()):
-                peers.protocols = self._protocols
+            self.requests.remove(protocol)
+            self._require_protocol()
+            change = None if replica.leadership is None else replica.leadership.reconfiguration.change
+            pending = 0 if change is None else _protocol_of(change.configuration)
+            peers.protocols = peers.protocols._replace(oldest=max(self._oldest_protocol, pending, *self.requests))
 
-    def _is_extended(self) -> bool:
-        return any(each.is_extended for each in self._driver.replica.membership.known_configurations())
+    def _require_protocol(self) -> None:
+        """Refuse the peers that could not read what this node holds. After a hole, that may be a patch and no flag."""
+        driver = self._driver
+        stored = COLLECTIONS_PROTOCOL if driver.store.format == COLLECTIONS_FORMAT else 0
+        needed = max(stored, *map(_protocol_of, driver.replica.membership.known_configurations()))
+        if needed > self._oldest_protocol:
+            self._oldest_protocol = needed
+            driver.peers.require_protocol(needed)
 
     def label_of(self, name: str) -> str:
         """The operator's name for a member; empty if it has none."""
@@ -95,9 +110,7 @@ class Directory:
         driver, replica = self._driver, self._driver.replica
         self.configuration = replica.log.configuration
         roster, peers = replica.trusted_configuration.roster, replica.membership.peers()
-        if self._is_extended():
-            self._was_extended = True
-            driver.peers.require_protocol(ROSTER_PROTOCOL)
+        self._require_protocol()
         self.moves.poll()
         if self._synced == (roster, peers, self.given, self.moves.pending):
             return

@@ -401,6 +401,10 @@ class Driver:
         """Whether all members speak this peer protocol, also those that are down; `None` if that is unknown."""
         return self.features.is_open(protocol)
 
+    def request_collections(self) -> bool:
+        """Begin to commit the collections flag. False if a member rules it out."""
+        return self.features.request_collections()
+
     def call_later(self, delay_s: float, callback: Callable[[], None]) -> asyncio.TimerHandle:
         """Set a timer."""
         return self._loop.call_later(delay_s, callback)

@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Protocol
 
-from retinue.core.events import Write
+from retinue.core.entries import COLLECTIONS_FLAG
+from retinue.core.events import MetadataRequested, Write
+from retinue.core.replica import Replica
 from retinue.node.writes.linger import Timer
 
 
@@ -27,6 +29,12 @@ class Host(Protocol):
     def members_speak(self, protocol: int) -> bool | None:
         """Whether all members speak this peer protocol; `None` if that is unknown of some, and true of the rest."""
 
+    def request_collections(self) -> bool:
+        """Begin to commit the collections flag (`flag_request`). False if a member rules it out.
+
+        It is called again in each step while a command waits, which repeats a request that has failed.
+        """
+
     def wall_ms(self) -> int:
         """The clock of TTLs."""
 
@@ -41,3 +49,11 @@ class Host(Protocol):
 
     def on_refused(self, commands: int) -> None:
         """Commands were refused without reaching the core."""
+
+
+def flag_request(replica: Replica, call_id: int, deadline: float) -> MetadataRequested | None:
+    """The request that commits the collections flag; `None` while the configuration may be about to change."""
+    leadership, metadata = replica.leadership, replica.trusted_configuration.metadata
+    if leadership is None or not leadership.recovered or leadership.reconfiguration.change is not None:
+        return None
+    return MetadataRequested(call_id, metadata, metadata | COLLECTIONS_FLAG, deadline)

@@ -1,0 +1,42 @@
+"""Which store format some content needs. The layout is the same in all: the number makes older releases refuse it."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+from retinue.core.entries import Configuration, Encoding, Entry, Kind
+from retinue.core.log import decode_configuration
+from retinue.storage.rows import EXTENDED_FORMAT, FORMAT
+
+COLLECTIONS_FORMAT = 6
+"""From the collections flag on, or from a patch that arrives before it."""
+
+LAST_STRING_ENCODING = int(Encoding.JSON)
+
+ENCODING_FIELD = b'"encoding":'
+"""A batch without these bytes has no patch."""
+
+# Exact without decoding the batch: quotes within strings are escaped, and the content of a key is never a number.
+_find_patch = re.compile(ENCODING_FIELD + rb"[2-9]").search
+_BATCH, _CONFIG, _FLUSH = int(Kind.BATCH), int(Kind.CONFIG), int(Kind.FLUSH)
+
+
+def format_of_configuration(configuration: Configuration) -> int:
+    """The oldest format that can hold a configuration."""
+    if configuration.allows_collections:
+        return COLLECTIONS_FORMAT
+    return EXTENDED_FORMAT if configuration.is_extended else FORMAT
+
+
+def format_of_entries(entries: Iterable[Entry]) -> int:
+    """The oldest format that can hold these entries."""
+    needed = FORMAT
+    for entry in entries:
+        if entry.encoding > LAST_STRING_ENCODING or (entry.kind == _BATCH and _find_patch(entry.value)):
+            return COLLECTIONS_FORMAT
+        if entry.kind == _CONFIG:
+            needed = max(needed, format_of_configuration(decode_configuration(entry)))
+        elif entry.kind == _FLUSH:
+            needed = max(needed, EXTENDED_FORMAT)
+    return needed
