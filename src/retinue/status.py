@@ -129,6 +129,8 @@ class Status(Struct, frozen=True, kw_only=True):
     rotation: Annotated[str | None, _about("`trusting` or `signing`, while the peer secret is rotated")] = None
     release: Annotated[str | None, _about("The release of retinue")] = None
     peer_protocol: Annotated[int | None, _about("The newest peer protocol that it speaks")] = None
+    oldest_peer_protocol: Annotated[int | None, _about("The oldest that it accepts; 9 with collections")] = None
+    store_format: Annotated[int | None, _about("The format of its data directory; null in memory")] = None
     time_ms: Annotated[int | None, _about("This node's clock, in milliseconds since 1970")] = None
     disk_free_bytes: Annotated[int | None, _about("Free space on the disk of the data directory")] = None
     certificate_expiry_s: Annotated[int | None, _about("Time until its certificate expires; null without TLS")] = None

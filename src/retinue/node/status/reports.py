@@ -225,6 +225,8 @@ def _machine(node: Node) -> dict[str, Any]:
     return {
         "release": __version__,
         "peer_protocol": node.driver.peers.protocols.newest,
+        "oldest_peer_protocol": node.driver.peers.protocols.oldest,
+        "store_format": node.driver.store.format,
         "time_ms": round(now_s * 1000),
         "disk_free_bytes": free,
         "certificate_expiry_s": round(credentials.expiry_s - now_s) if credentials.tls else None,
