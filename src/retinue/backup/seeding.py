@@ -13,7 +13,8 @@ from pathlib import Path
 
 import msgspec
 
-from retinue.core.entries import COLLECTIONS_FLAG, Configuration, Encoding, Row, Slice, cut_slices
+from retinue.core.collection import HASH
+from retinue.core.entries import COLLECTIONS_FLAG, Configuration, Row, Slice, cut_slices
 from retinue.core.events import SaveSlice, SaveState
 from retinue.core.origin import base_version
 from retinue.core.quorum import next_epoch
@@ -60,7 +61,7 @@ def seed(
     blank, base = store.load().hard, base_version(cluster_id)
     for part in cut_slices(rows, requests, SLICE_BYTES):
         store.commit([SaveSlice(base, part, is_last=False)])
-        if any(row.encoding > Encoding.JSON for row in part.rows.values()):
+        if any(row.encoding >= HASH for row in part.rows.values()):
             configuration = configuration.changed(metadata=configuration.metadata | COLLECTIONS_FLAG)
     hard = msgspec.structs.replace(
         blank,

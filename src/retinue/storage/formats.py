@@ -5,14 +5,13 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-from retinue.core.entries import Configuration, Encoding, Entry, Kind
+from retinue.core.collection import HASH
+from retinue.core.entries import Configuration, Entry, Kind
 from retinue.core.log import decode_configuration
 from retinue.storage.rows import EXTENDED_FORMAT, FORMAT
 
 COLLECTIONS_FORMAT = 6
 """From the collections flag on, or from a patch that arrives before it."""
-
-LAST_STRING_ENCODING = int(Encoding.JSON)
 
 ENCODING_FIELD = b'"encoding":'
 """A batch without these bytes has no patch."""
@@ -33,7 +32,7 @@ def format_of_entries(entries: Iterable[Entry]) -> int:
     """The oldest format that can hold these entries."""
     needed = FORMAT
     for entry in entries:
-        if entry.encoding > LAST_STRING_ENCODING or (entry.kind == _BATCH and _find_patch(entry.value)):
+        if entry.encoding >= HASH or (entry.kind == _BATCH and _find_patch(entry.value)):
             return COLLECTIONS_FORMAT
         if entry.kind == _CONFIG:
             needed = max(needed, format_of_configuration(decode_configuration(entry)))

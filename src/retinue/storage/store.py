@@ -28,6 +28,7 @@ from typing import NoReturn
 
 import msgspec
 
+from retinue.core.collection import HASH
 from retinue.core.entries import Entry, HardState, Image, Kind, Slice
 from retinue.core.events import DropLog, Install, Save, SaveEntries, SaveEpoch, SaveSlice, SaveState
 from retinue.errors import DataDirError, DiskFull, StorageError, SyncFailed
@@ -51,7 +52,6 @@ from retinue.storage.directory import (
 from retinue.storage.formats import (
     COLLECTIONS_FORMAT,
     ENCODING_FIELD,
-    LAST_STRING_ENCODING,
     format_of_configuration,
     format_of_entries,
 )
@@ -352,7 +352,7 @@ class Store:
         entry = save.entries[0]
         if entry.kind > _BATCH or (
             self.format < COLLECTIONS_FORMAT
-            and (entry.encoding > LAST_STRING_ENCODING or (entry.kind == _BATCH and ENCODING_FIELD in entry.value))
+            and (entry.encoding >= HASH or (entry.kind == _BATCH and ENCODING_FIELD in entry.value))
         ):
             return False  # It may raise the format.
         self._raise_if_broken()

@@ -17,6 +17,7 @@ The rules, each with a mutant in `simulator/executor_mutants.py`:
 7. A put marks the transactions that watch its key (`watched_keys.py`).
 8. A value that a command read as present does not expire before that command's entry is trusted (`ttl.py`).
 9. No entry overtakes an earlier one that it would split for a reader (`core/commit_order.py`).
+10. No patch gets a version before the collections flag is trusted. The first command with one requests it, and waits.
 
 A flush counts as a write of every key. A command that `max_data_bytes` has no room for is refused alone
 (`data_limit.py`).
@@ -367,17 +368,18 @@ class Executor:
             state.work = 0
             if used_keys > known_keys and self.must_wait(command.keys, True, state, leadership):
                 break
-            size_bytes = 0
+            size_bytes, needs_flag = 0, False
             for key, content in writes:
                 size_bytes += ROW_BYTES + len(key) + (0 if content is None else content_bytes(content))
+                needs_flag |= type(content) is PatchContent and not self.allows_collections()
             lane.needs_own_batch = size_bytes > PIPELINE_BYTES and bool(batch.contents)  # To fit into a frame.
-            if lane.needs_own_batch:
+            if lane.needs_own_batch or (needs_flag and self.host.request_collections()):
                 break
-            if self.data_limit.admit(writes, size_bytes):
+            if not needs_flag and self.data_limit.admit(writes, size_bytes):
                 self._append(writes, size_bytes, state)
             else:
                 self.host.on_refused(1)
-                command = FailedCommand(command, Reason.DATA_LIMIT)
+                command = FailedCommand(command, Reason.NO_COLLECTIONS if needs_flag else Reason.DATA_LIMIT)
             commands.popleft()
             ran.append(command)
         self._step_bytes -= free_bytes - batch.free_bytes
@@ -387,6 +389,10 @@ class Executor:
             self._join(batch, state, lane, ran)
         else:
             self._reply(lane, ran, Result(Outcome.COMMITTED, Reason.OK, state.version))
+
+    def allows_collections(self) -> bool:
+        """Rule 10."""
+        return self.replica.trusted_configuration.allows_collections
 
     def _append(self, writes: Writes, size_bytes: int, state: State) -> None:
         """Add the writes of a command to the batch."""

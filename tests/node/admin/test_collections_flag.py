@@ -1,0 +1,181 @@
+"""The first collection commits the collections flag. `tests/releases/test_collections.py` has real older releases."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+from retinue.core.entries import COLLECTIONS_FLAG, Kind
+from retinue.links.handshake import PROTOCOLS, Protocols
+from tests.node.admin.test_requests import nodes, three  # noqa: F401
+from tests.serving import lone_leader
+from tests.waiting import wait_until
+
+# ruff: noqa: F811
+
+
+def connect(node):
+    return redis.Redis("127.0.0.1", node.resp_port, socket_timeout=60, retry=Retry(NoBackoff(), 0))
+
+
+def hset(node, field="f"):
+    with connect(node) as client:
+        return client.hset("h", field, "v")
+
+
+def has_flag(node):
+    return node.replica.trusted_configuration.allows_collections
+
+
+def kinds(node):
+    return [entry.kind for entry in node.driver.store.read_range(0, 1000, 1 << 20)]
+
+
+def formats(nodes, number):
+    status = nodes.send("GET", "/status", number=number).json()
+    return status["store_format"], status["oldest_peer_protocol"]
+
+
+def delay(nodes, follower, delay_ms):
+    link = {"min_ms": delay_ms, "max_ms": delay_ms}
+    nodes.send("PATCH", "/config", {"links": {follower: link}}).checked()
+
+
+def wait_for_common(nodes, protocol):
+    wait_until(lambda: all(each.node.driver.peers.common_protocol == protocol for each in nodes.running.values()))
+
+
+def downgrade(nodes, number):
+    nodes.stop(0)
+    nodes.node(number).driver.peers.protocols = Protocols(6, 8)
+    nodes.start(0)
+    nodes.wait_for(2)
+
+
+def test_racing_first_commands_all_succeed_after_one_flag(three):
+    def write(number):
+        with connect(three.node(0)) as client:
+            if number % 3 == 0:
+                return client.hset("h", number, "v")
+            if number % 3 == 1:
+                return client.pipeline().incr("n").hset("h", number, "v").execute()[1]
+            return client.eval("redis.call('INCR', 'n') return redis.call('HSET', 'h', ARGV[1], 'v')", 0, number)
+
+    assert formats(three, 0) == (4, PROTOCOLS.oldest)
+    with ThreadPoolExecutor(9) as pool:
+        assert list(pool.map(write, range(9))) == [1] * 9
+    with connect(three.node(0)) as client:
+        assert client.get("n") == b"6"
+    first, *others = kinds(three.node(0))
+    assert (first, Kind.CONFIG in others) == (Kind.CONFIG, False)
+    wait_until(lambda: [formats(three, number) for number in range(3)] == [(6, 9)] * 3)
+
+
+def test_a_single_node_in_memory_sets_it_only_for_a_write_of_a_collection(host):
+    served = lone_leader(host, resp=True)
+    with connect(served.node) as client:
+        assert (client.set("s", "v"), client.hget("h", "f")) == (True, None)
+        with pytest.raises(redis.ResponseError, match="WRONGTYPE"):
+            client.hset("s", "f", "v")
+        assert not has_flag(served.node)
+        assert client.pipeline(transaction=False).incr("n").hset("h", "f", "v").incr("n").execute() == [1, 1, 2]
+    assert has_flag(served.node)
+    host.stop(served)
+
+
+def test_it_needs_no_follower_with_write_quorum_0_and_a_new_disk_gets_it(three):
+    three.send("PATCH", "/config", {"write_quorum": 0}).checked()
+    three.stop(1, 2)
+    assert hset(three.node(0)) == 1
+    (three.folder / "2").rename(three.folder / "lost")
+    three.start(2)
+    wait_until(lambda: has_flag(three.node(2)) and formats(three, 2) == (6, 9))
+
+
+def test_an_older_member_is_named_and_nothing_is_written(three):
+    downgrade(three, 2)
+    with connect(three.node(0)) as client:
+        with pytest.raises(redis.ResponseError, match=r"Nothing was written.* Upgrade and start follower2, last seen"):
+            client.pipeline().set("s", "v").hset("h", "f", "v").execute()
+        assert client.exists("s", "h") == 0
+    assert formats(three, 0) == (4, PROTOCOLS.oldest)
+    three.stop(2)
+    assert three.change("DELETE", "/members/follower2?write_quorum=1").status == 200
+    assert hset(three.node(0)) == 1
+
+
+def test_a_founder_that_never_ran_does_not_hold_it_back(nodes):
+    nodes.start(1, 0)
+    nodes.wait_for(1)
+    assert hset(nodes.node(0)) == 1
+    nodes.start(2)
+    wait_until(lambda: has_flag(nodes.node(2)))
+
+
+def test_a_leader_that_cannot_know_whether_it_ever_ran_says_so(nodes):
+    nodes.start(1, 0)
+    nodes.wait_for(1)
+    assert nodes.send("POST", "/promote", {}, number=1).status == 200
+    nodes.wait_for(1, number=1)
+    with pytest.raises(redis.ResponseError, match="Start follower2, whose release this node does not know"):
+        hset(nodes.node(1))
+    nodes.start(2)
+    nodes.wait_for(2, number=1)
+    assert hset(nodes.node(1)) == 1
+
+
+def test_a_new_leader_sets_it_while_its_predecessor_is_down(three):
+    wait_for_common(three, PROTOCOLS.newest)
+    three.stop(0)
+    assert three.send("POST", "/promote", {}, number=1).status == 200
+    three.wait_for(1, number=1)
+    assert hset(three.node(1)) == 1
+
+
+def test_a_leader_stops_while_it_is_pending(three):
+    wait_for_common(three, PROTOCOLS.newest)
+    for follower in "follower1", "follower2":
+        delay(three, follower, 600_000)
+    leader = three.node(0)
+    with ThreadPoolExecutor(1) as pool:
+        first = pool.submit(hset, leader)
+        wait_until(lambda: kinds(leader))
+        three.stop(0)
+        assert isinstance(first.exception(), redis.RedisError)
+    assert leader.replica.log.last == 1, "no patch got a version"
+    for number in 1, 2:
+        three.send("PATCH", "/config", {"links": None}, number=number).checked()
+    assert three.send("POST", "/promote", {}, number=1).status == 200
+    three.wait_for(1, number=1)
+    assert hset(three.node(1)) == 1
+    three.start(0)
+    wait_until(lambda: has_flag(three.node(0)))
+
+
+def test_a_follower_that_has_a_patch_before_the_flag_refuses_older_releases(three):
+    delay(three, "follower2", 600_000)
+    assert hset(three.node(0)) == 1
+    delay(three, "follower2", 1)
+    assert hset(three.node(0), "g") == 1
+    wait_until(lambda: formats(three, 2) == (6, 9))
+    assert not any(each.allows_collections for each in three.node(2).replica.membership.known_configurations())
+
+
+def test_it_waits_for_another_change_and_both_last(three):
+    def change(metadata):
+        return metadata | {"token/other": "kept"}
+
+    leader = three.node(0)
+    for follower in "follower1", "follower2":
+        delay(three, follower, 200)
+    with ThreadPoolExecutor(1) as pool:
+        other = pool.submit(three.host.run, leader.member_requests.update_metadata(change))
+        wait_until(lambda: kinds(leader))
+        assert hset(leader) == 1
+        other.result()
+    three.send("PATCH", "/config", {"links": None}).checked()
+    three.start(3)
+    assert three.change("POST", "/members", {"url": three.url(3)}).status == 200
+    wait_until(lambda: three.node(3).replica.trusted_configuration.metadata == change(COLLECTIONS_FLAG))
