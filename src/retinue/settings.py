@@ -300,6 +300,12 @@ class Settings:
         default=False,
     )
     heartbeat_ms: float = _setting(milliseconds(1, MS_MAX), "heartbeat interval on a link", 100.0, unit="ms")
+    pop_receipt_ms: float = _setting(
+        milliseconds(0, MS_MAX),
+        "how long after a blocking pop a failover gives its element back; 0: never",
+        5000.0,
+        unit="ms",
+    )
     value_limit_bytes: int = _setting(size(1, VALUE_BYTES_MAX), "maximum size of a value", MIB, unit="bytes")
     batch_limit: int = _setting(integer(1, 1_000_000), "maximum writes in a batch, up to 1024", 1000, ceiling=1024)
     batch_limit_bytes: int = _setting(

@@ -38,6 +38,9 @@ POP_RECEIPTS_KEY = "\uffffpop receipts"
 Its expiry time has always passed, so reads and listings skip it. It is not counted, and expiry does not delete it.
 """
 
+DRAIN_MS = 1500.0
+"""How long a planned transfer or stop waits for pop receipts to be removed."""
+
 DIGEST_STEP = 2000
 
 _CONTAINERS: dict[int, type[Container]] = {HASH: Map, SET: Map, ZSET: ScoredMap, LIST: Series, STREAM: Series}

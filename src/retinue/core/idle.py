@@ -36,7 +36,7 @@ def idle_ms(replica: Replica, now_ms: float) -> float:
 def _is_idle(leadership: Leadership) -> bool:
     """Whether a leader can write, no request waits, and all linked followers have everything."""
     reads, last = leadership.strong_reads, leadership.log.last
-    if leadership.pending.versions or reads.waiting or reads.confirming or leadership.transfer.transferee:
+    if leadership.pending.versions or reads.waiting or reads.confirming or leadership.transfer.is_begun:
         return False
     if leadership.call_id is not None or leadership.reconfiguration.change is not None:
         return False

@@ -29,6 +29,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from retinue.core.collection import DRAIN_MS
 from retinue.core.entries import Configuration, Entry, Kind
 from retinue.core.events import LinkUp, OpenLinks, Outcome, PromoteRequested, Reason, Reply, Result, Send
 from retinue.core.log import decode_configuration
@@ -194,6 +195,7 @@ class Takeover:
         """When the last seal or fetch was sent, or the last snapshot chunk arrived."""
         self.transfer_requested_ms: float | None = None
         """When a leadership transfer was last requested; `None` if never."""
+        self._drain_ms = 0.0
         replica.out.append(OpenLinks())
 
     def request(self, request: PromoteRequested) -> None:
@@ -273,7 +275,7 @@ class Takeover:
         return self.replica.now < self.begun_ms + limit_ms
 
     def leader_is_finishing(self) -> bool:
-        """Whether to wait for a leadership transfer, which may take up to the retransmission timeout.
+        """Whether to wait for a leadership transfer, for the retransmission timeout, and longer with pop receipts.
 
         A returning configured leader never proceeds without one. It has no reason to depose a leader that cannot
         finish.
@@ -281,7 +283,9 @@ class Takeover:
         replica, leader = self.replica, self.replica.leader
         if self.mode not in (Mode.PROMOTE, Mode.RETURN, Mode.TRANSFER) or leader is None:
             return False
-        in_time, requested_ms = self._is_within(replica.retransmit_ms), self.transfer_requested_ms
+        if self._is_within(DRAIN_MS) and replica.log.has_pop_receipts:
+            self._drain_ms, self.moved_ms = DRAIN_MS, replica.now
+        in_time, requested_ms = self._is_within(replica.retransmit_ms + self._drain_ms), self.transfer_requested_ms
         is_due = requested_ms is None or (in_time and replica.now >= requested_ms + replica.limits.heartbeat_ms)
         if is_due and leader in self.links:
             self.transfer_requested_ms = replica.now

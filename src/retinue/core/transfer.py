@@ -4,6 +4,9 @@ The transferee requests the leadership. The leader holds back new writes, finish
 the transferee has all of them. Only then does the transferee take over. If the leader does not finish in time, a
 promotion deposes it, and the outcome of its pending writes is unknown.
 
+If the log has pop receipts, the leader first gives its executor up to `DRAIN_MS` to remove them: the transferee would
+give their elements back, which repeats jobs.
+
 A leader that is about to stop starts the same procedure, by offering the leadership to a follower (`Succession`).
 """
 
@@ -12,6 +15,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING
 
+from retinue.core.collection import DRAIN_MS
 from retinue.core.events import Reason, Send, Write
 from retinue.core.messages import TransferOffer, TransferReady
 from retinue.core.takeover import Mode, Stage
@@ -29,25 +33,48 @@ class LeadershipTransfer:
         self.leadership = leadership
         self.transferee = ""
         """The member that is to lead; empty if no transfer is in progress."""
+        self.requester = ""
+        """The member whose request waits for pop receipts, until `until_ms`."""
         self.held: list[Write] = []
         """Writes that arrived during the transfer. They have no version."""
         self.until_ms = 0.0
         """When the leader aborts the transfer, unless it has been deposed by then."""
         self._ready_sent = False
 
+    @property
+    def is_begun(self) -> bool:
+        """Whether a transfer is in progress, or waits for pop receipts."""
+        return bool(self.transferee or self.requester)
+
     def begin(self, transferee: str) -> None:
         """Handle a follower's transfer request. It is ignored if the follower could not take over immediately.
 
         A repeated request gets the response again, which may have been lost. It does not extend the time limit.
         """
-        leadership, progress = self.leadership, self.leadership.progress[transferee]
-        stays = all(transferee in followers for followers in leadership.reconfiguration.quorums)
-        if stays and leadership.recovered and not self.transferee and progress.live and progress.voter:
-            self.transferee = transferee
-            self.until_ms = leadership.replica.now + 2 * leadership.replica.retransmit_ms
         if transferee == self.transferee:
             self._ready_sent = False
             self.advance()
+        elif not (self.transferee or self.requester) and self._is_fit(transferee):
+            self.requester, self.until_ms = transferee, self.leadership.replica.now + DRAIN_MS
+            self._begin_if_drained()
+
+    def _is_fit(self, name: str) -> bool:
+        leadership = self.leadership
+        stays = all(name in followers for followers in leadership.reconfiguration.quorums)
+        return stays and leadership.recovered and (progress := leadership.progress[name]).live and progress.voter
+
+    def is_drained(self) -> bool:
+        """Whether the log has no pop receipts."""
+        return not self.leadership.log.has_pop_receipts
+
+    def _begin_if_drained(self) -> None:
+        replica = self.leadership.replica
+        if self.is_drained() or replica.now >= self.until_ms:
+            requester, self.requester = self.requester, ""
+            if self._is_fit(requester):
+                self.transferee, self._ready_sent = requester, False
+                self.until_ms = replica.now + 2 * replica.retransmit_ms
+                self.advance()
 
     def advance(self) -> None:
         """Send `TransferReady` once the transferee has every entry of this leader."""
@@ -79,11 +106,15 @@ class LeadershipTransfer:
                 self.leadership.refuse(write, Reason.RECOVERING)
         if self.transferee and now >= self.until_ms:
             self._abort()
+        if self.requester:
+            self._begin_if_drained()
 
     def inbound_link_down(self, name: str) -> None:
         """Abort if the transferee has closed its link: it has given up or crashed."""
         if name == self.transferee:
             self._abort()
+        elif name == self.requester:
+            self.requester = ""
 
     def _abort(self) -> None:
         """Abort the transfer, and propose the writes that were held back."""
@@ -124,7 +155,7 @@ class Succession:
         self.stopping = True
         if takeover is not None and takeover.mode is Mode.TRANSFER and takeover.stage is Stage.LINKING:
             replica.step_down(Reason.NOT_LEADER)
-        elif leadership is not None and not leadership.transfer.transferee and (fit := self.successors(candidates)):
+        elif leadership is not None and not leadership.transfer.is_begun and (fit := self.successors(candidates)):
             name = min(fit, key=lambda each: (self._offers[each.name], -each.contiguous)).name
             self._offers[name] += 1
             replica.out.append(Send(name, TransferOffer(leadership.epoch)))

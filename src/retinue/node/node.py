@@ -153,6 +153,8 @@ class Node:
         """The fast path of a counter, such as a lone `INCR`."""
         self.submit = self.executor.submit
         """Run a command after the earlier ones of its lane."""
+        self.begin_waiting = self.executor.waiters.begin
+        """Like `submit`, for a blocking command."""
         self.is_syncing = self.is_unsettled = self.driver.is_syncing
         """Whether a read must wait for the disk; see `when_synced`. The second name is the earlier one."""
 

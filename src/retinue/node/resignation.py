@@ -6,6 +6,7 @@ import asyncio
 import logging
 import time
 
+from retinue.core.collection import DRAIN_MS
 from retinue.core.events import Stopping
 from retinue.links.handshake import OFFER_PROTOCOL
 from retinue.node.node import Node
@@ -25,8 +26,9 @@ REDIRECT_S = 0.25
 async def resign(node: Node) -> None:
     """Keep this node from becoming the leader. If it leads, transfer the leadership within `TIMEOUT_S`, if possible."""
     replica = node.replica
+    node.driver.post(Stopping(()))
+    await _drain_pop_receipts(node)
     if not replica.succession.successors(_candidates(node)):
-        node.driver.post(Stopping(()))
         return
     end_s, offer_s = time.monotonic() + TIMEOUT_S, 0.0
     while replica.leader in (None, node.name):
@@ -43,6 +45,16 @@ async def resign(node: Node) -> None:
         await asyncio.sleep(POLL_S)
     log.info("transferred the leadership to %s", replica.leader)
     await asyncio.sleep(REDIRECT_S)
+
+
+async def _drain_pop_receipts(node: Node) -> None:
+    """Wait until no receipt is left that would repeat a job. A follower waits too: its leader may be stopping."""
+    node.executor.pop_receipts.is_stopping = True
+    replica, end_s = node.replica, time.monotonic() + DRAIN_MS / 1000
+    while time.monotonic() < end_s:
+        if node.is_loading or replica.leader is None or not replica.log.has_pop_receipts:
+            return
+        await asyncio.sleep(POLL_S)
 
 
 def _candidates(node: Node) -> tuple[str, ...]:

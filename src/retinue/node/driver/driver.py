@@ -116,6 +116,7 @@ class Driver:
         self.exclusion = Exclusion(self)
         self.waiting = Requests()
         self.executor = Executor(self, self.replica, self.waiting, settings.write_timeout_ms)
+        self.executor.pop_receipts.hold_ms = settings.pop_receipt_ms
         self.jobs = Jobs()
         self.expiry = Expiry(self.executor, self.jobs.run)
         self.ticker = Ticker(self.replica, self.peers, self._on_tick, self._is_busy)
@@ -483,7 +484,10 @@ class Driver:
     # --- timers ---
 
     def _is_busy(self) -> bool:
-        return bool(self.executor.pending or self._commits.busy or self.is_loading or self.drawn)
+        executor = self.executor
+        return bool(
+            executor.pending or self._commits.busy or self.is_loading or self.drawn or executor.pop_receipts.is_busy
+        )
 
     def _on_tick(self) -> None:
         self.directory.sync()

@@ -196,3 +196,11 @@ class Lane:
         """The first command is refused if it has not run by then."""
         self.needs_own_batch = False
         """The first command writes too much to share an entry."""
+
+    @classmethod
+    def active(cls, command: Command, deadline: float) -> Lane:
+        """A lane for a command that the executor puts into its queue by itself."""
+        lane = cls()
+        lane.commands.append(command)
+        lane.is_active, lane.deadline = True, deadline
+        return lane

@@ -75,11 +75,12 @@ class DataLimit:
     def admit(self, writes: Writes, size_bytes: int) -> bool:
         """Charge the writes of one command, of at most `size_bytes`. False if they add data and there is no room.
 
-        Pop receipts are free, or a full queue could not be drained.
+        Moving elements to their receipts and back is free, or a full queue could not be emptied.
         """
-        return self._admit_as_new(len(writes), size_bytes) or self._admit_exactly(
-            {key: _size_of_content(key, content) for key, content in writes if key != POP_RECEIPTS_KEY}
-        )
+        if self._admit_as_new(len(writes), size_bytes):
+            return True
+        sizes = {key: _size_of_content(key, content) for key, content in writes}
+        return POP_RECEIPTS_KEY in sizes or self._admit_exactly(sizes)
 
     def admit_solo(self, write: SoloWrite) -> bool:
         """Like `admit`. The retry of a write that this step has admitted is free: the core returns the first result."""

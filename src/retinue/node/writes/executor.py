@@ -20,7 +20,7 @@ The rules, each with a mutant in `simulator/executor_mutants.py`:
 10. No patch gets a version before the collections flag is trusted. The first command with one requests it, and waits.
 
 A flush counts as a write of every key. A command that `max_data_bytes` has no room for is refused alone
-(`data_limit.py`).
+(`data_limit.py`). Blocking commands wait elsewhere (`waiters.py`).
 
 An idle connection has two fast paths, which need no lane. Unconditional puts join the open batch on arrival
 (`try_put`). A counter is updated when the batch leaves, if none of the rules concerns its key (`try_update`).
@@ -46,6 +46,8 @@ from retinue.node.writes.commands import Command, FailedCommand, Flush, Lane, So
 from retinue.node.writes.data_limit import DataLimit
 from retinue.node.writes.host import Host
 from retinue.node.writes.linger import Linger
+from retinue.node.writes.pop_receipts import PopReceipts
+from retinue.node.writes.waiters import Waiters
 from retinue.node.writes.watched_keys import WatchedKeys, Watchers
 
 log = logging.getLogger("retinue.node.executor")
@@ -66,6 +68,8 @@ class Executor:
     """Holds the commands that have not run yet, and the batches that have no version yet."""
 
     batch_class = Batch
+    pop_receipts_class = PopReceipts
+    waiters_class = Waiters
 
     def __init__(self, host: Host, replica: Replica, requests: Requests, timeout_ms: float) -> None:
         self.host = host
@@ -76,6 +80,8 @@ class Executor:
         self.on_tick: Callable[[], None] = lambda: None
         self.watchers = Watchers()
         self.data_limit = DataLimit(replica)
+        self.pop_receipts = self.pop_receipts_class(self)
+        self.waiters = self.waiters_class(self)
         self._requests = requests
         self._max_pending = replica.limits.max_pending_writes
         self._linger = Linger(host.call_later, self._wake)
@@ -91,6 +97,7 @@ class Executor:
         # The rest is valid only while commands run.
         self._owners: dict[str, Batch] = {}  # the last batch of this step that reads or writes each key
         self._replies: list[Reply] = []
+        self._woken: list[Command] = []
         self._step_bytes = self._step_keys = 0
 
     # --- the fast paths ---
@@ -181,10 +188,7 @@ class Executor:
             key = command.key
             is_free = may_run and key not in blocked and key not in pending and not (watchers and key in watchers)
             if not (is_free and batch.try_update(command, rows)):
-                lane = Lane()
-                lane.commands.append(command)
-                lane.is_active, lane.deadline = True, deadline
-                self._lanes.append(lane)
+                self._lanes.append(Lane.active(command, deadline))
         if batch.clients:
             self._open = batch
 
@@ -311,7 +315,7 @@ class Executor:
         now_ms, is_separate = self.host.wall_ms(), self.separates_writes
         reachable, quorum = leadership.reachable, leadership.quorum
         refusal = leadership.reason_to_refuse(None, reachable, quorum)
-        for lane in lanes:
+        for following, lane in enumerate(lanes, 1):
             first = lane.commands[0]
             if self._step_bytes <= 0 or self._step_keys <= 0:
                 self.hold(lane)
@@ -325,7 +329,14 @@ class Executor:
                 self._refuse_lane(lane, leadership.refusal(refusal, quorum))
             else:
                 self._run_lane(lane, self._batch_for(lane, is_separate), leadership, now_ms)
+                if self._woken:
+                    lanes[following:following] = self._lanes_of_woken()
         self._owners = {}
+
+    def _lanes_of_woken(self) -> list[Lane]:
+        woken, self._woken = self._woken, []
+        self.pending += len(woken)
+        return [Lane.active(command, self.host.now_ms + self.timeout_ms) for command in woken]
 
     def transfers_leadership(self, leadership: Leadership) -> bool:
         """Rule 1: the core would hold the entry back, and its keys would not count as undecided."""
@@ -404,6 +415,8 @@ class Executor:
             if type(content) is PatchContent:
                 self._step_keys -= len(content.patch.changes)
                 batch.patch(key, content)
+                if key in self.waiters:
+                    self._woken += self.waiters.woken(key, content.encoding)
             else:
                 batch.write(key, content, 0)
             if watchers and content is not None and key in watchers:
@@ -554,6 +567,9 @@ class Executor:
     def tick(self) -> None:
         """Enforce the request timeout: refuse writes that have reached their deadline without getting a version."""
         self.on_tick()
+        self.pop_receipts.tick()
+        if self.waiters:
+            self.waiters.tick()
         self.data_limit.recount((*self._closed, self._open))
         if not self.pending:
             return

@@ -1,0 +1,176 @@
+"""Blocking commands: one that finds nothing waits outside the executor, where it holds no key.
+
+A patch wakes the oldest waiter of its key, which runs next, in the same batch: delivery costs no second commit. If that
+leaves elements, its own patch wakes the next. A waiter that leaves passes the wake on. Reading a stream takes nothing,
+so all its waiters are woken.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import islice
+from typing import TYPE_CHECKING, NamedTuple, Protocol
+
+from retinue.core.collection import POP_RECEIPTS_KEY, STREAM
+from retinue.core.events import Outcome, Reason, Result
+from retinue.node.writes.batch import State
+from retinue.node.writes.commands import Lane, Writes
+from retinue.node.writes.pop_receipts import Popped
+
+if TYPE_CHECKING:
+    from retinue.node.writes.executor import Executor
+
+DEPOSED = Result(Outcome.NOT_WRITTEN, Reason.LEADERSHIP_LOST)
+"""The result of a command that was waiting when its node stopped leading."""
+
+
+class Found(NamedTuple):
+    """The effect of a blocking command that need not wait."""
+
+    keys: Sequence[str]
+    """All keys that it has read or written."""
+    writes: Writes
+    popped: Popped | None = None
+    """What it has removed from the store, and needs a receipt."""
+
+
+class Blocking(Protocol):
+    """A command that may have to wait for elements."""
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether its client would not get a reply."""
+
+    def attempt(self, state: State) -> Found | None:
+        """Run, and keep the reply; `None` if it must wait. Of several calls only the last counts."""
+
+    def end(self, result: Result | None) -> None:
+        """Reply; `None` if it has given up. Called exactly once."""
+
+
+class Waiter:
+    """A blocking command of `client`, from its first attempt to its reply."""
+
+    def __init__(self, waiters: Waiters, command: Blocking, client: object, keys: Sequence[str], type_: int) -> None:
+        self.waiters = waiters
+        self.command = command
+        self.client = client
+        self.keys = keys
+        self.type = type_
+        self.attempt: _Attempt | None = None
+        """Set while it is about to run, or has found something; else it waits."""
+        self.has_given_up = self._has_ended = False
+
+    def wake(self) -> _Attempt:
+        """The next attempt, for the executor."""
+        self.attempt = _Attempt(self)
+        return self.attempt
+
+    def give_up(self) -> None:
+        """Wait no longer. An attempt in flight decides the reply."""
+        self.has_given_up = True
+        if self.attempt is None:
+            self.end(None)
+
+    def end(self, result: Result | None) -> None:
+        """Reply, unless that has happened."""
+        if not self._has_ended:
+            self._has_ended, self.attempt = True, None
+            self.waiters.leave(self)
+            self.command.end(result)
+
+
+class _Attempt:
+    """One run of a blocking command."""
+
+    reads = True
+
+    def __init__(self, waiter: Waiter) -> None:
+        self.keys = waiter.keys
+        self._waiter = waiter
+        self._receipt = b""
+
+    def run(self, state: State) -> Writes:
+        waiter, receipts = self._waiter, self._waiter.waiters.receipts
+        found, self._receipt = None if waiter.command.is_abandoned else waiter.command.attempt(state), b""
+        if found is None or (found.popped is not None and receipts.is_draining):
+            waiter.attempt = None
+            waiter.waiters.join(waiter)  # Now, so that no later push of this step is missed.
+            return ()
+        self.keys = list(dict.fromkeys([*self.keys, *found.keys]))
+        if found.popped is None or not receipts.hold_ms:
+            return found.writes
+        self.keys = [*self.keys, POP_RECEIPTS_KEY]
+        self._receipt, write = receipts.issue(state, found.popped)
+        return [*found.writes, write]
+
+    def finish(self, result: Result) -> None:
+        waiter, receipts = self._waiter, self._waiter.waiters.receipts
+        is_committed = result.outcome is Outcome.COMMITTED
+        if waiter.attempt is self:
+            if self._receipt and is_committed and not waiter.command.is_abandoned:
+                receipts.hold(waiter.client, self._receipt)
+            elif self._receipt:
+                receipts.give_back(self._receipt)
+            waiter.end(result)
+        elif waiter.attempt is None and (waiter.has_given_up or not is_committed):
+            # It has found nothing. Without a commit that may have been wrong, and no patch would wake it.
+            waiter.end(None if is_committed else result)
+
+
+class Waiters(dict[str, dict[Waiter, None]]):
+    """The waiters of each key, oldest first."""
+
+    def __init__(self, executor: Executor) -> None:
+        self.receipts = executor.pop_receipts
+        self._executor = executor
+        self._was_draining = False
+
+    def begin(self, lane: Lane, command: Blocking, client: object, keys: Sequence[str], type_: int) -> Waiter:
+        """Run a command after the earlier ones of its lane, and again whenever one of `keys` gets such elements."""
+        self.receipts.drop(client)
+        waiter = Waiter(self, command, client, keys, type_)
+        self._executor.submit(lane, waiter.wake())
+        return waiter
+
+    def join(self, waiter: Waiter) -> None:
+        """Add a waiter. One that has waited before keeps its place."""
+        self._was_draining = self._was_draining or self.receipts.is_draining
+        for key in waiter.keys:
+            self.setdefault(key, {})[waiter] = None
+
+    def leave(self, waiter: Waiter) -> None:
+        """Remove a waiter. It may have been woken for an element that it has not taken."""
+        for key in waiter.keys:
+            if (others := self.get(key)) is not None:
+                others.pop(waiter, None)
+                if not others:
+                    del self[key]
+                elif waiter.type != STREAM:
+                    self.look_again(key)
+
+    def woken(self, key: str, type_: int) -> list[_Attempt]:
+        """The attempts to make because a key has elements of this type."""
+        waiting = (waiter for waiter in self[key] if waiter.attempt is None and waiter.type == type_)
+        if type_ == STREAM:
+            return [waiter.wake() for waiter in waiting]
+        # A pop that is held back by draining must not keep a move from its turn.
+        return [waiter.wake() for waiter in (waiting if self.receipts.is_draining else islice(waiting, 1))]
+
+    def look_again(self, key: str) -> None:
+        """Wake a waiter if the key has elements."""
+        replica = self._executor.replica
+        if replica.serving and (row := replica.read_local(key)) is not None:
+            for attempt in self.woken(key, row.encoding):
+                self._executor.submit(Lane(), attempt, is_limited=False)
+
+    def tick(self) -> None:
+        """End all waits if this node no longer leads, and go on after a transfer that has not happened."""
+        if not self._executor.replica.serving:
+            for waiter in {waiter: None for waiters in self.values() for waiter in waiters}:
+                if waiter.attempt is None:
+                    waiter.end(DEPOSED)
+        elif self._was_draining and not self.receipts.is_draining:
+            self._was_draining = False
+            for key in list(self):
+                self.look_again(key)

@@ -1,0 +1,88 @@
+"""Clients that are blocked in a pop or in `XREAD`. `node/writes/waiters.py` decides when they run."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from retinue.core.events import Result
+from retinue.node.writes.batch import State
+from retinue.node.writes.commands import Lane
+from retinue.node.writes.pop_receipts import Popped
+from retinue.node.writes.waiters import DEPOSED, Found
+from retinue.resp.draft import Atomic, Draft
+from retinue.resp.replies import NO_LIST
+from retinue.resp.slots import DeferredSlot
+
+if TYPE_CHECKING:
+    from retinue.resp.connection import RespConnection
+
+Attempt = Callable[[Draft], tuple[bytes, Popped | None] | None]
+"""Returns the reply and what needs a receipt; `None` if there is nothing yet."""
+
+
+class Blocking(Atomic, frozen=True):
+    """A command that waits until one of its keys has elements. In a transaction or script it is just its `work`."""
+
+    attempt: Attempt
+    type: int
+    timeout_s: float
+    """0: forever."""
+
+
+class BlockedCommand(DeferredSlot):
+    """A blocking command that has begun."""
+
+    __slots__ = ("_attempt", "_commit_reply", "_popped", "_timer", "_waiter")
+
+    def __init__(self, connection: RespConnection, blocking: Blocking) -> None:
+        super().__init__(connection)
+        self._attempt = blocking.attempt
+        self._commit_reply = b""
+        self._popped: Popped | None = None
+        timeout_s = blocking.timeout_s
+        self._timer = connection.server.loop.call_later(timeout_s, self.give_up) if timeout_s else None
+
+    def begin(self, lane: Lane, blocking: Blocking) -> None:
+        """Make the first attempt, after the earlier writes of the connection."""
+        client = self.connection
+        self._waiter = client.node.begin_waiting(lane, self, client.id, blocking.keys, blocking.type)
+        if self.is_abandoned:
+            self.give_up()
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether the client is gone. Redis also takes the end of its input for that."""
+        return self.connection.input_closed or self.connection.transport.is_closing()
+
+    def attempt(self, state: State) -> Found | None:
+        """See `waiters.Blocking`."""
+        if self.connection.closing:
+            return None
+        draft = Draft(self.connection, state)
+        self._commit_reply, writes = draft.run(self._work)
+        if not self._commit_reply:
+            return None
+        return Found(list(draft.used), writes, self._popped if writes else None)
+
+    def _work(self, draft: Draft) -> bytes:
+        reply, self._popped = self._attempt(draft) or (b"", None)
+        return reply
+
+    def give_up(self) -> None:
+        """The timeout has passed, or the connection ends."""
+        self._waiter.give_up()
+
+    def end(self, result: Result | None) -> None:
+        """Reply. A node that stops leading closes the connection instead: workers reconnect, but exit on an error."""
+        client = self.connection
+        client.blocked = None
+        if self._timer is not None:
+            self._timer.cancel()
+        if result is DEPOSED or (result is None and client.closing):
+            client.end()
+            self.fill(b"")
+        elif result is None:
+            self.fill(NO_LIST[client.protocol])
+        else:
+            self.resolve(result, self._commit_reply)
