@@ -163,6 +163,7 @@ class PubSub:
             )
             connection.abort()
             return
+        connection.schedule_flush()  # It gives a slot to a write on a fast path.
         slots = connection.slots
         if not slots or (len(slots) == 1 and isinstance(slots[0], DeferredSlot) and slots[0].reply is None):
             connection.write(message)

@@ -162,9 +162,8 @@ def _filtered(client: ClientState, filters: list[bytes]) -> list[ClientState]:
     for option, value in dict(zip(map(word_of, filters[::2]), filters[1::2], strict=True)).items():
         match option:
             case "ID":
-                not_an_id = "ERR client-id should be greater than 0"
-                if (number := integer_of(value, not_an_id)) < 1:
-                    raise CommandError(not_an_id)
+                if (number := integer_of(value, SYNTAX_ERROR)) < 1:
+                    raise CommandError("ERR client-id should be greater than 0")
                 found = [each for each in found if each.id == number]
             case "TYPE":
                 flag = _type_flag(value)
