@@ -154,6 +154,21 @@ def test_a_leader_stops_while_it_is_pending(three):
     wait_until(lambda: has_flag(three.node(0)))
 
 
+def test_a_new_leader_recovers_a_pending_flag(three):
+    three.send("PATCH", "/config", {"write_quorum": 2}).checked()
+    delay(three, "follower2", 600_000)
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(hset, three.node(0))
+        wait_until(lambda: formats(three, 1) == (6, 9))
+        three.stop(0)
+    for number in 1, 2:
+        three.send("PATCH", "/config", {"links": None}, number=number).checked()
+    assert three.send("POST", "/promote?timeout_ms=500", {}, number=1).status in (200, 504)
+    three.start(0)
+    wait_until(lambda: all(has_flag(three.node(number)) for number in range(3)))
+    assert kinds(three.node(1)) == [Kind.CONFIG, Kind.CONFIG]
+
+
 def test_a_follower_that_has_a_patch_before_the_flag_refuses_older_releases(three):
     delay(three, "follower2", 600_000)
     assert hset(three.node(0)) == 1
