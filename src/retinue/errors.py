@@ -171,6 +171,19 @@ class SettingsConflict(Conflict):
     exit_code = EXIT_USAGE
 
 
+class WrongType(Conflict):
+    """The key is a collection, and the request applies only to a string."""
+
+    title = "Wrong type"
+    resp_code = "WRONGTYPE"
+
+
+class CollectionTooLarge(Conflict):
+    """A collection exceeds the limit of one HTTP response. `fields["version"]` is its version."""
+
+    title = "Collection too large to read"
+
+
 class Compacted(RetinueError):
     """Changes that a watch needs were compacted. The log has only the versions after `fields["floor"]`."""
 

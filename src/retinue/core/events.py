@@ -36,6 +36,7 @@ class Condition(msgspec.Struct, frozen=True):
     """The key must have one of these versions. An empty tuple never matches."""
     absent: bool = False
     present: bool = False
+    no_collection: bool = False
 
 
 class Write(msgspec.Struct, frozen=True):
@@ -73,6 +74,7 @@ class Reason(enum.Enum):
     DISK_LOW = "disk_low"
     DATA_LIMIT = "data_limit"
     CONDITION_FAILED = "condition_failed"
+    WRONG_TYPE = "wrong_type"
     NOT_FOUND = "not_found"
     REQUEST_ID_REUSED = "request_id_reused"
     EXPIRED = "expired"

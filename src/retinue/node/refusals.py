@@ -21,6 +21,7 @@ from retinue.errors import (
     RequestIdReused,
     RetinueError,
     WindowExceeded,
+    WrongType,
 )
 from retinue.node.naming import RECOVER, UNLABELLED, Naming
 
@@ -72,6 +73,12 @@ def write_error(result: Result, key: str, leader: str | None, naming: Naming = U
     if result.outcome is not Outcome.NOT_WRITTEN:
         return _after_assignment(result, fields)
     reason = result.reason
+    if reason is Reason.WRONG_TYPE:
+        return WrongType(
+            f"Key {key!r} is a collection, which this write would replace by a JSON value: change it with Redis "
+            "commands, or delete it first.",
+            **fields,
+        )
     if reason is Reason.CONDITION_FAILED:
         actual = f"its version is {result.current}" if result.current else "it has no value"
         return ConditionFailed(

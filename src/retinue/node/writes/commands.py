@@ -119,6 +119,8 @@ class SoloWrite(Batch):
             current = 0 if row is None else row.version
             if (reason := _unmet(condition, current)) is not None:
                 return Result(Outcome.NOT_WRITTEN, reason, current=current)
+            if condition.no_collection and isinstance(row, CollectionRow):
+                return Result(Outcome.NOT_WRITTEN, Reason.WRONG_TYPE)
         return None
 
     def written_keys(self) -> Collection[str]:
