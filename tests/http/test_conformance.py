@@ -12,9 +12,11 @@ from jsonschema import Draft202012Validator
 from retinue import tokens
 from retinue.client.blocking import call
 from retinue.cluster.ports import free_ports
+from retinue.core.collection import HASH
 from retinue.http.openapi import describe
 from retinue.http.routes import ROUTES
 from retinue.settings import Settings, peer_address
+from tests.http.patches import put_patch
 from tests.serving import PEER_SECRET, WAIT_S, wait_until
 
 DOCUMENT = json.loads(describe(ROUTES))
@@ -105,6 +107,8 @@ def use_keys(nodes):
     for operation in "GET /kv/{key}", "GET /get/{key}":
         send(operation, tail="a")
     send("GET /read", query="?key=a")
+    nodes.host.run(put_patch(nodes.running[0].node, "hash", HASH, {b"field": b"\xff"}))
+    assert send("GET /kv/{key}", tail="hash").json()["type"] == "hash"
     for path in "/kv", "/all", "/dump", "/data":
         send(f"GET {path}")
     for write, delete in ("POST /set", "DELETE /kv/{key}"), ("POST /write", "DELETE /delete/{key}"):

@@ -147,6 +147,8 @@ def _get(parsed: argparse.Namespace) -> int:
 
     def show() -> None:
         output.show_value(_content(found))
+        if found.type != "string":
+            output.note(_format_collection(found))
         if found.expires_ms:
             output.note(_format_expiry(found.expires_ms))
 
@@ -345,7 +347,9 @@ def _file_content(name: str) -> bytes:
 
 
 def _content(item: KeyValue) -> bytes:
-    """The value as bytes: a string as its text, other JSON as JSON."""
+    """The value as bytes: a string as its text, other JSON and a collection as JSON."""
+    if item.type != "string":
+        return json.dumps(item.answer["value"], ensure_ascii=False).encode() + b"\n"
     if isinstance(item.value, bytes):
         return item.value
     if isinstance(item.value, str):
@@ -371,7 +375,15 @@ def _format_value(item: KeyValue) -> str:
     """Format a value for one line of output; empty for a deleted key."""
     if isinstance(item, KeyChange) and item.deleted:
         return ""
+    if item.type != "string":
+        return output.safe(_format_collection(item))
     return output.safe(_content(item).decode("utf-8", "backslashreplace"))
+
+
+def _format_collection(item: KeyValue) -> str:
+    """The type of a collection, and its size unless it is from a watch's event."""
+    count = item.answer.get("count")
+    return f"({item.type})" if count is None else f"({item.type}, {count} element{'' if count == 1 else 's'})"
 
 
 def _show_receipt(parsed: argparse.Namespace, receipt: WriteReceipt) -> int:

@@ -84,7 +84,8 @@ class Client:
     ) -> WriteReceipt:
         """Store a value: anything that JSON can encode, or bytes. Bytes that are valid UTF-8 are read back as text.
 
-        `if_version`: write only if the key has this version (compare-and-set), else raise `ConditionFailed`.
+        `if_version`: write only if the key has this version (compare-and-set), else raise `ConditionFailed`. Raises
+        `WrongType` if that would replace a collection by a `dict` or a `list`.
         `if_absent`: write only if the key does not exist, else raise `ConditionFailed`.
         `ttl`: the value expires after this time, in seconds or as a `timedelta`. Without it, an earlier TTL is removed.
         `w`: followers that must acknowledge, instead of the write quorum: a number, "majority" or "all".
@@ -98,6 +99,8 @@ class Client:
 
         `read`: "committed" and "strong" read from the leader; "local" returns whatever any node has.
         `min_version`: a version, or another client's session token. The result is at least that recent.
+
+        A collection has its `type`, and its elements as the value. A large one raises `CollectionTooLarge`.
         """
         return self._run(self._router.get(key, read=read, min_version=min_version))
 

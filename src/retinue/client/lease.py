@@ -33,7 +33,7 @@ from retinue.client.interruptions import reraise_interruption, suppress_own
 from retinue.client.results import WriteReceipt
 from retinue.client.router import MAX_BACKOFF_S, MIN_BACKOFF_S, Router, Steps, query_of
 from retinue.client.sse import EventParser
-from retinue.errors import UNKNOWN, ConditionFailed, LockError, QuorumTimeout, RetinueError
+from retinue.errors import UNKNOWN, CollectionTooLarge, ConditionFailed, LockError, QuorumTimeout, RetinueError
 
 log = logging.getLogger("retinue.client")
 
@@ -280,7 +280,9 @@ class Lease:
             with suppress_own(ConditionFailed):
                 yield from _conditional(self._router.delete(self._name, if_version=version))
                 return True
-            found = yield from self._router.get(self._name, read="strong")
+            found = None
+            with suppress_own(CollectionTooLarge):
+                found = yield from self._router.get(self._name, read="strong")
             if found is None or found.value != self._holder:
                 return False
             version = found.version

@@ -17,7 +17,7 @@ class KeyValue:
 
     key: str
     value: Any
-    """The decoded JSON value, or bytes."""
+    """The decoded JSON value, or bytes. Of a collection, its elements; `None` from `scan` and `watch`."""
     version: int
     answer: Mapping[str, Any] = field(repr=False)
     """All fields of the node's response, as in docs/http.md."""
@@ -25,6 +25,8 @@ class KeyValue:
     """Set by `get` only. As `if_version` it identifies exactly this value, even if it is not committed."""
     expires_ms: int | None = None
     """When the value expires, as a Unix timestamp in milliseconds; `None` without a TTL."""
+    type: str = "string"
+    """`string` for all that `put` stores; of a collection `hash`, `set`, `zset`, `list` or `stream`."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -111,11 +113,28 @@ class ProvisionalTags:
 
 def key_value(fields: Mapping[str, Any], etag: str = "") -> KeyValue:
     """Build a `KeyValue` from the fields of a response."""
-    value = fields.get("value")
+    value, type_ = fields.get("value"), fields.get("type", "string")
     if fields.get("encoding") == "base64" and isinstance(value, str):
         value = base64.b64decode(value)
+    elif type_ != "string" and value is not None:
+        value = _elements(type_, value)
     key, version, expires_ms = fields.get("key", ""), fields.get("version", 0), fields.get("expires_ms")
-    return KeyValue(key=key, value=value, version=version, answer=fields, etag=etag, expires_ms=expires_ms)
+    return KeyValue(key=key, value=value, version=version, answer=fields, etag=etag, expires_ms=expires_ms, type=type_)
+
+
+def _elements(type_: str, value: Any) -> object:
+    """Decode the JSON of a collection: bytes for base64, and floats for scores."""
+    if type_ == "hash":
+        return {_string(name): _string(text) for name, text in (value.items() if isinstance(value, dict) else value)}
+    if type_ == "zset":
+        return [[_string(member), float(score)] for member, score in value]
+    if type_ == "stream":
+        return [[id_, [*map(_string, words)]] for id_, words in value]
+    return [*map(_string, value)] if type_ in ("set", "list") else value
+
+
+def _string(text: str | dict[str, str]) -> str | bytes:
+    return text if isinstance(text, str) else base64.b64decode(text["base64"])
 
 
 def write_receipt(fields: Mapping[str, Any], etag: str) -> WriteReceipt:

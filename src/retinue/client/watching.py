@@ -35,7 +35,7 @@ class ClientClosed(Exception):
 
 @dataclass(frozen=True, kw_only=True)
 class KeyChange(KeyValue):
-    """A change yielded by `watch`: a put or a delete."""
+    """A change yielded by `watch`: a put or a delete. That of a collection has its `type`, and no `value`."""
 
     deleted: bool
     """Whether the key was deleted. If so, `value` is `None`."""

@@ -13,14 +13,15 @@ from typing import TYPE_CHECKING
 from msgspec import UNSET, Struct
 from starlette.responses import Response
 
-from retinue.core.entries import Change, Encoding, Kind
+from retinue.core.entries import Change, CollectionRow, Encoding, Kind
 from retinue.errors import BadRequest
+from retinue.http.collections import count_of, digests, type_of
 from retinue.http.expiry import ttl_ms
 from retinue.http.keys import delete_one, read_one, read_response, write_one
 from retinue.http.responses import JsonResponse, encode_json, streamed
 from retinue.http.schemas import KeyAndValue, KeyQuery, ReadQuery, ReplicatedEntry, RowAnswer, validate
 from retinue.http.values import json_from_stored, without_fraction
-from retinue.node.node import next_page
+from retinue.node.node import Node, next_page
 
 if TYPE_CHECKING:
     from retinue.core.entries import Row
@@ -43,7 +44,7 @@ async def delete_from_path(request: NodeRequest) -> Response:
 
 async def read_from_path(request: NodeRequest) -> Response:
     """Read a value (compatibility route)."""
-    return read_response(await read_one(request, request.key_in_path(), ReadQuery), "success")
+    return read_response(request, await read_one(request, request.key_in_path(), ReadQuery), "success")
 
 
 async def read_from_query(request: NodeRequest) -> Response:
@@ -51,7 +52,7 @@ async def read_from_query(request: NodeRequest) -> Response:
     key = request.query(KeyQuery).get("key")
     if key is None:
         raise BadRequest("The parameter key is missing: name the key, as in ?key=color.")
-    return read_response(await read_one(request, request.take_key(key), KeyQuery), "success")
+    return read_response(request, await read_one(request, request.take_key(key), KeyQuery), "success")
 
 
 async def get_all(request: NodeRequest) -> Response:
@@ -65,17 +66,22 @@ async def get_dump(request: NodeRequest) -> Response:
 
 
 async def _all_rows(request: NodeRequest, opening: bytes, closing: bytes) -> Response:
-    return await streamed(request, _chunks(opening, await request.node.dump(), closing), "application/json")
+    chunks = _chunks(request.node, opening, await request.node.dump(), closing)
+    return await streamed(request, chunks, "application/json")
 
 
 async def _chunks(
-    opening: bytes, pages: Iterator[list[tuple[str, Row]]], closing: bytes
+    node: Node, opening: bytes, pages: Iterator[list[tuple[str, Row]]], closing: bytes
 ) -> AsyncGenerator[bytes, None]:
     """Encode the rows in chunks, as they were when the response began."""
     separator = opening
-    for rows in map(iter, pages):
+    for items in pages:
+        # All at once: behind a slow client, later changes of a collection would have to be undone for its digest.
+        collections = [(key, row.collection) for key, row in items if isinstance(row, CollectionRow)]
+        digest_of = await node.jobs.run(digests(collections)) if collections else {}
+        rows = iter(items)
         while page := next_page(rows, ROWS_PER_CHUNK):
-            yield separator + encode_json({key: _encode_row(row) for key, row in page})[1:-1]
+            yield separator + encode_json({key: _encode_row(row, digest_of.get(key, "")) for key, row in page})[1:-1]
             separator = b","
             await asyncio.sleep(0)
         # Yield to other requests, even if this client reads fast.
@@ -83,7 +89,9 @@ async def _chunks(
     yield (b"" if separator == b"," else separator) + closing
 
 
-def _encode_row(row: Row) -> RowAnswer:
+def _encode_row(row: Row, digest: str) -> RowAnswer:
+    if isinstance(row, CollectionRow):
+        return RowAnswer(None, row.version, UNSET, row.expires_ms or UNSET, type_of(row), count_of(row), True, digest)
     value, encoding = json_from_stored(row.value, row.encoding)
     return RowAnswer(value, row.version, encoding, row.expires_ms or UNSET)
 

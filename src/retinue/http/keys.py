@@ -13,10 +13,12 @@ import msgspec
 from msgspec import UNSET
 from starlette.responses import Response
 
-from retinue.core.entries import Change, Encoding, Kind
+from retinue.core.collection import HASH
+from retinue.core.entries import Change, CollectionRow, Encoding, Kind
 from retinue.core.events import Outcome
-from retinue.errors import BadRequest, ConditionFailed, InvalidValue, KeyNotFound
+from retinue.errors import BadRequest, CollectionTooLarge, ConditionFailed, InvalidValue, KeyNotFound
 from retinue.http import expiry
+from retinue.http.collections import TYPE_HEADER, count_of, json_from_collection, no_bytes, type_of
 from retinue.http.etags import entity_tag, matches, parse_tags, provisional_tag
 from retinue.http.requests import LARGE_BODY_BYTES, checked_key
 from retinue.http.responses import BYTES, LINES, JsonResponse, encode_json, streamed
@@ -109,9 +111,11 @@ async def get_key(request: NodeRequest) -> Response:
     if b"if-none-match" in request.headers and _matches_header(request, found, b"if-none-match"):
         response = Response(None, 304, _read_headers(found))
     elif b"accept" in request.headers and request.prefers(BYTES):
+        if found.row.encoding >= HASH:
+            raise no_bytes(found.key, found.row)
         response = Response(found.row.value, 200, _read_headers(found), BYTES)
     else:
-        response = read_response(found)
+        response = read_response(request, found)
     response.raw_headers.append(_VARY)
     return response
 
@@ -135,6 +139,9 @@ def _condition_failed(found: ReadResponse) -> ConditionFailed:
 async def write_one(request: NodeRequest, change: Change) -> Response:
     """Store one value and return its receipt. `change.expires_ms` is the TTL that the body gave, if any."""
     condition, query = request.condition(), request.query(PutQuery)
+    if condition is not None and condition.versions and change.encoding and change.value.startswith((b"{", b"[")):
+        # A read-modify-write that ignores `type` would replace a collection by its JSON.
+        condition = msgspec.structs.replace(condition, no_collection=True)
     if "ttl" in query and not change.expires_ms:
         change = msgspec.structs.replace(change, expires_ms=expiry.ttl_ms(query["ttl"]))
     try:
@@ -255,19 +262,30 @@ def _session(token: str) -> tuple[int, int]:
     return int(epoch or 0), int(version)
 
 
-def read_response(found: ReadResponse, status: Literal["success"] | msgspec.UnsetType = UNSET) -> Response:
-    """Build the JSON response to a read."""
-    value, encoding = json_from_stored(found.row.value, found.row.encoding)
-    body = FoundAnswer(
-        found.key, value, found.row.version, found.node, found.role, bool(found.session), encoding, status
-    )
-    if found.row.expires_ms:
-        body.expires_ms = found.row.expires_ms
+def read_response(
+    request: NodeRequest, found: ReadResponse, status: Literal["success"] | msgspec.UnsetType = UNSET
+) -> Response:
+    """Build the JSON response to a read. Raises `CollectionTooLarge`, but not for `HEAD`."""
+    row = found.row
+    value, encoding = json_from_stored(row.value, row.encoding)
+    body = FoundAnswer(found.key, value, row.version, found.node, found.role, bool(found.session), encoding, status)
+    if row.expires_ms:
+        body.expires_ms = row.expires_ms
+    if row.encoding >= HASH:
+        assert isinstance(row, CollectionRow)
+        try:
+            body.value, body.type, body.count = json_from_collection(found.key, row), type_of(row), count_of(row)
+        except CollectionTooLarge:
+            if request.method != "HEAD":
+                raise
+            response = JsonResponse(None, headers=_read_headers(found))
+            del response.headers["content-length"]
+            return response
     return JsonResponse(body, headers=_read_headers(found))
 
 
 def _read_headers(found: ReadResponse) -> dict[str, str]:
-    """The `ETag` of a value that was read, its expiry and, if it is committed, the session token."""
+    """The `ETag` of a value that was read, its expiry, a collection's type and, if committed, the session token."""
     row = found.row
     if found.session:
         headers = {"etag": entity_tag(row.version), "retinue-session": found.session}
@@ -275,6 +293,8 @@ def _read_headers(found: ReadResponse) -> dict[str, str]:
         headers = {"etag": provisional_tag(row.version, row.epoch)}
     if row.expires_ms:
         headers[expiry.EXPIRES_HEADER] = str(row.expires_ms)
+    if row.encoding >= HASH:
+        headers[TYPE_HEADER] = type_of(row)
     return headers
 
 
@@ -298,6 +318,8 @@ async def list_keys(request: NodeRequest) -> Response:
 
 
 def _item(key: str, row: Row) -> ItemAnswer:
+    if isinstance(row, CollectionRow):
+        return ItemAnswer(key, None, row.version, UNSET, row.expires_ms or UNSET, type_of(row), count_of(row), True)
     value, encoding = json_from_stored(row.value, row.encoding)
     return ItemAnswer(key, value, row.version, encoding, row.expires_ms or UNSET)
 

@@ -30,6 +30,8 @@ _ABOUT = f"""A key-value store that one leader replicates to its followers.
 
 Keys are 1 to {KEY_LIMIT_BYTES} bytes of UTF-8, percent-decoded once and otherwise opaque. Values are any JSON value
 up to {DEPTH_LIMIT} levels deep, or bytes.
+A collection, which Redis commands create, has a `type`. A read returns its elements, or 409 if they are too many;
+lists, dumps and watches omit them. In a collection, a string that is not UTF-8 is an object with the field `base64`.
 Only the leader accepts writes; a follower returns 403 with the leader's URL in the field `leader`.
 With the setting `forward_writes` it forwards them instead, unless the request has the header `Retinue-Forward: no`.
 This document has the cluster members and limits of the node that serves it, as far as the caller may read them.

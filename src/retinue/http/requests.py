@@ -14,6 +14,7 @@ from urllib.parse import unquote_to_bytes
 
 import msgspec
 
+from retinue.core.collection import POP_RECEIPTS_KEY
 from retinue.core.entries import Encoding
 from retinue.core.events import Condition
 from retinue.errors import BadRequest, InvalidValue, Overloaded, RequestTimeout, TooLarge, UnsupportedMediaType
@@ -297,6 +298,8 @@ def checked_key(key: object) -> str:
         raise InvalidValue("The key contains a lone surrogate: send valid Unicode.") from None
     if not 1 <= size_bytes <= KEY_LIMIT_BYTES:
         raise BadRequest(f"The key has {size_bytes} bytes: use one of 1 to {KEY_LIMIT_BYTES} bytes.")
+    if key == POP_RECEIPTS_KEY:
+        raise InvalidValue(f"Key {key!r} is reserved: use another one.")
     return key
 
 

@@ -66,7 +66,7 @@ class HttpRoute:
 
 _BODY_ERRORS = (408, 413, 415, 422)
 _WRITE_ERRORS = (*_BODY_ERRORS, 412, 504)
-_READ_ERRORS = (404, 409)
+_READ_ERRORS = (404, 409, 422)
 
 
 def _write(method: str, path: str, handler: Handler, body: Any = None) -> HttpRoute:

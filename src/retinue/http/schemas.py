@@ -47,6 +47,10 @@ NodeRole = Literal["leader", "follower"]
 Encoding = Literal["base64"] | None
 Ttl = Annotated[float, Meta(ge=TTL_MIN_S, le=TTL_LIMIT_S, description="The value expires after this many seconds.")]
 Expiry = Annotated[int, Meta(ge=1, description="When the value expires, as a Unix timestamp in milliseconds.")]
+CollectionType = Literal["hash", "set", "zset", "list", "stream"]
+Type = Annotated[CollectionType, Meta(description="The type of a collection; absent for a string.")]
+Elements = Annotated[int, Meta(ge=0, description="The number of elements of a collection.")]
+Omitted = Annotated[bool, Meta(description="True for a collection, whose `value` is null here: read the key.")]
 
 # --- queries ---
 
@@ -259,6 +263,10 @@ class RowAnswer(msgspec.Struct):
     version: Count
     encoding: Maybe[Literal["base64"]] = UNSET
     expires_ms: Maybe[Expiry] = UNSET
+    type: Maybe[Type] = UNSET
+    count: Maybe[Elements] = UNSET
+    value_omitted: Maybe[Omitted] = UNSET
+    digest: Maybe[Annotated[str, Meta(description="A checksum of a collection, to compare replicas.")]] = UNSET
 
 
 class ItemAnswer(msgspec.Struct):
@@ -269,6 +277,9 @@ class ItemAnswer(msgspec.Struct):
     version: Count
     encoding: Maybe[Literal["base64"]] = UNSET
     expires_ms: Maybe[Expiry] = UNSET
+    type: Maybe[Type] = UNSET
+    count: Maybe[Elements] = UNSET
+    value_omitted: Maybe[Omitted] = UNSET
 
 
 class FoundAnswer(msgspec.Struct):
@@ -283,6 +294,8 @@ class FoundAnswer(msgspec.Struct):
     encoding: Maybe[Literal["base64"]] = UNSET
     status: Maybe[Literal["success"]] = UNSET
     expires_ms: Maybe[Expiry] = UNSET
+    type: Maybe[Type] = UNSET
+    count: Maybe[Elements] = UNSET
 
 
 class PageAnswer(msgspec.Struct):
@@ -294,7 +307,7 @@ class PageAnswer(msgspec.Struct):
 
 
 class ChangeAnswer(msgspec.Struct):
-    """The data of a watch event: one change of a key. A deleted key has no value."""
+    """The data of a watch event: one change of a key. A deleted key has no value, and neither has a collection."""
 
     key: Key
     version: Count
@@ -302,6 +315,7 @@ class ChangeAnswer(msgspec.Struct):
     value: Any = UNSET
     encoding: Maybe[Literal["base64"]] = UNSET
     expires_ms: Maybe[Expiry] = UNSET
+    type: Maybe[Type] = UNSET
 
 
 class RoleAndData(msgspec.Struct):

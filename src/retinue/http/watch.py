@@ -13,7 +13,9 @@ from typing import TYPE_CHECKING
 import msgspec
 from starlette.responses import Response
 
+from retinue.core.collection import HASH
 from retinue.errors import BadRequest, NotServing, RetinueError
+from retinue.http.collections import type_of
 from retinue.http.responses import EventStreamResponse, encode_json, error_event
 from retinue.http.schemas import ChangeAnswer, Since, WatchQuery
 from retinue.http.values import json_from_stored
@@ -85,5 +87,7 @@ def _encoded(update: WatchUpdate) -> bytes:
 def _change(key: str, row: Row) -> ChangeAnswer:
     if row.deleted:
         return ChangeAnswer(key, row.version, row.epoch)
+    if row.encoding >= HASH:
+        return ChangeAnswer(key, row.version, row.epoch, expires_ms=row.expires_ms or msgspec.UNSET, type=type_of(row))
     value, encoding = json_from_stored(row.value, row.encoding)
     return ChangeAnswer(key, row.version, row.epoch, value, encoding, row.expires_ms or msgspec.UNSET)

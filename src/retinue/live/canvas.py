@@ -7,10 +7,12 @@ keys: a new key takes the cell of the least recently written one.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from zlib_ng.zlib_ng import crc32
 
-from retinue.core.entries import Entry, Row
+from retinue.core.collection import HASH, POP_RECEIPTS_KEY
+from retinue.core.entries import Change, Entry, Row
 from retinue.core.leader import Leadership
 from retinue.live.events import CELLS
 
@@ -21,6 +23,11 @@ PAINTED = {f"canvas/{cell % COLUMNS},{cell // COLUMNS}": cell for cell in range(
 def shade_of(value: bytes) -> int:
     """The value itself if it is a number from 0 to 3, else two bits of its checksum."""
     return int(value) if value in (b"0", b"1", b"2", b"3") else crc32(value) & 3
+
+
+def shade_at(version: int, written: Row | Change) -> int:
+    """The shade of what a version has written. That of a collection follows from the version."""
+    return shade_of(written.value if written.encoding < HASH else b"%d " % version)
 
 
 def _packed(bits: list[str]) -> str:
@@ -47,7 +54,7 @@ class Canvas:
     def refresh(self) -> None:
         """Read the current row of each cell."""
         self._assign_recent()
-        newest = self._leadership.log.newest
+        newest = partial(self._leadership.log.newest, epoch=self._leadership.epoch)
         self._rows = [newest(key) for key in PAINTED]
         if any(self._rows) or not self._recent:
             self.cells = PAINTED
@@ -64,6 +71,7 @@ class Canvas:
             keys |= dict.fromkeys(reversed([*entry.contents()]))
             if len(keys) >= CELLS:
                 break
+        keys.pop(POP_RECEIPTS_KEY, None)
         for key in reversed([*keys][:CELLS]):
             cell = recent.pop(key, None)
             if cell is None:
@@ -73,7 +81,7 @@ class Canvas:
     @property
     def shades(self) -> str:
         """One digit per key."""
-        return "".join([str(0 if row is None or row.deleted else shade_of(row.value)) for row in self._rows])
+        return "".join([str(0 if row is None or row.deleted else shade_at(row.version, row)) for row in self._rows])
 
     def held(self, follower: str) -> str:
         """Bitmap of the keys whose newest version the follower has."""

@@ -11,12 +11,13 @@ import time
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
+from retinue.core.collection import POP_RECEIPTS_KEY
 from retinue.core.entries import Change, Kind
 from retinue.core.events import Effect, Outcome, Reason, Received, Replicate, Reply, Result, Write
 from retinue.core.leader import Leadership
 from retinue.core.messages import Ack
 from retinue.links.delays import DrawnDelays
-from retinue.live.canvas import Canvas, shade_of
+from retinue.live.canvas import Canvas, shade_at
 from retinue.live.events import Latencies, Tally, WriteEvent
 from retinue.node.requests import CoreResult
 
@@ -96,7 +97,7 @@ class Traces:
     def on_write(self, write: Write, since_ms: float, *, traced: bool) -> None:
         """Record a write that arrived at `since_ms` and enters the core. `traced`: its client requests a trace."""
         self._started[write.call_id] = since_ms
-        if write.change.kind != Kind.PUT:
+        if write.change.kind != Kind.PUT or write.change.key == POP_RECEIPTS_KEY:
             return
         if traced and self._mine_budget > 0:
             self._mine_budget -= 1
@@ -137,7 +138,7 @@ class Traces:
             t=wall_ms(sent_ms),
             key=key,
             cell=self.canvas.cells.get(key),
-            value=shade_of(chosen.change.value),
+            value=shade_at(version, chosen.change),
             k=self.leadership.quorum,
             drawn={} if drawn is None else {name: _rounded(ms) for name, ms in drawn.delays_ms.items()},
             acked={},

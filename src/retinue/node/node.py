@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from retinue.core.collection import POP_RECEIPTS_KEY
 from retinue.core.entries import Change, Kind, Row, content_of
 from retinue.core.events import (
     Condition,
@@ -227,7 +228,7 @@ class Node:
         may await only futures (`http/fast_path.py`).
 
         Raises `NotLeader`, `NoLeader`, `NoQuorum`, `Overloaded`, `DiskLowError`, `DataLimitReached`, `KeyNotFound`,
-        `ConditionFailed` and `RequestIdReused` when nothing was written, `QuorumTimeout` when the outcome is unknown.
+        `ConditionFailed`, `WrongType` and `RequestIdReused` when nothing was written, else `QuorumTimeout`.
         """
         driver = self.driver
         if self.exclusion.verdict:
@@ -333,7 +334,7 @@ class Node:
             "version": version,
             "state": state,
             "kind": None if entry is None else Kind(entry.kind).name.lower(),
-            "keys": [] if entry is None else list(entry.contents()),
+            "keys": [] if entry is None else [key for key in entry.contents() if key != POP_RECEIPTS_KEY],
             "idempotency_key": request_ids[0] if len(request_ids) == 1 else None,
             "idempotency_keys": request_ids,
             "acks": len(holders),

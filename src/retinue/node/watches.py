@@ -17,7 +17,10 @@ from collections.abc import AsyncGenerator, Iterator
 from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
-from retinue.core.entries import ROW_BYTES, Row
+from msgspec.structs import replace
+
+from retinue.core.collection import HASH, POP_RECEIPTS_KEY
+from retinue.core.entries import ROW_BYTES, Entry, Row
 from retinue.errors import Compacted, NotServing, StorageError
 from retinue.node.driver.driver import Driver
 from retinue.node.turns import Turns
@@ -56,6 +59,20 @@ class _Written(NamedTuple):
     version: int
     rows: list[tuple[str, Row]]
     size_bytes: int
+
+
+def _changes(entry: Entry) -> list[tuple[str, Row]]:
+    """The writes of an entry as watchers see them: of a key with a patch only the last one, and never the patch."""
+    writes = [write for write in entry.writes() if write[0] != POP_RECEIPTS_KEY]
+    patched = {key for key, row in writes if row.encoding >= HASH}
+    if not patched:
+        return writes
+    last = dict(writes)
+    return [
+        (key, row if row.encoding < HASH else replace(row, value=b""))
+        for key, row in writes
+        if key not in patched or row is last[key]
+    ]
 
 
 class Watches:
@@ -198,7 +215,7 @@ class Watches:
         except StorageError as error:
             self._driver.fail(error)
             raise
-        return [_Written(entry.version, entry.writes(), ROW_BYTES + len(entry.value)) for entry in entries]
+        return [_Written(entry.version, _changes(entry), ROW_BYTES + len(entry.value)) for entry in entries]
 
     def _refuse_compacted(self, after: int) -> None:
         floor = self._driver.replica.log.floor

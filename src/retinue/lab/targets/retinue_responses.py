@@ -17,8 +17,13 @@ from retinue.lab.targets.dialects import MS, error_message
 class _Row(msgspec.Struct):
     value: Any
     version: int
+    type: str = ""
+    count: int = 0
+    digest: str = ""
 
     def cell(self) -> Cell:
+        if self.digest:
+            return Cell(f"{self.type} of {self.count}, digest {self.digest}", self.version)
         text = self.value if isinstance(self.value, str) else msgspec.json.encode(self.value).decode()
         return Cell(text, self.version)
 

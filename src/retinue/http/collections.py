@@ -1,0 +1,122 @@
+"""Collections as JSON: the elements for a read, and a digest for a dump.
+
+| type | `value` |
+|---|---|
+| hash | an object; pairs of field and value if a field is not UTF-8 |
+| set, list | an array, a set's in the order of bytes |
+| zset | pairs of member and score, in order; an infinite score is `"inf"` or `"-inf"` |
+| stream | pairs of id and words, in order |
+
+A string that is not UTF-8 is `{"base64": ...}`. The field `encoding` would not do: earlier clients ignore it beside
+anything but a string, and would take the base64 for the text.
+"""
+
+from __future__ import annotations
+
+import base64
+import math
+from collections.abc import Generator, Iterable
+from typing import Any, cast
+
+import msgspec
+
+from retinue.core.collection import (
+    CONTAINER_BYTES,
+    ELEMENT_BYTES,
+    HASH,
+    LIST,
+    SET,
+    STREAM,
+    TYPE_NAMES,
+    ZSET,
+    Collection,
+)
+from retinue.core.entries import CollectionRow, Row
+from retinue.errors import CollectionTooLarge, WrongType
+from retinue.http.schemas import CollectionType
+
+TYPE_HEADER = "retinue-type"
+
+READ_LIMIT_ELEMENTS = 5000
+"""Of a stream, each field of each entry counts."""
+
+READ_LIMIT_BYTES = 2 << 20
+
+_READ_COMMANDS = {HASH: "HSCAN or HGET", SET: "SSCAN", ZSET: "ZRANGE or ZSCAN", LIST: "LRANGE", STREAM: "XRANGE"}
+
+_decode_words = msgspec.msgpack.Decoder(list[bytes]).decode
+
+
+def type_of(row: Row) -> CollectionType:
+    """The type of a collection or a patch, as Redis's `TYPE` names it."""
+    return cast("CollectionType", TYPE_NAMES[row.encoding])
+
+
+def count_of(row: CollectionRow) -> int:
+    """The number of elements. One field of a stream holds its last id, and is no entry."""
+    return row.collection.count - (row.encoding == STREAM)
+
+
+def no_bytes(key: str, row: Row) -> WrongType:
+    """The error for a request for the raw bytes of a collection."""
+    return WrongType(
+        f"Key {key!r} is a {type_of(row)}, which has no raw bytes: read it as JSON, or with "
+        f"{_READ_COMMANDS[row.encoding]} over the Redis protocol.",
+        key=key,
+    )
+
+
+def json_from_collection(key: str, row: CollectionRow) -> object:
+    """The elements as a JSON value. Raises `CollectionTooLarge`."""
+    collection, type_ = row.collection, row.encoding
+    own_bytes = collection.size_bytes - CONTAINER_BYTES - collection.count * ELEMENT_BYTES[type_]
+    if count_of(row) > READ_LIMIT_ELEMENTS or own_bytes > READ_LIMIT_BYTES:
+        raise _too_large(key, row)
+    if type_ == STREAM:
+        return _stream(key, row)
+    if type_ == LIST:
+        return [_string(element) for _, element in collection.elements()]
+    if type_ == ZSET:
+        order = collection.open().order
+        return [(_string(member), score if math.isfinite(score) else str(score)) for score, member in order]
+    items = collection.open().items
+    if type_ == SET:
+        return [_string(member) for member in sorted(items)]
+    pairs = [(_string(field), _string(items[field])) for field in sorted(items)]
+    return dict(pairs) if all(isinstance(field, str) for field, _ in pairs) else pairs
+
+
+def _stream(key: str, row: CollectionRow) -> list[tuple[str, list[Any]]]:
+    entries, words_left = [], 2 * READ_LIMIT_ELEMENTS
+    for id_, encoded in row.collection.elements():
+        if id_:
+            words = _decode_words(encoded)
+            if (words_left := words_left - len(words)) < 0:
+                raise _too_large(key, row)
+            entries.append((f"{int.from_bytes(id_[:8])}-{int.from_bytes(id_[8:])}", [*map(_string, words)]))
+    return entries
+
+
+def _string(raw: bytes) -> str | dict[str, str]:
+    try:
+        return raw.decode()
+    except UnicodeDecodeError:
+        return {"base64": base64.b64encode(raw).decode()}
+
+
+def _too_large(key: str, row: CollectionRow) -> CollectionTooLarge:
+    return CollectionTooLarge(
+        f"Key {key!r} is a {type_of(row)} that is too large for one response ({READ_LIMIT_ELEMENTS:,} elements or "
+        f"{READ_LIMIT_BYTES >> 20} MiB): read it in parts with {_READ_COMMANDS[row.encoding]} over the Redis protocol.",
+        key=key,
+        version=row.version,
+    )
+
+
+def digests(collections: Iterable[tuple[str, Collection]]) -> Generator[None, None, dict[str, str]]:
+    """A job that returns the digest of each collection, by key."""
+    found = {}
+    for key, collection in collections:
+        found[key] = f"{(yield from collection.digest()):x}"
+        yield
+    return found
