@@ -47,7 +47,8 @@ A node keeps its data in one SQLite file, `retinue.db`, with a write-ahead log b
 - **Use a local disk.** SQLite's write-ahead log does not work on a network file system (NFS, SMB, CephFS, sshfs), and a
   node warns when it starts on one. A network-attached block device is fine.
 - **Other programs may only read the file** while the node runs: `sqlite3 -readonly retinue.db 'select * from kvstore'`.
-  The views need SQLite 3.32 or newer, with its JSON functions.
+  The views need SQLite 3.32 or newer, with its JSON functions. `kvstore` has each `key` and `value`, `keyspace` also
+  `version`, `type` and `expires_ms`, and `log` the retained writes. A collection's `value` is `NULL`.
   SQLite 3.7.0 to 3.51.2 can lose commits when a second connection writes or checkpoints (the WAL-reset bug). Litestream
   does both, and a shell without `-readonly` can. The node itself writes through one connection.
 - **A full disk or an exhausted quota** stops writes until space is freed; the node keeps running. `min_free_bytes`
