@@ -4,7 +4,7 @@
 checkpoints of the state (`retinue.core.compaction`). Every row has a CRC-32 of all its columns, so a flipped bit is
 detected and never mistaken for an absent row.
 
-An operator can read everything with the `sqlite3` shell: `select * from kvstore`, `select * from log`.
+An operator can read everything with the `sqlite3` shell: `select * from keyspace`, `select * from log`.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from typing import Any
 import msgspec
 from zlib_ng.zlib_ng import crc32
 
+from retinue.core.collection import HASH, POP_RECEIPTS_KEY, TYPE_NAMES
 from retinue.core.entries import Entry, Number, RichValue, Slice, content_of, make_row
 
 FORMAT = 4
@@ -33,7 +34,7 @@ ENTRIES_TABLE = """CREATE TABLE entries (
   kind INTEGER NOT NULL,    -- 0 noop, 1 put, 2 delete, 3 several keys at once, 4 configuration, 5 flush
   key TEXT NOT NULL,
   value NOT NULL,           -- TEXT; a BLOB where the bytes are not text; of kind 3 a JSON object: {key: value, ...}
-  encoding INTEGER NOT NULL, -- 0 string or bytes, 1 JSON
+  encoding INTEGER NOT NULL, -- 0 string or bytes, 1 JSON, 2 to 6 a collection's patch
   expires_ms INTEGER NOT NULL, -- absent from then on, in milliseconds since 1970; 0: never
   request_id TEXT NOT NULL, -- or, after a space, several ids, each with the fingerprint of its request
   checksum INTEGER NOT NULL -- CRC-32 of the other columns
@@ -61,42 +62,49 @@ TABLES = (
 ) WITHOUT ROWID""",
 )
 
+_TYPE_CASES = " ".join(f"WHEN {number} THEN '{name}'" for number, name in enumerate(TYPE_NAMES) if number >= HASH)
+
 # A value in JSON is a string, null for a deleted key, or an object: {"text" or "base64", "encoding", "expires_ms"}. A
-# batch may contain a key several times, and the last one wins: `place` ascends within a batch.
+# batch may contain a key several times, and the last one wins: `place` ascends within a batch. Patches and chunks show
+# as NULL. An earlier release puts its own `writes`, `log` and `kvstore` back, and leaves `keyspace`, which still works.
 VIEWS = {
-    "writes": """CREATE VIEW writes
+    "writes": f"""CREATE VIEW writes
   (version, place, epoch, kind, key, value, encoding, expires_ms, request_id, in_batch) AS
 SELECT version, 0, epoch,
   CASE kind WHEN 0 THEN 'noop' WHEN 1 THEN 'put' WHEN 2 THEN 'delete' WHEN 5 THEN 'flush' ELSE 'configuration' END,
-  key, value, encoding, expires_ms, request_id, 0
-FROM entries WHERE kind != 3
+  key, CASE WHEN kind = 5 AND value != '' THEN json_remove(value, '$."{POP_RECEIPTS_KEY}"')
+    WHEN encoding < {HASH} THEN value END,
+  encoding, expires_ms, request_id, 0
+FROM entries WHERE kind != 3 AND key != '{POP_RECEIPTS_KEY}'
 UNION ALL
 SELECT version, new.id, epoch, iif(new.type = 'null', 'delete', 'put'), new.key,
-  iif(new.type = 'object', coalesce(json_extract(new.value, '$.text'), json_extract(new.value, '$.base64'), ''),
-    new.value),
+  CASE WHEN new.type != 'object' THEN new.value WHEN ifnull(json_extract(new.value, '$.encoding'), 0) < {HASH}
+    THEN coalesce(json_extract(new.value, '$.text'), json_extract(new.value, '$.base64'), '') END,
   iif(new.type = 'object', ifnull(json_extract(new.value, '$.encoding'), 0), 0),
   iif(new.type = 'object', ifnull(json_extract(new.value, '$.expires_ms'), 0), 0), request_id, 1
-FROM entries, json_each(iif(kind = 3, entries.value, '{}')) AS new""",
-    "log": """CREATE VIEW log(version, epoch, kind, key, value, expires_ms, request_id, part, parts, encoding) AS
+FROM entries, json_each(iif(kind = 3, entries.value, '{{}}')) AS new WHERE new.key != '{POP_RECEIPTS_KEY}'""",  # noqa: S608
+    "log": f"""CREATE VIEW log(version, epoch, kind, key, value, expires_ms, request_id, part, parts, encoding) AS
 SELECT version, epoch, kind, key, value, expires_ms, request_id,
   row_number() OVER (PARTITION BY version ORDER BY place) - 1, sum(in_batch) OVER (PARTITION BY version),
-  iif(encoding = 1, 'json', 'raw')
-FROM writes ORDER BY version, place""",
-    "kvstore": """CREATE VIEW kvstore(key, value) AS
-SELECT key, value FROM (
+  CASE encoding WHEN 1 THEN 'json' {_TYPE_CASES} ELSE 'raw' END
+FROM writes ORDER BY version, place""",  # noqa: S608
+    "keyspace": f"""CREATE VIEW keyspace(key, version, type, value, expires_ms) AS
+SELECT key, version, CASE encoding {_TYPE_CASES} ELSE 'string' END, iif(encoding < {HASH}, value, NULL), expires_ms
+FROM (
   SELECT *, row_number() OVER (PARTITION BY key ORDER BY version DESC, place DESC) AS age FROM (
-    SELECT version, place, kind, key, value, expires_ms FROM writes WHERE kind IN ('put', 'delete')
+    SELECT version, place, kind, key, value, encoding, expires_ms FROM writes WHERE kind IN ('put', 'delete')
     UNION ALL
     SELECT json_extract(row.value, '$[0]'), -1, 'put', row.key,
       coalesce(json_extract(row.value, '$[1].text'), json_extract(row.value, '$[1].base64'),
         iif(json_type(row.value, '$[1]') = 'text', json_extract(row.value, '$[1]'), '')),
-      ifnull(json_extract(row.value, '$[1].expires_ms'), 0)
+      ifnull(json_extract(row.value, '$[1].encoding'), 0), ifnull(json_extract(row.value, '$[1].expires_ms'), 0)
     FROM slices, json_each(slices.state, '$[0]') AS row
     WHERE number >= (SELECT ifnull(max(number - place), 0) FROM slices WHERE is_last)
   ))
 WHERE age = 1 AND kind = 'put' AND (expires_ms = 0 OR expires_ms > strftime('%s', 'now') * 1000)
   AND version > (SELECT ifnull(max(version), 0) FROM entries WHERE kind = 5)
-ORDER BY key""",
+ORDER BY key""",  # noqa: S608
+    "kvstore": "CREATE VIEW kvstore(key, value) AS SELECT key, value FROM keyspace ORDER BY key",
 }
 
 INSERT_ENTRY = "INSERT OR REPLACE INTO entries VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)"

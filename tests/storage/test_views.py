@@ -1,0 +1,67 @@
+"""Collections in the SQL views."""
+
+from __future__ import annotations
+
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+
+from retinue.core.collection import HASH, LIST, POP_RECEIPTS_KEY, SET, STREAM, ZSET, encode_patch
+from retinue.core.entries import Change, Entry, Kind, Row, Slice, encode_batch
+from retinue.core.events import SaveEntries, SaveSlice
+from tests.storage.samples import batch, load, put, tamper, write
+
+PATCH = encode_patch((False, {b"secret": b"x"}))
+IN_2096 = 4_000_000_000_123
+RECEIPT = Change(Kind.PUT, POP_RECEIPTS_KEY, PATCH, HASH, 1)
+
+
+def select(directory: Path, sql: str) -> list[tuple]:
+    with closing(sqlite3.connect(directory / "retinue.db")) as db:
+        return db.execute(sql).fetchall()
+
+
+def test_a_collection_shows_once_with_its_type_and_without_a_value(tmp_path: Path) -> None:
+    chunks = {"hash": Row(1, 0, PATCH, HASH), "set": Row(1, 0, PATCH, SET), "now text": Row(1, 0, PATCH, LIST)}
+    first = Slice(chunks | {"text": Row(1, 0, b"v"), POP_RECEIPTS_KEY: Row(1, 0, PATCH, HASH, 1)})
+    entries = [
+        put(1, "text"),
+        Change(Kind.PUT, "set", PATCH, SET, IN_2096).at(2, 1),
+        batch(3, Change(Kind.PUT, "zset", PATCH, ZSET), Change(Kind.PUT, "list", PATCH, LIST), RECEIPT),
+        batch(4, Change(Kind.PUT, "now text", b"1", 1), Change(Kind.PUT, "stream", PATCH, STREAM)),
+        RECEIPT.at(5, 1),
+        Entry(6, 1, Kind.DELETE, POP_RECEIPTS_KEY),
+    ]
+    write(tmp_path, SaveEntries(entries), SaveSlice(1, first, is_last=False), SaveSlice(1, Slice(chunks), is_last=True))
+    shown = select(tmp_path, "SELECT * FROM keyspace")
+    assert shown == [
+        ("hash", 1, "hash", None, 0),
+        ("list", 3, "list", None, 0),
+        ("now text", 4, "string", "1", 0),
+        ("set", 2, "set", None, IN_2096),
+        ("stream", 4, "stream", None, 0),
+        ("text", 1, "string", "v", 0),
+        ("zset", 3, "zset", None, 0),
+    ]
+    assert select(tmp_path, "SELECT * FROM kvstore") == [(row[0], row[3]) for row in shown]
+    assert select(tmp_path, "SELECT key, value, encoding, parts FROM log WHERE version > 1") == [
+        ("set", None, "set", 0),
+        ("zset", None, "zset", 2),
+        ("list", None, "list", 2),
+        ("now text", "1", "json", 2),
+        ("stream", None, "stream", 2),
+    ]
+
+
+def test_a_flush_does_not_list_the_reserved_key(tmp_path: Path) -> None:
+    listed = encode_batch({"a": None, POP_RECEIPTS_KEY: None}).value
+    write(tmp_path, SaveEntries([Entry(1, 1, Kind.FLUSH, "", listed), Entry(2, 1, Kind.FLUSH)]))
+    assert select(tmp_path, "SELECT value FROM log") == [('{"a":null}',), ("",)]
+
+
+def test_a_store_of_an_earlier_release_gets_the_view_and_keeps_its_format(tmp_path: Path) -> None:
+    write(tmp_path, SaveEntries([put(1, "a")]))
+    tamper(tmp_path, "DROP VIEW keyspace")
+    load(tmp_path)
+    assert select(tmp_path, "SELECT * FROM keyspace") == [("a", 1, "string", "v", 0)]
+    assert select(tmp_path, "SELECT value FROM meta WHERE name = 'format'") == [("4",)]
