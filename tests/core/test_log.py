@@ -7,8 +7,9 @@ from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
+from retinue.core.collection import HASH
 from retinue.core.compaction import Compaction
-from retinue.core.entries import Change, Configuration, Entry, HardState, Image, Kind, Row, Slice
+from retinue.core.entries import Change, Configuration, Entry, HardState, Image, Kind, Row, Slice, cut_slices
 from retinue.core.events import DropLog, Install, SaveEntries, SaveSlice, SaveState
 from retinue.core.log import Log
 from retinue.simulator.disk import SimulatedDisk
@@ -365,3 +366,8 @@ def test_slices_are_cut_by_their_size() -> None:
     state = Slice({key: Row(1, 1, b"x" * 20) for key in "abc"}, {"id": (1, 2)})
     assert [*state.cut(1)] == [*(Slice({key: state.rows[key]}) for key in "abc"), Slice({}, {"id": (1, 2)}), Slice()]
     assert [*state.cut(1000)] == [state]
+
+
+def test_chunks_of_one_key_never_share_a_slice() -> None:
+    chunks = [Row(1, 1, patch, HASH) for patch in (b"first", b"second")]
+    assert [*cut_slices([("k", row) for row in chunks], {}, 1000)] == [Slice({"k": row}) for row in chunks]

@@ -433,12 +433,13 @@ def cut_slices(
     """Slices of about `size_bytes`, each made when it is needed. A larger value shares its slice with few others.
 
     A collection becomes *chunks*: rows of its key in successive slices, each with a patch of some of its elements.
+    `all_rows` may have such chunks already.
     """
     rows: dict[str, Row] = {}
     requests, held = {}, 0
     for key, row in all_rows:
-        if row.encoding >= HASH and isinstance(row, CollectionRow):
-            for chunk in row.collection.chunks(size_bytes):
+        if row.encoding >= HASH:
+            for chunk in row.collection.chunks(size_bytes) if isinstance(row, CollectionRow) else [row.value]:
                 if key in rows:
                     yield Slice(rows, {})
                     rows, held = {}, 0
