@@ -294,8 +294,9 @@ def test_roles(start_leader: StartLeader, connect: Connect, tmp_path: Path) -> N
         assert b"NOPERM" in send(reader, line)[0]
     subscribed(reader, "c")
     assert writer("PUBLISH", "c", "1") == b":1"
+    assert reader.reply() == message("c", "1")
     assert writer("CLIENT", "KILL", "SKIPME", "yes") == b":1"
-    assert reader.rest() == message("c", "1")
+    assert reader.rest() == b""
     assert admin("CLIENT", "KILL", "{}:{}".format(*admin.socket.getsockname())) == b"+OK"
     assert admin.rest() == b""
 
