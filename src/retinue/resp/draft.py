@@ -78,6 +78,8 @@ class Draft(View):
         self.now_ns, self.now_ms = lambda: begun_ns, lambda: begun_ns // 1_000_000
         self.is_writable = state is not None
         self.changed_elements = 0
+        self.visits = 0.0
+        """See `edits.visit`."""
         self._state = state
         self._now_ms = self.now_ms() if state is None else state.now_ms
         self._changed: dict[str, StoredValue | None] = {}
@@ -218,6 +220,7 @@ class AtomicCommand(Slot):
         self.keys = list(dict.fromkeys(self.keys) | draft.used)
         outbox = draft.outbox
         state.work = int((draft.budget.cpu_s + outbox.comparisons * COMPARISON_S) / KEY_S)
+        state.work += int(draft.visits / 2) + draft.changed_elements
         is_large = len(reply) + outbox.size_bytes > SMALL_REPLY_BYTES
         if is_large and connection.reply_budget.held_bytes > REPLY_LIMIT_BYTES:
             self._commit_reply, self._messages = TOO_MANY_REPLIES, []
