@@ -6,25 +6,60 @@ from typing import Any
 
 import msgspec
 
-from retinue.core.collection import Collection, Patch
+from retinue.core.collection import ELEMENT_BYTES, ZSET, Changes, Collection, Patch
 from retinue.core.entries import CollectionRow
 from retinue.resp.draft import MAX_CHANGES, TOO_MANY_CHANGES, Aborted, Draft
-from retinue.resp.keys import key_of, key_to_find
+from retinue.resp.keys import View, key_of, key_to_find
 from retinue.resp.replies import WRONG_TYPE, CommandError
 from retinue.resp.writes import StoredValue
 
 MAX_ELEMENTS = 1_000_000
 """The size of a collection: a checkpoint copies its references in one step."""
 
+MAX_VISITS = 50_000
+"""The elements that work without a pause may read: a write, a transaction or a script."""
+
+SEARCHED_PER_VISIT, KEY_VISITS = 10, 5
+"""Comparing so many elements of a list counts as one visit, and looking up one of several keys as so many."""
+
+TOO_MANY_VISITS = (
+    f"ERR a write, transaction or script visits at most {MAX_VISITS} elements, or searches "
+    f"{MAX_VISITS * SEARCHED_PER_VISIT} of a list. Nothing was written: use smaller ranges, counts or keys, or read "
+    "outside of transactions and scripts."
+)
+
+
+def visit(view: View, count: float) -> None:
+    """Charge atomic work for reading so many elements. Raises `Aborted` beyond `MAX_VISITS`."""
+    if isinstance(view, Draft):
+        view.visits += count
+        view.budget.work += count
+        if view.visits > MAX_VISITS:
+            raise Aborted(TOO_MANY_VISITS)
+
+
+def visit_at_once(view: View, count: float) -> None:
+    """Like `visit`, for a step that not even a job can divide. Raises `CommandError` there."""
+    visit(view, count)
+    if count > MAX_VISITS:
+        raise CommandError(
+            f"ERR this command visits at most {MAX_VISITS} elements at once: use fewer arguments, a smaller count or a "
+            "shorter pattern"
+        )
+
 
 class Edit(Patch):
     """A command's patch of one key."""
 
-    __slots__ = ("expires_ms",)
+    __slots__ = ("expires_ms", "is_touched", "puts")
 
     def __init__(self, base: Collection, expires_ms: int, *, is_fresh: bool) -> None:
         super().__init__(base, is_fresh=is_fresh)
         self.expires_ms = expires_ms
+        self.puts = 0
+        """The changes so far; a field counts each time."""
+        self.is_touched = False
+        """Whether the key is written even without a change, as `WATCH` expects of some commands."""
 
     @property
     def count(self) -> int:
@@ -37,9 +72,11 @@ class Edit(Patch):
 
     def put(self, field: Any, value: Any) -> Any:
         """See `Patch`. Raises `Aborted` beyond `MAX_CHANGES`."""
-        if len(self.changes) > MAX_CHANGES:
+        old = Patch.put(self, field, value)
+        self.puts += old is not None or value is not None
+        if self.puts > MAX_CHANGES:
             raise Aborted(TOO_MANY_CHANGES)
-        return Patch.put(self, field, value)
+        return old
 
 
 class Edits:
@@ -65,6 +102,36 @@ class Edits:
         edit = self._edits[raw_key] = Edit(Collection(type_), expires_ms, is_fresh=True)
         return edit
 
+    def store(self, raw_key: bytes, type_: int, elements: Changes, expires_ms: int = 0) -> None:
+        """Replace whatever the key has with these elements."""
+        if len(elements) > MAX_CHANGES:
+            raise Aborted(TOO_MANY_CHANGES)
+        self.replace(raw_key, type_, expires_ms).update(elements)
+
+    def remove(self, raw_key: bytes, type_: int, *spans: range) -> None:
+        """Remove the elements with these ascending ranks. If that is cheaper, the others are written again instead."""
+        edit, spans = self.of(raw_key, type_), tuple(filter(None, spans))
+        if not (removed := sum(map(len, spans))):
+            return
+        kept, order = edit.count - removed, edit.open().order
+        if min(kept, removed) > MAX_CHANGES:
+            raise Aborted(TOO_MANY_CHANGES)
+        if removed > MAX_CHANGES or kept * edit.collection.size_bytes < removed * edit.count * ELEMENT_BYTES[type_]:
+            starts, stops = [0, *[span.stop for span in spans]], [*[span.start for span in spans], edit.count]
+            pairs = [pair for start, stop in zip(starts, stops, strict=True) for pair in order[start:stop]]
+            self.store(raw_key, type_, dict(pair[::-1] if type_ == ZSET else pair for pair in pairs), edit.expires_ms)
+        else:
+            edit.update({pair[type_ == ZSET]: None for span in spans for pair in order[span.start : span.stop]})
+
+    def pop(self, raw_key: bytes, type_: int, most: int, *, is_first: bool) -> list[tuple[Any, bytes]]:
+        """Remove up to so many elements at one end. Returns their pairs in the container's `order`, from that end."""
+        edit = self.of(raw_key, type_)
+        span = range(min(most, edit.count)) if is_first else range(max(edit.count - most, 0), edit.count)
+        visit(self.draft, len(span))
+        pairs: list[tuple[Any, bytes]] = edit.open().order[span.start : span.stop]
+        self.remove(raw_key, type_, span)
+        return pairs if is_first else pairs[::-1]
+
     def keep(self) -> None:
         """Put the edits into the draft, all or none. An empty collection is deleted. Raises `CommandError`."""
         draft = self.draft
@@ -79,7 +146,7 @@ class Edits:
                 if draft.find(key := key_to_find(raw_key)) is not None:
                     draft.changed_elements += len(edit.changes)
                     changed[key] = None
-            elif edit.changes:
+            elif edit.changes or edit.is_touched:
                 changed[key_of(raw_key)] = StoredValue(b"", edit.base.type, edit.expires_ms, edit)
         for key, stored in changed.items():
             draft.put(key, stored)

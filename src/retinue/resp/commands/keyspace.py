@@ -82,6 +82,13 @@ SCAN_COUNT = 10
 SCAN_COUNT_MAX = 100_000
 
 
+def cursor_of(raw: bytes) -> int:
+    """Parse a cursor: a number of 64 bits, as in Redis. Raises `CommandError`."""
+    if not raw.isdigit() or len(raw) > 20 or (cursor := int(raw)) >= 1 << 64:
+        raise CommandError("ERR invalid cursor")
+    return cursor
+
+
 @command("keys", 2, READ, in_multi=False, in_scripts=True, reads_keyspace=True)
 def keys(client: ClientState, arguments: list[bytes]) -> None:
     """KEYS pattern: the keys that match a pattern."""
@@ -91,10 +98,7 @@ def keys(client: ClientState, arguments: list[bytes]) -> None:
 @command("scan", -2, READ, in_multi=False, reads_keyspace=True)
 def scan(client: ClientState, arguments: list[bytes]) -> bytes | None:
     """SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]: the keys, a page at a time."""
-    # A cursor is a number of 64 bits, as in Redis.
-    if not arguments[1].isdigit() or len(arguments[1]) > 20 or (cursor := int(arguments[1])) >= 1 << 64:
-        raise CommandError("ERR invalid cursor")
-    count, given = SCAN_COUNT, {}
+    cursor, count, given = cursor_of(arguments[1]), SCAN_COUNT, {}
     for word, raw in each_option(arguments[2:], (), ("MATCH", "COUNT", "TYPE")):
         given[word] = raw
         if word == "COUNT" and (count := integer_of(raw)) < 1:

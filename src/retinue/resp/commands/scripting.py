@@ -6,7 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from retinue.resp.commands.arguments import integer_of, word_of
-from retinue.resp.commands.table import READ, WRITE, command, container
+from retinue.resp.commands.table import READ, WRITE, command, container, counted_keys
 from retinue.resp.draft import Atomic
 from retinue.resp.keys import key_to_find
 from retinue.resp.replies import OK, CommandError, array, bulk, integer
@@ -15,8 +15,8 @@ if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
 
 
-@command("eval_ro evalsha_ro", -3, READ, movable_keys=True, reads_keyspace=True)
-@command("eval evalsha", -3, READ, movable_keys=True, may_write=True)
+@command("eval_ro evalsha_ro", -3, READ, movable_keys=counted_keys(2), reads_keyspace=True)
+@command("eval evalsha", -3, READ, movable_keys=counted_keys(2), may_write=True)
 def eval_(client: ClientState, arguments: list[bytes]) -> Atomic:
     """EVAL script numkeys [key ...] [arg ...]: runs a Lua script atomically. EVALSHA: by its SHA-1. _RO: read-only."""
     word, count = word_of(arguments[0]), integer_of(arguments[2])

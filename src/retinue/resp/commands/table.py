@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from retinue.resp.commands.arguments import ECHOED_NAME_BYTES, INTEGER, printable, word_of
 from retinue.resp.draft import Atomic
@@ -21,6 +21,7 @@ PUBLIC, READ, WRITE = Role.PUBLIC, Role.READ, Role.WRITE
 NO_KEY, ONE_KEY, TWO_KEYS, ALL_KEYS, PAIRS = (0, 0, 0), (1, 1, 1), (1, 2, 1), (1, -1, 1), (1, -1, 2)
 
 Run = Callable[["ClientState", list[bytes]], "bytes | Changes | KeySteps | Atomic | FlushAll | None"]
+KeyFinder = Callable[[list[bytes]], list[bytes]]
 
 
 class CommandSpec(NamedTuple):
@@ -51,8 +52,8 @@ class CommandSpec(NamedTuple):
     """Whether it reads keys; if it needs no `WRITE`, clients may send it to a replica. Assumed like `in_scripts`."""
     returns_value: bool = False
     """Whether it is a write whose reply is the value of its key; see `reply_budget.py`."""
-    movable_keys: bool = False
-    """Whether its second argument is the number of keys, which follow."""
+    movable_keys: KeyFinder | None = None
+    """Finds the keys that have no fixed position."""
     may_write: bool = False
     """Whether it runs as a write if the client and the node can write, and otherwise as a read."""
 
@@ -67,10 +68,19 @@ class CommandSpec(NamedTuple):
 
     def keys_in(self, arguments: list[bytes]) -> list[bytes]:
         """The keys among the arguments of a request."""
-        if self.movable_keys:
-            return arguments[3 : 3 + int(arguments[2])] if INTEGER.fullmatch(arguments[2]) else []
         first, last, step = self.keys
-        return arguments[first : last + 1 or None : step] if first else []
+        fixed = arguments[first : last + 1 or None : step] if first else []
+        return fixed if self.movable_keys is None else fixed + self.movable_keys(arguments)
+
+
+def counted_keys(at: int) -> KeyFinder:
+    """For a command whose argument at this index is the number of keys, which follow. An invalid number finds none."""
+
+    def find_keys(arguments: list[bytes]) -> list[bytes]:
+        count = int(arguments[at]) if INTEGER.fullmatch(arguments[at]) else 0
+        return arguments[at + 1 : at + 1 + count] if 0 < count < len(arguments) - at else []
+
+    return find_keys
 
 
 COMMANDS: dict[bytes, CommandSpec] = {}
@@ -80,11 +90,11 @@ FAST_COMMANDS: dict[bytes, CommandSpec] = {}
 
 
 def command(
-    names: str, arity: int, role: Role, keys: tuple[int, int, int] = NO_KEY, **fields: bool
+    names: str, arity: int, role: Role, keys: tuple[int, int, int] = NO_KEY, **fields: Any
 ) -> Callable[[Run], Run]:
     """Register a function under these command names. The first line of its docstring is shown to clients.
 
-    `fields` are the boolean fields of `CommandSpec`. A subcommand must be registered after its command.
+    `fields` are the optional fields of `CommandSpec`. A subcommand must be registered after its command.
     """
     fields = {"in_scripts": keys != NO_KEY, "reads_keyspace": keys != NO_KEY} | fields
 
@@ -93,7 +103,7 @@ def command(
         for full_name in names.split():
             name, _, subcommand = full_name.partition("|")
             word = name.encode()
-            inherited = {"in_multi": COMMANDS[word].in_multi} if subcommand else {}
+            inherited: dict[str, Any] = {"in_multi": COMMANDS[word].in_multi} if subcommand else {}
             known = CommandSpec(name, full_name, arity, role, keys, summary, run, **inherited | fields)
             if subcommand:
                 SUBCOMMANDS[name][subcommand.encode()] = known

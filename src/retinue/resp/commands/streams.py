@@ -1,0 +1,289 @@
+"""Commands on streams, without consumer groups. `core/streams.py` has their layout: the entries have ranks from 1."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from itertools import chain
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from retinue.core.collection import STREAM
+from retinue.core.streams import (
+    LAST_ID,
+    MAX_ID,
+    MAX_SEQUENCE,
+    SEQUENCE_BITS,
+    decode_words,
+    encode_words,
+    id_field,
+    id_text,
+)
+from retinue.resp.commands.arguments import INTEGER_MAX, SYNTAX_ERROR, each_option, integer_of, word_of
+from retinue.resp.commands.elements import EMPTY, array_head, editing, listing, reading, slice_of, wrong_arity
+from retinue.resp.commands.table import NO_KEY
+from retinue.resp.draft import MAX_CHANGES
+from retinue.resp.edits import KEY_VISITS, MAX_ELEMENTS, Edits, visit, visit_at_once
+from retinue.resp.keys import Job, View
+from retinue.resp.replies import NO_LIST, NULLS, ZERO, CommandError, bulk, integer
+
+if TYPE_CHECKING:
+    from retinue.resp.client_state import ClientState
+
+APPROXIMATE_TRIM = MAX_CHANGES // 10
+"""With `~` and without `LIMIT`, a command removes at most so many entries."""
+
+_ID = re.compile(rb"\s*\+?([0-9]+)(?:-\s*\+?([0-9]+))?")
+_ID_BYTES = 127
+_INVALID_ID = "ERR Invalid stream ID specified as stream command argument"
+
+
+# --- ids ---
+
+
+def _id_of(raw: bytes, sequence: int = 0) -> int:
+    """Parse an id; `sequence` stands in for a missing sequence number. Raises `CommandError`."""
+    if len(raw) > _ID_BYTES or (match := _ID.fullmatch(raw)) is None:
+        raise CommandError(_INVALID_ID)
+    time_ms, sequence = int(match[1]), int(match[2] or sequence)
+    if max(time_ms, sequence) > MAX_SEQUENCE:
+        raise CommandError(_INVALID_ID)
+    return time_ms << SEQUENCE_BITS | sequence
+
+
+def _bound_of(raw: bytes, *, is_start: bool) -> int:
+    """Parse the first or last id of a range. Raises `CommandError`."""
+    if raw in (b"-", b"+"):
+        return MAX_ID if raw == b"+" else 0
+    number = _id_of(raw.removeprefix(b"("), 0 if is_start else MAX_SEQUENCE)
+    if raw.startswith(b"("):
+        number += 1 if is_start else -1
+    if not 0 <= number <= MAX_ID:
+        raise CommandError(f"ERR invalid {'start' if is_start else 'end'} ID for the interval")
+    return number
+
+
+def _last_id(order: Any) -> int:
+    return int.from_bytes(order[0][1]) if order else 0
+
+
+def _rank_of(order: Any, number: int) -> int:
+    """The rank of the first entry with at least this id."""
+    return len(order) if number > MAX_ID else int(order.bisect_left((id_field(number),)))
+
+
+# --- adding and removing ---
+
+
+class Trim(NamedTuple):
+    """The options of XADD and XTRIM."""
+
+    strategy: str
+    """MAXLEN, MINID, or empty."""
+    threshold: int
+    most: int
+    creates: bool
+    rest: list[bytes]
+    """For XADD, the id and the words."""
+
+
+def _trim_of(words: list[bytes], *, is_add: bool) -> Trim:
+    """Parse the arguments after the key. Raises `CommandError`."""
+    strategy, threshold, limit, is_approximate, creates = "", 0, None, False, True
+    rest = words[::-1]
+    while rest:
+        word = word_of(raw := rest.pop())
+        if word in ("MAXLEN", "MINID") and rest:
+            if strategy:
+                raise CommandError(f"{SYNTAX_ERROR}, MAXLEN and MINID options at the same time are not compatible")
+            is_approximate = len(rest) > 1 and rest[-1] in (b"~", b"=") and rest.pop() == b"~"
+            strategy, threshold = word, _id_of(rest.pop()) if word == "MINID" else _not_negative(word, rest.pop())
+        elif word == "LIMIT" and rest:
+            limit = _not_negative(word, rest.pop())
+        elif not is_add:
+            raise CommandError(SYNTAX_ERROR)
+        elif word == "NOMKSTREAM":
+            creates = False
+        else:
+            _new_ids(raw)
+            rest.append(raw)
+            break
+    if limit and not strategy:
+        raise CommandError(f"{SYNTAX_ERROR}, LIMIT cannot be used without specifying a trimming strategy")
+    if not (is_add or strategy):
+        raise CommandError(f"{SYNTAX_ERROR}, XTRIM must be called with a trimming strategy")
+    if limit is not None and not is_approximate:
+        raise CommandError(f"{SYNTAX_ERROR}, LIMIT cannot be used without the special ~ option")
+    most = APPROXIMATE_TRIM if is_approximate and limit is None else limit or INTEGER_MAX
+    return Trim(strategy, threshold, most, creates, rest[::-1])
+
+
+def _not_negative(word: str, raw: bytes) -> int:
+    if (number := integer_of(raw)) < 0:
+        raise CommandError(f"ERR The {word} argument must be >= 0.")
+    return number
+
+
+def _new_ids(raw: bytes) -> tuple[int, int] | None:
+    """The lowest and highest id that the argument of XADD allows; `None` for `*`. Raises `CommandError`."""
+    if raw.endswith(b"-*"):
+        return (low := _id_of(raw[:-1] + b"0")), low + MAX_SEQUENCE
+    return None if raw == b"*" else (_id_of(raw),) * 2
+
+
+def _trim(edits: Edits, raw_key: bytes, trim: Trim) -> int:
+    """Remove the oldest entries, and return how many."""
+    order = edits.of(raw_key, STREAM).open().order
+    stop = len(order) - trim.threshold if trim.strategy == "MAXLEN" else _rank_of(order, trim.threshold)
+    ranks = range(1, stop)[: trim.most]
+    edits.remove(raw_key, STREAM, ranks)
+    return len(ranks)
+
+
+@editing("xadd", -5)
+def xadd(edits: Edits, arguments: list[bytes]) -> bytes:
+    """XADD key [NOMKSTREAM] [MAXLEN | MINID [= | ~] threshold [LIMIT count]] id field value [field value ...]."""
+    trim = _trim_of(arguments[2:], is_add=True)
+    if len(trim.rest) < 3 or not len(trim.rest) % 2:
+        raise wrong_arity(arguments)
+    low, high = _new_ids(trim.rest[0]) or (edits.draft.now_ms() << SEQUENCE_BITS, MAX_ID)
+    if not high:
+        raise CommandError("ERR The ID specified in XADD must be greater than 0-0")
+    edit = edits.of(arguments[1], STREAM)
+    if not (edit.count or trim.creates):
+        return NULLS[edits.protocol]
+    if (last := _last_id(edit.open().order)) == MAX_ID:
+        raise CommandError("ERR The stream has exhausted the last possible ID, unable to add more items")
+    if last >= high:
+        raise CommandError("ERR The ID specified in XADD is equal or smaller than the target stream top item")
+    field = id_field(max(low, last + 1))
+    edit.update({LAST_ID: field, field: encode_words(trim.rest[1:])})
+    if trim.strategy:
+        _trim(edits, arguments[1], trim)
+    return bulk(id_text(field))
+
+
+@editing("xtrim", -4)
+def xtrim(edits: Edits, arguments: list[bytes]) -> bytes:
+    """XTRIM key MAXLEN | MINID [= | ~] threshold [LIMIT count]: removes the oldest entries of a stream."""
+    return integer(_trim(edits, arguments[1], _trim_of(arguments[2:], is_add=False)))
+
+
+@editing("xdel", -3)
+def xdel(edits: Edits, arguments: list[bytes]) -> bytes:
+    """XDEL key id [id ...]: removes entries of a stream."""
+    if not (edit := edits.of(arguments[1], STREAM)).count:
+        return ZERO
+    visit(edits.draft, 4 * len(arguments))
+    return integer(sum([edit.put(id_field(_id_of(raw)), None) is not None for raw in arguments[2:]]))
+
+
+# --- reading ---
+
+
+def _entries(view: View, pairs: Iterable[tuple[bytes, bytes]]) -> Iterator[bytes]:
+    """The parts of the replies for these entries. Each word is visited."""
+    for field, value in pairs:
+        visit(view, len(words := decode_words(value)))
+        yield b"*2\r\n%b*%d\r\n" % (bulk(id_text(field)), len(words))
+        yield from map(bulk, words)
+
+
+@reading("xlen", 2)
+def xlen(client: ClientState, arguments: list[bytes]) -> bytes:
+    """XLEN key: the number of entries of a stream."""
+    return integer(max(client.view.collection(arguments[1], STREAM).count - 1, 0))
+
+
+@reading("xrange xrevrange", -4)
+def xrange(client: ClientState, arguments: list[bytes]) -> bytes | Job:
+    """XRANGE key start end [COUNT count]: the entries of a stream between two ids. XREVRANGE key end start: reverse."""
+    step = 1 if word_of(arguments[0]) == "XRANGE" else -1
+    start, end = arguments[2:4][::step]
+    first, last, most = _bound_of(start, is_start=True), _bound_of(end, is_start=False), INTEGER_MAX
+    for _, raw in each_option(arguments[4:], (), ("COUNT",)):
+        most = integer_of(raw)
+    if not (order := client.view.collection(arguments[1], STREAM).open().order):
+        return EMPTY
+    if most <= 0:
+        return NO_LIST[client.protocol]
+    ranks = range(_rank_of(order, first), _rank_of(order, last + 1))[::step][:most]
+    return listing(array_head(len(ranks)), _entries(client.view, slice_of(client.view, order, ranks)))
+
+
+class StreamRead(NamedTuple):
+    """The arguments of XREAD."""
+
+    after: list[tuple[bytes, int]]
+    """Each key, with the id after which it is read. `$` and `+` are resolved."""
+    most: int
+    block_ms: int | None
+
+
+def stream_keys(arguments: list[bytes]) -> list[bytes]:
+    """The keys among the arguments of XREAD."""
+    start = next((at + 1 for at in range(1, len(arguments), 2) if word_of(arguments[at]) == "STREAMS"), len(arguments))
+    return arguments[start : (start + len(arguments)) // 2]
+
+
+def stream_read_of(view: View, arguments: list[bytes]) -> StreamRead:
+    """Parse XREAD, and check the types of its keys. Raises `CommandError`."""
+    most, block_ms = 0, None
+    for at in range(1, len(arguments), 2):
+        word, following = word_of(arguments[at]), len(arguments) - at - 1
+        if word == "STREAMS" and following:
+            break
+        if word == "COUNT" and following:
+            most = max(integer_of(arguments[at + 1]), 0)
+        elif word == "BLOCK" and following:
+            if (block_ms := integer_of(arguments[at + 1], "ERR timeout is not an integer or out of range")) < 0:
+                raise CommandError("ERR timeout is negative")
+            if block_ms + view.now_ms() > INTEGER_MAX:
+                raise CommandError("ERR timeout is out of range")
+        elif word == "NOACK" or (word == "GROUP" and following > 1):
+            raise CommandError(f"ERR The {word} option is only supported by XREADGROUP. You called XREAD instead.")
+        else:
+            raise CommandError(SYNTAX_ERROR)
+    else:
+        raise CommandError(SYNTAX_ERROR)
+    if following % 2:
+        raise CommandError(
+            "ERR Unbalanced 'xread' list of streams: for each stream key an ID or '$' must be specified."
+        )
+    visit_at_once(view, KEY_VISITS * following)
+    pairs = zip(stream_keys(arguments), arguments[-following // 2 :], strict=True)
+    return StreamRead([(key, _after(view, key, raw)) for key, raw in pairs], most or INTEGER_MAX, block_ms)
+
+
+def _after(view: View, raw_key: bytes, raw_id: bytes) -> int:
+    order = view.collection(raw_key, STREAM).open().order
+    if raw_id == b">":
+        raise CommandError(
+            "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option."
+        )
+    if raw_id == b"+" and len(order) > 1:
+        return int.from_bytes(order[-1][0]) - 1
+    return _last_id(order) if raw_id in (b"$", b"+") else _id_of(raw_id)
+
+
+def read_streams(view: View, protocol: int, wanted: StreamRead) -> Job | None:
+    """The job that builds the reply to XREAD; `None` if no stream has new entries."""
+    found = []
+    for raw_key, after in wanted.after:
+        collection = view.collection(raw_key, STREAM)
+        if ranks := range(_rank_of(collection.open().order, after + 1), collection.count)[: wanted.most]:
+            found.append((raw_key, collection, ranks))
+    if sum([len(ranks) for _, _, ranks in found]) > MAX_ELEMENTS:
+        raise CommandError(f"ERR the streams have more than {MAX_ELEMENTS} new entries: use COUNT")
+    parts: list[Iterable[bytes]] = []
+    for raw_key, collection, ranks in found:
+        head = (b"" if protocol == 3 else b"*2\r\n") + bulk(raw_key) + array_head(len(ranks))
+        parts += [head], _entries(view, slice_of(view, collection.open().order, ranks))
+    head = b"%%%d\r\n" % len(found) if protocol == 3 else array_head(len(found))
+    return listing(head, chain(*parts)) if found else None
+
+
+@reading("xread", -4, NO_KEY, movable_keys=stream_keys)
+def xread(client: ClientState, arguments: list[bytes]) -> bytes | Job:
+    """XREAD [COUNT count] STREAMS key [key ...] id [id ...]: the entries of streams after these ids."""
+    job = read_streams(client.view, client.protocol, stream_read_of(client.view, arguments))
+    return job or NO_LIST[client.protocol]
