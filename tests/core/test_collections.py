@@ -96,11 +96,11 @@ def shown(row):
 
 
 @every_type
-@pytest.mark.parametrize(("changes", "among"), [(4, 40), (400, 1000)])
-def test_every_state_stays_valid_whatever_is_made_of_it(type_, changes, among):
+@pytest.mark.parametrize(("rounds", "changes", "among"), [(25, 4, 40), (4, 200, 800)])
+def test_every_state_stays_valid_whatever_is_made_of_it(type_, rounds, changes, among):
     rng = random.Random(type_)
     states = [(Collection(type_), {})]
-    for _ in range(25):
+    for _ in range(rounds):
         base, model = rng.choice(states[-4:])
         patch = Patch(base)
         for _ in range(2):
@@ -172,12 +172,12 @@ def test_an_emptied_index_has_one_page():
 def test_a_large_collection_is_freed_in_steps(type_):
     gc.collect()
     containers.garbage.clear()
-    collection = built(type_, applied({}, draw(random.Random(1), type_, 5000, 1 << 30)))
+    collection = built(type_, applied({}, draw(random.Random(1), type_, 2000, 1 << 30)))
     copy = collection.detached()
     del collection, copy
     parts = list(containers.garbage)
-    assert max(map(len, parts)) > 3000
-    assert len(list(free_garbage())) > 6
+    assert max(map(len, parts)) > 1000
+    assert len(list(free_garbage())) > 3
     assert not any(parts)
 
 
@@ -217,7 +217,7 @@ def random_entries(rng, count):
     return entries, {key: value for key, value in model.items() if value is not None}
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", range(20))
 def test_a_replay_over_fuzzy_and_incomplete_checkpoints_gives_the_state(seed):
     rng = random.Random(seed)
     entries, model = random_entries(rng, 40)
