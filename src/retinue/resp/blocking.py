@@ -17,8 +17,11 @@ from retinue.resp.slots import DeferredSlot
 if TYPE_CHECKING:
     from retinue.resp.connection import RespConnection
 
-Attempt = Callable[[Draft], tuple[bytes, Popped | None] | None]
-"""Returns the reply and what needs a receipt; `None` if there is nothing yet."""
+Taken = tuple[bytes, Popped | None]
+"""The reply, and what needs a receipt."""
+
+Attempt = Callable[[Draft], Taken | None]
+"""Returns `None` if there is nothing yet."""
 
 
 class Blocking(Atomic, frozen=True):

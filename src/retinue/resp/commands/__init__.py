@@ -14,6 +14,7 @@ A function takes the `ClientState` and the arguments, the command name first. It
 
 from retinue.resp.commands import (  # noqa: F401
     arithmetic,
+    blocking,
     clients,
     expiry,
     hashes,

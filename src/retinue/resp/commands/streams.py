@@ -20,7 +20,6 @@ from retinue.core.streams import (
 )
 from retinue.resp.commands.arguments import INTEGER_MAX, SYNTAX_ERROR, each_option, integer_of, word_of
 from retinue.resp.commands.elements import EMPTY, array_head, editing, listing, reading, slice_of, wrong_arity
-from retinue.resp.commands.table import NO_KEY
 from retinue.resp.draft import MAX_CHANGES
 from retinue.resp.edits import KEY_VISITS, MAX_ELEMENTS, Edits, visit, visit_at_once
 from retinue.resp.keys import Job, View
@@ -280,10 +279,3 @@ def read_streams(view: View, protocol: int, wanted: StreamRead) -> Job | None:
         parts += [head], _entries(view, slice_of(view, collection.open().order, ranks))
     head = b"%%%d\r\n" % len(found) if protocol == 3 else array_head(len(found))
     return listing(head, chain(*parts)) if found else None
-
-
-@reading("xread", -4, NO_KEY, movable_keys=stream_keys)
-def xread(client: ClientState, arguments: list[bytes]) -> bytes | Job:
-    """XREAD [COUNT count] STREAMS key [key ...] id [id ...]: the entries of streams after these ids."""
-    job = read_streams(client.view, client.protocol, stream_read_of(client.view, arguments))
-    return job or NO_LIST[client.protocol]

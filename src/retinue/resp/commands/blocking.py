@@ -1,0 +1,139 @@
+"""Commands that wait for elements. `resp/blocking.py` has the waiting."""
+
+from __future__ import annotations
+
+import math
+from functools import partial
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from retinue.core.collection import LIST, STREAM, ZSET
+from retinue.node.writes.pop_receipts import Popped
+from retinue.resp.blocking import Attempt, Blocking, Taken
+from retinue.resp.commands import lists, sorted_sets
+from retinue.resp.commands.arguments import INTEGER_MAX, word_of
+from retinue.resp.commands.elements import MultiPop, answer, finish, is_first_of, multi_pop_of
+from retinue.resp.commands.streams import read_streams, stream_keys, stream_read_of
+from retinue.resp.commands.table import NO_KEY, READ, TWO_KEYS, WRITE, command, counted_keys
+from retinue.resp.draft import Draft
+from retinue.resp.edits import Edits
+from retinue.resp.floats import parse_score, score_reply
+from retinue.resp.keys import key_to_find
+from retinue.resp.replies import NO_LIST, NULLS, CommandError, array, bulk
+from retinue.resp.writes import check_batch
+
+if TYPE_CHECKING:
+    from retinue.resp.client_state import ClientState
+
+_KEYS_BEFORE_TIMEOUT = (1, -2, 1)
+
+
+def _timeout_s(client: ClientState, raw: bytes) -> float:
+    timeout_ms = parse_score(raw, "ERR timeout is not a float or out of range") * 1000
+    if timeout_ms + client.view.now_ms() > INTEGER_MAX:
+        raise CommandError("ERR timeout is out of range")
+    if timeout_ms <= -1:
+        raise CommandError("ERR timeout is negative")
+    return math.ceil(timeout_ms) / 1000
+
+
+def _blocking(
+    raw_keys: list[bytes], type_: int, timeout_s: float, attempt: Attempt, null: dict[int, bytes] = NO_LIST
+) -> Blocking:
+    """`null` is the reply in a transaction or script that finds nothing."""
+
+    def work(draft: Draft) -> bytes:
+        taken = attempt(draft)
+        return null[draft.client.protocol] if taken is None else taken[0]
+
+    return Blocking(list(dict.fromkeys(map(key_to_find, raw_keys))), work, attempt, type_, timeout_s)
+
+
+def _keep(edits: Edits, popped: Popped, reply: bytes) -> Taken:
+    """Finish a pop. Raises `CommandError` if its receipt would not fit into an entry."""
+    if len(popped.elements) > 1:
+        check_batch(edits.draft.client, 1, len(reply))
+    row = edits.draft.find(popped.key)
+    edits.keep()
+    return reply, msgspec.structs.replace(popped, expires_ms=0 if row is None else row.expires_ms)
+
+
+def _pop_list(wanted: MultiPop, is_single: bool, draft: Draft) -> Taken | None:
+    edits = Edits(draft)
+    if (found := lists.pop_first_list(edits, wanted)) is None:
+        return None
+    raw_key, elements = found
+    reply = array([bulk(raw_key), bulk(elements[0])]) if is_single else lists.popped_reply(elements, raw_key)
+    return _keep(edits, Popped(raw_key.decode(), LIST, elements, wanted.is_first), reply)
+
+
+def _pop_sorted_set(wanted: MultiPop, is_single: bool, draft: Draft) -> Taken | None:
+    edits = Edits(draft)
+    if (found := sorted_sets.pop_first_sorted_set(edits, wanted)) is None:
+        return None
+    raw_key, pairs = found
+    if is_single:
+        reply = array([bulk(raw_key), bulk(pairs[0][1]), score_reply(edits.protocol, pairs[0][0])])
+    else:
+        reply = sorted_sets.popped_reply(edits.protocol, raw_key, pairs)
+    return _keep(edits, Popped(raw_key.decode(), ZSET, pairs), reply)
+
+
+@command("blpop brpop", -3, WRITE, _KEYS_BEFORE_TIMEOUT)
+def blpop(client: ClientState, arguments: list[bytes]) -> Blocking:
+    """BLPOP key [key ...] timeout: LPOP from the first of these lists that has elements, or gets some. BRPOP: RPOP."""
+    wanted = MultiPop(arguments[1:-1], word_of(arguments[0]) == "BLPOP", 1)
+    return _blocking(wanted.keys, LIST, _timeout_s(client, arguments[-1]), partial(_pop_list, wanted, True))
+
+
+@command("blmpop", -5, WRITE, NO_KEY, movable_keys=counted_keys(2), in_scripts=True, reads_keyspace=True)
+def blmpop(client: ClientState, arguments: list[bytes]) -> Blocking:
+    """BLMPOP timeout numkeys key [key ...] LEFT | RIGHT [COUNT count]: LMPOP that waits for elements."""
+    wanted = multi_pop_of(arguments[2:], lists.ENDS)
+    return _blocking(wanted.keys, LIST, _timeout_s(client, arguments[1]), partial(_pop_list, wanted, False))
+
+
+@command("bzpopmin bzpopmax", -3, WRITE, _KEYS_BEFORE_TIMEOUT)
+def bzpop(client: ClientState, arguments: list[bytes]) -> Blocking:
+    """BZPOPMIN key [key ...] timeout: ZPOPMIN from the first of these keys that has members. BZPOPMAX: ZPOPMAX."""
+    wanted = MultiPop(arguments[1:-1], word_of(arguments[0]) == "BZPOPMIN", 1)
+    return _blocking(wanted.keys, ZSET, _timeout_s(client, arguments[-1]), partial(_pop_sorted_set, wanted, True))
+
+
+@command("bzmpop", -5, WRITE, NO_KEY, movable_keys=counted_keys(2), in_scripts=True, reads_keyspace=True)
+def bzmpop(client: ClientState, arguments: list[bytes]) -> Blocking:
+    """BZMPOP timeout numkeys key [key ...] MIN | MAX [COUNT count]: ZMPOP that waits for members."""
+    wanted = multi_pop_of(arguments[2:], sorted_sets.ENDS)
+    return _blocking(wanted.keys, ZSET, _timeout_s(client, arguments[1]), partial(_pop_sorted_set, wanted, False))
+
+
+@command("brpoplpush", 4, WRITE, TWO_KEYS)
+@command("blmove", 6, WRITE, TWO_KEYS)
+def blmove(client: ClientState, arguments: list[bytes]) -> Blocking:
+    """BLMOVE source destination LEFT | RIGHT LEFT | RIGHT timeout: LMOVE that waits. BRPOPLPUSH: RIGHT LEFT."""
+    from_left, to_left = [is_first_of(raw, lists.ENDS) for raw in arguments[3:-1]] or (False, True)
+
+    def attempt(draft: Draft) -> Taken | None:
+        edits = Edits(draft)
+        element = lists.move(edits, arguments[1], arguments[2], from_left=from_left, to_left=to_left)
+        edits.keep()
+        return None if element is None else (bulk(element), None)  # The element stays in the store.
+
+    return _blocking(arguments[1:2], LIST, _timeout_s(client, arguments[-1]), attempt, NULLS)
+
+
+@command("xread", -4, READ, NO_KEY, movable_keys=stream_keys, in_scripts=True, reads_keyspace=True)
+def xread(client: ClientState, arguments: list[bytes]) -> bytes | Blocking | None:
+    """XREAD [COUNT count] [BLOCK ms] STREAMS key [key ...] id [id ...]: the entries of streams after these ids."""
+    wanted = stream_read_of(client.view, arguments)
+    if (job := read_streams(client.view, client.protocol, wanted)) is not None:
+        return answer(client, job)
+    if wanted.block_ms is None:
+        return NO_LIST[client.protocol]
+
+    def attempt(draft: Draft) -> Taken | None:
+        job = read_streams(draft, client.protocol, wanted)
+        return None if job is None else (finish(job), None)
+
+    return _blocking(stream_keys(arguments), STREAM, wanted.block_ms / 1000, attempt)

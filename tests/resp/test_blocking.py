@@ -1,0 +1,254 @@
+"""Blocking commands: who gets an element, and what becomes of it when the client or the leader goes."""
+
+import socket
+import struct
+from functools import partial
+
+import pytest
+import redis
+
+from retinue.core.collection import POP_RECEIPTS_KEY
+from retinue.node.resignation import resign
+from tests.resp.serving import encoded
+from tests.serving import Cluster
+from tests.waiting import wait_until
+
+LONG_MS = 600_000
+
+
+def block(conn, served, *words):
+    """Send a command, and return when it waits."""
+
+    def waiters():
+        return {waiter for each in list(served.node.executor.waiters.values()) for waiter in list(each)}
+
+    before = waiters()
+    conn.send(encoded(*words))
+    wait_until(lambda: waiters() - before)
+    return conn
+
+
+def pair(key, element):
+    return encoded(key, element)
+
+
+def has_receipts(served):
+    return served.node.replica.log.rows.find(POP_RECEIPTS_KEY) is not None
+
+
+@pytest.fixture
+def lone(start_leader):
+    return partial(start_leader, pop_receipt_ms=LONG_MS)
+
+
+@pytest.fixture
+def three(host, connect):
+    """Three nodes, of which two commit. Nothing happens to them by the clock."""
+    cluster = Cluster(host, write_quorum=1, failover_ms=0, pop_receipt_ms=LONG_MS, write_timeout_ms=60_000)
+    assert connect(cluster.leader)("HSET", "flag", "is", "set") == b":1"
+    yield cluster
+    cluster.stop()
+
+
+def elements(served, key="q"):
+    with redis.Redis(port=served.resp.port) as client:
+        return client.lrange(key, 0, -1)
+
+
+def fail_over(cluster):
+    cluster.host._served.remove(cluster.leader)
+    cluster.leader.client.close()
+    cluster.host.run(cluster.leader.server.abort())
+    new = cluster.followers[0]
+    assert new("POST", "/promote", {}).status == 200
+    return new
+
+
+# --- waiting ---
+
+
+def test_waiters_are_served_oldest_first_in_the_entry_of_the_push(lone, connect):
+    served = lone()
+    pusher = connect(served)
+    pusher("SADD", "flag", "x")
+    waiting = [block(connect(served), served, "BLPOP", "other", "q", 0) for _ in range(4)]
+    assert b"blocked_clients:4" in pusher("INFO", "clients")
+    version = served.last_version
+    assert pusher("RPUSH", "q", "a", "b", "c") == b":3"
+    assert [conn.reply() for conn in waiting[:3]] == [pair("q", each) for each in "abc"]
+    assert served.last_version == version + 1
+    block(waiting[0], served, "BLPOP", "q", 0)
+    pusher("RPUSH", "q", "d")
+    assert waiting[3].reply() == pair("q", "d")
+
+
+def test_a_waiter_sees_only_the_outcome_of_a_transaction(lone, connect):
+    served = lone()
+    waiter, pusher = block(connect(served), served, "BRPOP", "q", 0), connect(served)
+    assert pusher("EVAL", "redis.call('LPUSH', 'q', 'x') return redis.call('DEL', 'q')", 0) == b":1"
+    pusher("ZADD", "q", 1, "another type")
+    pusher("RPUSH", "staged", "y")
+    pusher("RENAME", "staged", "q")
+    assert waiter.reply() == pair("q", "y")
+
+
+def test_a_waiter_that_takes_from_another_key_passes_the_wake_on(lone, connect):
+    served = lone()
+    both, one = block(connect(served), served, "BLPOP", "a", "b", 0), block(connect(served), served, "BLPOP", "b", 0)
+    connect(served)("EVAL", "redis.call('RPUSH', 'b', 2) redis.call('RPUSH', 'a', 1)", 0)
+    assert (both.reply(), one.reply()) == (pair("a", 1), pair("b", 2))
+
+
+def test_a_move_that_fails_passes_the_wake_on_and_one_that_succeeds_wakes_its_target(lone, connect):
+    served = lone()
+    conn = connect(served)
+    conn("SET", "text", "x")
+    failing = block(connect(served), served, "BRPOPLPUSH", "q", "text", 0)
+    moving = block(connect(served), served, "BLMOVE", "q", "next", "LEFT", "LEFT", 0)
+    last = block(connect(served), served, "BLMPOP", 0, 1, "next", "RIGHT", "COUNT", 5)
+    conn("RPUSH", "q", "a")
+    assert failing.reply().startswith(b"-WRONGTYPE")
+    assert moving.reply() == b"$1\r\na\r\n"
+    assert last.reply() == b"*2\r\n$4\r\nnext\r\n" + encoded("a")
+
+
+def test_later_commands_of_the_connection_wait_and_earlier_ones_count(lone, connect):
+    served = lone()
+    conn, other = connect(served), connect(served)
+    conn.send(encoded("RPUSH", "q", "a") + encoded("BLPOP", "q", 0))
+    assert (conn.reply(), conn.reply()) == (b":1\r\n", pair("q", "a"))
+    block(conn, served, "BLPOP", "q", 0).send(encoded("SET", "after", 1) + encoded("BLPOP", "q", 0.01))
+    assert other("EXISTS", "after") == b":0"
+    other("RPUSH", "q", "b")
+    assert [conn.reply() for _ in range(3)] == [pair("q", "b"), b"+OK\r\n", b"*-1\r\n"]
+    assert not served.node.executor.waiters
+
+
+def test_all_readers_of_a_stream_get_a_new_entry(lone, connect):
+    served = lone()
+    conn = connect(served)
+    conn("XADD", "s", "1-1", "old", "x")
+    readers = [block(connect(served), served, "XREAD", "BLOCK", 0, "STREAMS", "s", "$") for _ in range(3)]
+    conn("EXPIRE", "s", 1000)
+    conn("XADD", "s", "2-1", "new", "y")
+    for reader in readers:
+        assert b"new" in (reply := reader.reply())
+        assert b"old" not in reply
+
+
+@pytest.mark.parametrize("resets", [False, True])
+def test_a_client_that_has_gone_pops_nothing(lone, connect, resets):
+    served = lone()
+    gone = block(connect(served), served, "BLPOP", "q", 0)
+    if resets:
+        gone.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    gone.close()
+    wait_until(lambda: not served.node.executor.waiters)
+    connect(served)("RPUSH", "q", "a")
+    assert elements(served) == [b"a"]
+
+
+def test_a_follower_refuses_to_block(three, connect):
+    assert connect(three.followers[0])("BLPOP", "q", 0).startswith(b"-READONLY")
+
+
+# --- receipts ---
+
+
+def test_a_receipt_is_no_key_and_goes_at_the_next_blocking_pop(lone, connect):
+    served = lone()
+    conn = connect(served)
+    conn("RPUSH", "q", "a")
+    conn("BLPOP", "q", 0)
+    assert has_receipts(served)
+    assert [conn("DBSIZE"), conn("KEYS", "*"), conn("RANDOMKEY")] == [b":0", b"*0", b"$-1"]
+    assert conn("EXISTS", POP_RECEIPTS_KEY) == b":0"
+    assert conn("BLPOP", "q", 0.001) == b"*-1"
+    wait_until(lambda: not has_receipts(served))
+    assert elements(served) == []
+
+
+def test_a_receipt_goes_after_its_time_and_without_a_time_there_is_none(lone, connect):
+    for hold_ms, versions in [(1, 2), (0, 1)]:
+        served = lone(pop_receipt_ms=hold_ms)
+        conn = connect(served)
+        conn("RPUSH", "q", "a")
+        version = served.last_version
+        conn("BLPOP", "q", 0)
+        wait_until(lambda served=served: not has_receipts(served))
+        assert (served.last_version - version, elements(served)) == (versions, [])
+
+
+def test_a_full_node_can_be_emptied_by_blocking_pops(lone, connect):
+    conn = connect(lone(max_data_bytes=1 << 20))
+    pushed = 0
+    while (reply := conn("RPUSH", "q", "x" * 100_000)).startswith(b":"):
+        pushed += 1
+    assert reply.startswith(b"-OOM")
+    assert [conn("BLPOP", "q", 0).startswith(b"*2") for _ in range(pushed)] == [True] * pushed
+
+
+def test_a_pop_whose_receipt_would_not_fit_takes_nothing(lone, connect):
+    conn = connect(lone(batch_limit_bytes=4096))
+    for _ in range(3):
+        conn("RPUSH", "q", "x" * 2000)
+    assert b"batch_limit_bytes" in conn("BLMPOP", 0, 1, "q", "LEFT", "COUNT", 3)
+    assert conn("BLMPOP", 0, 1, "q", "LEFT", "COUNT", 2).startswith(b"*2")
+    assert conn("LLEN", "q") == b":1"
+
+
+def test_an_element_returns_if_its_client_leaves_before_the_commit(three, connect):
+    leader = three.leader
+    conn = connect(leader)
+    connect(leader)("RPUSH", "q", "a", "b")
+    with three.holding_back():
+        version = leader.last_version
+        conn.send(encoded("BLPOP", "q", 0))
+        wait_until(lambda: leader.last_version > version)
+        conn.close()
+        wait_until(lambda: any(each.input_closed for each in list(leader.resp.connections.values())))
+    wait_until(lambda: leader.node.replica.log.trusted > version + 1)
+    assert elements(leader) == [b"a", b"b"]
+
+
+def test_a_new_leader_gives_back_the_last_pop_of_each_client_in_its_order(three, connect):
+    first, second, third, fourth = [connect(three.leader) for _ in range(4)]
+    first("RPUSH", "q", *"abcdef")
+    first("EXPIRE", "q", 1000)
+    first("ZADD", "z", 1.5, "m")
+    first("RPUSH", "replaced", "x")
+    first("BLPOP", "q", 0)
+    first("BLPOP", "q", 0)
+    second("BLMPOP", 0, 1, "q", "LEFT", "COUNT", 4)
+    third("BZPOPMIN", "z", 0)
+    fourth("BLPOP", "replaced", 0)
+    fourth("SET", "replaced", "text")
+    new = fail_over(three)
+    wait_until(lambda: not has_receipts(new))
+    conn = connect(new)
+    assert elements(new) == [b"b", b"c", b"d", b"e", b"f"]
+    assert 0 < int(conn("TTL", "q")[1:]) <= 1000
+    assert (conn("ZSCORE", "z", "m"), conn("GET", "replaced")) == (b"$3\r\n1.5", b"$4\r\ntext")
+
+
+def test_a_planned_transfer_gives_nothing_back_and_closes_waiters(three, connect):
+    conn, new = connect(three.leader), three.followers[0]
+    waiter = block(connect(three.leader), three.leader, "BLPOP", "other", 0)
+    conn("RPUSH", "q", "a", "b")
+    conn("BLPOP", "q", 0)
+    wait_until(lambda: has_receipts(new))
+    assert new("POST", "/promote", {}).status == 200
+    assert waiter.line() == b""
+    assert not has_receipts(new)
+    assert elements(new) == [b"b"]
+
+
+def test_a_planned_stop_gives_nothing_back_and_pops_nothing_more(host, lone, connect):
+    served = lone()
+    conn = connect(served)
+    conn("RPUSH", "q", "a", "b")
+    conn("BLPOP", "q", 0)
+    host.run(resign(served.node))
+    assert not has_receipts(served)
+    assert conn("BLPOP", "q", 0.01) == b"*-1"
+    assert elements(served) == [b"b"]
