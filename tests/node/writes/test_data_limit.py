@@ -1,12 +1,14 @@
 """`max_data_bytes`: which writes are refused, over both protocols, and where the size and the limit show."""
 
+import asyncio
 import logging
+from contextlib import closing
 
 import pytest
 
 from retinue import Client, errors
 from retinue.cli import main
-from retinue.core.entries import RichValue
+from retinue.core.entries import Change, Kind, RichValue
 from retinue.core.events import LinkDown, Outcome, Reason
 from retinue.core.table import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
 from retinue.node.writes.data_limit import NEAR_BYTES
@@ -219,3 +221,17 @@ def test_a_full_leader_without_a_quorum_reports_the_quorum():
     results = harness.solo("k")
     harness.step()
     assert results[0].reason is Reason.NO_QUORUM
+
+
+def test_the_renewal_of_a_collection_makes_no_room(host, start_leader):
+    served = start_leader(max_data_bytes=LIMIT)
+    with closing(Raw(served.resp.port)) as conn:
+        assert conn("HSET", "hash", "field", VALUE * (KEYS - 2)) == b":1"
+
+    async def in_one_step():
+        put_large = served.node.write((Change(Kind.PUT, "new", VALUE.encode() * 10),), batch=True)
+        return await asyncio.gather(served.node.renew("hash", 0), put_large, return_exceptions=True)
+
+    renewed, refused = host.run(in_one_step())
+    assert renewed.result.outcome is Outcome.COMMITTED
+    assert isinstance(refused, errors.DataLimitReached)

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable
 
-from retinue.core.collection import POP_RECEIPTS_KEY
+from retinue.core.collection import HASH, POP_RECEIPTS_KEY
 from retinue.core.entries import Change, Content, Kind, RichValue, Row
 from retinue.core.replica import Replica
 from retinue.core.table import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
@@ -87,11 +87,17 @@ class DataLimit:
         is_admitted = (
             write.request_id in self._request_ids
             or self._admit_as_new(len(write.changes), write.size_bytes + len(write.keys[0]))
-            or self._admit_exactly({change.key: _size_of_change(change) for change in write.changes})
+            or self._admit_exactly({change.key: self._size_of_change(change) for change in write.changes})
         )
         if is_admitted and write.request_id:
             self._request_ids.add(write.request_id)
         return is_admitted
+
+    def _size_of_change(self, change: Change) -> _Size:
+        """A patch is that of a renewal, which keeps all elements."""
+        kept = self._replica.read_committed(change.key) if change.encoding >= HASH else None
+        value_bytes = len(change.value) if kept is None else kept.size_bytes
+        return _size(change.key, value_bytes, change.expires_ms) if change.kind == Kind.PUT else _ABSENT
 
     def _admit_as_new(self, keys: int, size_bytes: int) -> bool:
         spare_bytes = self.spare_bytes - size_bytes - _NEW_KEY_BYTES * keys
@@ -120,10 +126,6 @@ def _size(key: str, value_bytes: int, expires_ms: int) -> _Size:
 
 def _size_of_row(key: str, row: Row | None) -> _Size:
     return _ABSENT if row is None else _size(key, row.size_bytes, row.expires_ms)
-
-
-def _size_of_change(change: Change) -> _Size:
-    return _size(change.key, len(change.value), change.expires_ms) if change.kind == Kind.PUT else _ABSENT
 
 
 def _size_of_content(key: str, content: Content) -> _Size:
