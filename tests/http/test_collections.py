@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
 from contextlib import closing
 from urllib.parse import quote
 
-import msgspec
 import pytest
 
 from retinue import AsyncClient, Client
 from retinue.cli import main
 from retinue.core.collection import HASH, LIST, POP_RECEIPTS_KEY, SET, STREAM, ZSET
+from retinue.core.streams import LAST_ID, encode_words, id_field
 from retinue.errors import EXIT_DONE, EXIT_FAILED, EXIT_VIOLATION, CollectionTooLarge, LockLost, WrongType
 from retinue.http.collections import READ_LIMIT_BYTES, READ_LIMIT_ELEMENTS
 from retinue.live.events import TickEvent, WriteEvent
@@ -28,6 +29,21 @@ EXAMPLES = {
     "hash": (["HSET b 2 é \xff a 1"], "hash", {"a": "1", "b": "2", "é": BINARY}, {"a": "1", "b": "2", "é": b"\xff"}),
     "binary-field": (["HSET \xff 1 base64 2"], "hash", [["base64", "2"], [BINARY, "1"]], {"base64": "2", b"\xff": "1"}),
     "lookalike": (["HSET base64 /w=="], "hash", BINARY, BINARY),
+    "set": (["SADD b \xff a"], "set", ["a", "b", BINARY], ["a", "b", b"\xff"]),
+    "zset": (
+        ["ZADD inf a 0.1 c 0.1 b -inf \xff"],
+        "zset",
+        [[BINARY, "-inf"], ["b", 0.1], ["c", 0.1], ["a", "inf"]],
+        [[b"\xff", -math.inf], ["b", 0.1], ["c", 0.1], ["a", math.inf]],
+    ),
+    "list": (["RPUSH b a b", "LPUSH \xff"], "list", [BINARY, "b", "a", "b"], [b"\xff", "b", "a", "b"]),
+    "stream": (
+        ["XADD 9-1 f 1 f \xff", f"XADD {2**64 - 1}-0 g 2"],
+        "stream",
+        [["9-1", ["f", "1", "f", BINARY]], [f"{2**64 - 1}-0", ["g", "2"]]],
+        [["9-1", ["f", "1", "f", b"\xff"]], [f"{2**64 - 1}-0", ["g", "2"]]],
+    ),
+    "empty-stream": (["XADD MAXLEN 0 1-1 f 1"], "stream", [], []),
 }
 
 
@@ -96,7 +112,7 @@ def test_a_collection_has_no_raw_bytes_and_has_an_etag(nodes, redis):
 
 
 def stream_of(fields):
-    return {b"": bytes(16), (1).to_bytes(16): msgspec.msgpack.encode([b"f", b"v"] * fields)}
+    return {LAST_ID: id_field(1), id_field(1): encode_words([b"f", b"v"] * fields)}
 
 
 @pytest.mark.parametrize(

@@ -18,8 +18,6 @@ import math
 from collections.abc import Generator, Iterable
 from typing import Any, cast
 
-import msgspec
-
 from retinue.core.collection import (
     CONTAINER_BYTES,
     ELEMENT_BYTES,
@@ -32,6 +30,7 @@ from retinue.core.collection import (
     Collection,
 )
 from retinue.core.entries import CollectionRow, Row
+from retinue.core.streams import LAST_ID, decode_words, id_text
 from retinue.errors import CollectionTooLarge, WrongType
 from retinue.http.schemas import CollectionType
 
@@ -43,8 +42,6 @@ READ_LIMIT_ELEMENTS = 5000
 READ_LIMIT_BYTES = 2 << 20
 
 _READ_COMMANDS = {HASH: "HSCAN or HGET", SET: "SSCAN", ZSET: "ZRANGE or ZSCAN", LIST: "LRANGE", STREAM: "XRANGE"}
-
-_decode_words = msgspec.msgpack.Decoder(list[bytes]).decode
 
 
 def type_of(row: Row) -> CollectionType:
@@ -89,11 +86,11 @@ def json_from_collection(key: str, row: CollectionRow) -> object:
 def _stream(key: str, row: CollectionRow) -> list[tuple[str, list[Any]]]:
     entries, words_left = [], 2 * READ_LIMIT_ELEMENTS
     for id_, encoded in row.collection.elements():
-        if id_:
-            words = _decode_words(encoded)
+        if id_ != LAST_ID:
+            words = decode_words(encoded)
             if (words_left := words_left - len(words)) < 0:
                 raise _too_large(key, row)
-            entries.append((f"{int.from_bytes(id_[:8])}-{int.from_bytes(id_[8:])}", [*map(_string, words)]))
+            entries.append((id_text(id_).decode(), [*map(_string, words)]))
     return entries
 
 
