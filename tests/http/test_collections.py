@@ -6,6 +6,7 @@ import asyncio
 import json
 import math
 from contextlib import closing
+from itertools import islice
 from urllib.parse import quote
 
 import pytest
@@ -207,6 +208,16 @@ def test_a_watch_has_one_event_for_each_version_and_key_and_no_value(nodes, redi
 
     redis("HSET", "again", b"\xff", "v")
     assert asyncio.run(read_again()) == (seen[1], {b"\xff": "v"})
+
+
+def test_a_blocking_pop_shows_only_as_a_change_of_its_list(nodes, redis, client):
+    redis("RPUSH", "k", "first", "second")
+    changes = client.watch(since=client.get("k").version, timeout=WAIT_S)
+    assert b"first" in redis("BLPOP", "k", 0)
+    assert client.get("k").value == ["second"]
+    assert [*nodes.leader("GET", "/dump").json()] == [item.key for item in client.scan()] == ["k"]
+    redis("SET", "last", 1)
+    assert [(each.key, each.type) for each in islice(changes, 2)] == [("k", "list"), ("last", "string")]
 
 
 def test_pop_receipts_show_nowhere(host, start_leader):
