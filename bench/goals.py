@@ -92,7 +92,7 @@ def _against(
 
 
 def all_goals() -> Sequence[Goal]:
-    """Goals 1 to 9, 14 and 15, in the order of their numbers."""
+    """Goals 1 to 9 and 14 to 16, in the order of their numbers."""
     goals = _against(1, "write in memory / Redis SET, WAIT 3", OURS_MEMORY, "Redis memory", {64: 1.3, 256: 1.5})
     goals += _against(2, "synced write / Redis always, WAIT 3", OURS_SYNCED, "Redis always", {64: 1.3, 256: 1.5})
     for number, ours, peer in ((1, OURS_MEMORY, "Redis memory"), (2, OURS_SYNCED, "Redis always")):
@@ -124,12 +124,13 @@ def all_goals() -> Sequence[Goal]:
     goals += _against(9, "p99 synced / Redis always", OURS_SYNCED, "Redis always", {1: 2.0}, P99)
     goals += [
         Goal(
-            number=14,
-            what=f"synced INCR / Redis always, WAIT 3, {connections} connections",
-            ours=Side(OURS_SYNCED, connections, "incr"),
-            peer=Side("Redis always", connections, "incr"),
+            number=14 if what == "incr" else 16,
+            what=f"synced {name} / Redis always, WAIT 3, {connections} connections",
+            ours=Side(OURS_SYNCED, connections, what),
+            peer=Side("Redis always", connections, what),
             bound=1.0,
         )
+        for what, name in {"incr": "INCR", "list": "LPUSH and RPOP", "hash": "HSET", "zset": "ZADD"}.items()
         for connections in (64, 256)
     ]
     goals += _against(15, "synced write with TLS / Redis with TLS", "retinue TLS", "Redis TLS", {64: 1.0, 256: 1.0})

@@ -84,6 +84,7 @@ WORKLOADS = {
     "SET NX": Workload(64, lambda n: command("SET", f"new:{n:012}", VALUE, "NX")),
     "INCR": Workload(64, lambda n: command("INCR", _key(n, "num")), b":"),
     "script": Workload(64, lambda n: command("EVALSHA", _SHA, 1, _key(n, "lua")), b":"),
+    "HSET": Workload(64, lambda n: command("HSET", "hash", _key(n), VALUE), b":"),
     "HTTP PUT": Workload(64, _put, b"HTTP/1.1 200"),
 }
 

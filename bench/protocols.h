@@ -28,6 +28,27 @@ static size_t build_incr(char *to, uint64_t key) {
     return sprintf(to, "*2\r\n$4\r\nINCR\r\n$%d\r\nnum:%012llu\r\n", KEY_BYTES, (unsigned long long)key);
 }
 
+/* In turn an LPUSH and an RPOP on one list. */
+static size_t build_list(char *to, uint64_t key) {
+    static unsigned requests;
+    if (requests++ % 2)
+        return sprintf(to, "*2\r\n$4\r\nRPOP\r\n$4\r\nlist\r\n");
+    next_value();
+    return sprintf(to, "*3\r\n$5\r\nLPUSH\r\n$4\r\nlist\r\n$%d\r\n%.*s\r\n", want.value_bytes, want.value_bytes, value);
+}
+
+/* The keys are the fields of one hash, or the members of one sorted set. */
+static size_t build_hash(char *to, uint64_t key) {
+    next_value();
+    return sprintf(to, "*4\r\n$4\r\nHSET\r\n$4\r\nhash\r\n$%d\r\nkey:%012llu\r\n$%d\r\n%.*s\r\n", KEY_BYTES,
+                   (unsigned long long)key, want.value_bytes, want.value_bytes, value);
+}
+
+static size_t build_zset(char *to, uint64_t key) {
+    return sprintf(to, "*4\r\n$4\r\nZADD\r\n$4\r\nzset\r\n$10\r\n%010d\r\n$%d\r\nkey:%012llu\r\n", rand(), KEY_BYTES,
+                   (unsigned long long)key);
+}
+
 static size_t add_wait(char *to, size_t length) {
     return length + sprintf(to + length, "*3\r\n$4\r\nWAIT\r\n$%d\r\n%d\r\n$1\r\n0\r\n", want.replicas > 9 ? 2 : 1,
                             want.replicas);
@@ -39,6 +60,18 @@ static size_t build_set_wait(char *to, uint64_t key) {
 
 static size_t build_incr_wait(char *to, uint64_t key) {
     return add_wait(to, build_incr(to, key));
+}
+
+static size_t build_list_wait(char *to, uint64_t key) {
+    return add_wait(to, build_list(to, key));
+}
+
+static size_t build_hash_wait(char *to, uint64_t key) {
+    return add_wait(to, build_hash(to, key));
+}
+
+static size_t build_zset_wait(char *to, uint64_t key) {
+    return add_wait(to, build_zset(to, key));
 }
 
 static size_t build_set_waitaof(char *to, uint64_t key) {
@@ -145,9 +178,9 @@ static const char *resp_reply(struct connection *c, const char *from, const char
     return next;
 }
 
-/* Any number to an INCR. */
+/* Any number to an INCR or to a write of a collection; to an RPOP, an element or none. */
 static const char *incr_reply(struct connection *c, const char *from, const char *end) {
-    return *from == ':' ? line_end(from, end) : resp_reply(c, from, end);
+    return *from == ':' || *from == '$' ? resp_end(from, end) : resp_reply(c, from, end);
 }
 
 /* The same, and then the reply to its WAIT. */
@@ -194,6 +227,12 @@ static const struct mode modes[] = {
     {"resp-set-waitaof", build_set_waitaof, resp_reply, 3},
     {"resp-incr", build_incr, incr_reply, 1},
     {"resp-incr-wait", build_incr_wait, incr_wait_reply, 2},
+    {"resp-list", build_list, incr_reply, 1},
+    {"resp-list-wait", build_list_wait, incr_wait_reply, 2},
+    {"resp-hash", build_hash, incr_reply, 1},
+    {"resp-hash-wait", build_hash_wait, incr_wait_reply, 2},
+    {"resp-zset", build_zset, incr_reply, 1},
+    {"resp-zset-wait", build_zset_wait, incr_wait_reply, 2},
     {"resp-get", build_get, resp_reply, 1},
     {"http-put", build_http_put, http_reply, 1},
     {"http-put-once", build_http_put_once, http_reply, 1},

@@ -27,7 +27,7 @@ class Work(msgspec.Struct, frozen=True, kw_only=True):
     """The workload of one round, independent of the protocol."""
 
     what: str
-    """`write`, `read` or `incr`."""
+    """`write`, `read`, `incr`, or writes of a `list`, `hash` or `zset`."""
     connections: int
     seconds: float
     pipeline: int = 1

@@ -39,8 +39,8 @@ class Redis(Engine):
 
     def measure(self, work: Work) -> LoadResult:
         """Write with the quorum, or read from the primary."""
-        modes = {"read": "resp-get", "write": self.write_mode, "incr": "resp-incr-wait"}
-        return self.load(work, modes[work.what], self.servers.ports[0])
+        modes = {"read": "resp-get", "write": self.write_mode}
+        return self.load(work, modes.get(work.what, f"resp-{work.what}-wait"), self.servers.ports[0])
 
 
 class Valkey(Redis):

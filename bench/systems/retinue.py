@@ -52,4 +52,4 @@ class Retinue(System):
         """Write with the quorum, or read what is committed from the leader."""
         if self.protocol == "http":
             return self.load(work, "http-put", self.port)
-        return self.load(work, {"read": "resp-get", "write": "resp-set", "incr": "resp-incr"}[work.what], self.port)
+        return self.load(work, "resp-" + {"read": "get", "write": "set"}.get(work.what, work.what), self.port)
