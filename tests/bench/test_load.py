@@ -100,11 +100,14 @@ def test_a_refused_connection_is_reported(generator: Path) -> None:
         run(generator, load("resp-set", free_ports(1)[0]))
 
 
-@pytest.mark.parametrize(("mode", "replicas"), [
-    (f"resp-{what}{wait}", replicas)
-    for what in ("incr", "list", "hash", "zset")
-    for wait, replicas in (("", 10**6), ("-wait", 1))
-])
+@pytest.mark.parametrize(
+    ("mode", "replicas"),
+    [
+        (f"resp-{what}{wait}", replicas)
+        for what in ("incr", "list", "hash", "zset")
+        for wait, replicas in (("", 10**6), ("-wait", 1))
+    ],
+)
 def test_a_numeric_reply_is_not_mistaken_for_a_replica_count(generator, resp_port, mode, replicas):
     counting = run(generator, replace(load(mode, resp_port), replicas=replicas))
     assert (counting.count > 0, counting.errors) == (True, {})

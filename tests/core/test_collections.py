@@ -131,7 +131,8 @@ def test_a_patch_without_changes_keeps_the_state():
     collection = built(HASH, {b"f": b"v"})
     patch = Patch(collection)
     assert patch.put(b"absent", None) is None
-    assert collection.patched(patch.encode()) is collection
+    assert patch.collection is collection
+    assert_holds(collection.patched(patch.encode()), {b"f": b"v"})
 
 
 def test_pushes_keep_their_order():

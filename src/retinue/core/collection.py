@@ -58,6 +58,13 @@ def element_bytes(type_: int, field: Any, value: Any) -> int:
     return ELEMENT_BYTES[type_] + (0 if type_ == LIST else len(field)) + (0 if type_ == ZSET else len(value))
 
 
+def _size_of(type_: int, elements: Changes) -> int:
+    fields_bytes = 0 if type_ == LIST else sum(map(len, elements))
+    return (
+        ELEMENT_BYTES[type_] * len(elements) + fields_bytes + (0 if type_ == ZSET else sum(map(len, elements.values())))
+    )
+
+
 class Collection:
     """One state of a collection; a new one is empty."""
 
@@ -104,15 +111,24 @@ class Collection:
         other.count, other.size_bytes = self.count, self.size_bytes
         return other
 
+    def _with(self, changes: Changes) -> Collection:
+        """Like a `Patch` with these changes, in half the time: every follower does this for every write."""
+        container = self.open()
+        other = self._neighbour = self._like(container)
+        self._difference = dict(zip(changes, map(container.put, changes, changes.values()), strict=True))
+        for sign, elements in ((1, changes), (-1, self._difference)):
+            present = {field: value for field, value in elements.items() if value is not None}
+            other.count += sign * len(present)
+            other.size_bytes += sign * _size_of(self.type, present)
+        return other
+
     def patched(self, patch: bytes, *, is_final: bool = False) -> Collection:
         """The outcome of an encoded patch. Unless it `is_final` for this state, the next call gets it for free."""
         if self._patched is None or self._patched[0] != patch:
             is_fresh, changes = decode_patch(patch)
-            outcome = Patch(Collection(self.type) if is_fresh else self)
-            outcome.update(changes)
-            self._patched = patch, outcome.collection
+            self._patched = patch, (Collection(self.type) if is_fresh else self)._with(changes)
         collection = self._patched[1]
-        if is_final or collection is self:
+        if is_final:
             self._patched = None
             collection.open()  # From now on it does not refer to this state, which can be freed.
         return collection
@@ -159,7 +175,7 @@ class Patch:
     def put(self, field: Any, value: Any) -> Any:
         """Set a field, or remove it if `value` is `None`. Returns its previous value."""
         collection, before = self.collection, self._before
-        container = collection.open()
+        container: Any = collection._container if collection._neighbour is None else collection.open()
         old = container.put(field, value)
         if old is None and value is None:
             return None
@@ -169,11 +185,12 @@ class Patch:
         before._difference.setdefault(field, old)
         self.changes[field] = value
         type_ = collection.type
-        added_bytes = element_bytes(type_, field, b"" if value is None else value)
-        self.size_bytes += added_bytes
         if value is not None:
+            self.size_bytes += (added_bytes := element_bytes(type_, field, value))
             collection.count += 1
             collection.size_bytes += added_bytes
+        else:
+            self.size_bytes += element_bytes(type_, field, b"")
         if old is not None:
             collection.count -= 1
             collection.size_bytes -= element_bytes(type_, field, old)

@@ -101,6 +101,11 @@ class PlaceIndex:
             self._places[index : index + 1] = places[:at], places[at:]
             self._starts.insert(index + 1, places[at])
 
+    def find(self, field: bytes) -> bytes:
+        """The object that is here for a field."""
+        index = bisect_right(self._starts, place := crc32(field)) - 1
+        return self.chunks[index][self.chunks[index].index(field, bisect_left(self._places[index], place))]
+
     def remove(self, field: bytes) -> None:
         """Remove a field that is there."""
         index = bisect_right(self._starts, place := crc32(field)) - 1
@@ -169,10 +174,9 @@ class ScoredMap(Map):
     def put(self, field: bytes, value: float | None) -> Any:
         """See `Container`."""
         if (old := self.items.get(field)) is not None:
-            if value is None:
-                self.order.remove((old, field))
-            else:  # The dictionary keeps the object that it has: a second one would double the member's memory.
-                field = self.order.pop(self.order.bisect_left((old, field)))[1]
+            if self._index is not None and value is not None:  # A second object would double its memory.
+                field = self._index.find(field)
+            self.order.remove((old, field))
         if value is not None:
             self.order.add((value, field))
         return Map.put(self, field, value)
@@ -199,8 +203,9 @@ class Series(Container):
                 old = order.pop()[1]
             elif field == (first := order[0][0]):
                 old = order.pop(0)[1]
-            elif field > first and order[index := order.bisect_left((field,))][0] == field:
-                old = order.pop(index)[1]
+            elif field > first and (pair := next(order.irange((field,))))[0] == field:
+                order.remove(pair)
+                old = pair[1]
         if value is not None:
             order.add((field, value))
         return old

@@ -82,9 +82,7 @@ def _clients(server: RespServer) -> Section:
         "maxclients": server.settings.max_connections,
         "pubsub_clients": sum([bool(client.subscriptions) for client in server.connections.values()]),
         "tracking_clients": 0,
-        "blocked_clients": sum(
-            [bool(each.follower_wait or each.blocked) for each in server.connections.values()]
-        ),
+        "blocked_clients": sum([bool(each.follower_wait or each.blocked) for each in server.connections.values()]),
     }
 
 
