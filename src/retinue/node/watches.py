@@ -62,17 +62,13 @@ class _Written(NamedTuple):
 
 
 def _changes(entry: Entry) -> list[tuple[str, Row]]:
-    """The writes of an entry as watchers see them: of a key with a patch only the last one, and never the patch."""
+    """The writes of an entry as watchers see them: of a key with a patch only the last one, which has them all."""
     writes = [write for write in entry.writes() if write[0] != POP_RECEIPTS_KEY]
     patched = {key for key, row in writes if row.encoding >= HASH}
     if not patched:
         return writes
     last = dict(writes)
-    return [
-        (key, row if row.encoding < HASH else replace(row, value=b""))
-        for key, row in writes
-        if key not in patched or row is last[key]
-    ]
+    return [(key, row) for key, row in writes if key not in patched or row is last[key]]
 
 
 class Watches:
@@ -134,9 +130,10 @@ class Watches:
             if self.count == 0:
                 self._end_reading()
 
-    async def follow(self, prefix: str, since: int) -> AsyncGenerator[WatchUpdate, None]:
+    async def follow(self, prefix: str, since: int, *, with_patches: bool = False) -> AsyncGenerator[WatchUpdate, None]:
         """Yield an empty update at `since`, then the later changes of keys with `prefix`, until the node stops.
 
+        A collection's row has an empty value, unless `with_patches` is set.
         Raises `Compacted` for a watcher that is too slow or at a large flush, and `NotServing` in quarantine.
         """
         yield WatchUpdate(since, [])
@@ -150,7 +147,12 @@ class Watches:
             chunk = self._next(reached)
             if chunk:
                 reached = chunk[-1].version
-            changes = [(key, row) for part in chunk for key, row in part.rows if key.startswith(prefix)]
+            changes = [
+                (key, row if row.encoding < HASH or with_patches else replace(row, value=b""))
+                for part in chunk
+                for key, row in part.rows
+                if key.startswith(prefix)
+            ]
             if changes or time.monotonic() >= quiet_until_s:
                 yield WatchUpdate(reached, changes)
                 quiet_until_s = time.monotonic() + self._bookmark_s
