@@ -44,12 +44,27 @@ def port_of(client: redis.Redis) -> int:
     return int(client.connection_pool.connection_kwargs["port"])
 
 
-def everything(client: redis.Redis) -> dict[bytes, tuple[bytes, int]]:
-    """Every key with its value, and when that expires in ms since 1970 (-1: never)."""
+def everything(client: redis.Redis) -> dict[bytes, tuple[object, int]]:
+    """Every key with its value, and when that expires in ms since 1970 (-1: never). A collection has its type too."""
     keys = list(client.scan_iter(count=1000))
     with client.pipeline(transaction=False) as pipeline:
         for key in keys:
             pipeline.get(key)
             pipeline.pexpiretime(key)
-        found = pipeline.execute()
-    return dict(zip(keys, zip(found[::2], found[1::2], strict=True), strict=True))
+        found = pipeline.execute(raise_on_error=False)
+    return {
+        key: (_collection(client, key) if isinstance(value, redis.ResponseError) else value, expires_ms)
+        for key, value, expires_ms in zip(keys, found[::2], found[1::2], strict=True)
+    }
+
+
+def _collection(client: redis.Redis, key: bytes) -> tuple[bytes, object]:
+    type_ = client.type(key)
+    read = {
+        b"hash": lambda: client.hgetall(key),
+        b"set": lambda: client.smembers(key),
+        b"zset": lambda: client.zrange(key, 0, -1, withscores=True),
+        b"list": lambda: client.lrange(key, 0, -1),
+        b"stream": lambda: (client.xrange(key), client.xrevrange(key)),
+    }
+    return type_, read[type_]()

@@ -1,7 +1,8 @@
 """PSYNC: send an RDB snapshot, then a command stream, to a Redis or Valkey replica.
 
 After `REPLICAOF host port` the replica sends `PSYNC`. It gets all keys as an RDB file, confirms with `REPLCONF ACK`
-that it has loaded the file, and then gets each change as a command. Its acknowledgements count for no quorum.
+that it has loaded the file, and then gets each change as commands (`translation.py`). Its acknowledgements count
+for no quorum.
 
 Any node can be the source, because only committed changes are sent. There is no partial resynchronization: after a
 broken connection the replica starts over.
@@ -14,31 +15,21 @@ import logging
 import secrets
 from typing import TYPE_CHECKING
 
-from retinue.core.table import Table, TableSnapshot
+from retinue.core.table import Table
 from retinue.errors import RetinueError
-from retinue.resp.replies import array, bulk
+from retinue.resp import rdb
+from retinue.resp.translation import Translator, command
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from retinue.core.entries import Row
     from retinue.resp.connection import RespConnection
 
 log = logging.getLogger(__name__)
 
-CHUNK_BYTES = 64 << 10
-
 MAX_FULL_SYNCS = 4
 """The limit on concurrent full syncs: for each, this node holds a copy of the key table."""
 
-# Parts of the RDB file. Format version 9 is that of Redis 5, which every later server reads.
-_HEAD = b"REDIS0009"
-_EXPIRES_MS = b"\xfc"
-_STRING = b"\x00"
-_END = b"\xff" + bytes(8)  # without a checksum
-
-_PING = array([bulk(b"PING")])
-_FIRST_DATABASE = array([bulk(b"SELECT"), bulk(b"0")])
+_PING = command(b"PING")
+_FIRST_DATABASE = command(b"SELECT", b"0")
 
 
 class PsyncReplica:
@@ -54,6 +45,7 @@ class PsyncReplica:
         replica_log = client.node.replica.log
         self._rows = (Table() if client.rdb_without_keys else replica_log.rows).snapshot()
         self._version = replica_log.trusted
+        self._translator = Translator()
         if with_offset:
             # A random replication id, so that no partial resynchronization can ever continue from this stream.
             client.send_reply(b"+FULLRESYNC %b 0\r\n" % secrets.token_hex(20).encode())
@@ -67,6 +59,7 @@ class PsyncReplica:
     def end(self) -> None:
         """Stop sending: the connection is gone."""
         self._task.cancel()
+        self._translator.release()
 
     async def _replicate(self) -> None:
         client = self._client
@@ -85,19 +78,22 @@ class PsyncReplica:
 
     async def _send_rdb(self) -> None:
         eof_marker = secrets.token_hex(20).encode()
-        await self._send(b"$EOF:%b\r\n%b" % (eof_marker, _HEAD))
-        for chunk in _rdb_chunks(self._rows):
+        await self._send(b"$EOF:%b\r\n%b" % (eof_marker, rdb.HEAD))
+        for chunk in rdb.rdb_chunks(self._rows.drain(), None if self._client.rdb_only else self._translator):
             await self._send(chunk)
         self._rows = Table().snapshot()
-        await self._send(_END + eof_marker)
+        await self._send(rdb.END + eof_marker)
 
     async def _send_changes(self) -> None:
         watches = self._client.node.watches
         since = await watches.begin(self._version)
         await self._send(_FIRST_DATABASE)
         with watches.watcher():
-            async for update in watches.follow("", since):
-                await self._send(b"".join([_command(key, row) for key, row in update.changes]) or _PING)
+            for commands in self._translator.postponed():
+                await self._send(commands)
+            async for update in watches.follow("", since, with_patches=True):
+                for commands in self._translator.translate(update.changes):
+                    await self._send(commands or _PING)
 
     async def _send(self, data: bytes) -> None:
         """Send `data`, yield to other clients, and wait until the replica has read enough."""
@@ -105,38 +101,3 @@ class PsyncReplica:
         self._client.write(data)
         await asyncio.sleep(0)
         await self.may_send.wait()
-
-
-def _rdb_chunks(rows: TableSnapshot) -> Iterator[bytes]:
-    """Encode the rows as chunks of the RDB file."""
-    parts: list[bytes] = []
-    size_bytes = 0
-    for key, row in rows.drain():
-        raw_key = key.encode()
-        if row.expires_ms:
-            parts += (_EXPIRES_MS, row.expires_ms.to_bytes(8, "little"))
-        parts += (_STRING, _length(raw_key), raw_key, _length(row.value), row.value)
-        size_bytes += len(raw_key) + len(row.value) + 3
-        if size_bytes > CHUNK_BYTES:
-            yield b"".join(parts)
-            parts.clear()
-            size_bytes = 0
-    yield b"".join(parts)
-
-
-def _length(raw: bytes) -> bytes:
-    """The length of a string, in as few bytes as the format allows."""
-    size = len(raw)
-    if size < 1 << 6:
-        return bytes((size,))
-    if size < 1 << 14:
-        return (size | 1 << 14).to_bytes(2)
-    return b"\x80" + size.to_bytes(4)
-
-
-def _command(key: str, row: Row) -> bytes:
-    """The command that replicates this row."""
-    if row.deleted:
-        return array([bulk(b"DEL"), bulk(key.encode())])
-    until = [bulk(b"PXAT"), bulk(b"%d" % row.expires_ms)] if row.expires_ms else []
-    return array([bulk(b"SET"), bulk(key.encode()), bulk(row.value), *until])

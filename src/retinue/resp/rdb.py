@@ -1,0 +1,187 @@
+"""The RDB file of a full sync, in format 9: that of Redis 5, which every later server reads."""
+
+from __future__ import annotations
+
+import logging
+import struct
+from collections.abc import Callable, Iterable, Iterator
+from itertools import islice, starmap
+from typing import Any
+
+from retinue.core.collection import (
+    CONTAINER_BYTES,
+    HASH,
+    LIST,
+    POP_RECEIPTS_KEY,
+    SET,
+    STREAM,
+    ZSET,
+    Collection,
+    element_bytes,
+)
+from retinue.core.entries import CollectionRow, Row
+from retinue.core.streams import decode_words
+from retinue.resp.translation import Translator
+
+log = logging.getLogger(__name__)
+
+HEAD = b"REDIS0009"
+END = b"\xff" + bytes(8)  # without a checksum
+
+CHUNK_BYTES = 64 << 10
+"""The data in one chunk of the file. An element counts with its memory, so a chunk has at most about 650."""
+
+LISTPACK_BYTES = 16 << 10
+"""The memory of the entries that share a node of a stream: at most about 100, as in Redis."""
+
+_DISPUTED_LENGTHS = ((1 << 14) - 6, (1 << 21) - 6)
+"""Valkey 9.1 and Redis 7 lay out a listpack's strings of these lengths differently, and cannot read each other's."""
+
+_EXPIRES_MS = b"\xfc"
+_STRING = b"\x00"
+_TYPES = {LIST: b"\x01", SET: b"\x02", HASH: b"\x04", ZSET: b"\x05", STREAM: b"\x0f"}
+
+_pack_score = struct.Struct("<d").pack
+_unpack_id = struct.Struct(">QQ").unpack
+
+_Page = list[tuple[Any, Any]]
+_Parts = Iterator[tuple[bytes, int]]
+"""Parts of the file, each with what it counts towards `CHUNK_BYTES`."""
+
+_ELEMENTS: dict[int, Callable[[Any, Any], bytes]] = {
+    HASH: lambda field, value: _string(field) + _string(value),
+    SET: lambda member, _: _string(member),
+    ZSET: lambda member, score: _string(member) + _pack_score(score),
+    LIST: lambda _, value: _string(value),
+}
+
+
+def rdb_chunks(rows: Iterable[tuple[str, Row]], translator: Translator | None) -> Iterator[bytes]:
+    """What stands between `HEAD` and `END`, in chunks that each take a few milliseconds to make; some are empty.
+
+    `translator` is that of the commands that will follow, if any do.
+    """
+    parts: list[bytes] = []
+    held = 0
+    for part, size_bytes in _parts(rows, translator):
+        parts.append(part)
+        held += size_bytes
+        if held > CHUNK_BYTES:
+            yield b"".join(parts)
+            parts.clear()
+            held = 0
+    yield b"".join(parts)
+
+
+def _parts(rows: Iterable[tuple[str, Row]], translator: Translator | None) -> _Parts:
+    for key, row in rows:
+        if not isinstance(row, CollectionRow):
+            part = b"".join((_head(key, _STRING, row.expires_ms), _length(len(row.value)), row.value))
+            yield part, len(part)
+        elif key != POP_RECEIPTS_KEY:
+            encode = _stream if row.encoding == STREAM else _collection
+            parts = encode(key, row.collection.detached(), row.expires_ms, translator)
+            del row  # It would keep all later changes in memory, for as long as the replica takes.
+            yield from parts
+
+
+def _head(key: str, type_: bytes, expires_ms: int) -> bytes:
+    return (_EXPIRES_MS + expires_ms.to_bytes(8, "little") if expires_ms else b"") + type_ + _string(key.encode())
+
+
+def _collection(key: str, collection: Collection, expires_ms: int, translator: Translator | None) -> _Parts:
+    type_ = collection.type
+    yield _head(key, _TYPES[type_], expires_ms) + _length(collection.count), len(key) + CONTAINER_BYTES
+    for page, size_bytes in _pages(type_, collection.elements(), CHUNK_BYTES):
+        if type_ == LIST and translator is not None:
+            translator.add_positions(key, [position for position, _ in page])
+        yield b"".join(starmap(_ELEMENTS[type_], page)), size_bytes
+
+
+def _pages(type_: int, elements: Iterable[tuple[Any, Any]], size_bytes: int) -> Iterator[tuple[_Page, int]]:
+    """The elements in pages of about this size, each with its own."""
+    page: _Page = []
+    held = 0
+    for element in elements:
+        page.append(element)
+        held += element_bytes(type_, *element)
+        if held >= size_bytes:
+            yield page, held
+            page, held = [], 0
+    if page:
+        yield page, held
+
+
+def _length(number: int) -> bytes:
+    """A number, in as few bytes as the format allows."""
+    if number < 1 << 6:
+        return bytes((number,))
+    if number < 1 << 14:
+        return (number | 1 << 14).to_bytes(2)
+    return b"\x80" + number.to_bytes(4) if number < 1 << 32 else b"\x81" + number.to_bytes(8)
+
+
+def _string(raw: bytes) -> bytes:
+    return _length(len(raw)) + raw
+
+
+# --- streams ---
+
+
+def _stream(key: str, stream: Collection, expires_ms: int, translator: Translator | None) -> _Parts:
+    """The number of nodes, which takes a pass of its own; the nodes; the length, the last id, and no groups."""
+
+    def nodes() -> Iterator[tuple[_Page, int]]:
+        return _pages(STREAM, islice(stream.elements(), 1, None), LISTPACK_BYTES)
+
+    count, is_portable = 0, True
+    for entries, size_bytes in nodes():
+        count += 1
+        is_portable &= all(_is_portable(words) for _, words in entries)
+        yield b"", size_bytes
+    if not is_portable:
+        if translator is not None:
+            translator.postpone(key, stream, expires_ms)
+            return
+        log.warning("The RDB file needs Valkey 9.1 or newer, because of the length of a value in the stream %r.", key)
+    yield _head(key, _TYPES[STREAM], expires_ms) + _length(count), len(key) + CONTAINER_BYTES
+    for entries, size_bytes in nodes():
+        yield _string(entries[0][0]) + _string(_listpack(entries)), size_bytes
+    _, last_id = next(iter(stream.elements()))
+    yield b"".join(map(_length, (stream.count - 1, *_unpack_id(last_id), 0))), 0
+
+
+def _is_portable(words: bytes) -> bool:
+    return len(words) < _DISPUTED_LENGTHS[0] or all(len(word) not in _DISPUTED_LENGTHS for word in decode_words(words))
+
+
+def _listpack(entries: _Page) -> bytes:
+    """A node: a master entry without fields, and the entries with their ids relative to the first."""
+    first_ms, first_sequence = _unpack_id(entries[0][0])
+    items = [_integer(len(entries)), *[_integer(0)] * 3]  # none deleted, no fields, the end of the master entry
+    for id_, encoded in entries:
+        (ms, sequence), words = _unpack_id(id_), decode_words(encoded)
+        items += map(_integer, (0, ms - first_ms, sequence - first_sequence, len(words) // 2))  # 0: no flags
+        items += map(_word, words)
+        items.append(_integer(len(words) + 4))  # the items to step back over
+    body = b"".join(items)
+    return struct.pack("<IH", len(body) + 7, min(len(items), 0xFFFF)) + body + b"\xff"
+
+
+def _integer(number: int) -> bytes:
+    """An item of a listpack: its encoding, its content, and the length of both."""
+    if 0 <= number < 1 << 7:
+        return bytes((number, 1))
+    if 0 <= number < 1 << 15:
+        return b"\xf1%b\x03" % number.to_bytes(2, "little")
+    return b"\xf4%b\x09" % (number % (1 << 64)).to_bytes(8, "little")
+
+
+def _word(word: bytes) -> bytes:
+    size = len(word)
+    if size < 1 << 6:
+        return b"%c%b%c" % (0x80 | size, word, size + 1)
+    item = ((0xE000 | size).to_bytes(2) if size < 1 << 12 else b"\xf0" + size.to_bytes(4, "little")) + word
+    size = len(item)
+    more = (size.bit_length() - 1) // 7  # Seven bits a byte, and a flag in all but the first.
+    return item + bytes([size >> 7 * more, *[size >> 7 * place & 127 | 128 for place in reversed(range(more))]])

@@ -1,0 +1,181 @@
+"""Committed changes as the commands that make a Redis or Valkey replica follow them.
+
+A patch has only the outcome of its commands, and may name fields that the replica never had. A list's patch names
+positions, which Redis lacks. So the positions of each list, as the replica has it, are kept here to find the indexes.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain, islice
+from typing import Any
+
+from sortedcontainers import SortedList
+
+from retinue.core.collection import HASH, LIST, SET, STREAM, ZSET, Changes, Collection, decode_patch
+from retinue.core.containers import SMALL_ELEMENTS, garbage
+from retinue.core.entries import Row
+from retinue.core.streams import LAST_ID, decode_words, id_text
+from retinue.resp.replies import array, bulk
+
+POSTPONED_BYTES = 64 << 10
+STEP_COMMANDS = 500
+
+# LINSERT finds its place by a value, and only the replica knows the values. Arguments: an index, the element to insert
+# before it, and the marker.
+_INSERT = b"""local list, index, marker = KEYS[1], ARGV[1], ARGV[3]
+local following = redis.call('LINDEX', list, index)
+redis.call('LSET', list, index, marker)
+redis.call('LINSERT', list, 'AFTER', marker, following)
+redis.call('LSET', list, index, ARGV[2])"""
+
+_ADD = {HASH: b"HSET", SET: b"SADD", ZSET: b"ZADD"}
+_REMOVE = {HASH: b"HDEL", SET: b"SREM", ZSET: b"ZREM"}
+
+
+def command(*words: bytes) -> bytes:
+    """A command as a client sends it."""
+    return array([bulk(word) for word in words])
+
+
+class Translator:
+    """Translates for one replica."""
+
+    def __init__(self) -> None:
+        self._positions: defaultdict[str, Any] = defaultdict(SortedList)
+        self._marker = secrets.token_hex(20).encode()
+        """Stands in for an element within a transaction. No element has this value."""
+        self._postponed: list[tuple[str, Collection, int]] = []
+
+    def add_positions(self, key: str, positions: list[int]) -> None:
+        """The replica's list has these positions, as the RDB file gave it."""
+        self._positions[key].update(positions)
+
+    def postpone(self, key: str, stream: Collection, expires_ms: int) -> None:
+        """The RDB file lacks this stream."""
+        self._postponed.append((key, stream, expires_ms))
+
+    def postponed(self) -> Iterator[bytes]:
+        """The commands that make those streams, a part at a time. They precede all changes."""
+        while self._postponed:
+            key, stream, expires_ms = self._postponed.pop()
+            raw_key, last_id = key.encode(), None
+            for chunk in stream.chunks(POSTPONED_BYTES):
+                entries: Changes = decode_patch(chunk)[1]
+                last_id = entries.pop(LAST_ID, last_id)
+                yield b"".join(_change_stream(raw_key, entries, is_fresh=False))
+            yield b"".join([*_change_stream(raw_key, {LAST_ID: last_id}, is_fresh=False), _ttl(raw_key, expires_ms)])
+
+    def release(self) -> None:
+        """The replica is gone: have the positions freed in steps."""
+        garbage.extend([each for each in self._positions.values() if len(each) > SMALL_ELEMENTS])
+        garbage.append(self._positions)
+
+    def translate(self, changes: Sequence[tuple[str, Row]]) -> Iterator[bytes]:
+        """The commands for the changes of a `WatchUpdate`, in one or more parts; with a patch, a transaction."""
+        if all(row.encoding < HASH for _, row in changes):
+            yield b"".join([self._string(key, row) for key, row in changes])
+            return
+        commands = self._transaction(changes)
+        while part := b"".join(islice(commands, STEP_COMMANDS)):
+            yield part
+
+    def _transaction(self, changes: Sequence[tuple[str, Row]]) -> Iterator[bytes]:
+        yield command(b"MULTI")
+        for key, row in changes:
+            yield from [self._string(key, row)] if row.encoding < HASH else self._patch(key, row)
+        yield command(b"EXEC")
+
+    def _string(self, key: str, row: Row) -> bytes:
+        self._positions.pop(key, None)
+        if row.deleted:
+            return command(b"DEL", key.encode())
+        return command(b"SET", key.encode(), row.value, *((b"PXAT", b"%d" % row.expires_ms) if row.expires_ms else ()))
+
+    def _patch(self, key: str, row: Row) -> Iterator[bytes]:
+        raw_key, (is_fresh, changes) = key.encode(), decode_patch(row.value)
+        if is_fresh:
+            self._positions.pop(key, None)
+            yield command(b"DEL", raw_key)
+        if row.encoding == LIST:
+            yield from self._change_list(raw_key, self._positions[key], changes)
+        elif row.encoding == STREAM:
+            yield from _change_stream(raw_key, changes, is_fresh=is_fresh)
+        else:
+            yield from _change_map(raw_key, row.encoding, changes)
+        # Always, because a collection that was empty for a moment has lost its TTL.
+        yield _ttl(raw_key, row.expires_ms)
+
+    def _change_list(self, key: bytes, positions: Any, changes: Changes) -> Iterator[bytes]:
+        ordered = sorted(changes)
+        yield from self._remove(key, positions, [at for at in ordered if changes[at] is None and at in positions])
+        written = [at for at in ordered if changes[at] is not None]
+        left = [at for at in written if at < positions[0]] if positions else []
+        last = positions[-1] if positions else None
+        right = [at for at in written if last is None or at > last]
+        for at in written[len(left) : len(written) - len(right)]:
+            index = b"%d" % positions.bisect_left(at)
+            if at in positions:
+                yield command(b"LSET", key, index, changes[at])
+            else:
+                yield command(b"EVAL", _INSERT, b"1", key, index, changes[at], self._marker)
+                positions.add(at)
+        if left:
+            yield command(b"LPUSH", key, *[changes[at] for at in reversed(left)])
+        if right:
+            yield command(b"RPUSH", key, *[changes[at] for at in right])
+        positions.update(left + right)
+
+    def _remove(self, key: bytes, positions: Any, removed: list[int]) -> Iterator[bytes]:
+        """Remove these positions of a list, which are in order."""
+        left = _common_length(removed, positions)
+        right = _common_length(reversed(removed[left:]), reversed(positions))
+        if left or right:
+            yield command(b"LTRIM", key, b"%d" % left, b"%d" % (-1 - right))
+            del positions[:left]
+            del positions[len(positions) - right :]
+        if inner := removed[left : len(removed) - right]:
+            is_near_end = positions.bisect_left(inner[0]) > len(positions) // 2  # Then the replica searches from there.
+            for at in reversed(inner):
+                yield command(b"LSET", key, b"%d" % (index := positions.bisect_left(at)), self._marker)
+                del positions[index]
+            yield command(b"LREM", key, b"%d" % (-len(inner) if is_near_end else len(inner)), self._marker)
+
+
+def _ttl(key: bytes, expires_ms: int) -> bytes:
+    return command(b"PEXPIREAT", key, b"%d" % expires_ms) if expires_ms else command(b"PERSIST", key)
+
+
+def _common_length(first: Iterable[int], second: Iterable[int]) -> int:
+    """The length of the beginning that both have."""
+    length = 0
+    for one, other in zip(first, second, strict=False):
+        if one != other:
+            break
+        length += 1
+    return length
+
+
+def _change_map(key: bytes, type_: int, changes: Changes) -> Iterator[bytes]:
+    if removed := [field for field, value in changes.items() if value is None]:
+        yield command(_REMOVE[type_], key, *removed)
+    written: list[tuple[Any, ...]] = [element for element in changes.items() if element[1] is not None]
+    if type_ != HASH:
+        written = [(field,) if type_ == SET else (b"%r" % score, field) for field, score in written]
+    if written:
+        yield command(_ADD[type_], key, *chain.from_iterable(written))
+
+
+def _change_stream(key: bytes, changes: Changes, *, is_fresh: bool) -> Iterator[bytes]:
+    last_id = changes.pop(LAST_ID, None)
+    if removed := [id_text(id_) for id_, words in changes.items() if words is None]:
+        yield command(b"XDEL", key, *removed)
+    added = sorted([id_ for id_, words in changes.items() if words is not None])
+    for id_ in added:
+        yield command(b"XADD", key, id_text(id_), *decode_words(changes[id_]))
+    if is_fresh and not added:  # This is how Redis itself writes an empty stream.
+        yield command(b"XADD", key, b"MAXLEN", b"0", b"0-1", b"x", b"y")
+    if last_id is not None and [last_id] != added[-1:]:
+        yield command(b"XSETID", key, id_text(last_id))
