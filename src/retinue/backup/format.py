@@ -1,4 +1,4 @@
-"""The backup format: JSON lines with a header, one record for each key, and a trailer with a checksum.
+"""The backup format: JSON lines with a header, records of the keys, and a trailer with a checksum.
 
 docs/backup.md specifies it. Every later release must read what an earlier one wrote.
 """
@@ -6,17 +6,22 @@ docs/backup.md specifies it. Every later release must read what an earlier one w
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable
-from typing import Annotated
+from collections.abc import Iterable, Iterator
+from itertools import chain
+from typing import Annotated, Any
 
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from retinue.core.entries import Encoding, Number, Row, Timestamp
+from retinue.backup.chunks import decode_chunk, encode_chunks
+from retinue.core.collection import HASH, POP_RECEIPTS_KEY, STREAM, TYPE_NAMES, Collection, encode_patch
+from retinue.core.entries import CollectionRow, Encoding, Number, Row, Timestamp
 from retinue.errors import RetinueError
 
 FORMAT = "retinue-backup"
 FORMAT_VERSION = 1
+COLLECTIONS_VERSION = 2
+"""Adds `ChunkRecord`. It is written only if there are collections, so that earlier releases read all other backups."""
 
 _JSON, _RAW = int(Encoding.JSON), int(Encoding.RAW)
 _encode_lines = msgspec.json.Encoder().encode_lines
@@ -69,6 +74,39 @@ class KeyRecord(msgspec.Struct, omit_defaults=True, gc=False):
         raise ValueError(f"key {self.key!r} needs exactly one of text, json and base64")
 
 
+class ChunkRecord(msgspec.Struct, omit_defaults=True, kw_only=True):
+    """A part of a collection. The records of one key follow each other."""
+
+    key: Annotated[str, msgspec.Meta(min_length=1)]
+    version: Number
+    type: str
+    count: Number
+    """The elements of the whole collection."""
+    offset: Number = 0
+    """The elements in its earlier records."""
+    last_id: str = ""
+    expires_ms: Timestamp = 0
+    elements: list[Any]
+
+    @property
+    def end(self) -> int:
+        """The offset of the next record."""
+        return self.offset + len(self.elements)
+
+    def follows(self, before: ChunkRecord) -> bool:
+        """Whether this is the next record of the same collection."""
+        return self == msgspec.structs.replace(before, offset=before.end, elements=self.elements)
+
+    def stored(self) -> tuple[bytes, int]:
+        """The chunk as a patch, and its type. Raises `ValueError` and `msgspec.MsgspecError` unless it is valid."""
+        if self.type not in TYPE_NAMES[HASH:] or self.key == POP_RECEIPTS_KEY:
+            raise ValueError(f"key {self.key!r} cannot have the type {self.type!r}")
+        type_ = TYPE_NAMES.index(self.type)
+        if self.end > self.count or not (self.elements or (type_ == STREAM and not self.count)):
+            raise ValueError(f"key {self.key!r} has no elements, or more than its count")
+        return encode_patch((not self.offset, decode_chunk(type_, self.elements, self.offset, self.last_id))), type_
+
+
 class Trailer(msgspec.Struct, frozen=True):
     """The last line."""
 
@@ -78,21 +116,33 @@ class Trailer(msgspec.Struct, frozen=True):
 
 
 class Encoder:
-    """Encodes one backup: call `header`, then `records` any number of times, then `trailer`."""
+    """Encodes one backup: call `header`, then `records` or `parts` any number of times, then `trailer`."""
 
     def __init__(self) -> None:
         self._digest = hashlib.sha256()
         self._keys = 0
 
-    def header(self, cluster_id: str, version: int, taken_ms: int, node: str, label: str = "") -> bytes:
+    def header(
+        self, cluster_id: str, version: int, taken_ms: int, node: str, label: str = "", *, has_collections: bool = False
+    ) -> bytes:
         """The first line."""
-        return self._lines([Header(FORMAT, FORMAT_VERSION, cluster_id, version, taken_ms, node, label or UNSET)])
+        format_version = COLLECTIONS_VERSION if has_collections else FORMAT_VERSION
+        return self._lines([Header(FORMAT, format_version, cluster_id, version, taken_ms, node, label or UNSET)])
 
     def records(self, rows: Iterable[tuple[str, Row]]) -> bytes:
-        """A line for each row."""
-        records = [_record(key, row) for key, row in rows]
-        self._keys += len(records)
-        return self._lines(records)
+        """The lines of these rows."""
+        return b"".join(self.parts(rows))
+
+    def parts(self, rows: Iterable[tuple[str, Row]]) -> Iterator[bytes]:
+        """The same in parts: all strings, then each chunk when it is needed. No row is kept meanwhile."""
+        strings, collections = [], []
+        for key, row in rows:
+            if isinstance(row, CollectionRow):
+                collections.append(_chunk_records(key, row.version, row.expires_ms, row.collection.detached()))
+            else:
+                strings.append(_record(key, row))
+        self._keys += len(strings) + len(collections)
+        return chain([self._lines(strings)], (self._lines([record]) for each in collections for record in each))
 
     def trailer(self) -> bytes:
         """The last line."""
@@ -102,6 +152,16 @@ class Encoder:
         lines = _encode_lines(items)
         self._digest.update(lines)
         return lines
+
+
+def _chunk_records(key: str, version: int, expires_ms: int, collection: Collection) -> Iterator[ChunkRecord]:
+    count = collection.count - (collection.type == STREAM)  # Its last id is no element.
+    record = ChunkRecord(
+        key=key, version=version, type=TYPE_NAMES[collection.type], count=count, expires_ms=expires_ms, elements=[]
+    )
+    for elements, last_id in encode_chunks(collection):
+        record = msgspec.structs.replace(record, offset=record.end, last_id=last_id, elements=elements)
+        yield record
 
 
 def _record(key: str, row: Row) -> KeyRecord:

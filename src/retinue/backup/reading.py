@@ -19,8 +19,18 @@ from pathlib import Path
 from typing import TextIO
 
 import msgspec
+from msgspec import UNSET
 
-from retinue.backup.format import FORMAT, FORMAT_VERSION, BackupError, Header, KeyRecord, Trailer
+from retinue.backup.format import (
+    COLLECTIONS_VERSION,
+    FORMAT,
+    FORMAT_VERSION,
+    BackupError,
+    ChunkRecord,
+    Header,
+    KeyRecord,
+    Trailer,
+)
 from retinue.core.entries import Row
 from retinue.settings import MIB, VALUE_BYTES_MAX
 from retinue.text_files import encoding_of
@@ -50,6 +60,7 @@ _OTHER_FORMATS = {
 }
 
 _decode_record = msgspec.json.Decoder(KeyRecord).decode
+_decode_chunk = msgspec.json.Decoder(ChunkRecord).decode
 
 
 class Summary(msgspec.Struct, frozen=True):
@@ -66,18 +77,26 @@ class Reader:
         self._name, self._text, self._fraction = name, text, fraction
         self._digest = hashlib.sha256()
         self._line = 0
+        self._line_characters = _LINE_CHARACTERS
+        self._unfinished: ChunkRecord | None = None
+        """The last record, if its collection has more."""
         self.keys = 0
         with self._explaining():
             self.header = self._read_header()
+        if self.header.format_version == COLLECTIONS_VERSION:
+            self._line_characters *= 2  # An element has a field and a value.
 
     def rows(self, version: int = 0, progress: OnProgress | None = None) -> Iterator[tuple[str, Row]]:
-        """Each key with its row, which gets this `version`. Raises `BackupError`."""
+        """Each key with its row, which gets this `version`; a collection has a row for each chunk.
+
+        Raises `BackupError`.
+        """
         with self._explaining():
             while text := self._read_line():
                 if not (line := text.strip().encode()):
                     continue
                 try:
-                    record = _decode_record(line)
+                    record = self._decode(line)
                 except msgspec.MsgspecError:
                     if self._is_trailer(line):
                         return
@@ -85,8 +104,8 @@ class Reader:
                         break
                     raise
                 self._digest.update(line + b"\n")
-                self.keys += 1
-                if progress is not None and self.keys % _PROGRESS_KEYS == 0:
+                is_continued = self._count(record)
+                if progress is not None and (is_continued or self.keys % _PROGRESS_KEYS == 0):
                     progress(self.keys, self._fraction())
                 yield record.key, Row(version, 0, *record.stored(), record.expires_ms)
             raise EOFError
@@ -97,15 +116,37 @@ class Reader:
             pass
         return Summary(self.header, self.keys)
 
+    def _decode(self, line: bytes) -> KeyRecord | ChunkRecord:
+        record = _decode_record(line)
+        if self.header.format_version == COLLECTIONS_VERSION and record.text is record.json is record.base64 is UNSET:
+            return _decode_chunk(line)
+        return record
+
+    def _count(self, record: KeyRecord | ChunkRecord) -> bool:
+        """Count a record's key, unless it continues a collection: then return true. Raises `ValueError` at a gap."""
+        chunk = record if isinstance(record, ChunkRecord) else None
+        is_continued = chunk is not None and self._unfinished is not None and chunk.follows(self._unfinished)
+        if not is_continued:
+            self._check_finished()
+            if chunk is not None and chunk.offset:
+                raise ValueError(f"key {chunk.key!r} lacks the elements before {chunk.offset}")
+            self.keys += 1
+        self._unfinished = chunk if chunk is not None and chunk.end < chunk.count else None
+        return is_continued
+
+    def _check_finished(self) -> None:
+        if (last := self._unfinished) is not None:
+            raise ValueError(f"key {last.key!r} ends after {last.end} of its {last.count} elements")
+
     def _read_line(self) -> str:
         """The next line; empty at the end. Raises `ValueError` before a line that is none fills the memory."""
         self._line += 1
-        chunks = [self._text.readline(MIB)]
-        while len(chunks[-1]) == MIB and chunks[-1][-1] not in "\n\0" and len(chunks) * MIB <= _LINE_CHARACTERS:
+        chunks, limit = [self._text.readline(MIB)], self._line_characters
+        while len(chunks[-1]) == MIB and chunks[-1][-1] not in "\n\0" and len(chunks) * MIB <= limit:
             chunks.append(self._text.readline(MIB))
         if chunks[-1].endswith("\0"):
             raise ValueError("zero bytes, as an interrupted download leaves them")
-        if len(chunks) * MIB > _LINE_CHARACTERS:
+        if len(chunks) * MIB > limit:
             raise ValueError("it is longer than any key and value")
         return "".join(chunks)
 
@@ -121,10 +162,13 @@ class Reader:
             fields = msgspec.json.decode(line)
         if not isinstance(fields, dict) or fields.get("format") != FORMAT:
             raise _no_header(self._name)
-        if isinstance(found := fields.get("format_version"), int) and found != FORMAT_VERSION:
+        if (
+            isinstance(found := fields.get("format_version"), int)
+            and not FORMAT_VERSION <= found <= COLLECTIONS_VERSION
+        ):
             raise BackupError(
-                f"{self._name} has backup format {found}, and this release reads format {FORMAT_VERSION}: use the "
-                "release that wrote it, or a later one."
+                f"{self._name} has backup format {found}, and this release reads formats {FORMAT_VERSION} and "
+                f"{COLLECTIONS_VERSION}: use the release that wrote it, or a later one."
             )
         self._digest.update(line + b"\n")
         return msgspec.convert(fields, Header)
@@ -135,6 +179,7 @@ class Reader:
             trailer = msgspec.json.decode(line, type=Trailer)
         except msgspec.MsgspecError:
             return False
+        self._check_finished()
         if trailer.keys != self.keys:
             raise self._damaged(f"it has {self.keys} keys, and its last line says {trailer.keys}")
         if trailer.sha256 != self._digest.hexdigest():

@@ -101,11 +101,13 @@ def _fill(
 
     def alive_rows() -> Iterator[tuple[str, Row]]:
         nonlocal expired
+        counted = 0
         for key, row in reader.rows(base, progress):
             if 0 < row.expires_ms <= now_ms:
-                expired += 1
+                expired += reader.keys - counted  # 0 for a further chunk
             else:
                 yield key, row
+            counted = reader.keys
 
     seed(store, cluster_id, Configuration(write_quorum), alive_rows(), {}, name=name, nodes=nodes)
     return Restored(reader.header, reader.keys - expired, expired, cluster_id, base)

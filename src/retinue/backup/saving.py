@@ -167,7 +167,7 @@ def _write(chunks: Iterable[bytes], opened: IO[bytes], progress: OnProgress | No
         for chunk in chunks:
             sink.write(chunk)
             if progress is not None:
-                lines += chunk.count(b"\n")
+                lines += chunk.count(b"\n") - chunk.count(b',"offset":')  # Such a line continues a key.
                 progress(max(0, lines - 1), None)
 
 

@@ -11,6 +11,7 @@ from starlette.responses import Response, StreamingResponse
 from retinue.backup.format import Encoder
 from retinue.client.exchange import JSON_LINES
 from retinue.client.session import version_of
+from retinue.core.collection import HASH
 from retinue.core.table import TableReplaced
 from retinue.http.responses import streamed
 from retinue.http.schemas import BackupQuery
@@ -38,10 +39,13 @@ async def backup(request: NodeRequest) -> Response:
 
 
 async def _chunks(request: NodeRequest, state: BackupState) -> AsyncGenerator[bytes, None]:
-    node, connection, encoder, rows = request.node, request.connection, Encoder(), state.rows.drain()
-    yield encoder.header(state.cluster_id, state.version, state.taken_ms, node.name, node.label_of(node.name))
+    node, connection, encoder = request.node, request.connection, Encoder()
+    parts, label = _parts(encoder, state), node.label_of(node.name)
+    yield encoder.header(
+        state.cluster_id, state.version, state.taken_ms, node.name, label, has_collections=state.has_collections
+    )
     try:
-        while not connection.is_closing and (chunk := await node.jobs.run(_encode_chunk(encoder, state, rows))):
+        while not connection.is_closing and (chunk := await node.jobs.run(_next_chunk(parts))):
             yield chunk
     except TableReplaced:
         log.warning("A backup was aborted, because this node installed a snapshot: take it again.")
@@ -52,13 +56,28 @@ async def _chunks(request: NodeRequest, state: BackupState) -> AsyncGenerator[by
         await node.backups.record(state)
 
 
-def _encode_chunk(
-    encoder: Encoder, state: BackupState, rows: Iterator[tuple[str, Row]]
-) -> Generator[None, None, bytes]:
+def _parts(encoder: Encoder, state: BackupState) -> Iterator[bytes]:
+    """The records, in parts that each take one step of a job."""
+    rows = state.rows.drain()
+    while page := next_page(_up_to_collection(rows), STEP_ROWS):
+        parts = encoder.parts(item for item in page if state.is_alive(*item))
+        del page  # A collection's row would keep all later changes in memory, for as long as the client takes.
+        yield from parts
+
+
+def _up_to_collection(rows: Iterator[tuple[str, Row]]) -> Iterator[tuple[str, Row]]:
+    """The next rows, up to and including the first collection: a step must not copy several."""
+    for item in rows:
+        yield item
+        if item[1].encoding >= HASH:
+            return
+
+
+def _next_chunk(parts: Iterator[bytes]) -> Generator[None, None, bytes]:
     """The job that encodes the next chunk; an empty one after the last row."""
-    parts, size_bytes = [], 0
-    while size_bytes < CHUNK_BYTES and (page := next_page(rows, STEP_ROWS)):
-        parts.append(encoder.records(item for item in page if state.is_alive(*item)))
-        size_bytes += len(parts[-1])
+    taken, size_bytes = [], 0
+    while size_bytes < CHUNK_BYTES and (part := next(parts, None)) is not None:
+        taken.append(part)
+        size_bytes += len(part)
         yield
-    return b"".join(parts)
+    return b"".join(taken)

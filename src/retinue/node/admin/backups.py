@@ -7,6 +7,7 @@ import logging
 from collections.abc import Callable
 from typing import NamedTuple
 
+from retinue.core.collection import POP_RECEIPTS_KEY
 from retinue.core.entries import Row
 from retinue.core.origin import base_version
 from retinue.core.table import TableSnapshot
@@ -32,6 +33,7 @@ class BackupState(NamedTuple):
     rows: TableSnapshot
     is_alive: Callable[[str, Row], bool]
     """Whether a row had not expired at `taken_ms`."""
+    has_collections: bool = False
 
 
 class Backups:
@@ -63,8 +65,11 @@ class Backups:
             raise NotServing("This node has not received the cluster's data yet: use another node, or try again.")
         if min_version and replica.quarantined:
             raise NotServing("This node's history differs from the leader's: use another node.")
-        rows = replica.log.rows.snapshot()
-        state = BackupState(replica.cluster_id, replica.log.trusted, now_ms(), rows, alive_now(replica))
+        table = replica.log.rows
+        rows, has_collections = table.snapshot(), table.collection_count > (POP_RECEIPTS_KEY in table)
+        state = BackupState(
+            replica.cluster_id, replica.log.trusted, now_ms(), rows, alive_now(replica), has_collections
+        )
         if driver.is_syncing():
             await driver.synced()
         return state
