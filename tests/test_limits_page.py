@@ -9,10 +9,10 @@ import pytest
 from retinue.cli.local import MAX_FOLLOWERS
 from retinue.core.replica import Limits
 from retinue.core.table import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
-from retinue.http import admin, connection, forwarding, schemas, values
+from retinue.http import admin, collections, connection, forwarding, schemas, values
 from retinue.live import feed
 from retinue.node.writes.commands import LISTED_KEYS
-from retinue.resp import keys, parser, psync, pubsub, replies, script_budget, scripts, server
+from retinue.resp import draft, edits, keys, parser, psync, pubsub, replies, script_budget, scripts, server
 from retinue.resp.commands import keyspace
 from retinue.settings import DEFINITIONS, KEY_LIMIT_BYTES, MIB, TIMEOUT_LIMIT_MS, Settings
 from tests.resp.serving import Raw, encoded
@@ -47,6 +47,10 @@ def test_the_other_values_are_those_of_the_source():
         "key,": KEY_LIMIT_BYTES,
         "nesting": values.DEPTH_LIMIT,
         "Redis request": DEFAULTS.value_limit_bytes + DEFAULTS.batch_limit_bytes,
+        "elements of": edits.MAX_ELEMENTS,
+        "elements that a command": draft.MAX_CHANGES,
+        "elements that a write": edits.MAX_VISITS,
+        "collection in": collections.READ_LIMIT_ELEMENTS,
         "inline": parser.INLINE_LIMIT_BYTES,
         "request before": parser.UNAUTHENTICATED_ARGUMENTS_MAX,
         "request line": connection.HEADER_LIMIT_BYTES,

@@ -163,6 +163,9 @@ def test_a_receipt_is_no_key_and_goes_at_the_next_blocking_pop(lone, connect):
     assert has_receipts(served)
     assert [conn("DBSIZE"), conn("KEYS", "*"), conn("RANDOMKEY")] == [b":0", b"*0", b"$-1"]
     assert conn("EXISTS", POP_RECEIPTS_KEY) == b":0"
+    for name, *words in [("SET", "x"), ("HSET", "f", "v"), ("MSET", "x")]:
+        assert b"reserved" in conn(name, POP_RECEIPTS_KEY, *words)
+    assert (conn("DEL", POP_RECEIPTS_KEY), has_receipts(served)) == (b":0", True)
     assert conn("BLPOP", "q", 0.001) == b"*-1"
     wait_until(lambda: not has_receipts(served))
     assert elements(served) == []

@@ -47,9 +47,13 @@ LOADING_SNAPSHOT = "LOADING this node is loading a snapshot: use another node, o
 # As long as the longest key. Compiling a longer pattern would block other clients for too long.
 PATTERN_LIMIT_BYTES = KEY_LIMIT_BYTES
 
+_RESERVED_KEY = POP_RECEIPTS_KEY.encode()
+
 
 def key_of(raw: bytes) -> str:
     """Decode a key that may get a value. Raises `CommandError` for an invalid one."""
+    if raw == _RESERVED_KEY:
+        raise CommandError("ERR this key is reserved for pop receipts: use another one")
     try:
         if 0 < len(raw) <= KEY_LIMIT_BYTES:
             return raw.decode()
