@@ -7,6 +7,8 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
+from retinue import cli
+from retinue.backup.restoring import restore_into
 from retinue.core.entries import COLLECTIONS_FLAG, Kind
 from retinue.links.handshake import PROTOCOLS, Protocols
 from tests.node.admin.test_requests import nodes, three  # noqa: F401
@@ -194,3 +196,19 @@ def test_it_waits_for_another_change_and_both_last(three):
     three.start(3)
     assert three.change("POST", "/members", {"url": three.url(3)}).status == 200
     wait_until(lambda: three.node(3).replica.trusted_configuration.metadata == change(COLLECTIONS_FLAG))
+
+
+@pytest.mark.parametrize("has_collection", [True, False])
+def test_a_restored_cluster_has_it_if_the_backup_has_a_collection(host, nodes, tmp_path, has_collection):
+    source, file = lone_leader(host, resp=True), tmp_path / "backup.jsonl.gz"
+    assert hset(source.node) == 1
+    if not has_collection:
+        assert source("DELETE", "/kv/h").status == 200
+    assert cli.main(["backup", str(file), "--url", f"http://127.0.0.1:{source.http.port}"]) == 0
+    host.stop(source)
+    restore_into(nodes.folder / "0", file, nodes=3, write_quorum=1)
+    nodes.start(2, 1, 0)
+    nodes.wait_for(2)
+    expected = (6, 9) if has_collection else (4, PROTOCOLS.oldest)
+    wait_until(lambda: [formats(nodes, number) for number in range(3)] == [expected] * 3)
+    assert hset(nodes.node(0)) == (not has_collection)
