@@ -12,7 +12,7 @@ import pytest
 
 from retinue.backup.format import BackupError, Encoder
 from retinue.backup.reading import check
-from retinue.backup.restoring import restore_into
+from retinue.backup.restoring import Restored, restore_into
 from retinue.core.collection import HASH, LIST, POP_RECEIPTS_KEY, SET, ZSET
 from retinue.core.entries import Change, CollectionRow, Kind, Row
 from retinue.core.log import Log
@@ -52,7 +52,7 @@ def content_of(row: Row) -> tuple[object, ...]:
     return row.encoding, row.expires_ms, [*elements.values()] if row.encoding == LIST else elements
 
 
-def assert_restores(file: Path, data: Path, rows: dict[str, Row], expired: int = 0) -> None:
+def assert_restores(file: Path, data: Path, rows: dict[str, Row], expired: int = 0) -> Restored:
     restored = restore_into(data, file, nodes=1, write_quorum=0)
     assert (restored.keys, restored.expired, check(file).keys) == (len(rows), expired, len(rows) + expired)
     with closing(Store(data)) as store:
@@ -60,6 +60,7 @@ def assert_restores(file: Path, data: Path, rows: dict[str, Row], expired: int =
     assert image.hard.configuration.allows_collections
     found = {key: content_of(row) for key, row in Log(image).rows.items()}
     assert found == {key: content_of(row) for key, row in rows.items()}
+    return restored
 
 
 def test_format_2_is_read_and_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -76,7 +77,7 @@ def test_large_collections_take_several_records(tmp_path: Path) -> None:
     }
     (file := tmp_path / "backup").write_bytes(encoded(rows))
     assert file.read_bytes().count(b'"offset"') >= 6
-    assert_restores(file, tmp_path / "data", rows)
+    assert assert_restores(file, tmp_path / "data", rows).elements == 5003
 
 
 def with_trailer(lines: list[bytes]) -> bytes:

@@ -81,6 +81,8 @@ class Reader:
         self._unfinished: ChunkRecord | None = None
         """The last record, if its collection has more."""
         self.keys = 0
+        self.elements = 0
+        """Those of all collections so far."""
         with self._explaining():
             self.header = self._read_header()
         if self.header.format_version == COLLECTIONS_VERSION:
@@ -131,6 +133,7 @@ class Reader:
             if chunk is not None and chunk.offset:
                 raise ValueError(f"key {chunk.key!r} lacks the elements before {chunk.offset}")
             self.keys += 1
+            self.elements += 0 if chunk is None else chunk.count
         self._unfinished = chunk if chunk is not None and chunk.end < chunk.count else None
         return is_continued
 

@@ -32,6 +32,8 @@ class Restored(msgspec.Struct, frozen=True):
     cluster_id: str
     version: int
     """The version of all restored keys."""
+    elements: int = 0
+    """Those of all collections in the backup."""
 
 
 def has_data(data_dir: Path) -> bool:
@@ -110,4 +112,4 @@ def _fill(
             counted = reader.keys
 
     seed(store, cluster_id, Configuration(write_quorum), alive_rows(), {}, name=name, nodes=nodes)
-    return Restored(reader.header, reader.keys - expired, expired, cluster_id, base)
+    return Restored(reader.header, reader.keys - expired, expired, cluster_id, base, reader.elements)

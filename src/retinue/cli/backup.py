@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from retinue.backup.restoring import Restored
 
 START_KEYS_PER_S = 5000
-"""A restored cluster gets another second to start for each so many keys."""
+"""A restored cluster gets another second to start for each so many keys or elements."""
 _READING = "the end of the backup"
 
 
@@ -130,8 +130,9 @@ def _restore(parsed: argparse.Namespace) -> int:
         place = shlex.quote(str(cluster.data_dir))
         output.note(f"This is a local cluster beside this machine's node: `retinue stop --data-dir {place}` ends it.")
     document = _announce(parsed, restored)
+    timeout_s = START_TIMEOUT_S + (restored.keys + restored.elements) / START_KEYS_PER_S
     with spinner(f"starting {len(cluster.names)} nodes"), waiting_for("every node to have the data"):
-        started = _start(cluster, restored.version, START_TIMEOUT_S + restored.keys / START_KEYS_PER_S)
+        started = _start(cluster, restored.version, timeout_s)
     return local.show_started(parsed, cluster, started, document)
 
 
