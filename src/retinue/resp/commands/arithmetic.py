@@ -42,12 +42,11 @@ def incr(client: ClientState, arguments: list[bytes]) -> KeySteps:
 @command("incrbyfloat", 3, WRITE, ONE_KEY)
 def incrbyfloat(client: ClientState, arguments: list[bytes]) -> KeySteps:
     """INCRBYFLOAT key number: adds a decimal number."""
-    amount = parse_float(arguments[2])
 
     def step(stored: StoredValue | None) -> tuple[bytes, StoredValue | None]:
         before = stored or StoredValue(b"0")
         try:
-            value = limited(client, add_floats(parse_float(before.value), amount))
+            value = limited(client, add_floats(parse_float(before.value), parse_float(arguments[2])))
         except CommandError as failed:
             return error(str(failed)), stored
         return bulk(value), StoredValue(value, before.encoding, before.expires_ms)
