@@ -8,7 +8,9 @@ from __future__ import annotations
 import hashlib
 import json
 import random
+import re
 from collections.abc import Iterator
+from functools import partial, partialmethod
 from typing import NamedTuple
 
 Request = list[bytes]
@@ -34,7 +36,8 @@ class Round(NamedTuple):
 EXPIRY = "EX <s>|PX <ms>|EXAT <at_s>|PXAT <at_ms>"
 CONDITIONS = "[NX|XX|GT|LT] [NX|XX|GT|LT]"
 
-# The arguments of each command. <name> calls that method of `Commands`; [a|b] is one of them, or nothing.
+# The arguments of each command. <name> calls that method of `Commands`; [a|b] is one of them, or nothing, at the
+# end; (a|b) is one of them, in its place.
 SYNTAX = {
     **dict.fromkeys(["get", "strlen", "type", "ttl", "pttl", "expiretime", "pexpiretime"], "<any_key>"),
     **dict.fromkeys(["getdel", "persist"], "<any_key>"),
@@ -62,14 +65,101 @@ SYNTAX = {
     "expireat": f"<any_key> <at_s> {CONDITIONS}",
     "pexpireat": f"<any_key> <at_ms> {CONDITIONS}",
     "keys": "<pattern>",
-    "scan": "<cursor> COUNT 1000 [MATCH <pattern>] [TYPE string|TYPE hash|COUNT 0|COUNT x]",
+    "scan": "<cursor> COUNT 1000 [MATCH <pattern>] [TYPE string|TYPE (hash|set|zset|list|stream)|COUNT 0|COUNT x]",
+}
+
+SCAN = "<cursor> COUNT 1000 [MATCH <pattern>] [NOVALUES|NOSCORES|COUNT 0]"
+LIMIT, END, TRIM = "LIMIT <offset> <offset>", "(LEFT|RIGHT|LEFT|RIGHT|UP)", "(MAXLEN (|=) <count>|MINID (|=) <id>)"
+ZSETS = "(1 <zset>|2 <zset> <zset>|2 <zset> <set>|3 <zset> <zset> <set>|<count> <zset>)"
+WEIGHTED = f"{ZSETS} [WEIGHTS <score> <score>] [AGGREGATE (SUM|MIN|MAX|AVG)]"
+RANGE = "(<zset> <offset> <offset>|<zset> <bound> <bound> BYSCORE|<lex> <lex_bound> <lex_bound> BYLEX)"
+
+# No reply or change may be random: SPOP takes all or nothing, the members of <lex> have one score, ids are explicit.
+COLLECTIONS = {
+    "hash": {
+        **dict.fromkeys(["hset", "hmset"], "<hash> <member> <value> [<member> <value>] [<member> <value>]"),
+        **dict.fromkeys(["hget", "hexists", "hstrlen"], "<hash> <member>"),
+        **dict.fromkeys(["hmget", "hdel"], "<hash> <member> [<member>] [<member>]"),
+        **dict.fromkeys(["hgetall", "hlen", "hkeys", "hvals"], "<hash>"),
+        "hsetnx": "<hash> <member> <value>",
+        "hincrby": "<hash> <member> <integer>",
+        "hincrbyfloat": "<hash> <float_key> <fraction>",
+        "hrandfield": "<hash> (|<picks>|<picks> WITHVALUES)",
+        "hscan": f"<hash> {SCAN}",
+    },
+    "set": {
+        **dict.fromkeys(["sadd", "srem", "smismember"], "<set> <member> [<member>] [<member>] [<member>]"),
+        **dict.fromkeys(["smembers", "scard"], "<set>"),
+        **dict.fromkeys(["sunion", "sinter", "sdiff"], "<set> [<set>] [<set>]"),
+        **dict.fromkeys(["sunionstore", "sinterstore", "sdiffstore"], "<set> <set> [<set>] [<set>]"),
+        "sismember": "<set> <member>",
+        "spop": "<set> (0|100|-1|x|1 1)",
+        "srandmember": "<set> [<picks>]",
+        "smove": "<set> <set> <member>",
+        "sintercard": "(1 <set>|2 <set> <set>|<count> <set>) [LIMIT <count>]",
+        "sscan": f"<set> {SCAN}",
+    },
+    "zset": {
+        "zadd": "(<lex> 0 <member> 0 <member>|<zset> (||||NX|XX) (||||GT|LT) (|CH) (INCR <score> <member>|<scores>|<scores>))",
+        **dict.fromkeys(["zrem", "zmscore"], "<zset> <member> [<member>]"),
+        **dict.fromkeys(["zrank", "zrevrank"], "<zset> <member> [WITHSCORE]"),
+        **dict.fromkeys(["zcount", "zremrangebyscore"], "<zset> <bound> <bound>"),
+        **dict.fromkeys(["zlexcount", "zremrangebylex"], "<lex> <lex_bound> <lex_bound>"),
+        **dict.fromkeys(["zrangebyscore", "zrevrangebyscore"], f"<zset> <bound> <bound> [WITHSCORES] [{LIMIT}]"),
+        **dict.fromkeys(["zrangebylex", "zrevrangebylex"], f"<lex> <lex_bound> <lex_bound> [{LIMIT}]"),
+        **dict.fromkeys(["zpopmin", "zpopmax"], "<zset> [<count>]"),
+        **dict.fromkeys(["zunion", "zinter"], f"{WEIGHTED} [WITHSCORES]"),
+        **dict.fromkeys(["zunionstore", "zinterstore"], f"<zset> {WEIGHTED}"),
+        "zincrby": "<zset> <score> <member>",
+        "zscore": "<zset> <member>",
+        "zcard": "<zset>",
+        "zrange": f"{RANGE} [REV] [WITHSCORES] [{LIMIT}]",
+        "zrevrange": "<zset> <offset> <offset> [WITHSCORES|WITHSCORES|REV|BYSCORE]",
+        "zrangestore": f"<zset> {RANGE} [REV] [{LIMIT}]",
+        "zremrangebyrank": "<zset> <offset> <offset>",
+        "zmpop": "(1 <zset>|2 <zset> <zset>|<count> <zset>) (MIN|MAX) [COUNT <count>]",
+        "zrandmember": "<zset> (|<picks>|<picks> WITHSCORES)",
+        "zdiff": f"{ZSETS} [WITHSCORES]",
+        "zdiffstore": f"<zset> {ZSETS}",
+        "zintercard": f"{ZSETS} [LIMIT <count>]",
+        "zscan": f"<zset> {SCAN}",
+    },
+    "list": {
+        **dict.fromkeys(["lpush", "rpush", "lpushx", "rpushx"], "<list> <member> [<member>] [<member>] [<value>]"),
+        **dict.fromkeys(["lpop", "rpop"], "<list> [<count>]"),
+        **dict.fromkeys(["lrange", "ltrim"], "<list> <offset> <offset>"),
+        "lrem": "<list> <offset> <member>",
+        "lset": "<list> (-9|-2|-1|0|1|2|9|x) <member>",
+        "lmpop": f"(1 <list>|2 <list> <list>|<count> <list>) {END} [COUNT <count>]",
+        "llen": "<list>",
+        "lindex": "<list> <offset>",
+        "linsert": "<list> (BEFORE|AFTER|BEFORE|AFTER|AT) <member> <member>",
+        "lpos": "<list> <member> [RANK (-2|-1|2|<offset>)] [COUNT <count>] [MAXLEN <count>]",
+        "lmove": f"<list> <list> {END} {END}",
+        "rpoplpush": "<list> <list>",
+    },
+    "stream": {
+        "xadd": f"<stream> (||||NOMKSTREAM) (||||{TRIM}) <new_id> <member> <value> [<member> <value>]",
+        **dict.fromkeys(["xrange", "xrevrange"], "<stream> <id_bound> <id_bound> [COUNT <count>]"),
+        "xlen": "<stream>",
+        "xdel": "<stream> <id> [<id>]",
+        "xtrim": f"<stream> {TRIM} (||||||LIMIT <count>|{TRIM})",
+        "xread": "(|COUNT <count>) STREAMS (<stream> <after>|<stream> <stream> <after> <after>)",
+    },
 }
 WEIGHTS = {"set": 12, "mset": 3, "get": 2, "flushall": 0.2, "flushdb": 0.2}
+WEIGHTS |= {"hset": 4, "sadd": 8, "zadd": 14, "lpush": 3, "rpush": 3, "xadd": 4}
+
+TYPES = [None, *COLLECTIONS, "zset", None, "list"]
+
+UNORDERED = {"hgetall", "hkeys", "hvals", "hscan", "smembers", "spop", "sunion", "sinter", "sdiff", "sscan", "zscan"}
+RANDOM = {"hrandfield", "srandmember", "zrandmember"}
 
 WHOLE_KEYSPACE = {"keys", "scan", "flushall", "flushdb"}
 """retinue refuses these inside MULTI."""
 
 NOT_COMPARABLE_IN_SCRIPTS = {"randomkey", "object", "memory", *WHOLE_KEYSPACE, *[name.decode() for name in CLOCK_READS]}
+NOT_COMPARABLE_IN_SCRIPTS |= UNORDERED | RANDOM
 
 KEYS = [b"a", b"b", b"c", b"a:1", "k\u00e9y \U0001f511".encode(), b"[*]\0\r\n"]
 UNSTORABLE_KEYS = [b"", b"\xff", b"k" * 1025]
@@ -77,13 +167,19 @@ INTEGERS = b"0 1 -1 7 41 -300 9223372036854775807 9223372036854775806 -922337203
 NO_INTEGERS = [b"", b"x", b"1.5", b"01", b"+1", b"-0", b" 1", b"1 ", b"1e3", b"9223372036854775808", b"1\0"]
 TEXTS = [b"", b"v", b"hello", b"\0", b"\xff\xfe\r\n", "gr\u00fc\u00df".encode(), b'"quoted"', b'{"a":[1]}', b"null"]
 PATTERNS = rb"* a* ? ?:? [ab] [^a] [a-c]* [c-a] *1 \[* *\** k??y* *[ [] [^] a\ **a** b".split()
+MEMBERS = [b"a", b"a", b"b", b"c", b"ab", b"1", b"", b"\xff\r\n"]
+SCORES = b"0 1 1 2 3 -1 2.5 0.1 -.25 1e3 +7 inf -inf 1e-7 1e22 1798378968.769123 12345.1234567 9007199254740993".split()
+NO_SCORES = [b"", b"x", b"nan", b" 1", b"1 ", b"1e", b"1_0", b"1e999", b"1e-999"]
+NO_IDS = [b"", b"x", b"-", b"+", b"1-", b"-1", b"1-x", b"1-2-3", b"18446744073709551616", b"0-0", b"01-+1"]
 
 
 class Commands:
-    """Random data commands."""
+    """Random data commands: mostly on collections of this type, if one is given."""
 
-    def __init__(self, rng: random.Random) -> None:
+    def __init__(self, rng: random.Random, type_: str | None) -> None:
         self.rng = rng
+        self._type = type_
+        self._time_ms = 1
         self.has_expired_keys = False
         """Until a server gets round to deleting such keys, DBSIZE counts them, and Valkey's MEMORY USAGE sees them."""
         self.has_past_times = False
@@ -96,30 +192,78 @@ class Commands:
     def request(self, without: set[str]) -> Request:
         """A command that is not one of these."""
         without = without | {"dbsize", "memory"} if self.has_expired_keys else without
-        names = [name for name in SYNTAX if name.partition("|")[0] not in without]
+        syntax = SYNTAX
+        if self._type and self.chance(0.85):
+            syntax = COLLECTIONS[self._type if self.chance(0.85) else self.rng.choice(list(COLLECTIONS))]
+        names = [name for name in syntax if name.partition("|")[0] not in without]
         [name] = self.rng.choices(names, [WEIGHTS.get(name, 1) for name in names])
         words = [self._spelled(word) for word in name.split("|")]
-        return words + self._damaged(name, self._arguments(SYNTAX[name]))
+        return words + self._damaged(name, self._arguments(syntax[name]))
 
     def _arguments(self, syntax: str) -> Request:
+        while "(" in syntax:
+            syntax = re.sub(r"\(([^()]*)\)", lambda found: self.rng.choice(found[1].split("|")), syntax)
         required, *optional = syntax.split("[")
         chosen = [self.rng.choice(options.strip("] ").split("|")) for options in optional if self.chance(0.4)]
         if optional and self.chance(0.1):  # a repeated or conflicting option
             chosen.append(self.rng.choice(self.rng.choice(optional).strip("] ").split("|")))
         self.rng.shuffle(chosen)
-        words = " ".join([required, *chosen]).split()
+        words = " ".join([required, *chosen]).replace("<scores>", "<score> <member> " * self.rng.randint(1, 4)).split()
         return [getattr(self, word[1:-1])() if word[0] == "<" else self._spelled(word) for word in words]
 
     def _spelled(self, word: str) -> bytes:
         return self.rng.choice([word.upper(), word.lower(), word.title()]).encode()
 
     def _damaged(self, name: str, arguments: Request) -> Request:
-        if self.chance(0.03) and name != "scan":  # without its COUNT, a scan has pages
+        if self.chance(0.03) and not name.endswith(("scan", "spop")):  # without a count, these are not comparable
             return arguments[:-1]
         return [*arguments, b"extra"] if self.chance(0.03) else arguments
 
     def key(self) -> bytes:
-        return self.rng.choice(KEYS)
+        return self._key_of(self._type) if self._type and self.chance(0.7) else self.rng.choice(KEYS)
+
+    def _key_of(self, type_: str) -> bytes:
+        """A key that is likely to have this type."""
+        return self.key() if self.chance(0.08) else type_.encode() + self.rng.choice([b"1", b"1", b"2"])
+
+    hash, set, zset, list, stream = map(partial(partialmethod, _key_of), COLLECTIONS)
+
+    def lex(self) -> bytes:
+        return b"lex" if self.chance(0.9) else b"float"
+
+    def member(self) -> bytes:
+        return self.rng.choice(MEMBERS)
+
+    def count(self) -> bytes:
+        return self.integer() if self.chance(0.15) else b"%d" % self.rng.randrange(5)
+
+    def picks(self) -> bytes:
+        return self.rng.choice(b"0 1 2 3 100 -1 -9 x 9223372036854775807 -9223372036854775808".split())
+
+    def score(self) -> bytes:
+        return self.rng.choice(NO_SCORES if self.chance(0.03) else SCORES)
+
+    def bound(self) -> bytes:
+        score = self.rng.choice([b"-inf", b"+inf", self.score(), self.rng.choice([*SCORES, *NO_SCORES])])
+        return self.rng.choice([b"", b"", b"("]) + score
+
+    def lex_bound(self) -> bytes:
+        return self.rng.choice([b"-", b"+", *[start + self.member() for start in (b"(", b"[", b"(", b"[", b"")]])
+
+    def id(self) -> bytes:
+        if self.chance(0.08):
+            return self.rng.choice(NO_IDS)
+        return b"%d%b" % (self.rng.randint(self._time_ms // 2, self._time_ms), self.rng.choice([b"", b"-0", b"-1"]))
+
+    def new_id(self) -> bytes:
+        self._time_ms += self.rng.randrange(2)
+        return self.id() if self.chance(0.1) else b"%d%b" % (self._time_ms, self.rng.choice([b"", b"-*", b"-*", b"-1"]))
+
+    def id_bound(self) -> bytes:
+        return self.rng.choice([b"-", b"+", self.id(), b"(" + self.id()])
+
+    def after(self) -> bytes:
+        return self.rng.choice([b"$", b"+", b"0", self.id(), self.id(), self.id(), self.id(), b">"])
 
     def any_key(self) -> bytes:
         """A key that gets no value, so it may be one that retinue cannot store."""
@@ -279,11 +423,11 @@ class Scripts:
 
 
 class Sequence:
-    """The rounds of one seed."""
+    """The rounds of one seed. It has only strings, or mostly one type of collection."""
 
     def __init__(self, seed: int) -> None:
         self._rng = random.Random(seed)
-        self._commands = Commands(self._rng)
+        self._commands = Commands(self._rng, TYPES[seed % len(TYPES)])
         self._scripts, self._chance = Scripts(self._commands), self._commands.chance
 
     def rounds(self, steps: int) -> list[Round]:

@@ -18,13 +18,13 @@ import pytest
 
 from retinue.resp.commands import COMMANDS, SUBCOMMANDS
 from tests.resp.psync import VALKEY, external_server, port_of
-from tests.resp.sequences import CLOCK_READS, CONNECTIONS, FAR_S, Request, Round, Sequence, command_of
+from tests.resp.sequences import CLOCK_READS, CONNECTIONS, FAR_S, RANDOM, UNORDERED, Request, Round, Sequence, command_of
 from tests.resp.serving import Raw, encoded
 from tests.serving import Cluster, Host
 
 STEPS = 30
-DEFAULT_SEEDS = range(20)
-LONG_SEEDS = [range(20, 40), *(range(first, first + 500) for first in range(1000, 5000, 500))]
+DEFAULT_SEEDS = range(54)
+LONG_SEEDS = [range(54, 108), *(range(first, first + 500) for first in range(1000, 5000, 500))]
 CLOCK_TOLERANCE_S = 100
 
 NOT_DATA_COMMANDS = {
@@ -36,7 +36,7 @@ NOT_DATA_COMMANDS = {
 # The rows of the table in docs/redis.md, each with examples whose last reply shows the difference.
 # The sequences avoid them, or `agree` allows for them.
 DIFFERENCES = {
-    "data": ["SELECT 1", "LPUSH list a", "SET '' v", "SETRANGE k 20000000 v"],
+    "data": ["SELECT 1", "SET '' v", "SETRANGE k 20000000 v"],
     "where Redis 7 and Valkey 9 disagree": [
         "MULTI; MULTI",
         "MULTI; WATCH k",
@@ -92,6 +92,19 @@ def in_valkeys_words(reply: Reply) -> Reply:
     return kind, content
 
 
+def normalized(request: Request, reply: Reply) -> object:
+    """A reply without the order of its elements; of random ones, only the structure."""
+    name, (kind, content) = command_of(request).decode(), reply
+    if name in RANDOM:
+        return kind, [normalized(request, each) for each in content] if isinstance(content, list) else content == b"-1"
+    if name.endswith("scan"):
+        has_values = name != "sscan" and not {b"novalues", b"noscores"} & {word.lower() for word in request}
+        return content[0], normalized([b"hgetall" if has_values else b"hkeys"], content[1])
+    if name == "hgetall" and isinstance(content, list):
+        content = list(zip(content[::2], content[1::2], strict=True))
+    return sorted(content) if isinstance(content, list) else content
+
+
 def agree(request: Request, ours: Reply, theirs: Reply) -> bool:
     """Whether two replies are equal, but for what Redis leaves undefined and for `DIFFERENCES`."""
     name = command_of(request)
@@ -105,6 +118,8 @@ def agree(request: Request, ours: Reply, theirs: Reply) -> bool:
         if name == b"scan":
             return ours[1][0] == theirs[1][0] and agree([b"keys"], ours[1][1], theirs[1][1])
         return sorted(ours[1]) == sorted(theirs[1])
+    if name.decode("latin-1") in UNORDERED | RANDOM and ours[0] != b"-":
+        return normalized(request, ours) == normalized(request, theirs)
     if name in (b"randomkey", b"object", b"memory") and ours[0] != b"-":
         return b"-1" not in (ours[1], theirs[1])
     return in_valkeys_words(ours) == in_valkeys_words(theirs)
@@ -125,6 +140,7 @@ class Server:
 
 
 CLEAR = Round(0, [[b"FLUSHALL"], [b"SCRIPT", b"FLUSH"]])
+DUMP = [b"GET", b"PEXPIRETIME", b"HGETALL", b"SMEMBERS", b"ZRANGE 0 -1 WITHSCORES", b"LRANGE 0 -1", b"XRANGE - +"]
 
 
 def disagreements(turn: Round, ours: list[Reply], theirs: list[Reply], queued: list[Request]) -> Iterator[str]:
@@ -152,7 +168,7 @@ def compare(cluster: Cluster, valkey_port: int, rounds: list[Round], protocols: 
                 return found
             time.sleep(turn.pause_ms / 1000)
         [(_, keys)] = theirs.send(Round(0, [[b"KEYS", b"*"]]))
-        reads = [[name, key[1:]] for _, key in keys for name in (b"GET", b"PEXPIRETIME")]
+        reads = [[name, key[1:], *rest] for _, key in keys for name, *rest in map(bytes.split, DUMP)]
         dump = Round(0, [[b"KEYS", b"*"], *reads])
         nodes = [ours, *[Server(stack, follower.resp.port, protocols[:1]) for follower in cluster.followers]]
         expected = theirs.send(dump)
@@ -186,6 +202,37 @@ def test_valkey_gives_the_same_replies_and_keeps_the_same_data(
         found = compare(cluster, valkey_port, Sequence(seed).rounds(STEPS), protocols)
         failures += [f"seed {seed}: {text}" for text in found[:1]]
     assert not failures, "\n".join(failures)
+
+
+# What the sequences avoid or rarely reach. Each line starts without keys.
+EDGE_CASES = """
+SADD k a; SPOP k; SPOP k; SET k v; SPOP k; SPOP k 0; SRANDMEMBER k 0; SMOVE none k a; SINTER none k; SDIFF none k
+HSET k f x g 1.5; HINCRBYFLOAT k f 1; HINCRBYFLOAT k g 1; HINCRBY k g 1; HRANDFIELD k -4611686018427387904 WITHVALUES
+ZADD k -0 a; ZINCRBY k -0 b; ZUNION 1 k WEIGHTS -1 WITHSCORES; ZUNIONSTORE k 1 k WEIGHTS -1; ZINCRBY k nx a
+ZADD k inf a; ZINCRBY k -inf a; ZADD k CH 1 b 2 b 2 b; ZINTER 2 k k WEIGHTS 1 0 AGGREGATE MIN WITHSCORES
+ZADD k 5e-324 a 1.7976931348623157e308 b -Infinity c 0e9 d; ZCOUNT k ( (inf; ZCOUNT k (0 1e999; ZRANGE k 0 1 LIMIT 1 -1
+ZADD k 1e15 a 1e19 b 12345678901234567890 c 0.00001 d 0.000012 e 0.0001234 f 0.0012345678 g 1234.1234567 h 1.5e300 i
+XADD k 99999999999999-5 f v; XADD k * f v; XDEL k 99999999999999-6 x; XTRIM k MAXLEN 0; XADD k * f v; XREAD STREAMS k +
+XADD k 1-18446744073709551615 f v; XADD k 1-* f v; XRANGE k (1-18446744073709551615 +; XADD k 0-* f v; XADD j 0-* f v
+XADD k 18446744073709551615-18446744073709551615 f v; XADD k * f v; XREAD STREAMS k $; XREAD STREAMS k +
+XRANGE k (18446744073709551615-18446744073709551615 +; XRANGE k - (0-0; XRANGE k ( +; XADD k 1-1-* f v; XADD k -* f v
+XADD k MAXLEN 0 1 f v; TYPE k; XLEN k; XREAD STREAMS k +; XRANGE k - + COUNT 0; RENAME k j; XADD j 1 f v
+XADD k MAXLEN ~ 5 LIMIT 5 1 f v; XTRIM k MINID ~ 9; XTRIM k LIMIT 1; XTRIM k LIMIT 0; XADD k LIMIT 0 2 f v
+XADD k MAXLEN 1 NOMKSTREAM; XTRIM k MAXLEN ~; XREAD NOACK STREAMS k 0; XREAD GROUP a b STREAMS k 0; XREAD COUNT 1 COUNT 1
+XREAD BLOCK x STREAMS k 0; XREAD BLOCK -1 STREAMS k 0; XREAD BLOCK 9223372036854775807 STREAMS k 0; XREAD STREAMS k j 0
+RPUSH k a; EXPIREAT k 5000000000; LMOVE k k LEFT RIGHT; SET j v; LMOVE k j LEFT LEFT; LMPOP 1 k LEFT COUNT 1 COUNT 1
+RPUSH k a b c d e f g h; EXPIREAT k 5000000000; LTRIM k 3 3; WATCH k; LTRIM k 0 -1; MULTI; EXEC
+SADD k a; ZADD j 1 a; WATCH k j; SADD k a; SMOVE k k a; SPOP k 0; ZADD j 1 a; ZREMRANGEBYRANK j 1 1; MULTI; EXEC
+COMMAND GETKEYS LMPOP 2 a b LEFT; COMMAND GETKEYS ZUNIONSTORE d 2 a b WEIGHTS 1 2; COMMAND GETKEYS SINTERCARD 1 a LIMIT 1
+COMMAND GETKEYS XREAD COUNT 1 STREAMS a b 0 0; COMMAND GETKEYS ZDIFF 9 a; COMMAND GETKEYS ZMPOP x a MIN
+COMMAND GETKEYS ZUNIONSTORE d 9 a; COMMAND GETKEYS EVAL s 0; COMMAND GETKEYS EVAL s 2 a; COMMAND GETKEYS LMOVE a b LEFT LEFT
+"""
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_valkey_agrees_on_edge_cases_of_collections(cluster: Cluster, valkey_port: int, protocol: int) -> None:
+    turns = [Round(0, list(map(bytes.split, line.split(b";")))) for line in EDGE_CASES.strip().encode().splitlines()]
+    assert [found for turn in turns for found in compare(cluster, valkey_port, [turn], [protocol])] == []
 
 
 FAST_STATES = [

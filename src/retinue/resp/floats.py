@@ -63,7 +63,7 @@ def parse_score(raw: bytes, message: str = _NOT_A_FLOAT) -> float:
 
 def parse_bound(raw: bytes) -> float:
     """An end of a range of scores, which Redis reads more leniently. Raises `CommandError`."""
-    if raw and not _FLOAT.fullmatch(raw.lstrip()):
+    if raw and not _FLOAT.fullmatch(raw):
         raise CommandError("ERR min or max is not a float")
     return float(raw or 0)
 
