@@ -11,6 +11,7 @@ from contextlib import suppress
 from itertools import product
 from typing import TYPE_CHECKING
 
+from retinue.core.entries import CollectionRow
 from retinue.resp.replies import REPLY_LIMIT_BYTES, CommandError, error
 
 if TYPE_CHECKING:
@@ -49,10 +50,16 @@ class ReplyBudget:
         return self._expected_bytes > BUDGET_BYTES or self.held_bytes > BUDGET_BYTES
 
     def estimate(self, view: View, raw_key: bytes) -> int:
-        """The size of a key's value when the next write runs: the current one, or that of a write in flight."""
+        """The size of a key's value when the next write runs: the current one, or that of a write in flight.
+
+        For a collection, that is its average element.
+        """
         with suppress(CommandError):  # The command will reply with this error.
             if (row := view.row(raw_key)) is not None:
-                return max(len(row.value), self._largest_write_bytes)
+                size_bytes = (
+                    row.size_bytes // row.collection.count if isinstance(row, CollectionRow) else len(row.value)
+                )
+                return max(size_bytes, self._largest_write_bytes)
         return self._largest_write_bytes
 
     def reserve(self, write_bytes: int, reply_bytes: int) -> None:
