@@ -72,6 +72,7 @@ SCAN = "<cursor> COUNT 1000 [MATCH <pattern>] [NOVALUES|NOSCORES|COUNT 0]"
 LIMIT, END, TRIM = "LIMIT <offset> <offset>", "(LEFT|RIGHT|LEFT|RIGHT|UP)", "(MAXLEN (|=) <count>|MINID (|=) <id>)"
 ZSETS = "(1 <zset>|2 <zset> <zset>|2 <zset> <set>|3 <zset> <zset> <set>|<count> <zset>)"
 WEIGHTED = f"{ZSETS} [WEIGHTS <score> <score>] [AGGREGATE (SUM|MIN|MAX|AVG)]"
+ZADD = "<zset> (||||NX|XX) (||||GT|LT) (|CH) (INCR <score> <member>|<scores>|<scores>)"
 RANGE = "(<zset> <offset> <offset>|<zset> <bound> <bound> BYSCORE|<lex> <lex_bound> <lex_bound> BYLEX)"
 
 # No reply or change may be random: SPOP takes all or nothing, the members of <lex> have one score, ids are explicit.
@@ -100,7 +101,7 @@ COLLECTIONS = {
         "sscan": f"<set> {SCAN}",
     },
     "zset": {
-        "zadd": "(<lex> 0 <member> 0 <member>|<zset> (||||NX|XX) (||||GT|LT) (|CH) (INCR <score> <member>|<scores>|<scores>))",
+        "zadd": f"(<lex> 0 <member> 0 <member>|{ZADD}|{ZADD})",
         **dict.fromkeys(["zrem", "zmscore"], "<zset> <member> [<member>]"),
         **dict.fromkeys(["zrank", "zrevrank"], "<zset> <member> [WITHSCORE]"),
         **dict.fromkeys(["zcount", "zremrangebyscore"], "<zset> <bound> <bound>"),
@@ -110,6 +111,8 @@ COLLECTIONS = {
         **dict.fromkeys(["zpopmin", "zpopmax"], "<zset> [<count>]"),
         **dict.fromkeys(["zunion", "zinter"], f"{WEIGHTED} [WITHSCORES]"),
         **dict.fromkeys(["zunionstore", "zinterstore"], f"<zset> {WEIGHTED}"),
+        **dict.fromkeys(["bzpopmin", "bzpopmax"], "<zset> (|<zset>) <timeout>"),
+        "bzmpop": "<timeout> (1 <zset>|2 <zset> <zset>|<count> <zset>) (MIN|MAX) [COUNT <count>]",
         "zincrby": "<zset> <score> <member>",
         "zscore": "<zset> <member>",
         "zcard": "<zset>",
@@ -131,6 +134,10 @@ COLLECTIONS = {
         "lrem": "<list> <offset> <member>",
         "lset": "<list> (-9|-2|-1|0|1|2|9|x) <member>",
         "lmpop": f"(1 <list>|2 <list> <list>|<count> <list>) {END} [COUNT <count>]",
+        **dict.fromkeys(["blpop", "brpop"], "<list> (|<list>) <timeout>"),
+        "blmpop": f"<timeout> (1 <list>|2 <list> <list>|<count> <list>) {END} [COUNT <count>]",
+        "blmove": f"<list> <list> {END} {END} <timeout>",
+        "brpoplpush": "<list> <list> <timeout>",
         "llen": "<list>",
         "lindex": "<list> <offset>",
         "linsert": "<list> (BEFORE|AFTER|BEFORE|AFTER|AT) <member> <member>",
@@ -144,11 +151,11 @@ COLLECTIONS = {
         "xlen": "<stream>",
         "xdel": "<stream> <id> [<id>]",
         "xtrim": f"<stream> {TRIM} (||||||LIMIT <count>|{TRIM})",
-        "xread": "(|COUNT <count>) STREAMS (<stream> <after>|<stream> <stream> <after> <after>)",
+        "xread": "(|COUNT <count>) (||BLOCK 1) STREAMS (<stream> <after>|<stream> <stream> <after> <after>)",
     },
 }
 WEIGHTS = {"set": 12, "mset": 3, "get": 2, "flushall": 0.2, "flushdb": 0.2}
-WEIGHTS |= {"hset": 4, "sadd": 8, "zadd": 14, "lpush": 3, "rpush": 3, "xadd": 4}
+WEIGHTS |= {"hset": 4, "sadd": 8, "zadd": 14, "lpush": 4, "rpush": 4, "xadd": 4}
 
 TYPES = [None, *COLLECTIONS, "zset", None, "list"]
 
@@ -236,6 +243,9 @@ class Commands:
 
     def count(self) -> bytes:
         return self.integer() if self.chance(0.15) else b"%d" % self.rng.randrange(5)
+
+    def timeout(self) -> bytes:
+        return self.rng.choice([b"-1", b"x", b"", b"inf", b"1e30"]) if self.chance(0.1) else b"0.002"
 
     def picks(self) -> bytes:
         return self.rng.choice(b"0 1 2 3 100 -1 -9 x 9223372036854775807 -9223372036854775808".split())

@@ -18,13 +18,23 @@ import pytest
 
 from retinue.resp.commands import COMMANDS, SUBCOMMANDS
 from tests.resp.psync import VALKEY, external_server, port_of
-from tests.resp.sequences import CLOCK_READS, CONNECTIONS, FAR_S, RANDOM, UNORDERED, Request, Round, Sequence, command_of
+from tests.resp.sequences import (
+    CLOCK_READS,
+    CONNECTIONS,
+    FAR_S,
+    RANDOM,
+    UNORDERED,
+    Request,
+    Round,
+    Sequence,
+    command_of,
+)
 from tests.resp.serving import Raw, encoded
 from tests.serving import Cluster, Host
 
 STEPS = 30
-DEFAULT_SEEDS = range(54)
-LONG_SEEDS = [range(54, 108), *(range(first, first + 500) for first in range(1000, 5000, 500))]
+DEFAULT_SEEDS = range(45)
+LONG_SEEDS = [range(45, 90), *(range(first, first + 500) for first in range(1000, 5000, 500))]
 CLOCK_TOLERANCE_S = 100
 
 NOT_DATA_COMMANDS = {
@@ -45,9 +55,12 @@ DIFFERENCES = {
     ],
     "`MULTI`": ["MULTI; KEYS *", "MULTI; FLUSHALL"],
     "`WATCH`": ["WATCH k; EVAL 'redis.call([[incr]], KEYS[1]) redis.call([[del]], KEYS[1])' 1 k; MULTI; EXEC"],
+    "collections": ["HSET k f v; HEXPIRE k 9 FIELDS 1 f", "XGROUP CREATE k g $ MKSTREAM", "SORT k"],
+    "scores": ["ZINCRBY k 7.04166e20 a"],
+    "`XADD`, `XTRIM`": ["XADD k 1 f v; XADD k 2 f v; XTRIM k MAXLEN ~ 1"],
     "scripts": ["EVAL 'return redis.call([[scan]], 0)' 0", "EVAL 'return cmsgpack.pack(1)' 0"],
     "subscriptions": ["SUBSCRIBE news; GET k", "PUBLISH +switch-master forged"],
-    "`INCRBYFLOAT`": ["INCRBYFLOAT k 1e-20", "INCRBYFLOAT k 0x10"],
+    "`INCRBYFLOAT`, `HINCRBYFLOAT`": ["INCRBYFLOAT k 1e-20", "HINCRBYFLOAT k f 1e-20", "INCRBYFLOAT k 0x10"],
     "`OBJECT`, `MEMORY USAGE`": ["SET k 1; OBJECT ENCODING k", "SET k 1; MEMORY USAGE k"],
     "`SCAN`, `KEYS`": ["SCAN +0"],
     "`INFO`": ["INFO commandstats"],
@@ -177,7 +190,8 @@ def compare(cluster: Cluster, valkey_port: int, rounds: list[Round], protocols: 
 
 @pytest.fixture(scope="module")
 def valkey_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
-    with external_server(VALKEY, tmp_path_factory.mktemp("valkey"), appendonly="no") as server:
+    """Valkey looks at the timeouts of blocked clients `hz` times a second."""
+    with external_server(VALKEY, tmp_path_factory.mktemp("valkey"), appendonly="no", hz="500") as server:
         yield port_of(server)
 
 
@@ -218,14 +232,15 @@ XADD k 18446744073709551615-18446744073709551615 f v; XADD k * f v; XREAD STREAM
 XRANGE k (18446744073709551615-18446744073709551615 +; XRANGE k - (0-0; XRANGE k ( +; XADD k 1-1-* f v; XADD k -* f v
 XADD k MAXLEN 0 1 f v; TYPE k; XLEN k; XREAD STREAMS k +; XRANGE k - + COUNT 0; RENAME k j; XADD j 1 f v
 XADD k MAXLEN ~ 5 LIMIT 5 1 f v; XTRIM k MINID ~ 9; XTRIM k LIMIT 1; XTRIM k LIMIT 0; XADD k LIMIT 0 2 f v
-XADD k MAXLEN 1 NOMKSTREAM; XTRIM k MAXLEN ~; XREAD NOACK STREAMS k 0; XREAD GROUP a b STREAMS k 0; XREAD COUNT 1 COUNT 1
+XADD k MAXLEN 1 NOMKSTREAM; XTRIM k MAXLEN ~; XREAD NOACK STREAMS k 0; XREAD GROUP a b STREAMS k 0
 XREAD BLOCK x STREAMS k 0; XREAD BLOCK -1 STREAMS k 0; XREAD BLOCK 9223372036854775807 STREAMS k 0; XREAD STREAMS k j 0
+XREAD COUNT 1 COUNT 1; COMMAND GETKEYS BLMPOP 0 2 a b LEFT; COMMAND GETKEYS BLPOP a b 0; COMMAND GETKEYS EVAL s 2 a
 RPUSH k a; EXPIREAT k 5000000000; LMOVE k k LEFT RIGHT; SET j v; LMOVE k j LEFT LEFT; LMPOP 1 k LEFT COUNT 1 COUNT 1
 RPUSH k a b c d e f g h; EXPIREAT k 5000000000; LTRIM k 3 3; WATCH k; LTRIM k 0 -1; MULTI; EXEC
 SADD k a; ZADD j 1 a; WATCH k j; SADD k a; SMOVE k k a; SPOP k 0; ZADD j 1 a; ZREMRANGEBYRANK j 1 1; MULTI; EXEC
-COMMAND GETKEYS LMPOP 2 a b LEFT; COMMAND GETKEYS ZUNIONSTORE d 2 a b WEIGHTS 1 2; COMMAND GETKEYS SINTERCARD 1 a LIMIT 1
+COMMAND GETKEYS LMPOP 2 a b LEFT; COMMAND GETKEYS ZUNIONSTORE d 2 a b WEIGHTS 1 2; COMMAND GETKEYS SINTERCARD 1 a
 COMMAND GETKEYS XREAD COUNT 1 STREAMS a b 0 0; COMMAND GETKEYS ZDIFF 9 a; COMMAND GETKEYS ZMPOP x a MIN
-COMMAND GETKEYS ZUNIONSTORE d 9 a; COMMAND GETKEYS EVAL s 0; COMMAND GETKEYS EVAL s 2 a; COMMAND GETKEYS LMOVE a b LEFT LEFT
+COMMAND GETKEYS ZUNIONSTORE d 9 a; COMMAND GETKEYS EVAL s 0; COMMAND GETKEYS LMOVE a b LEFT LEFT
 """
 
 

@@ -51,15 +51,13 @@ def visit_at_once(view: View, count: float) -> None:
 class Edit(Patch):
     """A command's patch of one key."""
 
-    __slots__ = ("expires_ms", "is_touched", "puts")
+    __slots__ = ("expires_ms", "puts")
 
     def __init__(self, base: Collection, expires_ms: int, *, is_fresh: bool) -> None:
         super().__init__(base, is_fresh=is_fresh)
         self.expires_ms = expires_ms
         self.puts = 0
         """The changes so far; a field counts each time."""
-        self.is_touched = False
-        """Whether the key is written even without a change, as `WATCH` expects of some commands."""
 
     @property
     def count(self) -> int:
@@ -146,7 +144,7 @@ class Edits:
                 if draft.find(key := key_to_find(raw_key)) is not None:
                     draft.changed_elements += len(edit.changes)
                     changed[key] = None
-            elif edit.changes or edit.is_touched:
+            elif edit.changes:
                 changed[key_of(raw_key)] = StoredValue(b"", edit.base.type, edit.expires_ms, edit)
         for key, stored in changed.items():
             draft.put(key, stored)

@@ -104,6 +104,26 @@ def keys(client: Any, key: str) -> None:
     equal(client.delete(f"{key}:a", f"{key}:b", f"{key}:c"), 1)
 
 
+def collections(client: Any, key: str) -> None:
+    """Each type of collection, with replies that redis-py returns alike in both protocols."""
+    client.delete(key)
+    equal(client.hset(key, mapping={"a": 1, "b": 2}), 2)
+    equal(client.hincrbyfloat(key, "a", 0.5), 1.5)
+    equal((client.hgetall(key), dict(client.hscan_iter(key, match="b"))), ({"a": "1.5", "b": "2"}, {"b": "2"}))
+    fails(lambda: client.get(key), "WRONGTYPE")
+    equal(client.hdel(key, "a", "b"), 2)
+    equal((client.sadd(key, "a", "b"), set(client.smembers(key)), client.srem(key, "a")), (2, {"a", "b"}, 1))
+    equal(client.spop(key), "b")
+    equal((client.zadd(key, {"a": 2.5, "b": 1}), client.zscore(key, "a")), (2, 2.5))
+    equal(list(map(tuple, client.zrange(key, 0, -1, withscores=True))), [("b", 1.0), ("a", 2.5)])
+    equal(client.zremrangebyscore(key, "-inf", "+inf"), 2)
+    equal((client.rpush(key, "a", "b", "c"), client.lpop(key, 2)), (3, ["a", "b"]))
+    equal(tuple(client.blpop([key], 1)), (key, "c"))
+    entry = client.xadd(key, {"f": "v"})
+    equal(list(map(tuple, client.xrange(key))), [(entry, {"f": "v"})])
+    equal(client.delete(key), 1)
+
+
 def scripts(client: Any, key: str) -> None:
     """Lua scripts."""
     add, read = "return redis.call('incrby', KEYS[1], ARGV[1])", "return redis.call('get', KEYS[1])"
@@ -218,6 +238,7 @@ def drive(port: int, protocol: int, *, is_cluster: bool) -> None:
     with connect(host="127.0.0.1", port=port, decode_responses=True, **given) as client:
         strings(client, key)
         keys(client, key)
+        collections(client, key + ":collection")
         scripts(client, key)
         errors(client, key)
         transactions(client, key)

@@ -46,7 +46,7 @@ NO_KEYS = "ERR numkeys should be greater than 0"
 STEP_BYTES = 16 << 10
 """A job adds about so much to a reply in one step."""
 
-_COMPARISONS_PER_VISIT = 1000
+_PICK_VISITS, _COMPARISONS_PER_VISIT = 4, 1000
 
 
 # --- declaring ---
@@ -211,10 +211,11 @@ def bulk_or_null(protocol: int, value: bytes | None) -> bytes:
     return NULLS[protocol] if value is None else bulk(value)
 
 
-def pair_listing(protocol: int, count: int, pairs: Iterable[tuple[bytes, bytes]]) -> Job:
-    """An array of fields, each with an encoded reply: of pairs in RESP3, and flat in RESP2."""
-    form = b"*2\r\n$%d\r\n%b\r\n%b" if protocol == 3 else b"$%d\r\n%b\r\n%b"
-    head = array_head(count if protocol == 3 else 2 * count)
+def pair_listing(client: ClientState, count: int, pairs: Iterable[tuple[bytes, bytes]]) -> Job:
+    """An array of fields, each with an encoded reply, which is visited: of pairs in RESP3, and flat in RESP2."""
+    visit(client.view, count)
+    form = b"*2\r\n$%d\r\n%b\r\n%b" if client.protocol == 3 else b"$%d\r\n%b\r\n%b"
+    head = array_head(count if client.protocol == 3 else 2 * count)
     return listing(head, (form % (len(field), field, reply) for field, reply in pairs))
 
 
@@ -250,7 +251,7 @@ def picks(view: View, container: Map, count: int) -> list[bytes]:
     wanted = min(count, size) if count >= 0 or not size else -count
     if wanted <= 0:
         return []
-    visit_at_once(view, wanted)
+    visit_at_once(view, _PICK_VISITS * wanted)
     chunks = container.places.chunks
     while wanted == 1:  # Rejection sampling gives each field the same chance, whatever the size of its chunk.
         chunk = random.choice(chunks)  # noqa: S311
@@ -284,7 +285,7 @@ def random_elements(client: ClientState, arguments: list[bytes], type_: int, opt
     if not words:
         return listing(array_head(count), (bulk(field) for field, _ in pairs))
     encode = partial(score_reply, protocol) if type_ == ZSET else bulk
-    return pair_listing(protocol, count, ((field, encode(value)) for field, value in pairs))
+    return pair_listing(client, count, ((field, encode(value)) for field, value in pairs))
 
 
 # --- scans ---

@@ -103,6 +103,8 @@ def command_getkeys(client: ClientState, arguments: list[bytes]) -> bytes:
         raise CommandError("ERR The command has no key arguments")
     if not known.takes(request):
         raise CommandError("ERR Invalid number of arguments specified for command")
+    if known.movable_keys and known.in_scripts and not known.movable_keys(request):  # Only a script may have no keys.
+        raise CommandError("ERR Invalid arguments specified for command")
     return array([bulk(key) for key in known.keys_in(request)])
 
 

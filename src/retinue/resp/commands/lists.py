@@ -160,7 +160,6 @@ def ltrim(edits: Edits, arguments: list[bytes]) -> bytes:
     """LTRIM key start stop: keeps only the elements of a list between two indexes."""
     first, last = integer_of(arguments[2]), integer_of(arguments[3])
     edit = edits.of(arguments[1], LIST)
-    edit.is_touched = True
     kept = ranks_between(first, last, edit.count)
     edits.remove(arguments[1], LIST, range(kept.start), range(kept.stop, edit.count))
     return OK

@@ -25,7 +25,7 @@ from retinue.resp.commands.elements import (
     wrong_arity,
 )
 from retinue.resp.commands.table import NO_KEY, counted_keys
-from retinue.resp.edits import Edit, Edits
+from retinue.resp.edits import Edit, Edits, visit
 from retinue.resp.floats import parse_score, score_reply
 from retinue.resp.keys import Job
 from retinue.resp.replies import NO_LIST, NULLS, CommandError, array, bulk, integer
@@ -41,10 +41,10 @@ Scored = tuple[float, bytes]
 _FLAGS = frozenset(["NX", "XX", "GT", "LT", "CH", "INCR"])
 
 
-def member_listing(protocol: int, count: int, pairs: Iterable[Scored], *, has_scores: bool) -> Job:
+def member_listing(client: ClientState, count: int, pairs: Iterable[Scored], *, has_scores: bool) -> Job:
     """An array of members, with or without their scores."""
     if has_scores:
-        return pair_listing(protocol, count, ((member, score_reply(protocol, score)) for score, member in pairs))
+        return pair_listing(client, count, ((member, score_reply(client.protocol, score)) for score, member in pairs))
     return listing(array_head(count), (bulk(member) for _, member in pairs))
 
 
@@ -115,7 +115,7 @@ def zpop(edits: Edits, arguments: list[bytes]) -> bytes:
     pairs = edits.pop(arguments[1], ZSET, 1 if most is None else most, is_first=word_of(arguments[0]) == "ZPOPMIN")
     if most is None and pairs:
         return array([bulk(pairs[0][1]), score_reply(protocol, pairs[0][0])])
-    return finish(member_listing(protocol, len(pairs), pairs, has_scores=True))
+    return finish(member_listing(edits.draft.client, len(pairs), pairs, has_scores=True))
 
 
 @editing("zmpop", -4, NO_KEY, movable_keys=counted_keys(1), returns_value=True)
@@ -143,6 +143,7 @@ def zscore(client: ClientState, arguments: list[bytes]) -> bytes:
 @reading("zmscore", -3)
 def zmscore(client: ClientState, arguments: list[bytes]) -> Job:
     """ZMSCORE key member [member ...]: the scores of members of a sorted set."""
+    visit(client.view, 2 * len(arguments))
     scores = list(map(client.view.collection(arguments[1], ZSET).open().items.get, arguments[2:]))
     return listing(array_head(len(scores)), (score_reply(client.protocol, score) for score in scores))
 

@@ -22,7 +22,7 @@ from retinue.resp.commands.set_algebra import (
 )
 from retinue.resp.commands.sorted_sets import member_listing
 from retinue.resp.commands.table import NO_KEY, counted_keys
-from retinue.resp.edits import Edits
+from retinue.resp.edits import Edits, visit
 from retinue.resp.floats import parse_score
 from retinue.resp.keys import Job, View
 from retinue.resp.replies import CommandError, integer
@@ -75,12 +75,13 @@ def zunion(client: ClientState, arguments: list[bytes]) -> Job:
     scores = yield from combine(client.view, operation_of(arguments[0]), wanted.operands, wanted.aggregate)
     runs, count = [], len(scores)
     try:
+        visit(client.view, 2 * count)
         for part in in_parts(zip(scores.values(), scores, strict=True)):
             runs.append(Elements(sorted(part)))
             yield None
     finally:
         release(scores)
-    return (yield from member_listing(client.protocol, count, heapq.merge(*runs), has_scores=wanted.has_scores))
+    return (yield from member_listing(client, count, heapq.merge(*runs), has_scores=wanted.has_scores))
 
 
 @editing("zunionstore zinterstore zdiffstore", -4, movable_keys=counted_keys(2))

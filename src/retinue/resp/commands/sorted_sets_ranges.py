@@ -103,7 +103,7 @@ def zrange(client: ClientState, arguments: list[bytes]) -> Job:
     """ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]: a range of a sorted set."""
     query = _query_of(word_of(arguments[0]), arguments[2:])
     ranks = query.ranks(order := client.view.collection(arguments[1], ZSET).open().order)
-    return member_listing(client.protocol, len(ranks), slice_of(client.view, order, ranks), has_scores=query.has_scores)
+    return member_listing(client, len(ranks), slice_of(client.view, order, ranks), has_scores=query.has_scores)
 
 
 @editing("zrangestore", -5, TWO_KEYS)

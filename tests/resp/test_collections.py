@@ -1,0 +1,310 @@
+"""Collections beyond what `test_differential.py` can compare: large ones, limits, chance, scans and followers."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+
+import pytest
+import redis
+
+from retinue.core.collection import LIST, POSITION_GAP
+from retinue.resp import edits
+from retinue.resp.commands import elements, lists, set_algebra, streams
+from retinue.resp.draft import MAX_CHANGES
+from retinue.resp.edits import MAX_VISITS, SEARCHED_PER_VISIT
+from tests.resp.serving import Connect, encoded
+from tests.serving import Cluster, Host, Served, StartLeader
+from tests.waiting import wait_until
+
+Open = Callable[[Served], redis.Redis]
+
+VISITS = 500
+"""`MAX_VISITS` in the tests that reach it."""
+
+
+@pytest.fixture
+def open_client() -> Iterator[Open]:
+    with ExitStack() as stack:
+        yield lambda served: stack.enter_context(redis.Redis(port=served.resp.port, protocol=2))
+
+
+@pytest.fixture
+def served(start_leader: StartLeader) -> Served:
+    return start_leader()
+
+
+@pytest.fixture
+def client(served: Served, open_client: Open) -> redis.Redis:
+    return open_client(served)
+
+
+def names(stop: int, start: int = 0) -> list[bytes]:
+    return [b"%05d" % number for number in range(start, stop)]
+
+
+def fill(client: redis.Redis, key: str, members: list[bytes]) -> None:
+    """Add to the hash, set, zset or list that the key is named after. A member's value or score is its number."""
+    for start in range(0, len(members), 400):
+        part = members[start : start + 400]
+        command = {"h": "HSET", "s": "SADD", "z": "ZADD", "l": "RPUSH"}[key[0]]
+        client.execute_command(command, key, *[word for word in part for _ in range(1 + (key[0] in "hz"))])
+
+
+def refused(client: redis.Redis, command: str, reason: str) -> None:
+    with pytest.raises(redis.ResponseError, match=reason):
+        client.execute_command(*command.split())
+
+
+# --- scans and chance ---
+
+
+@pytest.mark.parametrize("key", ["hash", "set", "zset"])
+def test_a_scan_returns_once_what_stays_while_the_rest_changes_on_any_node(
+    cluster: Cluster, open_client: Open, key: str
+) -> None:
+    nodes = [open_client(each) for each in (cluster.leader, *cluster.followers)]
+    leader, staying, leaving, key = nodes[0], names(600), names(1500, 600), f"{key}:scanned"
+    fill(leader, key, staying + leaving)
+    seen, cursor, pages = Counter(), 0, 0
+    while cursor or not pages:
+        cursor, page = getattr(nodes[pages % 3], f"{key[0]}scan")(key, cursor, count=100)
+        seen.update(list(dict(page)) if key[0] != "s" else page)
+        leader.execute_command({"h": "HDEL", "s": "SREM", "z": "ZREM"}[key[0]], key, *leaving[pages::10], "none")
+        pages += 1
+        fill(leader, key, names(2100 + 100 * pages, 2000 + 100 * pages))
+    assert pages > 10
+    assert set(seen.values()) == {1}
+    assert seen.keys() >= set(staying)
+
+
+def test_a_scan_never_parts_fields_with_one_place(client: redis.Redis) -> None:
+    members = [b"plumless", b"buckeroo", *names(130)]  # The first two have the same CRC-32.
+    fill(client, "set", members)
+    assert sorted(client.sscan_iter("set", count=1)) == sorted(members)
+    assert list(client.sscan_iter("set", match="plum*", count=50)) == [b"plumless"]
+    assert client.sscan("set", 2**64 - 1) == (0, [])
+
+
+def test_random_picks_reach_every_member(client: redis.Redis) -> None:
+    fill(client, "set", names(700))
+    fill(client, "zset", names(700))
+    assert set(client.srandmember("set", -12_000) + client.srandmember("set", -12_000)) == set(names(700))
+    assert len(set(client.srandmember("set", 699))) == 699
+    picked = client.zrandmember("zset", 50, withscores=True)
+    assert list(map(float, picked[::2])) == list(map(float, picked[1::2]))
+    popped = client.spop("set", 400) + client.eval(
+        "local t = {} for i = 1, 300 do t[i] = redis.call('spop', 'set') end return t", 0
+    )
+    assert (sorted(popped), client.exists("set")) == (names(700), 0)
+
+
+# --- lists ---
+
+
+@pytest.mark.parametrize("way", ["before", "after", "inwards", "anywhere"])
+def test_insertions_keep_the_order_when_positions_run_out(
+    host: Host, served: Served, client: redis.Redis, way: str
+) -> None:
+    model, rng, pipeline = names(100), random.Random(1), client.pipeline(transaction=False)
+    fill(client, "list", model)
+    pivot = model[0 if way == "after" else 50]
+    for number, element in enumerate(names(500, 100)):
+        is_after = {"before": False, "after": True, "inwards": number % 2, "anywhere": rng.randrange(2)}[way]
+        pipeline.linsert("list", "AFTER" if is_after else "BEFORE", pivot, element)
+        model.insert(model.index(pivot) + is_after, element)
+        pivot = element if way == "inwards" else rng.choice(model[50:53]) if way == "anywhere" else pivot
+    pipeline.execute()
+    assert client.lrange("list", 0, -1) == model
+
+    async def last_position() -> int:
+        return served.resp.view.collection(b"list", LIST).open().order[-1][0]
+
+    assert host.run(last_position()) == 99 * POSITION_GAP
+
+
+def test_a_place_without_room_is_refused_until_the_list_is_written_anew(
+    client: redis.Redis, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(lists, "SPREAD_REACHES", (1,))
+    fill(client, "list", names(9))
+    pipeline = client.pipeline(transaction=False)
+    for element in names(200, 100):
+        pipeline.linsert("list", "BEFORE", "00005", element).linsert("list", "BEFORE", element, element)
+    failure = next(reply for reply in pipeline.execute(raise_on_error=False) if isinstance(reply, Exception))
+    assert "push its elements to a new list" in str(failure)
+    fill(client, "list2", client.lrange("list", 0, -1))
+    assert client.linsert("list2", "BEFORE", "00005", "x") == client.llen("list") + 1
+
+
+# --- limits ---
+
+
+def test_removing_most_of_a_large_collection_writes_the_rest(cluster: Cluster, open_client: Open) -> None:
+    client, follower = open_client(cluster.leader), open_client(cluster.followers[0])
+    members = names(2 * MAX_CHANGES + 2)
+    fill(client, "list:large", members)
+    fill(client, "zset:large", members[: MAX_CHANGES + 9])
+    client.expire("list:large", 5000)
+    for command in f"LTRIM list:large 0 {MAX_CHANGES}", "ZUNIONSTORE d 1 zset:large", "RENAME zset:large d":
+        refused(client, command, "changes at most 10000 elements")
+    assert client.ltrim("list:large", 0, -3)
+    assert client.ltrim("list:large", 7, 9)
+    assert client.zremrangebyrank("zset:large", 1, -2) == MAX_CHANGES + 7
+    for node in client, follower:
+        assert (node.lrange("list:large", 0, -1), node.ttl("list:large") > 0) == (members[7:10], True)
+        assert node.zrange("zset:large", 0, -1, withscores=True) == [(b"00000", 0), (b"10008", 10008)]
+    refused(follower, "LPOP list:large", "read only replica")
+    client.delete("list:large")
+
+
+def test_too_many_changes_write_nothing_and_pass_in_parts(client: redis.Redis) -> None:
+    members = names(MAX_CHANGES + 1)
+    with pytest.raises(redis.ResponseError, match="change them in several parts"):
+        client.pipeline().set("k", 1).sadd("set", *members[1:]).sadd("set", members[0]).execute()
+    refused(client, "HSET hash" + " f v" * len(members), "change them in several parts")
+    assert client.dbsize() == 0
+    fill(client, "set", members)
+    assert (client.spop("set", len(members)).count(members[0]), client.dbsize()) == (1, 0)
+
+
+def test_a_full_collection_takes_elements_after_a_removal(client: redis.Redis, monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in edits, set_algebra, streams:
+        monkeypatch.setattr(module, "MAX_ELEMENTS", 3)
+    fill(client, "set", names(3))
+    refused(client, "SADD set x", "at most 3 elements")
+    assert client.pipeline().srem("set", "00000").sadd("set", "x").sadd("set2", "y").execute() == [1, 1, 1]
+    refused(client, "SUNION set set2", "use SSCAN")
+    monkeypatch.setattr(set_algebra, "MAX_INPUT", 5)
+    refused(client, "SINTER set set", "combine fewer")
+    for _ in range(3):
+        client.xadd("stream", {"f": "v"}, maxlen=2)
+    refused(client, "XREAD STREAMS stream stream 0 0", "use COUNT")
+    assert len(client.execute_command("XREAD COUNT", 1, "STREAMS", "stream", "stream", 0, 0)) == 2
+
+
+def test_work_without_a_pause_visits_a_limited_number(client: redis.Redis, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(edits, "MAX_VISITS", VISITS)
+    monkeypatch.setattr(lists, "SEARCH_STEP", 100)
+    members = names(VISITS * SEARCHED_PER_VISIT + 200)
+    fill(client, "list", members)
+    for key in "hash", "set", "zset":
+        fill(client, key, members[: VISITS + 1])
+    for read in "HGETALL hash", "SMEMBERS set", "ZRANGE zset 0 -1", "ZDIFF 1 zset", "LRANGE list 0 -1", "LPOS list x":
+        with pytest.raises(redis.ResponseError, match="read outside of transactions"):
+            client.pipeline().set("k", 1).execute_command(*read.split()).execute()
+        with pytest.raises(redis.ResponseError, match="read outside of transactions"):
+            client.eval("redis.call('set', 'k', 1) redis.pcall(unpack(ARGV))", 0, *read.split())
+        client.execute_command(*read.split())
+    for write in "LREM list 0 00000", "LINSERT list BEFORE x y", "SUNIONSTORE k set":
+        refused(client, write, "visits at most")
+    refused(client, f"SRANDMEMBER set -{VISITS}", "a smaller count")
+    assert client.exists("k") == 0
+    assert client.lrem("list", 1, members[3]) == client.lrem("list", -1, members[-3]) == 1
+    assert client.linsert("list", "AFTER", members[9], "x") == len(members) - 1
+    client.sadd("small", members[0], "x")
+    assert client.sinterstore("k", "set", "small") == client.sdiffstore("k", "small", "set") == 1
+
+
+def test_visits_count_towards_the_cap_of_a_script(client: redis.Redis, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(edits, "MAX_VISITS", 100 * MAX_VISITS)
+    monkeypatch.setattr(lists, "SEARCHED_PER_VISIT", 0.01)
+    fill(client, "list", names(100))
+    with pytest.raises(redis.ResponseError, match="work"):
+        client.eval("for i = 1, 30 do redis.call('lpos', 'list', 'x') end", 0)
+
+
+def test_a_reply_that_is_too_large_comes_in_parts(client: redis.Redis, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(elements, "REPLY_LIMIT_BYTES", 2 << 20)
+    values = dict.fromkeys(names(8), bytes(300_000))
+    client.pipeline(transaction=False).hset("hash", mapping=values).rpush("list", *values.values()).execute()
+    for command in "HGETALL hash", "LRANGE list 0 -1", "LPOP list 8":
+        refused(client, command, "ask for fewer elements at once")
+    assert dict(client.hscan_iter("hash")) == values
+    assert client.lpop("list", 4) + client.lpop("list", 4) == list(values.values())
+
+
+def test_pops_pass_at_the_data_limit(start_leader: StartLeader, open_client: Open) -> None:
+    client = open_client(start_leader(max_data_bytes=1 << 20))
+    for key in "list", "zset", "set", "hash":
+        fill(client, key, names(20))
+    for number in range(1, 4):
+        client.xadd("stream", {"f": "v"}, id=number)
+    for size in 100_000, 5000, 200, 0:
+        pipeline = client.pipeline(transaction=False)
+        for _ in range(40):
+            pipeline.rpush("filler", bytes(size))
+        pipeline.execute(raise_on_error=False)
+    refused(client, "RPUSH list " + "x" * 1000, "maxmemory")
+    for command in (
+        *("LPOP list", "LTRIM list 0 0", "ZPOPMIN zset", "ZREMRANGEBYRANK zset 1 -1", "SPOP set", "HDEL hash 00001"),
+        *("XDEL stream 1", "XTRIM stream MAXLEN 0", "LPOP filler"),
+    ):
+        assert client.execute_command(*command.split())
+    assert client.rpush("list", "x" * 1000) == 2
+
+
+def test_pipelined_pops_of_large_elements_wait_for_their_client(served: Served, connect: Connect) -> None:
+    conn, other, element = connect(served), connect(served), bytes(1_000_000)
+    for _ in range(40):
+        conn("RPUSH", "list", element)
+    conn.send(encoded("LPOP", "list") * 40)
+    assert conn.reply().endswith(element + b"\r\n")
+    assert other("LLEN", "list") != b":0"
+    assert all(len(conn.reply()) > len(element) for _ in range(39))
+
+
+# --- long reads ---
+
+
+@pytest.mark.parametrize(
+    "read",
+    [
+        *("HGETALL hash", "SMEMBERS set", "LRANGE list 0 -1", "LPOS list 02999", "ZRANGE zset 0 -1 REV WITHSCORES"),
+        *("SINTER set set", "SDIFF set none", "ZUNION 2 set zset WITHSCORES", "ZINTERCARD 2 zset set"),
+    ],
+)
+def test_a_long_read_pauses_and_shows_one_instant(
+    host: Host, served: Served, client: redis.Redis, connect: Connect, monkeypatch: pytest.MonkeyPatch, read: str
+) -> None:
+    keys = {"hash", "set", "zset", "list"} & {*read.split()}
+    for key in keys:
+        fill(client, key, names(3000))
+    conn, held = connect(served), []
+    expected = [conn("MULTI"), conn(*read.split()), conn("EXEC")][-1]
+    start_job = served.resp.start_job
+    monkeypatch.setattr(elements, "SLICE_S", 0)
+    monkeypatch.setattr(lists, "SEARCH_STEP", 100)
+    monkeypatch.setattr(type(served.resp), "start_job", lambda _, *job: held.append(job))
+    conn.send(encoded(*read.split()))
+    wait_until(lambda: held)
+    client.pipeline().hdel("hash", "02999").srem("set", "02999").zadd("zset", {"02999": 0}).rpop("list").execute()
+
+    async def resume() -> None:
+        start_job(*held.pop())
+
+    host.run(resume())
+    assert b"*1\r\n" + conn.reply() == expected + b"\r\n"
+
+
+def test_watch_sees_a_change_of_one_element(served: Served, client: redis.Redis, connect: Connect) -> None:
+    fill(client, "hash", names(200))
+    conn = connect(served)
+    for field, reply in ("absent", b"*0"), ("00007", b"*-1"):
+        conn("WATCH", "hash")
+        client.hdel("hash", field)
+        assert [conn("MULTI"), conn("EXEC")] == [b"+OK", reply]
+
+
+def test_an_approximate_trim_is_bounded(client: redis.Redis, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(streams, "APPROXIMATE_TRIM", 3)
+    ids = [client.xadd("stream", {"f": "v"}) for _ in range(9)]
+    assert abs(int(ids[0].partition(b"-")[0]) / 1000 - client.time()[0]) < 100
+    assert [client.xtrim("stream", 1), client.xtrim("stream", 1, limit=1), client.xtrim("stream", 1, limit=0)] == [
+        3,
+        1,
+        4,
+    ]
+    assert client.xrange("stream") == [(ids[-1], {b"f": b"v"})]
