@@ -215,7 +215,7 @@ def test_database_one_is_refused(cluster: Cluster) -> None:
 # --- rate limits ---
 
 
-@pytest.mark.parametrize("strategy", ["fixed-window", "sliding-window-counter"])
+@pytest.mark.parametrize("strategy", ["fixed-window", "moving-window", "sliding-window-counter"])
 def test_limits_admits_exactly_the_limit(url: str, strategy: str) -> None:
     storage = limits.storage.storage_from_string(url)
     limiter, limit = limits.strategies.STRATEGIES[strategy](storage), limits.parse("25/day")
@@ -230,18 +230,12 @@ def test_limits_admits_exactly_the_limit(url: str, strategy: str) -> None:
     assert limiter.test(limit, "bob")
 
 
-@pytest.mark.parametrize("strategy", ["fixed-window", "sliding-window-counter"])
+@pytest.mark.parametrize("strategy", ["fixed-window", "moving-window", "sliding-window-counter"])
 def test_limits_admits_again_in_the_next_window(url: str, strategy: str) -> None:
     limiter = limits.strategies.STRATEGIES[strategy](limits.storage.storage_from_string(url))
     limit = limits.parse("1/second")
     assert limiter.hit(limit, "ada")
     wait_until(lambda: limiter.hit(limit, "ada"), "the next window", poll_s=0.05)
-
-
-def test_the_moving_window_of_limits_needs_lists(url: str) -> None:
-    limiter = limits.strategies.MovingWindowRateLimiter(limits.storage.storage_from_string(url))
-    with pytest.raises(redis.ResponseError, match=r"Unknown Redis command called from script \('lindex'\)"):
-        limiter.hit(limits.parse("1/day"), "ada")
 
 
 # --- Flask ---

@@ -104,24 +104,45 @@ def keys(client: Any, key: str) -> None:
     equal(client.delete(f"{key}:a", f"{key}:b", f"{key}:c"), 1)
 
 
+# Commands with the words of their replies. K and L are keys; each type leaves them empty.
+COLLECTIONS = """
+HSET K a 1 > 1; HMSET K b 2 > 1; HSETNX K a 9 > 0; HINCRBY K a 2 > 3; HINCRBYFLOAT K a 0.5 > 3.5; HGET K b > 2
+HMGET K a b > 3.5 2; HSTRLEN K a > 3; HDEL K a > 1; HEXISTS K a > 0; HLEN K > 1; HKEYS K > b; HVALS K > 2
+HGETALL K > b 2; HRANDFIELD K > b; HSCAN K 0 > 0 b 2; HDEL K b > 1
+SADD K a b > 2; SMOVE K L b > 1; SCARD K > 1; SISMEMBER K a > 1; SMISMEMBER K a b > 1 0; SMEMBERS K > a; SDIFF K L > a
+SRANDMEMBER K > a; SSCAN K 0 > 0 a; SUNION K K > a; SUNIONSTORE K K L > 2; SINTER K L > b; SINTERCARD 2 K L > 1
+SINTERSTORE L K L > 1; SDIFFSTORE K K L > 1; SPOP K > a; SREM L b > 1
+ZADD K 1 a 2 b > 2; ZINCRBY K 0.5 b > 2.5; ZSCORE K b > 2.5; ZMSCORE K a b > 1 2.5; ZCARD K > 2; ZCOUNT K 2 3 > 1
+ZRANK K b > 1; ZREVRANK K b > 0; ZRANGE K 0 -1 > a b; ZREVRANGE K 0 -1 > b a; ZRANGEBYSCORE K 0 1 > a
+ZREVRANGEBYSCORE K 9 2 > b; ZRANGESTORE L K 0 0 > 1; ZRANDMEMBER L > a; ZSCAN L 0 > 0 a 1; ZUNION 2 K L > a b
+ZINTER 2 K L > a; ZDIFF 2 K L > b; ZINTERCARD 2 K L > 1; ZUNIONSTORE L 2 K L > 2; ZINTERSTORE L 2 K L > 2
+ZPOPMIN K > a 1; ZPOPMAX K > b 2.5; ZDIFFSTORE L 2 L L > 0; ZADD K 0 a 0 b 0 c 0 d 0 e 0 f 0 g 0 h > 8
+ZLEXCOUNT K - [b > 2; ZRANGEBYLEX K - [b > a b; ZREVRANGEBYLEX K [b - > b a; ZREMRANGEBYLEX K - [a > 1; ZREM K b > 1
+ZREMRANGEBYRANK K 0 0 > 1; ZMPOP 1 K MIN > K d 0; BZMPOP 1 1 K MIN > K e 0; BZPOPMIN K 1 > K f 0; BZPOPMAX K 1 > K h 0
+ZREMRANGEBYSCORE K 0 0 > 1
+RPUSH K c e > 2; LPUSH K b > 3; LPUSHX K a > 4; RPUSHX K f g x > 7; LINSERT K AFTER c d > 8; LSET K -1 h > 1; LLEN K > 8
+LINDEX K 1 > b; LPOS K c > 2; LMOVE K L LEFT LEFT > a; BLMOVE L K LEFT LEFT 1 > a; RPOPLPUSH K L > h
+BRPOPLPUSH L K 1 > h; LREM K 1 h > 1; LPOP K > a; RPOP K > g; BLPOP K 1 > K b; BRPOP K 1 > K f; LRANGE K 0 -1 > c d e
+LMPOP 1 K LEFT > K c; BLMPOP 1 1 K LEFT > K d; LTRIM K 1 0 > 1
+XADD K 1 f v > 1-0; XADD K 2 g w > 2-0; XLEN K > 2; XRANGE K - 1 > 1-0 f v; XREVRANGE K + 2 > 2-0 g w
+XREAD STREAMS K 1 > K 2-0 g w; XDEL K 1 > 1; XTRIM K MAXLEN 0 > 1; DEL K L > 1
+"""
+
+
+def words_of(reply: Any) -> list[str]:
+    """A reply without its structure, which depends on the protocol and on the version of redis-py."""
+    if isinstance(reply, (list, tuple, set, dict)):
+        return [word for item in (reply.items() if isinstance(reply, dict) else reply) for word in words_of(item)]
+    return [f"{reply:g}" if isinstance(reply, (int, float)) else reply]
+
+
 def collections(client: Any, key: str) -> None:
-    """Each type of collection, with replies that redis-py returns alike in both protocols."""
-    client.delete(key)
-    equal(client.hset(key, mapping={"a": 1, "b": 2}), 2)
-    equal(client.hincrbyfloat(key, "a", 0.5), 1.5)
-    equal((client.hgetall(key), dict(client.hscan_iter(key, match="b"))), ({"a": "1.5", "b": "2"}, {"b": "2"}))
-    fails(lambda: client.get(key), "WRONGTYPE")
-    equal(client.hdel(key, "a", "b"), 2)
-    equal((client.sadd(key, "a", "b"), set(client.smembers(key)), client.srem(key, "a")), (2, {"a", "b"}, 1))
-    equal(client.spop(key), "b")
-    equal((client.zadd(key, {"a": 2.5, "b": 1}), client.zscore(key, "a")), (2, 2.5))
-    equal(list(map(tuple, client.zrange(key, 0, -1, withscores=True))), [("b", 1.0), ("a", 2.5)])
-    equal(client.zremrangebyscore(key, "-inf", "+inf"), 2)
-    equal((client.rpush(key, "a", "b", "c"), client.lpop(key, 2)), (3, ["a", "b"]))
-    equal(tuple(client.blpop([key], 1)), (key, "c"))
-    entry = client.xadd(key, {"f": "v"})
-    equal(list(map(tuple, client.xrange(key))), [(entry, {"f": "v"})])
-    equal(client.delete(key), 1)
+    """Commands on hashes, sets, sorted sets, lists and streams."""
+    named = {"K": key + ":k", "L": key + ":l"}
+    client.delete(*named.values())
+    for step in COLLECTIONS.strip().replace("\n", ";").split(";"):
+        command, reply = ([named.get(word, word) for word in part.split()] for part in step.split(">"))
+        equal((step, words_of(client.execute_command(*command))), (step, reply))
 
 
 def scripts(client: Any, key: str) -> None:
@@ -238,7 +259,7 @@ def drive(port: int, protocol: int, *, is_cluster: bool) -> None:
     with connect(host="127.0.0.1", port=port, decode_responses=True, **given) as client:
         strings(client, key)
         keys(client, key)
-        collections(client, key + ":collection")
+        collections(client, key)
         scripts(client, key)
         errors(client, key)
         transactions(client, key)
