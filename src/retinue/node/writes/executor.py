@@ -2,7 +2,7 @@
 
 It does no I/O, so the simulator runs it too.
 
-The rules, each with a mutant in `simulator/executor_mutants.py`:
+The rules, each with a mutant in `simulator/executor_mutants.py` or `collection_mutants.py`:
 
 1. Commands run in the step of the core that gives their entry its version, and never during a leadership transfer. So
    no other write gets between what they read and what they write, and nothing is retried.

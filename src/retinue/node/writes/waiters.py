@@ -108,7 +108,7 @@ class _Attempt:
         waiter, receipts = self._waiter, self._waiter.waiters.receipts
         is_committed = result.outcome is Outcome.COMMITTED
         if waiter.attempt is self:
-            if self._receipt and is_committed and not waiter.command.is_abandoned:
+            if self._receipt and waiter.waiters.is_delivered(waiter, result):
                 receipts.hold(waiter.client, self._receipt)
             elif self._receipt:
                 receipts.give_back(self._receipt)
@@ -148,6 +148,10 @@ class Waiters(dict[str, dict[Waiter, None]]):
                     del self[key]
                 elif waiter.type != STREAM:
                     self.look_again(key)
+
+    def is_delivered(self, waiter: Waiter, result: Result) -> bool:
+        """Whether the client gets what its pop has taken."""
+        return result.outcome is Outcome.COMMITTED and not waiter.command.is_abandoned
 
     def woken(self, key: str, type_: int) -> list[_Attempt]:
         """The attempts to make because a key has elements of this type."""
