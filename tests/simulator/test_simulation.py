@@ -10,9 +10,14 @@ import random
 import msgspec
 import pytest
 
+from retinue.core.collection import LIST, encode_patch
+from retinue.core.entries import Entry, Kind
 from retinue.core.messages import Confirm
+from retinue.core.replica import Replica
 from retinue.simulator import command as simulate_command
-from retinue.simulator.faults import draw_rolled_back
+from retinue.simulator.collection_model import Value, value_of
+from retinue.simulator.disk import SimulatedDisk
+from retinue.simulator.faults import draw_collections, draw_plan, draw_rolled_back, plan_of
 from retinue.simulator.member_faults import draw_members
 from retinue.simulator.mutants import MUTANTS
 from retinue.simulator.simulation import Simulation
@@ -25,9 +30,12 @@ MUTANT_SEEDS = 400
 """Seeds within which a mutant must be caught."""
 
 KILLED_BY = {
+    "abandoned-pops-kept": 0,
     "acknowledges-before-durable": 7,
     "any-disk-votes": 61,
     "batches-break": 8,
+    "changes-stay-in-container": 0,
+    "chunks-replace": 0,
     "conditions-on-pending": 0,
     "damage-unnoticed": 2,
     "delays-are-shared": 0,
@@ -36,11 +44,14 @@ KILLED_BY = {
     "first-slice-is-all": 4,
     "founds-with-the-fewest": 6,
     "holes-left-open": 73,
+    "inherited-receipts-dropped": 2,
     "injected-entries-count": 21,
     "merge-takes-lowest-epoch": 35,
+    "no-collections-flag": 0,
     "no-epoch-check": 0,
     "no-loss-accepted": 2,
     "no-question": 99,
+    "no-receipt": 0,
     "no-recovery-barrier": 15,
     "no-request-id-check": 1,
     "one-acknowledgement-too-few": 1,
@@ -49,11 +60,14 @@ KILLED_BY = {
     "overtakes-batches": 8,
     "overtakes-flushes": 23,
     "overtakes-readers": 4,
+    "patches-not-merged": 0,
+    "patches-overtake": 0,
     "pipelines-overlap": 3,
     "promise-not-durable": 12,
     "reads-before-recovery": 12,
     "reads-give-no-token": 4,
     "reads-past-closed-batch": 0,
+    "reads-past-holes": 1,
     "refused-retry-is-definite": 2,
     "renewed-values-expire": 2,
     "replies-before-entry": 4,
@@ -61,14 +75,19 @@ KILLED_BY = {
     "rollback-unnoticed": 1,
     "runs-during-transfer": 3,
     "sessions-see-pending": 5,
+    "snapshots-share-containers": 4,
     "strong-reads-judge-late": 15,
     "timeout-is-failure": 14,
+    "transfers-undrained": 0,
     "trusts-any-prefix": 29,
     "unconfirmed-reads": 0,
+    "unknown-pops-kept": 26,
     "versions-come-later": 3,
     "waiting-holds-nothing": 4,
+    "wake-not-passed-on": 0,
     "watched-keys-forgotten": 10,
     "wiped-nodes-vote": 9,
+    "youngest-waiter-first": 4,
 }
 """A quick seed that exposes each mutant. It is tried first; a change of the protocol may need another."""
 
@@ -112,7 +131,7 @@ def test_no_seed_violates_an_invariant(first: int) -> None:
 @pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
 def test_no_seed_with_member_changes_violates_an_invariant(first: int) -> None:
     for seed in range(first, first + CHUNK):
-        report = Simulation(seed, plan=draw_members(random.Random(f"plan {seed}"))).run()
+        report = Simulation(seed, plan=plan_of(seed, draw_members)).run()
         assert not report.violations, f"./run.sh retinue simulate --members --seed {seed} --trace: {report.violations}"
 
 
@@ -122,6 +141,17 @@ def test_no_seed_with_a_disk_that_is_set_back_violates_an_invariant(first: int) 
     for seed in range(first, first + CHUNK // 2):
         report = Simulation(seed, plan=draw_rolled_back(random.Random(f"plan {seed}"))).run()
         assert not report.violations, f"seed {seed}: {report.violations}"
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("first", range(0, SEEDS // 10, CHUNK))
+def test_no_seed_with_busy_collections_violates_an_invariant(first: int) -> None:
+    delivered = 0
+    for seed in range(first, first + CHUNK // 4):
+        simulation = Simulation(seed, plan=plan_of(seed, draw_collections))
+        assert not simulation.run().violations, f"./run.sh retinue simulate --collections --seed {seed} --trace"
+        delivered += sum(run.is_blocking and run.result is not None for run in simulation.collections.runs.values())
+    assert delivered
 
 
 @pytest.mark.parametrize(("seed", "verdict"), [(836, "removed"), (19310, "second_cluster")])
@@ -151,15 +181,33 @@ def test_a_request_does_not_reach_a_process_that_started_after_its_link_was_open
 @pytest.mark.long(unless=["6618"])
 @pytest.mark.parametrize("seed", [6618, 9998, 12781])
 def test_a_take_over_of_a_long_log_converges(seed: int) -> None:
-    assert not Simulation(seed).run().violations
+    assert not Simulation(seed, plan=draw_plan(random.Random(f"plan {seed}"))).run().violations
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("mutant", sorted(MUTANTS.keys() - ONLY_SCENARIOS - OF_MEMBERS))
+@pytest.mark.parametrize("mutant", sorted(MUTANTS.keys() - ONLY_SCENARIOS - OF_MEMBERS - {"reads-stale-patches"}))
 def test_seeds_catch_the_mutant(mutant: str) -> None:
     seeds = [KILLED_BY[mutant], *range(MUTANT_SEEDS)]
     simulations = (MUTANTS[mutant].simulation(seed) for seed in seeds)
     assert any(simulation.run().violations for simulation in simulations), f"{mutant} survives {MUTANT_SEEDS} seeds"
+
+
+def test_a_script_catches_the_mutant_that_reads_stale_patches() -> None:
+    """Seeds do not: a follower must miss the noop that replaces a patch, and get the next patch of that list."""
+
+    def read(replica: type[Replica]) -> Value | None:
+        log = replica.log_class(SimulatedDisk("disk").load())
+        for version, epoch, patch in (
+            (1, 1, (True, {0: b"a"})),
+            (2, 1, (False, {2: b"lost"})),
+            (3, 2, (False, {1: b"b"})),
+        ):
+            log.accept(Entry(version, epoch, Kind.PUT, "list", encode_patch(patch), LIST))
+        log.trust_next()
+        return value_of(log.newest("list", 2))
+
+    assert read(Replica) == Value(LIST, (b"a",))
+    assert read(MUTANTS["reads-stale-patches"].part) == Value(LIST, (b"a", b"b", b"lost"))
 
 
 def test_the_same_seed_gives_the_same_run_with_a_trace_or_without() -> None:

@@ -7,7 +7,8 @@ How a run works (`simulation`):
    memory (`disk`) and sends messages (`network`). Everything happens in the order of one heap of actions
    (`virtual_time`). So a run takes only its CPU time, and a seed always gives the same run.
 3. Clients read and write (`clients`, `pipelines`) while faults are injected. An oracle sees all disks at once and
-   records each violation of an invariant when it happens (`oracle`).
+   records each violation of an invariant when it happens (`oracle`). In a quarter of the runs further clients change
+   collections and wait for jobs (`collection_clients`); a model checks what they see (`collection_checks`).
 4. All faults end. Within six seconds of virtual time, or more if delays are long, all nodes must converge.
    Then `retinue.checking` checks the clients' history.
 

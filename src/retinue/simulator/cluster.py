@@ -12,7 +12,7 @@ from typing import TypeVar
 import msgspec
 
 from retinue.core.entries import Change, Kind, content_of
-from retinue.core.events import Condition, Paced
+from retinue.core.events import Condition, Effect, Event, Paced
 from retinue.core.quorum import replicas_needed
 from retinue.core.replica import Limits, Replica
 from retinue.errors import ClusterError
@@ -67,6 +67,8 @@ class SimulatedCluster:
         """The id of the first cluster that was bootstrapped."""
         self.on_second_cluster: Callable[[], None] = lambda: None
         """Called when a node of another cluster has found that out."""
+        self.on_step: Callable[[SimulatedNode, Event, Sequence[Effect]], None] | None = None
+        """Called after each step of a node of this cluster."""
         self._mutant = mutant
         self._isolated: set[str] = set()
         for name in self.names:

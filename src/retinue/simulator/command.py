@@ -9,7 +9,6 @@ import argparse
 import json
 import multiprocessing
 import os
-import random
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
@@ -18,13 +17,13 @@ from rich.progress import track
 
 from retinue.checking.diagnosis import counted
 from retinue.errors import EXIT_USAGE, EXIT_VIOLATION
-from retinue.simulator.faults import draw_elected
+from retinue.simulator.faults import draw_collections, draw_elected, plan_of
 from retinue.simulator.member_faults import draw_members
 from retinue.simulator.mutants import MUTANTS
 from retinue.simulator.simulation import SeedReport, Simulation
 
 SEEDS = 100
-_PROFILES = {"elected": draw_elected, "members": draw_members}
+_PROFILES = {"elected": draw_elected, "members": draw_members, "collections": draw_collections}
 _SHOWN_SEEDS = 5
 _SHOWN_VIOLATIONS = 4
 
@@ -37,6 +36,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--trace", action="store_true", help="print every event and effect of one seed, in order")
     parser.add_argument("--elected", action="store_true", help="only runs in which no operator promotes a node")
     parser.add_argument("--members", action="store_true", help="runs in which members are added, removed and replaced")
+    parser.add_argument("--collections", action="store_true", help="only runs with busy collections and blocking pops")
     parser.add_argument("--mutant", metavar="NAME", help="remove one safety rule: the run must fail")
     parser.add_argument("--list-mutants", action="store_true", help="list the mutants and the rules they break")
     parser.add_argument("--jobs", type=int, default=None, metavar="J", help="processes (default: one per core)")
@@ -53,7 +53,7 @@ def run(arguments: argparse.Namespace) -> int:
     if mutant is not None and mutant not in MUTANTS:
         console.print(f"Unknown mutant {mutant!r}. `retinue simulate --list-mutants` lists them.")
         return EXIT_USAGE
-    profile = "members" if arguments.members else "elected" if arguments.elected else ""
+    profile = next((name for name in reversed(_PROFILES) if getattr(arguments, name, False)), "")
     first = arguments.seed or 0
     count = 1 if arguments.trace else arguments.seeds or (SEEDS if arguments.seed is None else 1)
     tasks = [_Task(seed, mutant, profile, arguments.trace) for seed in range(first, first + count)]
@@ -91,7 +91,7 @@ class _Task(NamedTuple):
 def _run_seed(task: _Task) -> SeedReport:
     if task.mutant is not None:
         return MUTANTS[task.mutant].simulation(task.seed, task.tracing).run()
-    plan = _PROFILES[task.profile](random.Random(f"plan {task.seed}")) if task.profile else None
+    plan = plan_of(task.seed, _PROFILES[task.profile]) if task.profile else None
     return Simulation(task.seed, tracing=task.tracing, plan=plan).run()
 
 

@@ -63,6 +63,10 @@ class SeedPlan(msgspec.Struct, frozen=True, kw_only=True):
     """The number of `PipelineClient`s, in addition to `clients`."""
     flushes: bool = False
     """Those clients also flush, so the others must not write."""
+    collection_clients: int = 0
+    """The number of clients in `collection_clients.py`, in addition to the others."""
+    collection_think_ms: float = 0.0
+    receipt_hold_ms: float = 0.0
     founders: int = 6
     spares: int = 0
     """Further nodes, which `member_faults.py` adds to the cluster."""
@@ -417,6 +421,22 @@ class FaultInjector:
 _ONE_ROLLBACK = {"wipe": 0, "reconfigure": 0, "roll_back": 1}
 
 
+COLLECTIONS_SHARE = 0.25
+
+
+def plan_of(seed: int, draw: Callable[[random.Random], SeedPlan]) -> SeedPlan:
+    """The plan that a seed draws. Some also get collections, unless a flush would delete their jobs."""
+    plan = draw(rng := random.Random(f"plan {seed}"))
+    if rng.random() >= COLLECTIONS_SHARE or plan.flushes or plan.collection_clients:
+        return plan
+    return _with_collections(plan, rng, think_ms=rng.choice((50.0, 120.0)))
+
+
+def _with_collections(plan: SeedPlan, rng: random.Random, think_ms: float) -> SeedPlan:
+    clients, hold_ms = rng.randint(4, 6), rng.choice((150.0, 5000.0))
+    return _changed(plan, {}, collection_clients=clients, collection_think_ms=think_ms, receipt_hold_ms=hold_ms)
+
+
 def draw_plan(rng: random.Random) -> SeedPlan:
     """The plan of one seed, from one of the profiles in `_PROFILES`."""
     profile = rng.random()
@@ -675,6 +695,32 @@ def draw_flushing(rng: random.Random) -> SeedPlan:
 def draw_transferring(rng: random.Random) -> SeedPlan:
     """Pipelines, while nodes request leadership transfers and many of them crash before completing one."""
     return _changed(draw_pipelined(rng), {"promote": 0, "wipe": 0, "abort_transfer": 12}, fixed_leader=False)
+
+
+def draw_collections(rng: random.Random) -> SeedPlan:
+    """Busy collections; in half of the runs with few faults, and in half with a short log, which needs snapshots."""
+    plan = rng.choice((draw_mixed, draw_mixed, draw_scattered))(rng)
+    is_calm = rng.random() < 0.5
+    faults = {fault: min(count, 2) if is_calm else count // 2 for fault, count in plan.faults.items()}
+    plan = _changed(plan, faults, clients=1, duration_ms=plan.duration_ms / 2)
+    if rng.random() < 0.5:
+        limits = msgspec.structs.replace(plan.limits, retention=8, log_bytes=0)
+        workload = msgspec.structs.replace(plan.workload, attempts=1)
+        plan = _changed(plan, {}, limits=limits, workload=workload, client_lateness=0.0)
+    return _with_collections(plan, rng, think_ms=rng.choice((8.0, 30.0)))
+
+
+def draw_waiting(rng: random.Random) -> SeedPlan:
+    """Slow clients of collections on a healthy cluster, so that no new command hides a wake that is missed."""
+    plan = draw_collections(rng)
+    return _changed(
+        plan,
+        dict.fromkeys(plan.faults, 0),
+        network_faults=NetworkFaults(),
+        duration_ms=5000.0,
+        collection_clients=9,
+        collection_think_ms=200.0,
+    )
 
 
 _PROFILES = (

@@ -13,13 +13,18 @@ from retinue.core.commit_order import CommitOrder
 from retinue.core.election import Election
 from retinue.core.follower import Follower
 from retinue.core.leader import Leadership
+from retinue.core.log import Log
 from retinue.core.member_changes import MemberChanges
 from retinue.core.membership import Membership
 from retinue.core.reconfiguration import Reconfiguration
 from retinue.core.replica import Replica
+from retinue.core.table import Table
 from retinue.core.takeover import Merge, Takeover
+from retinue.core.transfer import LeadershipTransfer
 from retinue.node.writes.batch import Batch
 from retinue.node.writes.executor import Executor
+from retinue.node.writes.pop_receipts import PopReceipts
+from retinue.node.writes.waiters import Waiters
 from retinue.simulator.faults import SeedPlan, draw_plan
 from retinue.simulator.simulation import Simulation
 
@@ -52,6 +57,11 @@ _OWNERS: dict[type, tuple[type, str]] = {
     Follower: (Replica, "follower_class"),
     Election: (Replica, "election_class"),
     CommitOrder: (Leadership, "commit_order_class"),
+    LeadershipTransfer: (Leadership, "transfer_class"),
+    Log: (Replica, "log_class"),
+    Table: (Log, "table_class"),
+    PopReceipts: (Executor, "pop_receipts_class"),
+    Waiters: (Executor, "waiters_class"),
     Batch: (Executor, "batch_class"),
 }
 """The parts of a replica and of an executor: the class that uses each part, and under which name."""

@@ -40,7 +40,7 @@ from retinue.core.events import (
     Write,
 )
 from retinue.core.leader import Leadership
-from retinue.core.messages import Append, Snapshot
+from retinue.core.messages import Append
 from retinue.core.replica import Replica
 from retinue.core.standing import Verdict, judge, standing_of, was_rolled_back
 from retinue.node.requests import Requests
@@ -331,6 +331,8 @@ class SimulatedNode:
             self.cluster.oracle.report("a node that is shut out does not lead", f"{self.name}: {self.verdict}")
         if replica.leadership is not None and not self.is_astray:
             self.cluster.oracle.leads(self.name, replica.epoch)
+        if self.cluster.on_step is not None and not self.is_astray:
+            self.cluster.on_step(self, event, effects)
         return effects
 
     def _commit(self, saves: list[Save], others: list[Effect]) -> None:
@@ -367,9 +369,8 @@ class SimulatedNode:
             elif isinstance(effect, SendRange):
                 self._send_range(effect)
             elif isinstance(effect, SendSnapshot):
-                snapshot = msgspec.structs.replace(effect.head, slices=[effect.state])
                 left_ms = SNAPSHOT_MS * self.time.random.random()
-                self.time.after(left_ms, self._end_snapshot, self.incarnation, effect.to, snapshot)
+                self.time.after(left_ms, self._end_snapshot, self.incarnation, effect)
             elif isinstance(effect, OpenLinks):
                 network.open_links(self.name)
             elif isinstance(effect, CloseLinks):
@@ -387,13 +388,14 @@ class SimulatedNode:
         if reached < effect.upto:
             self.deliver(RangeCut(effect.to, reached))
 
-    def _end_snapshot(self, incarnation: int, to: str, snapshot: Snapshot) -> None:
-        """Send the last chunk of a snapshot, unless the stream is aborted."""
+    def _end_snapshot(self, incarnation: int, effect: SendSnapshot) -> None:
+        """Send the last chunk of a snapshot, unless the stream is aborted. The state is read only now."""
         if incarnation == self.incarnation:
             whole = self.time.random.random() > BROKEN_STREAMS
             if whole:
-                self.cluster.network.send(self.name, to, snapshot)
-            self.deliver(SnapshotLeft(to, snapshot.trusted, whole))
+                slices = list(effect.state.cut(self.cluster.setup.limits.slice_bytes))
+                self.cluster.network.send(self.name, effect.to, msgspec.structs.replace(effect.head, slices=slices))
+            self.deliver(SnapshotLeft(effect.to, effect.head.trusted, whole))
 
 
 class _Timer:

@@ -18,6 +18,7 @@ from functools import partial
 
 from retinue.checking.checks import Violation
 from retinue.checking.history import PRESENT
+from retinue.core.collection import HASH
 from retinue.core.entries import Configuration, Entry, HardState, Kind, Row
 from retinue.core.events import Install, Outcome, Result, Save, SaveEntries
 from retinue.core.log import decode_configuration
@@ -104,7 +105,8 @@ class Oracle:
             elif isinstance(save, Install):
                 for part in save.slices:
                     for key, state in part.rows.items():
-                        self.shown(name, key, state, "snapshot")
+                        if state.encoding < HASH:  # `collection_checks.py` checks the others.
+                            self.shown(name, key, state, "snapshot")
         before = self._hard[name]
         if disk.hard is not before:
             self.holds(name, disk.hard)

@@ -6,7 +6,6 @@ assert not report.violations
 
 from __future__ import annotations
 
-import random
 from collections import defaultdict
 from collections.abc import Sequence
 
@@ -30,7 +29,10 @@ from retinue.core.quorum import founder_names
 from retinue.core.replica import Replica
 from retinue.simulator.clients import LIST_KEY, SUM_PREFIX, SUM_TOTAL, SimulatedClient
 from retinue.simulator.cluster import Setup, SimulatedCluster
-from retinue.simulator.faults import FaultInjector, SeedPlan, draw_plan
+from retinue.simulator.collection_checks import CollectionLedger
+from retinue.simulator.collection_clients import CollectionWorkload
+from retinue.simulator.collection_model import COLLECTION_KEYS
+from retinue.simulator.faults import FaultInjector, SeedPlan, draw_plan, plan_of
 from retinue.simulator.member_faults import MemberFaults
 from retinue.simulator.node import SimulatedNode
 from retinue.simulator.oracle import BrokenPromise
@@ -48,6 +50,8 @@ _POLL_MS = 50.0
 _READ_BACK_MS = 150.0
 _HELP_MS = 3000.0
 _PROMOTE_AGAIN_MS = 1500.0
+
+_Client = SimulatedClient | PipelineClient | CollectionWorkload
 
 
 class SeedReport(msgspec.Struct, frozen=True):
@@ -70,7 +74,7 @@ class Simulation:
         self, seed: int, *, mutant: type = object, tracing: bool = False, plan: SeedPlan | None = None
     ) -> None:
         self.seed = seed
-        self.plan = plan = plan or draw_plan(random.Random(f"plan {seed}"))
+        self.plan = plan = plan or plan_of(seed, draw_plan)
         setup = Setup(
             members=founder_names(plan.founders),
             spares=founder_names(plan.founders + plan.spares)[plan.founders :],
@@ -80,7 +84,7 @@ class Simulation:
             range_bytes=RANGE_BYTES,
             commit_ms=plan.commit_ms,
             write_timeout_ms=plan.workload.timeout_ms,
-            has_ttls=plan.pipelines > 0,
+            has_ttls=plan.pipelines + plan.collection_clients > 0,
         )
         network_faults = msgspec.structs.replace(plan.network_faults)
         self.cluster = SimulatedCluster(setup, seed, network_faults, mutant=mutant, tracing=tracing)
@@ -98,7 +102,10 @@ class Simulation:
             pipeline(f"p{number}", self.cluster, self.ledger, plan.workload.think_ms, plan.flushes)
             for number in range(plan.pipelines)
         ]
-        self._all_clients: list[SimulatedClient | PipelineClient] = [*self.clients, *self.pipelines]
+        self._all_clients: list[_Client] = [*self.clients, *self.pipelines]
+        self.collections = CollectionLedger(self.cluster)
+        if plan.collection_clients:
+            self._all_clients.append(CollectionWorkload(self.collections, plan))
 
     def run(self) -> SeedReport:
         """Run and check."""
@@ -114,7 +121,7 @@ class Simulation:
             seed=self.seed,
             violations=(*self.oracle.violations, *verdict.violations),
             undecided=verdict.undecided,
-            operations=len(self.history) + len(self.ledger.operations),
+            operations=len(self.history) + len(self.ledger.operations) + len(self.collections.runs),
             take_overs=self.oracle.take_overs,
             events=self.time.steps,
             virtual_ms=self.time.now_ms,
@@ -226,6 +233,8 @@ class Simulation:
         assert leader is not None
         rows = {key: row.value.decode() for key, row in leader.scan()}
         self.oracle.replay()
+        if self.plan.collection_clients:
+            self.collections.check(leader, self._members())
         self.oracle.check_rosters(Configuration(self.plan.write_quorum), self.cluster.setup.members)
         verdict = check_history(history, FIXED_LEADER if self.plan.fixed_leader else STRONG_ONLY)
         pipelined = self.ledger.check(self.nodes[leader.name].disk.log) if self.pipelines else CheckResult()
@@ -237,7 +246,7 @@ class Simulation:
             *check_sums(history, SUM_PREFIX, SUM_TOTAL),
             *(
                 Violation("phantom", f"no client wrote {key}")
-                for key in sorted(rows.keys() - {*self._written(), *KEYS})
+                for key in sorted(rows.keys() - {*self._written(), *KEYS, *COLLECTION_KEYS})
             ),
             *self._check_elections(),
         ]
