@@ -23,7 +23,7 @@ BUDGETS = {
     "SET NX": {"leader": 49.2, "follower": 1.7},
     "INCR": {"leader": 18, "follower": 0.7},
     "script": {"leader": 136.2, "follower": 3.7},
-    "HSET": {"leader": 87, "follower": 1.9},
+    "HSET": {"leader": 81.4, "follower": 1.9},
     "HTTP PUT": {"leader": 71.8, "follower": 0.7},
     "expiry": {"leader": 7.4, "follower": 2.1},
 }

@@ -221,12 +221,12 @@ class AtomicCommand(Slot):
         outbox = draft.outbox
         state.work = int((draft.budget.cpu_s + outbox.comparisons * COMPARISON_S) / KEY_S)
         state.work += int(draft.visits / 2) + draft.changed_elements
-        is_large = len(reply) + outbox.size_bytes > SMALL_REPLY_BYTES
-        if is_large and connection.reply_budget.held_bytes > REPLY_LIMIT_BYTES:
-            self._commit_reply, self._messages = TOO_MANY_REPLIES, []
-            return ()
-        self._commit_reply = charge_reply(connection, reply, outbox.size_bytes)
-        self._messages, self._has_writes = outbox.messages, bool(writes)
+        if len(reply) + outbox.size_bytes > SMALL_REPLY_BYTES:
+            if connection.reply_budget.held_bytes > REPLY_LIMIT_BYTES:
+                self._commit_reply, self._messages = TOO_MANY_REPLIES, []
+                return ()
+            reply = charge_reply(connection, reply, outbox.size_bytes)
+        self._commit_reply, self._messages, self._has_writes = reply, outbox.messages, bool(writes)
         return writes
 
     def finish(self, result: Result) -> None:

@@ -110,6 +110,8 @@ class Batch:
         earlier = self.contents.get(key)
         if isinstance(earlier, PatchContent) and not content.patch.is_fresh:
             earlier.patch.absorb(content.patch)
+            if content.expires_ms == earlier.expires_ms:
+                return
             content = PatchContent("", b"", content.encoding, content.expires_ms, patch=earlier.patch)
             next(part for part in (self._part, *reversed(self._parts)) if key in part).pop(key)
         self.write(key, content, 0)
