@@ -2,6 +2,7 @@
 
 import gc
 import random
+import sys
 
 import msgspec
 import pytest
@@ -247,6 +248,20 @@ def test_a_snapshot_keeps_its_state(is_split):
     table.apply(change({b"f": b"2", b"g": b"2"}).at(2, 1))
     assert shown(snapshot["k"]) == {b"f": b"1"}
     assert shown(table["k"]) == {b"f": b"2", b"g": b"2"}
+
+
+@pytest.mark.parametrize("rows_of", [Table.live_items, lambda table: table.snapshot().drain()])
+def test_a_checkpoint_or_snapshot_that_pauses_keeps_no_later_states(rows_of):
+    table = Table()
+    table.apply(change(dict.fromkeys(range(9), b"job"), is_fresh=True, type_=LIST).at(1, 1))
+    table._split()
+    slices = cut_slices(rows_of(table), {}, 1)
+    next(slices)
+    for version in (2, 3):
+        state = table["k"].collection
+        table.apply(change({version: None}, type_=LIST).at(version, 1))
+        assert sys.getrefcount(state) == 2  # `state`, and the argument
+    assert sum(len(part.rows) for part in slices) == 8
 
 
 def test_sizes_and_ttls_are_counted_but_pop_receipts_are_no_key():

@@ -1,5 +1,6 @@
 """Blocking commands: who gets an element, and what becomes of it when the client or the leader goes."""
 
+import gc
 import socket
 import struct
 from functools import partial
@@ -9,6 +10,9 @@ import redis
 
 from retinue.core.collection import POP_RECEIPTS_KEY
 from retinue.node.resignation import resign
+from retinue.resp.blocking import BlockedCommand
+from retinue.resp.collector import without_collections
+from retinue.resp.commands.blocking import RECEIPT_LIMIT_BYTES
 from tests.resp.serving import encoded
 from tests.serving import Cluster
 from tests.waiting import wait_until
@@ -80,6 +84,26 @@ def test_waiters_are_served_oldest_first_in_the_entry_of_the_push(lone, connect)
     block(waiting[0], served, "BLPOP", "q", 0)
     pusher("RPUSH", "q", "d")
     assert waiting[3].reply() == pair("q", "d")
+
+
+def test_a_waiter_that_another_one_wakes_does_not_overtake(lone, connect):
+    served = lone()
+    waiting = [block(connect(served), served, "BLPOP", "q", 0) for _ in range(3)]
+    connect(served).send(encoded("RPUSH", "q", "a") + encoded("RPUSH", "q", "b"))
+    assert [conn.reply() for conn in waiting[:2]] == [pair("q", "a"), pair("q", "b")]
+
+
+def test_a_finished_command_is_freed_without_the_garbage_collector(lone, connect):
+    def commands():
+        return [each for each in gc.get_objects() if type(each) is BlockedCommand and each.connection.node is node]
+
+    node = (served := lone()).node
+    conn = connect(served)
+    conn("RPUSH", "q", "a")
+    with without_collections():
+        assert [conn("BLPOP", "q", 0.01)[:2] for _ in range(2)] == [b"*2", b"*-"]
+        conn("SET", "k", "v")
+        assert commands() == []
 
 
 def test_a_waiter_sees_only_the_outcome_of_a_transaction(lone, connect):
@@ -200,6 +224,13 @@ def test_a_pop_whose_receipt_would_not_fit_takes_nothing(lone, connect):
     assert conn("LLEN", "q") == b":1"
 
 
+def test_an_element_that_is_too_large_for_a_receipt_can_be_popped_without_one(lone, connect):
+    conn = connect(lone(value_limit_bytes=RECEIPT_LIMIT_BYTES))
+    conn("RPUSH", "q", bytes(RECEIPT_LIMIT_BYTES))
+    assert b"such as LPOP" in conn("BLPOP", "q", 0)
+    assert len(conn("LPOP", "q")) > RECEIPT_LIMIT_BYTES
+
+
 def test_an_element_returns_if_its_client_leaves_before_the_commit(three, connect):
     leader = three.leader
     conn = connect(leader)
@@ -208,8 +239,9 @@ def test_an_element_returns_if_its_client_leaves_before_the_commit(three, connec
         version = leader.last_version
         conn.send(encoded("BLPOP", "q", 0))
         wait_until(lambda: leader.last_version > version)
-        conn.close()
+        conn.socket.shutdown(socket.SHUT_WR)
         wait_until(lambda: any(each.input_closed for each in list(leader.resp.connections.values())))
+    assert conn.reply() == b"*-1\r\n"
     wait_until(lambda: leader.node.replica.log.trusted > version + 1)
     assert elements(leader) == [b"a", b"b"]
 

@@ -102,9 +102,9 @@ class Collection:
         """A copy of the fields with their values. It takes about 20 ms for a million."""
         return self._container if isinstance(self._container, Elements) else self.open().copy()
 
-    def detached(self) -> Collection:
+    def detached(self, *, with_elements: bool = True) -> Collection:
         """A copy to keep for long, which cannot be opened. This one would keep all later changes in memory."""
-        return self._like(self.elements())
+        return self._like(self.elements() if with_elements else Elements([]))
 
     def _like(self, container: Container | Elements) -> Collection:
         other = Collection(self.type, container)

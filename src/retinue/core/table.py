@@ -20,7 +20,7 @@ from abc import abstractmethod
 from bisect import bisect_left, bisect_right
 from collections.abc import Generator, Iterable, Iterator, Mapping
 from itertools import chain, islice
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 from zlib_ng.zlib_ng import crc32
@@ -57,6 +57,7 @@ _HEAD_BYTES, _PUT = _HEAD.size, int(Kind.PUT)
 _PACKED_BYTES = 256  # Each read copies a packed value, even to check that it exists.
 
 _Stored = Row | bytes
+_S = TypeVar("_S", bound=_Stored)
 
 
 def place_of(key: str) -> int:
@@ -70,8 +71,8 @@ def _stored(version: int, epoch: int, value: bytes, encoding: int, expires_ms: i
     return _HEAD.pack(version, epoch) + value
 
 
-def _detached(stored: _Stored) -> _Stored:
-    """A row as a snapshot keeps it."""
+def _detached(stored: _S) -> _S:
+    """A row that may be kept for long."""
     if isinstance(stored, CollectionRow):
         return msgspec.structs.replace(stored, collection=stored.collection.detached())
     return stored
@@ -147,6 +148,8 @@ class Table(_Rows):
         """Each key that stays, with the row that it has when it is reached. The table may change meanwhile."""
         for key in self:
             if (row := self.find(key)) is not None:
+                if row.encoding >= HASH:
+                    row = _detached(row)
                 yield key, row
 
     def snapshot(self) -> TableSnapshot:
@@ -442,7 +445,10 @@ class TableSnapshot(_Rows):
         """All rows, in no order. The table may change meanwhile. Raises `TableReplaced`."""
         for shard, keys in enumerate(self._key_pages()):
             for key in keys:
-                yield key, self[key]
+                row = self[key]
+                if row.encoding >= HASH:
+                    row = _detached(row)
+                yield key, row
             self._drained_shards = shard + 1
             self._old.pop(shard, None)
 
@@ -454,7 +460,7 @@ class TableSnapshot(_Rows):
             keys = sorted({key for source in sources for key in islice(source, PAGE_KEYS)})[:PAGE_KEYS]
             if not keys:
                 return
-            page = [(key, row) for key in keys if (row := self.find(key)) is not None]
+            page = [(key, row) for key, row in zip(keys, map(self.find, keys), strict=True) if row is not None]
             self._after = keys[-1]
             for key in keys if self._old else ():
                 self._old.get(place_of(key) >> _SHIFT, {}).pop(key, None)

@@ -15,8 +15,10 @@ from __future__ import annotations
 
 import base64
 import math
-from collections.abc import Generator, Iterable
+from collections.abc import Generator
 from typing import Any, cast
+
+import msgspec
 
 from retinue.core.collection import (
     CONTAINER_BYTES,
@@ -27,7 +29,6 @@ from retinue.core.collection import (
     STREAM,
     TYPE_NAMES,
     ZSET,
-    Collection,
 )
 from retinue.core.entries import CollectionRow, Row
 from retinue.core.streams import LAST_ID, decode_words, id_text
@@ -110,10 +111,12 @@ def _too_large(key: str, row: CollectionRow) -> CollectionTooLarge:
     )
 
 
-def digests(collections: Iterable[tuple[str, Collection]]) -> Generator[None, None, dict[str, str]]:
-    """A job that returns the digest of each collection, by key."""
+def digests(page: list[tuple[str, Row]]) -> Generator[None, None, dict[str, str]]:
+    """A job that returns the digest of each collection by key, and removes its elements from the page."""
     found = {}
-    for key, collection in collections:
-        found[key] = f"{(yield from collection.digest()):x}"
-        yield
+    for index, (key, row) in enumerate(page):
+        if isinstance(row, CollectionRow):
+            found[key] = f"{(yield from row.collection.digest()):x}"
+            page[index] = key, msgspec.structs.replace(row, collection=row.collection.detached(with_elements=False))
+            yield
     return found

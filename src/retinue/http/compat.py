@@ -77,8 +77,8 @@ async def _chunks(
     separator = opening
     for items in pages:
         # All at once: behind a slow client, later changes of a collection would have to be undone for its digest.
-        collections = [(key, row.collection) for key, row in items if isinstance(row, CollectionRow)]
-        digest_of = await node.jobs.run(digests(collections)) if collections else {}
+        has_collections = any(isinstance(row, CollectionRow) for _, row in items)
+        digest_of = await node.jobs.run(digests(items)) if has_collections else {}
         rows = iter(items)
         while page := next_page(rows, ROWS_PER_CHUNK):
             yield separator + encode_json({key: _encode_row(row, digest_of.get(key, "")) for key, row in page})[1:-1]

@@ -102,6 +102,12 @@ def next_page(rows: Iterator[tuple[str, Row]], limit: int) -> list[tuple[str, Ro
     return page
 
 
+def _without_expired(is_alive: Callable[[str, Row], bool], page: list[tuple[str, Row]]) -> list[tuple[str, Row]]:
+    """Filter in place: a second list would keep rows in memory that the reader has let go."""
+    page[:] = [item for item in page if is_alive(*item)]
+    return page
+
+
 class Page(msgspec.Struct, frozen=True):
     """One page of a scan."""
 
@@ -466,7 +472,7 @@ class Node:
         if self.replica.leadership is not None:
             self._refuse_unrecovered()
         is_alive, pages = alive_now(self.replica), self.replica.all_rows().sorted_pages()
-        return ([item for item in page if is_alive(*item)] for page in pages)
+        return map(partial(_without_expired, is_alive), pages)
 
     # --- role and addresses ---
 

@@ -9,7 +9,7 @@ from retinue.core.events import Result
 from retinue.node.writes.batch import State
 from retinue.node.writes.commands import Lane
 from retinue.node.writes.pop_receipts import Popped
-from retinue.node.writes.waiters import DEPOSED, Found
+from retinue.node.writes.waiters import DEPOSED, Found, Waiter
 from retinue.resp.draft import Atomic, Draft
 from retinue.resp.replies import NO_LIST
 from retinue.resp.slots import DeferredSlot
@@ -43,13 +43,15 @@ class BlockedCommand(DeferredSlot):
         self._attempt = blocking.attempt
         self._commit_reply = b""
         self._popped: Popped | None = None
+        self._waiter: Waiter | None = None
         timeout_s = blocking.timeout_s
         self._timer = connection.server.loop.call_later(timeout_s, self.give_up) if timeout_s else None
 
     def begin(self, lane: Lane, blocking: Blocking) -> None:
         """Make the first attempt, after the earlier writes of the connection."""
         client = self.connection
-        self._waiter = client.node.begin_waiting(lane, self, client.id, blocking.keys, blocking.type)
+        waiter = client.node.begin_waiting(lane, self, client.id, blocking.keys, blocking.type)
+        self._waiter = waiter if client.blocked is self else None  # It may have been refused at once.
         if self.is_abandoned:
             self.give_up()
 
@@ -74,12 +76,13 @@ class BlockedCommand(DeferredSlot):
 
     def give_up(self) -> None:
         """The timeout has passed, or the connection ends."""
-        self._waiter.give_up()
+        if self._waiter is not None:
+            self._waiter.give_up()
 
     def end(self, result: Result | None) -> None:
         """Reply. A node that stops leading closes the connection instead: workers reconnect, but exit on an error."""
         client = self.connection
-        client.blocked = None
+        client.blocked = self._waiter = None  # It refers to this command: without the GC, neither would be freed.
         if self._timer is not None:
             self._timer.cancel()
         if result is DEPOSED or (result is None and client.closing):

@@ -315,6 +315,7 @@ class Executor:
         now_ms, is_separate = self.host.wall_ms(), self.separates_writes
         reachable, quorum = leadership.reachable, leadership.quorum
         refusal = leadership.reason_to_refuse(None, reachable, quorum)
+        after_woken = 0
         for following, lane in enumerate(lanes, 1):
             first = lane.commands[0]
             if self._step_bytes <= 0 or self._step_keys <= 0:
@@ -330,13 +331,15 @@ class Executor:
             else:
                 self._run_lane(lane, self._batch_for(lane, is_separate), leadership, now_ms)
                 if self._woken:
-                    lanes[following:following] = self._lanes_of_woken()
+                    after_woken = self._insert_woken(lanes, max(following, after_woken))
         self._owners = {}
 
-    def _lanes_of_woken(self) -> list[Lane]:
+    def _insert_woken(self, lanes: list[Lane], index: int) -> int:
+        """Let woken commands run next, but after those that were woken earlier. Returns the index after them."""
         woken, self._woken = self._woken, []
         self.pending += len(woken)
-        return [Lane.active(command, self.host.now_ms + self.timeout_ms) for command in woken]
+        lanes[index:index] = [Lane.active(command, self.host.now_ms + self.timeout_ms) for command in woken]
+        return index + len(woken)
 
     def transfers_leadership(self, leadership: Leadership) -> bool:
         """Rule 1: the core would hold the entry back, and its keys would not count as undecided."""

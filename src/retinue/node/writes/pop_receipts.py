@@ -144,12 +144,13 @@ class PopReceipts:
         self._follow_leadership()
         receipts, size_bytes = _receipts_in(state), 0
         patches = {POP_RECEIPTS_KEY: (receipts, _PAST_MS)}
-        self.keys, self._removed = [POP_RECEIPTS_KEY], []
+        self._removed = []
         for receipt in sorted(self._due, reverse=True)[:COMMAND_RECEIPTS]:
             self._removed.append(receipt)
             if (stored := receipts.put(receipt, None)) is not None and self._due[receipt]:
                 popped = _decode(stored)
-                self.keys.append(popped.key)
+                if popped.key not in self.keys:  # They only grow: the executor checks them again if their number has.
+                    self.keys.append(popped.key)
                 _restore(popped, state, patches)
                 if (size_bytes := size_bytes + len(stored)) > PIPELINE_BYTES:
                     break

@@ -97,12 +97,12 @@ class _Attempt:
             waiter.attempt = None
             waiter.waiters.join(waiter)  # Now, so that no later push of this step is missed.
             return ()
-        self.keys = list(dict.fromkeys([*self.keys, *found.keys]))
-        if found.popped is None or not receipts.hold_ms:
-            return found.writes
-        self.keys = [*self.keys, POP_RECEIPTS_KEY]
-        self._receipt, write = receipts.issue(state, found.popped)
-        return [*found.writes, write]
+        keys, writes = found.keys, found.writes
+        if found.popped is not None and receipts.hold_ms:
+            self._receipt, write = receipts.issue(state, found.popped)
+            keys, writes = [*keys, POP_RECEIPTS_KEY], [*writes, write]
+        self.keys = list(dict.fromkeys([*self.keys, *keys]))
+        return writes
 
     def finish(self, result: Result) -> None:
         waiter, receipts = self._waiter, self._waiter.waiters.receipts
@@ -112,6 +112,8 @@ class _Attempt:
                 receipts.hold(waiter.client, self._receipt)
             elif self._receipt:
                 receipts.give_back(self._receipt)
+                if is_committed:  # A client that has only ended its input would still read a reply.
+                    waiter.end(None)
             waiter.end(result)
         elif waiter.attempt is None and (waiter.has_given_up or not is_committed):
             # It has found nothing. Without a commit that may have been wrong, and no patch would wake it.

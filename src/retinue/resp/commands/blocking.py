@@ -26,6 +26,9 @@ from retinue.resp.writes import check_batch
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
 
+RECEIPT_LIMIT_BYTES = 24 << 20
+"""The entry must fit into a frame. It has a member of a sorted set twice, in base64: removed, and in its receipt."""
+
 _KEYS_BEFORE_TIMEOUT = (1, -2, 1)
 
 
@@ -52,6 +55,11 @@ def _blocking(
 
 def _keep(edits: Edits, popped: Popped, reply: bytes) -> Taken:
     """Finish a pop. Raises `CommandError` if its receipt would not fit into an entry."""
+    if len(reply) > RECEIPT_LIMIT_BYTES:
+        raise CommandError(
+            f"ERR a blocking pop takes at most {RECEIPT_LIMIT_BYTES >> 20} MiB. Nothing was written: use a pop that "
+            "does not block, such as LPOP."
+        )
     if len(popped.elements) > 1:
         check_batch(edits.draft.client, 1, len(reply))
     row = edits.draft.find(popped.key)
