@@ -10,6 +10,7 @@ import redis
 
 from retinue.core.collection import POP_RECEIPTS_KEY
 from retinue.node.resignation import resign
+from retinue.node.writes.batch import PIPELINE_BYTES, Batch, State
 from retinue.resp.blocking import BlockedCommand
 from retinue.resp.collector import without_collections
 from retinue.resp.commands.blocking import RECEIPT_LIMIT_BYTES
@@ -244,6 +245,26 @@ def test_an_element_returns_if_its_client_leaves_before_the_commit(three, connec
     assert conn.reply() == b"*-1\r\n"
     wait_until(lambda: leader.node.replica.log.trusted > version + 1)
     assert elements(leader) == [b"a", b"b"]
+
+
+def test_a_give_back_that_runs_again_on_another_key_has_more_keys(host, lone, connect):
+    """Only then does the executor wait for pending writes of that key."""
+    served = lone()
+    receipts = served.node.executor.pop_receipts
+    for key in "ab":
+        conn = connect(served)
+        conn("RPUSH", key, bytes(PIPELINE_BYTES))
+        conn("BLPOP", key, 0)
+
+    async def keys_after_each_run():
+        keys = []
+        for receipt in receipts.inherited():
+            receipts.give_back(receipt)
+            receipts.run(State(served.node.replica, Batch(0, 0), 0))
+            keys.append(receipts.keys[1:])
+        return keys
+
+    assert host.run(keys_after_each_run()) == [["a"], ["a", "b"]]
 
 
 def test_a_new_leader_gives_back_the_last_pop_of_each_client_in_its_order(three, connect):
