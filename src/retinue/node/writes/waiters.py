@@ -127,6 +127,7 @@ class Waiters(dict[str, dict[Waiter, None]]):
         self.receipts = executor.pop_receipts
         self._executor = executor
         self._was_draining = False
+        self._epoch = 0
 
     def begin(self, lane: Lane, command: Blocking, client: object, keys: Sequence[str], type_: int) -> Waiter:
         """Run a command after the earlier ones of its lane, and again whenever one of `keys` gets such elements."""
@@ -171,12 +172,16 @@ class Waiters(dict[str, dict[Waiter, None]]):
                 self._executor.submit(Lane(), attempt, is_limited=False)
 
     def tick(self) -> None:
-        """End all waits if this node no longer leads, and go on after a transfer that has not happened."""
-        if not self._executor.replica.serving:
+        """End all waits if this node no longer leads, and go on after a transfer that has not happened.
+
+        It may also have lost and regained the leadership since the last tick. Another leader's patches woke nobody.
+        """
+        replica = self._executor.replica
+        if not replica.serving:
             for waiter in {waiter: None for waiters in self.values() for waiter in waiters}:
                 if waiter.attempt is None:
                     waiter.end(DEPOSED)
-        elif self._was_draining and not self.receipts.is_draining:
-            self._was_draining = False
+        elif (self._was_draining or self._epoch != replica.epoch) and not self.receipts.is_draining:
+            self._was_draining, self._epoch = False, replica.epoch
             for key in list(self):
                 self.look_again(key)
