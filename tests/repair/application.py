@@ -50,6 +50,10 @@ class Application:
                 self._certificates |= dict.fromkeys(split_certificates((machine.home / "ca.pem").read_text()))
         return tuple(f"https://{each.address}:8000" for each in machines), "".join([*self._certificates])
 
+    def certificates(self) -> str:
+        """All CAs so far."""
+        return self._configuration()[1]
+
     def _client(self, timeout_s: float) -> Client:
         urls, ca = self._configuration()
         return Client(urls, token=self.token, ca=ca, timeout_s=timeout_s)

@@ -23,6 +23,7 @@ from pathlib import Path
 from retinue.client.cluster_url import parse_cluster_url
 from tests.repair.application import Application
 from tests.repair.faults import Faults
+from tests.repair.jobs import Jobs
 from tests.repair.machines import Site, log
 from tests.repair.repairing import Operator
 from tests.waiting import wait_until
@@ -37,12 +38,15 @@ def _grow(site: Site, size: int) -> None:
         site.spare().must(site.leader().must("retinue invite").strip())
 
 
-def _replicated(site: Site, application: Application) -> set[str]:
-    """Wait until every machine has the keys that are acknowledged by now, and return those."""
-    keys, trusted = set(application.ledger), site.leader().status().get("trusted", 0)
+def _replicated(site: Site, application: Application, jobs: Jobs | None) -> tuple[set[str], set[bytes]]:
+    """Wait until every machine has the keys and the jobs that are acknowledged by now, and return those."""
+    if jobs:
+        jobs.wait_for_a_job()
+    acknowledged = set(application.ledger), set(jobs.acknowledged if jobs else ())
+    trusted = site.leader().status().get("trusted", 0)
     for machine in site.with_nodes():
         wait_until(lambda m=machine: m.status().get("trusted", 0) >= trusted, f"{machine} catches up", 60, poll_s=0.1)
-    return keys
+    return acknowledged
 
 
 def run_schedule(seed: int, folder: Path, rounds: list[list[str]], source: str) -> str:
@@ -52,12 +56,13 @@ def run_schedule(seed: int, folder: Path, rounds: list[list[str]], source: str) 
     ticket = first.must("retinue init").strip()
     url = first.must("retinue token create --role write --name app").strip().removeprefix("RETINUE_URL=")
     application, summary, failed = Application(site, parse_cluster_url(url).token), [], 0
+    jobs = None if source else Jobs(site, application.token, application.certificates)  # A release may lack lists.
     for _ in range(2):
         site.spare().must(ticket)
     for wanted in rounds:
         _grow(site, size)
         application.wait_for_writes()
-        safe, size = _replicated(site, application), 3
+        (safe, safe_jobs), size = _replicated(site, application, jobs), 3
         faults.take_snapshot(rng.choice(site.with_nodes()))
         summary.append(",".join(faults.draw(wanted)))
         interruption = faults.interruption("home", "data", "staging", "members") if rng.random() < 0.3 else None
@@ -70,12 +75,15 @@ def run_schedule(seed: int, folder: Path, rounds: list[list[str]], source: str) 
             operator.repair()
             application.wait_for_writes()
         application.check_ledger(safe, may_have_lost=operator.was_told_of_loss)
+        if jobs:
+            jobs.check(safe_jobs, may_have_lost=operator.was_told_of_loss)
         failed += operator.failed_commands
     application.finish()
+    queue = f"; {jobs.finish()}" if jobs else ""
     site.leader().must("retinue verify")
     return (
         f"{' '.join(summary)}: {len(application.history)} operations, {len(application.ledger)} keys, "
-        f"{len(application.excused)} lost as announced, {failed} advised commands failed"
+        f"{len(application.excused)} lost as announced, {failed} advised commands failed{queue}"
     )
 
 
