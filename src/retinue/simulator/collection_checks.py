@@ -9,9 +9,9 @@
 from __future__ import annotations
 
 import itertools
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Sequence
-from operator import attrgetter
+from operator import attrgetter, itemgetter
 from typing import NamedTuple
 
 import msgspec
@@ -47,6 +47,14 @@ class Run(msgspec.Struct):
     result: Result | None = None
     is_heard: bool = True
     """Its client was there for the reply."""
+
+    @property
+    def popped(self) -> bytes:
+        """The element or member that a pop has taken."""
+        assert self.found is not None
+        elements, is_list = self.found.elements, self.found.type == LIST
+        taken: bytes = elements[0 if self.action.is_left else -1] if is_list else min(elements, key=itemgetter(1, 0))[0]
+        return taken
 
 
 class _Shown(NamedTuple):
@@ -172,14 +180,14 @@ class CollectionLedger:
             if run.result is not None and run.result.epoch:
                 by_entry[run.result.version, run.action.key].append(run)
         for (version, key), runs in by_entry.items():
-            value, returned = histories[key].at(version - 1), _may_return(histories[POP_RECEIPTS_KEY], version, key)
+            value, moved = histories[key].at(version - 1), _unreported(histories[POP_RECEIPTS_KEY], version, key, runs)
             for run in runs:
-                is_right = visible(run.found, run.now_ms, returned) == visible(value, run.now_ms, returned)
+                is_right = visible(run.found, run.now_ms, moved) == visible(value, run.now_ms, moved)
                 if run.action.reads and not is_right:
                     self.report("a command reads the state before it", f"{run} should have found {value}")
                 value = run.action.outcome(run.found)
             logged, now_ms = histories[key].at(version), runs[-1].now_ms
-            if visible(logged, now_ms, returned) != visible(value, now_ms, returned):
+            if visible(logged, now_ms, moved) != visible(value, now_ms, moved):
                 self.report("the log has what commands did", f"{runs[-1]} gave {value}, but the log has {logged}")
 
     def _check_jobs(self, leader: Replica) -> None:
@@ -191,11 +199,10 @@ class CollectionLedger:
             if action.key in QUEUES and action.name == "push" and result is not None:
                 pushed.update(action.argument)
             elif action.key in QUEUES and action.name == "pop" and run.found is not None:
-                job = run.found.elements[0 if action.is_left else -1]
                 if result is not None and run.is_heard:
-                    deliveries[job].append(_Delivery(result.version, result.epoch, run.is_blocking))
+                    deliveries[run.popped].append(_Delivery(result.version, result.epoch, run.is_blocking))
                 elif not run.is_blocking:
-                    in_doubt.add(job)
+                    in_doubt.add(run.popped)
         for key in QUEUES:
             for job in (value_of(leader.read_committed(key)) or Value(LIST, ())).elements:
                 deliveries[job].append(_Delivery(leader.log.last + 1, leader.epoch, False))
@@ -207,13 +214,16 @@ class CollectionLedger:
                     self.report("only a failover repeats a job", f"{job!r}: {one} and {other}")
 
 
-def _may_return(receipts: KeyHistory, version: int, key: str) -> set[bytes]:
-    """The elements or members of a key in the receipts that an entry removes: it may give them back."""
-    before, after = (() if each is None else each.elements for each in map(receipts.at, (version - 1, version)))
-    removed = [msgspec.msgpack.decode(receipt[1]) for receipt in before if receipt not in after]
-    return {
+def _unreported(receipts: KeyHistory, version: int, key: str, runs: Sequence[Run]) -> set[bytes]:
+    """The elements or members of a key that an entry may move without a result for any client.
+
+    It may give back those of the receipts that it removes. And a pop whose client has gone ends as if it had given up.
+    """
+    before, after = (set(() if each is None else each.elements) for each in map(receipts.at, (version - 1, version)))
+    moved = Counter(
         element if type_ == LIST else element[1]
-        for popped_key, type_, elements, *_ in removed
+        for popped_key, type_, elements, *_ in (msgspec.msgpack.decode(stored) for _, stored in before ^ after)
         for element in elements
         if popped_key == key
-    }
+    )
+    return set(moved - Counter(run.popped for run in runs if run.is_blocking))

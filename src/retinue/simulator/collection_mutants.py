@@ -58,7 +58,7 @@ class _SnapshotsShareContainers(Table):
             key: msgspec.structs.replace(row, collection=Collection(row.encoding, row.collection.open()))
             if isinstance(row, CollectionRow)
             else row
-            for key, row in self.live_items()
+            for key, row in self.items()
         }
         return TableSnapshot(frozen)
 
