@@ -432,6 +432,16 @@ class Scripts:
         return self._rng.choice([None, True, False, 0, -12, 2.5, 1e20, 2**53, "", "a/b\n", "\u00e9\U0001f511"])
 
 
+def _cut_after_blocking(turn: Round) -> Iterator[Round]:
+    """Valkey 9.1 may never reply to a long pipeline behind a command that has blocked."""
+    start = 0
+    for stop, request in enumerate(turn.requests[:-1], 1):
+        if request[0].lower().startswith((b"b", b"xread")):
+            yield Round(turn.connection, turn.requests[start:stop])
+            start = stop
+    yield turn._replace(requests=turn.requests[start:])
+
+
 class Sequence:
     """The rounds of one seed. It has only strings, or mostly one type of collection."""
 
@@ -442,7 +452,8 @@ class Sequence:
 
     def rounds(self, steps: int) -> list[Round]:
         """After each step, no connection is inside MULTI or watches a key."""
-        return [turn for _ in range(steps) for turn in self._step(self._rng.randrange(CONNECTIONS - 1))]
+        turns = [turn for _ in range(steps) for turn in self._step(self._rng.randrange(CONNECTIONS - 1))]
+        return [part for turn in turns for part in _cut_after_blocking(turn)]
 
     def _step(self, connection: int) -> Iterator[Round]:
         # WATCH fails if the deletion of an expired key is pending, so it is used until the first key expires.
