@@ -154,6 +154,10 @@ def test_no_seed_with_busy_collections_violates_an_invariant(first: int) -> None
     assert delivered
 
 
+def test_a_worker_whose_pop_is_overdue_leaves_no_receipt_behind() -> None:
+    assert not Simulation(2126, plan=plan_of(2126, draw_collections)).run().violations
+
+
 @pytest.mark.parametrize(("seed", "verdict"), [(836, "removed"), (19310, "second_cluster")])
 def test_a_first_leader_that_is_removed_or_wiped_leaves_one_cluster(seed: int, verdict: str) -> None:
     simulation = Simulation(seed, plan=draw_members(random.Random(f"plan {seed}")))

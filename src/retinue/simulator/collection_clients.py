@@ -178,6 +178,7 @@ class _Client:
         self.cluster, self.ledger = workload.cluster, workload.ledger
         self.time, self.random = self.cluster.time, self.cluster.time.random
         self.busy = False
+        self._last_pop: _BlockingPop | None = None
         self._round = self._connections = self._values = 0
 
     def begin(self) -> None:
@@ -209,7 +210,9 @@ class _Client:
         if self.time.chance(0.15):
             type_ = random.choice((LIST, ZSET))
             keys = [USUAL_KEY[type_]]
-        pop = _BlockingPop(self.ledger, self.workload.pops[executor], end)
+        if self._last_pop is not None and self._last_pop in self._last_pop.others:
+            self._connections += 1  # A connection has one blocking command at a time.
+        pop = self._last_pop = _BlockingPop(self.ledger, self.workload.pops[executor], end)
         pop.others[pop] = 0
         pop.waiter = executor.waiters.begin(Lane(), pop, f"{self.name}/{self._connections}", keys, type_)
         give_up = partial(self._give_up, node, executor, pop)
