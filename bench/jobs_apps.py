@@ -1,0 +1,149 @@
+"""An application of a job queue: a producer and a supervised worker, with the code and commands of docs/queues.md."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import signal
+import subprocess
+import sys
+import threading
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Self
+
+import psutil
+
+from bench import jobs_program
+from retinue.cluster import processes
+from retinue.errors import ClusterError
+
+PAGE = Path(__file__).resolve().parents[1] / "docs" / "queues.md"
+SUPERVISOR_POLL_S = 0.2
+STOP_TIMEOUT_S = 60.0
+
+
+def _write_code(folder: Path, sentinels: Sequence[tuple[str, int]]) -> None:
+    """Save the page's files, which name themselves in their first line, with these nodes in place of the example's."""
+    for name, code in re.findall(r"```python\n# (\w+\.py)\n(.*?)```", PAGE.read_text(), re.DOTALL):
+        (folder / name).write_text(re.sub(r"(?m)^NODES = .*", f"NODES = {list(sentinels)}", code))
+    (folder / "myapp.py").write_text(Path(jobs_program.__file__).read_text())
+
+
+def _worker_command(library: str) -> list[str]:
+    """The page's command, with the program of this Python environment."""
+    (line,) = re.findall(rf"```sh\n(.* {library}_app .*)\n```", PAGE.read_text())
+    words = shlex.split(line)
+    at = words.index(library)
+    return ["/usr/bin/env", *words[:at], sys.executable, str(Path(sys.executable).with_name(library)), *words[at + 1 :]]
+
+
+class App:
+    """The application in a new `folder`. Its processes end with the `with` block, or with this program."""
+
+    def __init__(self, library: str, sentinels: Sequence[tuple[str, int]], folder: Path) -> None:
+        self.library = library
+        self.folder = folder
+        self.worker_exits = 0
+        """How often the supervisor had to restart the worker."""
+        self._environment = {**os.environ, "PYTHONPATH": str(folder), "C_FORCE_ROOT": "1"}
+        self._worker: psutil.Process | None = None
+        self._lock = threading.RLock()
+        self._ended = threading.Event()
+        folder.mkdir(parents=True)
+        (folder / jobs_program.RUNS).touch()
+        _write_code(folder, sentinels)
+
+    def __enter__(self) -> Self:
+        self._keeper = processes.Keeper(None)
+        with (self.folder / "producer.log").open("w") as log:
+            self._producer = subprocess.Popen(
+                [sys.executable, "-Pm", "myapp", self.library],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=log,
+                env=self._environment,
+                text=True,
+                start_new_session=True,
+            )
+        self._keeper.keep(psutil.Process(self._producer.pid))
+        threading.Thread(target=self._supervise, daemon=True).start()
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self._ended.set()
+        self.kill_worker()
+        with suppress(BrokenPipeError), self._producer:
+            self._producer.kill()
+        self._keeper.end()
+
+    # --- jobs ---
+
+    def enqueue(self, name: str, delay_s: int = 0) -> None:
+        """Enqueue a job. Raises `ClusterError` unless the library acknowledges it."""
+        self._request("enqueue", name, delay_s)
+
+    def call(self, name: str, delay_s: int = 0) -> str:
+        """Enqueue a job, and return its result. Raises `ClusterError`."""
+        return self._request("call", name, delay_s)
+
+    def _request(self, *words: object) -> str:
+        assert self._producer.stdout is not None
+        print(*words, file=self._producer.stdin, flush=True)
+        outcome, _, detail = self._producer.stdout.readline().strip().partition(" ")
+        if outcome != "ok":
+            raise ClusterError(f"The producer of {self.library} failed: {detail or self.log('producer')}")
+        return detail
+
+    def runs(self) -> dict[str, list[float]]:
+        """When each job began, by name."""
+        return jobs_program.runs(self.folder)
+
+    def release(self) -> None:
+        """Let the jobs `held...` end."""
+        (self.folder / jobs_program.RELEASE).touch()
+
+    def log(self, process: str) -> str:
+        """The standard error of the `worker` or the `producer`."""
+        return (self.folder / f"{process}.log").read_text(errors="replace")
+
+    # --- the worker ---
+
+    def start_worker(self) -> None:
+        """Start the worker. It is restarted whenever it exits by itself."""
+        with self._lock:
+            self._worker = processes.spawn(_worker_command(self.library), self._environment, self.folder / "worker.log")
+            self._keeper.keep(self._worker)
+
+    def stop_worker(self) -> None:
+        """Ask the worker to shut down, and wait for that. Raises `ClusterError` on a timeout."""
+        with self._lock:
+            assert self._worker is not None
+            self._worker.terminate()
+            if processes.wait([self._worker], STOP_TIMEOUT_S):
+                raise ClusterError(f"The worker of {self.library} does not stop: {self.log('worker')[-2000:]}")
+            self.kill_worker()
+
+    def kill_worker(self) -> None:
+        """Kill the worker and its children, as the loss of their machine would."""
+        with self._lock:
+            if self._worker is not None:
+                family = [self._worker]
+                with suppress(psutil.NoSuchProcess):
+                    family += self._worker.children(recursive=True)  # RQ gives each job a process group.
+                with suppress(ProcessLookupError, PermissionError):
+                    os.killpg(self._worker.pid, signal.SIGKILL)
+                processes.send(family, signal.SIGKILL)
+                processes.wait(family, STOP_TIMEOUT_S)
+                self._keeper.release(self._worker)
+                self._worker = None
+
+    def _supervise(self) -> None:
+        while not self._ended.wait(SUPERVISOR_POLL_S):
+            with self._lock:
+                if self._worker is not None and not processes.alive(self._worker):
+                    self.worker_exits += 1
+                    self.kill_worker()
+                    self.start_worker()

@@ -1,0 +1,63 @@
+"""The application behind the code of docs/queues.md, which imports it as `myapp`: one job, and a producer.
+
+The job's argument is its name, whose beginning says what it does. Each run is logged beside this file.
+"""
+
+from __future__ import annotations
+
+import importlib
+import sys
+import time
+from pathlib import Path
+from typing import Any
+
+RUNS, RELEASE = "runs.log", "release"
+WORK_S = 0.02
+RESULT_TIMEOUT_S = 60
+
+_FOLDER = Path(__file__).parent
+
+
+def runs(folder: Path) -> dict[str, list[float]]:
+    """When each job began, by name."""
+    found: dict[str, list[float]] = {}
+    for line in (folder / RUNS).read_text().split("\n")[:-1]:
+        name, begun_s = line.split()
+        found.setdefault(name, []).append(float(begun_s))
+    return found
+
+
+def work(name: str) -> str:
+    """The job. `flaky...` fails in its first run, and `held...` lasts until the file `RELEASE` exists."""
+    with (_FOLDER / RUNS).open("a") as log:
+        log.write(f"{name} {time.time()}\n")
+    if name.startswith("flaky") and len(runs(_FOLDER)[name]) == 1:
+        raise RuntimeError("the first run fails")
+    time.sleep(WORK_S)
+    while name.startswith("held") and not (_FOLDER / RELEASE).exists():
+        time.sleep(WORK_S)
+    return name.upper()
+
+
+def _result(library: str, job: Any) -> object:
+    if library == "celery":
+        return job.get(RESULT_TIMEOUT_S)
+    if library == "rq":
+        return job.latest_result(RESULT_TIMEOUT_S).return_value
+    return job.get_result(block=True, timeout=RESULT_TIMEOUT_S * 1000)
+
+
+def _produce(library: str) -> None:
+    """Reply with one line to each line `enqueue NAME DELAY_S` or `call NAME DELAY_S`, which awaits the result."""
+    enqueue = importlib.import_module(f"{library}_app").enqueue
+    for request in sys.stdin:
+        verb, name, delay_s = request.split()
+        try:
+            job = enqueue(name, int(delay_s))
+            print("ok", _result(library, job) if verb == "call" else "", flush=True)
+        except Exception as error:
+            print("error", ascii(error), flush=True)
+
+
+if __name__ == "__main__":
+    _produce(sys.argv[1])

@@ -1,0 +1,185 @@
+"""Celery, RQ and dramatiq on node processes, with the code and the commands of docs/queues.md."""
+
+import itertools
+import re
+import threading
+import time
+from contextlib import contextmanager, suppress
+
+import pytest
+import redis
+
+from bench.jobs_apps import PAGE, App
+from retinue.errors import ClusterError
+from tests.waiting import wait_until
+
+RECOVERY_TIMEOUT_S = 300
+
+
+@pytest.fixture(params=["celery", "rq", "dramatiq"])
+def app(request, retinue_cluster, tmp_path):
+    with App(request.param, retinue_cluster.sentinels, tmp_path / "app") as running:
+        running.start_worker()
+        yield running
+        print(running.log("worker"))
+
+
+def transfer(cluster):
+    cluster.followers[0].client().request("POST", "/promote", {})
+    cluster.wait_for_leader()
+
+
+def restart(cluster, end):
+    leader = cluster.leader
+    getattr(leader, end)()
+    cluster.wait_for_leader()
+    leader.start()
+
+
+def wait_for_runs(app, names, timeout_s=60):
+    wait_until(lambda: app.runs().keys() >= set(names), "a run of each job", timeout_s, poll_s=0.05)
+
+
+def repeated(app):
+    return {name: len(runs) for name, runs in app.runs().items() if len(runs) > 1}
+
+
+@contextmanager
+def steady_load(app):
+    """Enqueue jobs for the block, at most 20 ahead of the worker, and give the list of those acknowledged."""
+    acknowledged, ended = [], threading.Event()
+
+    def produce():
+        for name in (f"job{number}" for number in itertools.count()):
+            while not ended.wait(0.05) and len(acknowledged) > len(app.runs()) + 20:
+                pass
+            if ended.is_set():
+                return
+            with suppress(ClusterError):
+                app.enqueue(name)
+                acknowledged.append(name)
+
+    thread = threading.Thread(target=produce)
+    thread.start()
+    try:
+        yield acknowledged
+    finally:
+        ended.set()
+        thread.join()
+
+
+def wait_for_progress(app):
+    wanted = len(app.runs()) + 10
+    wait_until(lambda: len(app.runs()) >= wanted, "ten more jobs", 120, poll_s=0.05)
+
+
+def test_results_retries_and_delays_and_then_a_transfer_a_worker_restart_and_a_leader_kill(app, retinue_cluster):
+    """One test, because starting the processes takes most of the time."""
+    sent_s = time.time()
+    app.enqueue("later", delay_s=2)
+    assert app.call("plain") == "PLAIN"
+    assert app.call("flaky") == "FLAKY"
+    wait_for_runs(app, ["later"])
+    assert app.runs()["later"][0] >= sent_s + 1, "RQ rounds down to a whole second"
+
+    assert app.call("before") == "BEFORE"
+    transfer(retinue_cluster)
+    assert app.call("after") == "AFTER"
+    app.stop_worker()
+    assert repeated(app) == {"flaky": 2}
+
+    waiting = [f"job{number}" for number in range(5)]
+    for name in waiting:
+        app.enqueue(name)
+    retinue_cluster.leader.kill()
+    app.start_worker()
+    assert app.call("last") == "LAST"
+    wait_for_runs(app, waiting)
+
+
+@pytest.mark.long
+def test_a_planned_stop_repeats_nothing(app, retinue_cluster):
+    assert app.call("before") == "BEFORE"
+    if app.library != "celery":
+        app.enqueue("held")
+        wait_for_runs(app, ["held"])
+    restart(retinue_cluster, "stop")
+    app.release()
+    assert app.call("after") == "AFTER"
+    app.stop_worker()
+    assert repeated(app) == {}
+
+
+@pytest.mark.long
+@pytest.mark.timeout(300)
+def test_planned_transfers_and_stops_under_load_repeat_no_waiting_job(app, retinue_cluster):
+    with steady_load(app) as acknowledged:
+        for _ in range(3):
+            wait_for_progress(app)
+            transfer(retinue_cluster)
+            wait_for_progress(app)
+            restart(retinue_cluster, "stop")
+    wait_for_runs(app, acknowledged)
+    assert app.call("last") == "LAST"
+    assert len(repeated(app)) <= (6 * 2 if app.library == "celery" else 0), "Celery puts back its 2 running jobs"
+    assert acknowledged == [f"job{number}" for number in range(len(acknowledged))], "no enqueue failed"
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_leader_kills_and_a_silent_leader_under_load_lose_nothing(app, retinue_cluster):
+    with steady_load(app) as acknowledged:
+        for _ in range(5):
+            wait_for_progress(app)
+            restart(retinue_cluster, "kill")
+        retinue_cluster.leader.pause()
+        retinue_cluster.wait_for_leader()
+        wait_for_progress(app)
+        wait_for_progress(app)
+    if app.library == "dramatiq":  # It recovers a fetch whose reply was lost only from a worker that has ended.
+        app.stop_worker()
+        app.start_worker()
+    wait_for_runs(app, acknowledged, RECOVERY_TIMEOUT_S)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_the_job_of_a_killed_worker_runs_again_despite_a_failover_and_many_other_keys(app, retinue_cluster):
+    with redis.from_url(retinue_cluster.redis_url) as leader:
+        for start in range(0, 100_000, 1000):
+            leader.mset(dict.fromkeys(range(start, start + 1000), ""))
+    app.enqueue("held")
+    wait_for_runs(app, ["held"])
+    app.kill_worker()
+    restart(retinue_cluster, "kill")
+    app.release()
+    app.start_worker()
+    wait_until(lambda: repeated(app) == {"held": 2}, "the second run", RECOVERY_TIMEOUT_S, poll_s=0.5)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("app", ["dramatiq"], indirect=True)
+def test_dramatiq_stays_within_the_cap_of_scripts_with_many_delayed_jobs(app):
+    app.stop_worker()
+    names = [f"job{number}" for number in range(5000)]
+    for name in names:
+        app.enqueue(name, delay_s=1)
+    app.start_worker()
+    wait_for_runs(app, names, RECOVERY_TIMEOUT_S)
+    assert "was stopped" not in app.log("worker")
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("app", ["rq"], indirect=True)
+def test_rq_schedules_a_thousand_due_jobs_with_the_lines_of_the_page(app, retinue_cluster):
+    app.kill_worker()
+    for number in range(1000):
+        app.enqueue(f"job{number}", delay_s=1)
+    with (app.folder / "rq_app.py").open("a") as code:
+        code.write(re.findall(r"# rq_app.py, continued\n(.*?)```", PAGE.read_text(), re.DOTALL)[0])
+    app.start_worker()
+    with redis.from_url(retinue_cluster.redis_url) as leader:
+        wait_until(lambda: not leader.zcard("rq:scheduled:default"), "the scheduler", RECOVERY_TIMEOUT_S, poll_s=0.5)
+    wait_for_runs(app, ["job0"])
