@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -17,7 +18,7 @@ from retinue.resp.draft import MAX_CHANGES
 from retinue.resp.edits import MAX_VISITS, SEARCHED_PER_VISIT
 from tests.resp.serving import Connect, encoded
 from tests.serving import Cluster, Host, Served, StartLeader
-from tests.waiting import wait_until
+from tests.waiting import until, wait_until
 
 Open = Callable[[Served], redis.Redis]
 
@@ -224,6 +225,44 @@ def test_a_reply_that_is_too_large_comes_in_parts(client: redis.Redis, monkeypat
         refused(client, command, "ask for fewer elements at once")
     assert dict(client.hscan_iter("hash")) == values
     assert client.lpop("list", 4) + client.lpop("list", 4) == list(values.values())
+
+
+def test_a_reply_that_is_too_large_ends_its_transaction(client: redis.Redis, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(elements, "REPLY_LIMIT_BYTES", elements.STEP_BYTES)
+    with pytest.raises(redis.ResponseError, match="Nothing was written"):
+        client.pipeline().hset("h", "f", "x" * 10_000).hmget("h", ["f"] * 3).execute()
+    assert not client.exists("h")
+
+
+def test_long_reads_run_one_at_a_time_and_keep_nothing_while_they_wait(
+    host: Host, served: Served, connect: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def take_turn():
+        ended = asyncio.get_running_loop().create_future()
+        served.node.jobs.run(served.resp.view.in_turn(each for each in [ended]))
+        await until(lambda: served.resp.view.is_reading)
+        return ended
+
+    async def end_turn(ended):
+        ended.set_result(None)
+
+    monkeypatch.setattr(elements, "SLICE_S", 0)
+    reader, writer = connect(served), connect(served)
+    writer("RPUSH", "l", "x" * 20_000, "y" * 20_000)
+    turn, calls = host.run(take_turn()), served.resp.calls["lrange"]
+    reader.send(encoded("LRANGE", "l", 0, -1))
+    wait_until(lambda: served.resp.calls["lrange"] > calls)
+    writer("LTRIM", "l", 1, 1)
+    host.run(end_turn(turn))
+    assert reader.reply() == encoded("y" * 20_000)
+
+
+@pytest.mark.parametrize("count", [1, 2, -2])
+def test_few_picks_of_a_large_set_are_members(client: redis.Redis, count: int) -> None:
+    client.sadd("s", *range(MAX_CHANGES))
+    picked = [client.srandmember("s", count) for _ in range(20)]
+    assert {len(each if count < 0 else set(each)) for each in picked} == {abs(count)}
+    assert len({int(member) for each in picked for member in each} & set(range(MAX_CHANGES))) > 15
 
 
 def test_pops_pass_at_the_data_limit(start_leader: StartLeader, open_client: Open) -> None:

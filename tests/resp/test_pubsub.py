@@ -214,7 +214,7 @@ def test_only_the_last_run_of_a_script_publishes(cluster: Cluster, connect: Conn
         writer.send(encoded("SET", "undeclared", "new"))
         wait_until(lambda: leader.last_version > before)
         publisher.send(encoded("EVAL", "return redis.call('publish', 'c', redis.call('get', 'undeclared'))", 0))
-        wait_until(lambda: any(each.reply_budget.held_bytes for each in list(leader.resp.connections.values())))
+        wait_until(lambda: "undeclared" in leader.node.executor._held)
     assert publisher.reply() == b":1\r\n"
     assert received(listener) == [message("c", "new")]
 
@@ -274,6 +274,10 @@ def test_a_node_that_stops_leading_closes_those_who_wait_for_messages(
         for conn in kept:
             while b"+switch-master" not in (reply := conn.reply()):
                 assert reply
+        kept[1].rest()
+        kept[0].send(encoded("PING"))
+        while b"pong" not in (reply := kept[0].reply()):
+            assert reply
         new = next(each for each in cluster.followers if each.node.cluster.leads)
         listener = subscribed(connect(new), "c")
         wait_until(lambda: connect(new)("PUBLISH", "c", "1") == b":1")

@@ -8,8 +8,8 @@ import secrets
 import time
 from collections.abc import Callable, Generator, Iterable
 from functools import partial
-from itertools import islice
-from typing import TYPE_CHECKING
+from itertools import islice, repeat, takewhile
+from typing import TYPE_CHECKING, TypeVar
 
 from retinue.core.collection import HASH, POP_RECEIPTS_KEY, TYPE_NAMES, Collection
 from retinue.core.entries import CollectionRow, Row
@@ -36,6 +36,8 @@ if TYPE_CHECKING:
 
 Job = Generator[Pause, None, bytes]
 """A long-running command: yields where other clients may run, and returns the reply."""
+
+_T = TypeVar("_T")
 
 KEYS_PER_SLICE = 1000
 SCAN_LIMIT_BYTES = 1 << 20
@@ -85,7 +87,7 @@ class View:
         self._replica = node.replica
         self._exclusion = node.exclusion
         self._long_read: asyncio.Future[None] | None = None
-        """Done when the call of `read_many` that holds a snapshot ends."""
+        """Done when the read that has its turn ends; see `in_turn`."""
 
     def row(self, raw_key: bytes) -> Row | None:
         """The row of a key; `None` for a key without a value."""
@@ -148,25 +150,46 @@ class View:
     def _exists(self, key: str) -> bool:
         return self.find(key) is not None
 
-    def read_many(
-        self, raw_keys: list[bytes], take: Callable[[list[Row | None]], None]
-    ) -> Generator[Pause, None, None]:
-        """Pass the rows of these keys to `take` in slices, all as of one instant.
+    @property
+    def is_reading(self) -> bool:
+        """Whether a long read has its turn."""
+        return self._long_read is not None
 
-        Such reads run one at a time, because the snapshot of each slows every write.
+    def in_turn(self, read: Generator[Pause, None, _T]) -> Generator[Pause, None, _T]:
+        """Run a long read, whose first step copies what it reads, after all earlier ones.
+
+        Together they could fill the memory with copies and replies, and each snapshot slows every write.
         """
         while self._long_read is not None:
             yield self._long_read
-        loop = asyncio.get_running_loop()
-        ended = self._long_read = loop.create_future()
+        ended = self._long_read = asyncio.get_running_loop().create_future()
+        try:
+            return (yield from read)
+        finally:
+            self._long_read = None
+            ended.set_result(None)
+
+    def until_durable(self) -> Iterable[Pause]:
+        """The pauses of a job until the state that reads show now is durable."""
+        if not self._node.is_syncing():
+            return ()
+        synced = asyncio.get_running_loop().create_future()
+        self._node.when_synced(partial(synced.set_result, None))
+        return takewhile(lambda each: not each.done(), repeat(synced))
+
+    def read_many(
+        self, raw_keys: list[bytes], take: Callable[[list[Row | None]], None]
+    ) -> Generator[Pause, None, None]:
+        """Pass the rows of these keys to `take` in slices, all as of one instant."""
+        return self.in_turn(self._read_many(raw_keys, take))
+
+    def _read_many(
+        self, raw_keys: list[bytes], take: Callable[[list[Row | None]], None]
+    ) -> Generator[Pause, None, None]:
         try:
             self._untrusted()  # Raises on a leader that does not know what is committed.
             snapshot, is_alive = self._replica.all_rows(), alive_now(self._replica)
-            if self._node.is_syncing():  # The snapshot may show a commit that is not durable yet.
-                synced = loop.create_future()
-                self._node.when_synced(partial(synced.set_result, None))
-                while not synced.done():
-                    yield synced
+            yield from self.until_durable()
             for start in range(0, len(raw_keys), KEYS_PER_SLICE):
                 found = [
                     (key, snapshot.find(key)) for key in map(key_to_find, raw_keys[start : start + KEYS_PER_SLICE])
@@ -175,9 +198,6 @@ class View:
                 yield None
         except (NotServing, TableReplaced):
             raise CommandError(LOADING_SNAPSHOT) from None
-        finally:
-            self._long_read = None
-            ended.set_result(None)
 
     def count(self) -> int:
         """How many keys there are. An expired value counts until it is deleted, as in Redis."""

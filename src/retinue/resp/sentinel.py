@@ -185,6 +185,8 @@ class SentinelEvents:
         self._replicas: dict[str, Address] = {}
         self._down: set[str] = set()
         self._checked_ms = 0.0
+        self._stranded: list[int] = []
+        """Clients with a pattern such as `*`, which got messages while this node led. They are closed later."""
 
     @property
     def is_leading(self) -> bool:
@@ -201,7 +203,8 @@ class SentinelEvents:
             self._disconnect_clients()
         if replica.leader not in (self._leader, None) and (new := leader_address(self._node)) is not None:
             if self._address is not None:
-                self._publish(b"+switch-master", " ".join(map(str, (MASTER, *self._address, *new))))
+                message = " ".join(map(str, (MASTER, *self._address, *new)))
+                self._server.pubsub.publish([(b"+switch-master", message.encode())], self._close_stranded)
             self._leader, self._address = replica.leader, new
         if replica.election.ran_ms >= self._checked_ms + ANNOUNCE_MS:
             self._checked_ms = replica.election.ran_ms
@@ -227,6 +230,14 @@ class SentinelEvents:
         for connection in list(self._server.connections.values()):
             if not connection.subscriptions or connection.subscriptions.needing_leader:
                 connection.end()
+            elif not all(map(_EVENT_PATTERN.fullmatch, connection.subscriptions.patterns)):
+                self._stranded.append(connection.id)
+
+    def _close_stranded(self) -> None:
+        """They have the new leader's address now, in case they are Sentinel's clients."""
+        stranded, self._stranded = self._stranded, []
+        for connection in filter(None, map(self._server.connections.get, stranded)):
+            connection.end()
 
     def _publish(self, channel: bytes, message: str) -> None:
         self._server.pubsub.publish([(channel, message.encode())])

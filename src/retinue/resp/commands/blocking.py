@@ -136,7 +136,9 @@ def xread(client: ClientState, arguments: list[bytes]) -> bytes | Blocking | Non
     """XREAD [COUNT count] [BLOCK ms] STREAMS key [key ...] id [id ...]: the entries of streams after these ids."""
     wanted = stream_read_of(client.view, arguments)
     if (job := read_streams(client.view, client.protocol, wanted)) is not None:
-        return answer(client, job)
+        return answer(
+            client, job, lambda: read_streams(client.view, client.protocol, wanted) or NO_LIST[client.protocol]
+        )
     if wanted.block_ms is None:
         return NO_LIST[client.protocol]
 

@@ -23,9 +23,9 @@ from retinue.resp.commands.arguments import (
     integer_of,
     word_of,
 )
-from retinue.resp.commands.keyspace import SCAN_COUNT, cursor_of
+from retinue.resp.commands.keyspace import SCAN_COUNT, cursor_of, start_read
 from retinue.resp.commands.table import COMMANDS, ONE_KEY, READ, WRITE, command
-from retinue.resp.draft import Atomic, Draft
+from retinue.resp.draft import Aborted, Atomic, Draft
 from retinue.resp.edits import Edits, visit, visit_at_once
 from retinue.resp.floats import score_reply, score_text
 from retinue.resp.keys import KEYS_PER_SLICE, SCAN_LIMIT_BYTES, Job, Pattern, View, key_to_find
@@ -47,6 +47,10 @@ STEP_BYTES = 16 << 10
 """A job adds about so much to a reply in one step."""
 
 _PICK_VISITS, _COMPARISONS_PER_VISIT = 4, 1000
+
+
+class _TooLarge(CommandError):
+    """Unlike other errors, it ends a transaction, which could otherwise build and discard such replies for seconds."""
 
 
 # --- declaring ---
@@ -84,7 +88,7 @@ def reading(names: str, arity: int, keys: Keys = ONE_KEY, **fields: Any) -> Call
         def run(client: ClientState, arguments: list[bytes]) -> bytes | None:
             visit_at_once(client.view, len(arguments) / 2)
             reply = reader(client, arguments)
-            return reply if isinstance(reply, bytes) else answer(client, reply)
+            return reply if isinstance(reply, bytes) else answer(client, reply, partial(reader, client, arguments))
 
         command(names, arity, READ, keys, in_scripts=True, reads_keyspace=True, **fields)(run)
         return reader
@@ -92,9 +96,12 @@ def reading(names: str, arity: int, keys: Keys = ONE_KEY, **fields: Any) -> Call
     return add
 
 
-def answer(client: ClientState, job: Job) -> bytes | None:
-    """The reply of a job; or `None` if it is deferred, because the job is long and not part of atomic work."""
-    if isinstance(client.view, Draft):
+def answer(client: ClientState, job: Job, again: Callable[[], bytes | Job]) -> bytes | None:
+    """The reply of a job; or `None` if it is deferred, because the job is long and not part of atomic work.
+
+    While another long read has its turn, this one keeps nothing: it is begun `again`.
+    """
+    if isinstance(view := client.view, Draft):
         return finish(job)
     ends_s = time.monotonic() + SLICE_S
     try:
@@ -103,15 +110,29 @@ def answer(client: ClientState, job: Job) -> bytes | None:
             next(job)
     except StopIteration as done:
         return done.value  # type: ignore[no-any-return]
-    client.start_job(job)
+    start_read(client, view.in_turn(_begun(view, again) if view.is_reading else _paused(job)))
     return None
 
 
+def _paused(job: Job) -> Job:
+    yield None
+    return (yield from job)
+
+
+def _begun(view: View, begin: Callable[[], bytes | Job]) -> Job:
+    pauses, begun = view.until_durable(), begin()
+    reply = begun if isinstance(begun, bytes) else (yield from begun)
+    yield from pauses
+    return reply
+
+
 def finish(job: Generator[Any, None, _T]) -> _T:
-    """Run a job without a pause, and return its result."""
+    """Run a job as part of atomic work, and return its result. Raises `Aborted` for a reply that is too large."""
     try:
         while True:
             next(job)
+    except _TooLarge as failed:
+        raise Aborted(str(failed)) from None
     except StopIteration as done:
         return done.value  # type: ignore[no-any-return]
 
@@ -187,7 +208,7 @@ def listing(head: bytes, replies: Iterable[bytes]) -> Job:
         body += reply
         if len(body) > pause_at:
             if len(body) > REPLY_LIMIT_BYTES:
-                raise CommandError(
+                raise _TooLarge(
                     f"ERR the reply has more than {REPLY_LIMIT_BYTES} bytes. Nothing was written: ask for fewer "
                     "elements at once, with a range or a count, or with HSCAN, SSCAN or ZSCAN."
                 )
@@ -252,11 +273,16 @@ def picks(view: View, container: Map, count: int) -> list[bytes]:
     if wanted <= 0:
         return []
     visit_at_once(view, _PICK_VISITS * wanted)
-    chunks = container.places.chunks
-    while wanted == 1:  # Rejection sampling gives each field the same chance, whatever the size of its chunk.
+    chunks = container.places.chunks if size > SMALL_ELEMENTS else [list(container.items)]
+    picked: list[bytes] = []
+    # Rejection sampling gives each field the same chance, whatever the size of its chunk. It spares counting them all.
+    while wanted <= min(len(chunks) // 16, SMALL_ELEMENTS):
         chunk = random.choice(chunks)  # noqa: S311
-        if (at := random.randrange(max(len(chunk), min(size, 2 * SMALL_ELEMENTS)))) < len(chunk):  # noqa: S311
-            return [chunk[at]]
+        at = random.randrange(max(len(chunk), 2 * SMALL_ELEMENTS))  # noqa: S311
+        if at < len(chunk) and (count < 0 or chunk[at] not in picked):
+            picked.append(chunk[at])
+        if len(picked) == wanted:
+            return picked
     ends = list(accumulate(map(len, chunks)))
     ranks = random.sample(range(size), wanted) if count > 0 else random.choices(range(size), k=wanted)  # noqa: S311
     return [chunks[(index := bisect_right(ends, rank))][rank - ends[index]] for rank in ranks]
