@@ -33,7 +33,7 @@ def _arguments(argv: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--kills", type=at_least(0), default=50, help="of the leader (50)")
     parser.add_argument("--partitions", type=at_least(0), default=20, help="between the leader and the others (20)")
     parser.add_argument("--seed", type=int, default=1, help="of the schedule (1)")
-    parser.add_argument("--settle", type=at_least(0.0), default=150.0, help="seconds for recovery at the end (150)")
+    parser.add_argument("--settle", type=at_least(0.0), default=150.0, help="least seconds for recovery (150)")
     parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=list(SYSTEMS), help="(both)")
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write the schedule and the results")
     parser.add_argument("--plot", type=Path, metavar="FILE", help="also draw lost and repeated jobs, as PNG")

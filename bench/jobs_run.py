@@ -29,6 +29,8 @@ KILL_S, PARTITION_S = 1.0, 4.0
 """The least duration of each fault."""
 
 RESUME_TIMEOUT_S = 30.0
+RECOVERY_TIMEOUT_S, RECOVERY_POLL_S = 1200.0, 10.0
+"""How long stored jobs get to run. A failover can leave RQ's maintenance locked for 15 minutes."""
 
 
 class Fault(msgspec.Struct, frozen=True):
@@ -162,7 +164,7 @@ def measure_all(systems: Sequence[str], faults: Sequence[Fault], folder: Path, s
 def _measure(
     system: str, faults: Sequence[Fault], folder: Path, settle_s: float, sleep: Callable[[float], None]
 ) -> Run:
-    """Run both libraries on one system through the faults, and then for `settle_s` without new jobs."""
+    """Run both libraries on one system through the faults, then for `settle_s`, and until no stored job is left."""
     begun_s, idle_faults = time.monotonic(), 0
     folder.mkdir()
     with ExitStack() as stack:
@@ -184,7 +186,12 @@ def _measure(
         for load in loads:
             load.stop()
         sleep(settle_s)
-        tallies = [load.tally(system, store.sentinels[0][1]) for load in loads]
+        deadline_s = time.monotonic() + RECOVERY_TIMEOUT_S
+        while True:
+            tallies = [load.tally(system, store.sentinels[0][1]) for load in loads]
+            if not any(tally.stored for tally in tallies) or time.monotonic() > deadline_s:
+                break
+            sleep(RECOVERY_POLL_S)
     return Run(store.configuration, round(time.monotonic() - begun_s), idle_faults, tallies)
 
 
