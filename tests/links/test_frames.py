@@ -10,6 +10,7 @@ from collections.abc import Iterator
 import msgspec
 import pytest
 
+from retinue.core.collection import STREAM, encode_patch
 from retinue.core.entries import Change, Configuration, Entry, Kind, Row, Slice, merge_changes
 from retinue.core.messages import Ack, Append, Heartbeat, Promise, Snapshot
 from retinue.links.frames import (
@@ -48,6 +49,7 @@ INVALID = [
     Promise(7, "id", True, 1, 0, 0, 1, {1: 1}, Configuration(-1), []),
     Append(7, 3, 2, [Entry(-3, 7, Kind.PUT, "key")]),
     Append(7, 3, 2, [Entry(3, 7, Kind.PUT, "key", b"", 2)]),
+    Append(7, 3, 2, [Entry(3, 7, Kind.PUT, "key", encode_patch((True, {})), STREAM + 1)]),
     Append(7, 3, 2, [Entry(3, 7, 6, "key")]),
     Append(7, 3, 2, [Entry(3, 7, 5, "", b"[]")]),
     Append(7, 3, 2, [Entry(3, 7, 1, "key", request_id=" id")]),

@@ -167,9 +167,10 @@ class Migrated(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 decode_migrated = msgspec.json.Decoder(Migrated).decode
 
 
-def check_batch(batch: bytes) -> None:
-    """Raise `msgspec.MsgspecError` unless the bytes are a valid batch."""
-    _cache(batch, _decode_batch(batch))
+def check_batch(batch: bytes) -> Mapping[str, Content]:
+    """The contents of a batch, cached for `decode_batch`. Raises `msgspec.MsgspecError` for an invalid one."""
+    _cache(batch, contents := _decode_batch(batch))
+    return contents
 
 
 def decode_batch(batch: bytes) -> Mapping[str, Content]:

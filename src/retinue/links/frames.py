@@ -18,7 +18,8 @@ from collections.abc import Generator, Iterable, Iterator
 import msgspec
 from zlib_ng.zlib_ng import crc32
 
-from retinue.core.entries import Entry, Kind, Slice, check_batch, cut_slices, decode_migrated
+from retinue.core.collection import HASH, decode_patch
+from retinue.core.entries import Entry, Kind, RichValue, Slice, check_batch, cut_slices, decode_migrated
 from retinue.core.log import decode_configuration
 from retinue.core.messages import Message, Snapshot
 from retinue.core.table import TableSnapshot
@@ -149,7 +150,7 @@ def decode_frame(payload: bytes | memoryview) -> Frame:
     try:
         frame = _decoder.decode(payload)
         for entry in getattr(frame, "entries", ()):
-            if entry.kind >= _BATCH or entry.request_id:
+            if entry.kind >= _BATCH or entry.request_id or entry.encoding >= HASH:
                 _check_content(entry)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise FrameError(f"a frame of {len(payload)} bytes is not a message: {error}") from None
@@ -159,9 +160,15 @@ def decode_frame(payload: bytes | memoryview) -> Frame:
 def _check_content(entry: Entry) -> None:
     """Validate the encoded value of an entry, before it is accepted, stored and replicated."""
     if entry.kind == _BATCH:
-        check_batch(entry.value)
+        contents = check_batch(entry.value)
+        if b'"encoding"' in entry.value:
+            for content in contents.values():
+                if isinstance(content, RichValue) and content.encoding >= HASH:
+                    decode_patch(content.value)
         if entry.key:
             decode_migrated(entry.key)
+    elif entry.encoding >= HASH:
+        decode_patch(entry.value)
     elif entry.kind == _CONFIG:
         decode_configuration(entry)
     elif entry.kind == _FLUSH and entry.value:
