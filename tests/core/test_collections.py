@@ -8,7 +8,7 @@ import msgspec
 import pytest
 from zlib_ng.zlib_ng import crc32
 
-from retinue.core import containers
+from retinue.core import containers, streams
 from retinue.core.collection import (
     DRAIN_MS,
     HASH,
@@ -22,7 +22,7 @@ from retinue.core.collection import (
     encode_patch,
 )
 from retinue.core.containers import SMALL_ELEMENTS, PlaceIndex, free_garbage
-from retinue.core.entries import Change, Entry, HardState, Image, Kind, Row, cut_slices
+from retinue.core.entries import COLLECTIONS_FLAG, Change, Configuration, Entry, HardState, Image, Kind, Row, cut_slices
 from retinue.core.events import SessionRead, Write
 from retinue.core.log import Log
 from retinue.core.replica import Limits
@@ -141,6 +141,18 @@ def test_pushes_keep_their_order():
     for element, is_left in [(b"b", True), (b"c", False), (b"a", True)]:
         patch.push(element, is_left=is_left)
     assert [element for _, element in patch.collection.elements()] == [b"a", b"b", b"c"]
+
+
+def test_the_ids_of_a_stream_sort_as_numbers_and_after_its_last_id():
+    fields = [streams.id_field(number) for number in (0, 255, 256, streams.MAX_SEQUENCE + 1, streams.MAX_ID)]
+    assert sorted([*fields, streams.LAST_ID]) == [streams.LAST_ID, *fields]
+    assert list(map(streams.id_text, fields[2:])) == [b"0-256", b"1-0", b"%d-%d" % (2**64 - 1, 2**64 - 1)]
+
+
+def test_only_the_flag_allows_collections():
+    before = Configuration(1, metadata={"token/x": "hash"})
+    assert not before.allows_collections
+    assert before.changed(metadata=before.metadata | COLLECTIONS_FLAG).allows_collections
 
 
 def test_the_digest_depends_on_the_elements_and_not_on_their_history():
