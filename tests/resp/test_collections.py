@@ -165,10 +165,31 @@ def test_too_many_changes_write_nothing_and_pass_in_parts(client: redis.Redis) -
     members = names(MAX_CHANGES + 1)
     with pytest.raises(redis.ResponseError, match="change them in several parts"):
         client.pipeline().set("k", 1).sadd("set", *members[1:]).sadd("set", members[0]).execute()
-    refused(client, "HSET hash" + " f v" * len(members), "change them in several parts")
+    refused(client, "HSET hash" + " f v f w" * (MAX_CHANGES // 2 + 1), "change them in several parts")
     assert client.dbsize() == 0
     fill(client, "set", members)
     assert (client.spop("set", len(members)).count(members[0]), client.dbsize()) == (1, 0)
+
+
+def test_a_field_that_keeps_its_value_is_no_change_but_its_key_is_written(client: redis.Redis) -> None:
+    fields = dict.fromkeys(names(MAX_CHANGES), b"old")
+    client.hset("hash", mapping=fields)
+    assert client.hset("hash", mapping=fields | {b"00007": b"new", b"more": b""}) == 1
+    assert client.hmget("hash", "00006", "00007", "more") == [b"old", b"new", b""]
+    with client.pipeline() as transaction:
+        transaction.watch("hash")
+        client.hset("hash", mapping={"00005": "old", "00006": "old"})
+        transaction.multi()
+        with pytest.raises(redis.WatchError):
+            transaction.set("k", 1).execute()
+
+
+def test_a_changed_collection_counts_as_half_a_key(start_leader: StartLeader, open_client: Open) -> None:
+    client = open_client(start_leader(batch_limit=2))
+    assert client.pipeline().set("k", 1).sadd("a", 1).sadd("b", 1).sadd("b", 2).execute() == [1] * 4
+    with pytest.raises(redis.ResponseError, match="batch_limit"):
+        client.pipeline().delete("k").sadd("a", 3).sadd("b", 3).sadd("b", 4).sadd("c", 3).execute()
+    assert (client.dbsize(), client.scard("b")) == (3, 2)
 
 
 def test_a_full_collection_takes_elements_after_a_removal(client: redis.Redis, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -83,7 +83,7 @@ class Draft(View):
         self._state = state
         self._now_ms = self.now_ms() if state is None else state.now_ms
         self._changed: dict[str, StoredValue | None] = {}
-        self._changed_bytes = self._computed_bytes = 0
+        self._changed_bytes = self._computed_bytes = self._patched_keys = 0
 
     def run(self, work: Callable[[Draft], bytes]) -> tuple[bytes, Writes]:
         """The reply of `work`, and the last write of each key."""
@@ -109,7 +109,8 @@ class Draft(View):
         if self.changed_elements > MAX_CHANGES:
             raise CommandError(TOO_MANY_CHANGES)
         if len(self._changed) > 1 or self.changed_elements > 1:
-            check_batch(self.client, len(self._changed), self._changed_bytes)
+            # Collections count half, so that a library's step of 1,000 objects fits together with their indexes.
+            check_batch(self.client, len(self._changed) - self._patched_keys // 2, self._changed_bytes)
 
     # --- reading ---
 
@@ -158,6 +159,7 @@ class Draft(View):
         if (before := self._changed.get(key)) is not None:
             self._changed_bytes -= len(before.value)
         if stored is not None and (patch := stored.patch) is not None:
+            self._patched_keys += key not in self._changed
             self.changed_elements += len(patch.changes)
             self._changed_bytes += patch.size_bytes - ELEMENT_BYTES[stored.encoding] * len(patch.changes)
             if before is not None and before.patch is not None and not patch.is_fresh:

@@ -2,6 +2,7 @@
 
 import itertools
 import re
+import secrets
 import threading
 import time
 from contextlib import contextmanager, suppress
@@ -173,13 +174,15 @@ def test_dramatiq_stays_within_the_cap_of_scripts_with_many_delayed_jobs(app):
 @pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("app", ["rq"], indirect=True)
-def test_rq_schedules_a_thousand_due_jobs_with_the_lines_of_the_page(app, retinue_cluster):
+@pytest.mark.parametrize("random_bytes", [400, 2000])
+def test_rq_schedules_a_thousand_due_jobs_and_large_ones_with_the_lines_of_the_page(app, retinue_cluster, random_bytes):
     app.kill_worker()
-    for number in range(1000):
-        app.enqueue(f"job{number}", delay_s=1)
-    with (app.folder / "rq_app.py").open("a") as code:
-        code.write(re.findall(r"# rq_app.py, continued\n(.*?)```", PAGE.read_text(), re.DOTALL)[0])
+    for _ in range(1100):
+        app.enqueue(secrets.token_urlsafe(random_bytes), delay_s=1)
+    if random_bytes > 500:
+        with (app.folder / "rq_app.py").open("a") as code:
+            code.write(re.findall(r"# rq_app.py, continued\n(.*?)```", PAGE.read_text(), re.DOTALL)[0])
     app.start_worker()
     with redis.from_url(retinue_cluster.redis_url) as leader:
         wait_until(lambda: not leader.zcard("rq:scheduled:default"), "the scheduler", RECOVERY_TIMEOUT_S, poll_s=0.5)
-    wait_for_runs(app, ["job0"])
+    wait_until(app.runs, "a job")

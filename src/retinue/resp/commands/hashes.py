@@ -37,7 +37,10 @@ def hset(edits: Edits, arguments: list[bytes]) -> bytes:
     if len(arguments) % 2:
         raise wrong_arity(arguments)
     edit = edits.of(arguments[1], HASH)
-    added = sum([edit.put(*pair) is None for pair in zip(arguments[2::2], arguments[3::2], strict=True)])
+    added = int(edit.put(arguments[2], arguments[3]) is None)  # A write in any case, for WATCH.
+    for at in range(4, len(arguments), 2):  # Programs save whole objects, of which little has changed.
+        if edit.open().items.get(arguments[at]) != arguments[at + 1]:
+            added += edit.put(arguments[at], arguments[at + 1]) is None
     return integer(added) if word_of(arguments[0]) == "HSET" else OK
 
 
