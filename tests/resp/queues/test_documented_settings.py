@@ -101,10 +101,15 @@ def test_results_retries_and_delays_and_then_a_transfer_a_worker_restart_and_a_l
 @pytest.mark.long
 def test_a_planned_stop_repeats_nothing(app, retinue_cluster):
     assert app.call("before") == "BEFORE"
-    if app.library != "celery":
-        app.enqueue("held")
-        wait_for_runs(app, ["held"])
+    app.enqueue("held")
+    wait_for_runs(app, ["held"])
     restart(retinue_cluster, "stop")
+    if app.library == "celery":  # It would put the job back when it reconnects, for any other worker to run.
+        for name in ("one", "two"):
+            app.enqueue(name)
+        wait_until(lambda: app.runs().keys() & {"one", "two"}, "the reconnection")
+        with redis.from_url(retinue_cluster.redis_url) as leader:
+            assert [b"redelivered" in job for job in leader.hvals("unacked") if b"held" in job] == [False]
     app.release()
     assert app.call("after") == "AFTER"
     app.stop_worker()
@@ -113,7 +118,7 @@ def test_a_planned_stop_repeats_nothing(app, retinue_cluster):
 
 @pytest.mark.long
 @pytest.mark.timeout(300)
-def test_planned_transfers_and_stops_under_load_repeat_no_waiting_job(app, retinue_cluster):
+def test_planned_transfers_and_stops_under_load_repeat_no_job(app, retinue_cluster):
     with steady_load(app) as acknowledged:
         for _ in range(3):
             wait_for_progress(app)
@@ -122,7 +127,7 @@ def test_planned_transfers_and_stops_under_load_repeat_no_waiting_job(app, retin
             restart(retinue_cluster, "stop")
     wait_for_runs(app, acknowledged)
     assert app.call("last") == "LAST"
-    assert len(repeated(app)) <= (6 * 2 if app.library == "celery" else 0), "Celery puts back its 2 running jobs"
+    assert repeated(app) == {}
     assert acknowledged == [f"job{number}" for number in range(len(acknowledged))], "no enqueue failed"
 
 
