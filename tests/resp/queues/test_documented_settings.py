@@ -1,7 +1,6 @@
 """Celery, RQ and dramatiq on node processes, with the code and the commands of docs/queues.md."""
 
 import itertools
-import re
 import secrets
 import threading
 import time
@@ -10,7 +9,7 @@ from contextlib import contextmanager, suppress
 import pytest
 import redis
 
-from bench.jobs_apps import PAGE, App
+from bench.jobs_apps import App
 from retinue.errors import ClusterError
 from tests.waiting import wait_until
 
@@ -179,14 +178,13 @@ def test_dramatiq_stays_within_the_cap_of_scripts_with_many_delayed_jobs(app):
 @pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("app", ["rq"], indirect=True)
-@pytest.mark.parametrize("random_bytes", [400, 2000])
-def test_rq_schedules_a_thousand_due_jobs_and_large_ones_with_the_lines_of_the_page(app, retinue_cluster, random_bytes):
+@pytest.mark.parametrize(("chunk_size", "random_bytes"), [(1000, 400), (100, 30_000)])
+def test_rq_schedules_a_thousand_jobs_that_are_due_at_once(app, retinue_cluster, chunk_size, random_bytes):
     app.kill_worker()
     for _ in range(1100):
         app.enqueue(secrets.token_urlsafe(random_bytes), delay_s=1)
-    if random_bytes > 500:
-        with (app.folder / "rq_app.py").open("a") as code:
-            code.write(re.findall(r"# rq_app.py, continued\n(.*?)```", PAGE.read_text(), re.DOTALL)[0])
+    code = app.folder / "rq_app.py"
+    code.write_text(code.read_text().replace("chunk_size=100", f"chunk_size={chunk_size}"))
     app.start_worker()
     with redis.from_url(retinue_cluster.redis_url) as leader:
         wait_until(lambda: not leader.zcard("rq:scheduled:default"), "the scheduler", RECOVERY_TIMEOUT_S, poll_s=0.5)
