@@ -50,10 +50,23 @@ def test_kinds_of_commands_in_one_pipeline_take_effect_in_order(conn: Raw) -> No
     assert [conn.reply().decode().removesuffix("\r\n") for _ in PIPELINE] == [reply for _, reply in PIPELINE]
 
 
+def test_an_oversized_argument_is_refused_and_the_connection_goes_on(conn: Raw) -> None:
+    refusal = b"-ERR an argument has at most 1048576 bytes (value_limit_bytes)"
+    inside = encoded("SET", "oversized", "inside")
+    conn.send(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$%d\r\n" % (len(inside) + (8 << 20)))
+    assert conn.line().startswith(refusal)
+    conn.send(inside)  # No fast path may take it for a request.
+    conn.send(bytes(8 << 20) + b"\r\n")
+    assert [conn("MULTI"), conn("SET", "oversized", "queued")] == [b"+OK", b"+QUEUED"]
+    assert conn("HSET", "h", "f", bytes(2 << 20), "g", "small") == refusal
+    assert conn("EXEC").startswith(b"-EXECABORT")
+    assert conn("EXISTS", "oversized", "h") == b":0"
+
+
 @pytest.mark.parametrize(
     ("last", "expected"),
     [
-        (b"*1\r\n$2000000\r\n", b"-ERR Protocol error: invalid bulk length\r\n"),
+        (b"*1\r\n$2000000000\r\n", b"-ERR Protocol error: invalid bulk length\r\n"),
         (b"GET 'a\r\n", b"-ERR Protocol error: unbalanced quotes in request\r\n"),
         (encoded("QUIT"), b"+OK\r\n"),
         (b"", b""),

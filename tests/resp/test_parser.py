@@ -9,7 +9,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from retinue.core.entries import content_of
-from retinue.resp.parser import RequestParser, lone_command, lone_get, lone_set, only_sets, split_line
+from retinue.resp.parser import Oversized, RequestParser, lone_command, lone_get, lone_set, only_sets, split_line
 from tests.resp.serving import encoded
 
 PING = b"*1\r\n$4\r\nPING\r\n"
@@ -40,10 +40,21 @@ def test_requests_are_the_same_however_their_bytes_are_cut(commands: list[list[b
     assert reading.buffered_bytes == 0
 
 
+@given(st.lists(st.lists(words | st.just(PING * 900), min_size=1, max_size=4), min_size=1), st.integers(1, 30_000))
+def test_an_oversized_argument_is_skipped_and_marks_its_request(commands: list[list[bytes]], cut: int) -> None:
+    wire = b"".join(encoded(*command) for command in commands)
+    reading, found = parser(request_limit=1000), []
+    for start in range(0, len(wire), cut):
+        found += reading.feed(wire[start : start + cut])
+    assert found == [[word if len(word) <= 1000 else b"" for word in command] for command in commands]
+    assert [type(each) is Oversized for each in found] == [PING * 900 in command for command in commands]
+    assert (reading.error, reading.buffered_bytes) == ("", 0)
+
+
 @pytest.mark.parametrize(
     ("sent", "commands", "error"),
     [
-        (b"*1\r\n$1001\r\n", 0, "invalid bulk length"),
+        (b"*1\r\n$536870913\r\n", 0, "invalid bulk length"),
         (PING + b"*2\r\n$4\r\nECHO\r\n$1000000000\r\n", 1, "invalid bulk length"),
         (b"*1\r\n$-1\r\n", 0, "invalid bulk length"),
         (b"*1\r\n$abc\r\n", 0, "invalid bulk length"),
