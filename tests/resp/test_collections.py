@@ -161,6 +161,23 @@ def test_removing_most_of_a_large_collection_writes_the_rest(cluster: Cluster, o
     client.delete("list:large")
 
 
+@pytest.mark.parametrize("removal", ["ZREMRANGEBYSCORE zset:parts 5 (10010", "ZREMRANGEBYLEX zset:parts [00005 (10010"])
+def test_a_large_range_goes_in_parts_and_in_order(cluster: Cluster, open_client: Open, removal: str) -> None:
+    client, follower = open_client(cluster.leader), open_client(cluster.followers[0])
+    fill(client, "zset:parts", members := names(2 * MAX_CHANGES + 10))
+    refused(follower, removal, "read only replica")
+    with pytest.raises(redis.ResponseError, match="change them in several parts"):
+        client.pipeline().execute_command(*removal.split()).execute()
+    pipeline = client.pipeline(transaction=False).zrem("zset:parts", "00005").execute_command(*removal.split())
+    assert pipeline.zadd("zset:parts", {"10009": 10009}).execute() == [1, MAX_CHANGES + 4, 1]
+    wait_until(lambda: follower.zcard("zset:parts") == MAX_CHANGES + 6)
+    assert follower.zrange("zset:parts", 0, -1) == members[:5] + members[10009:]
+    client.zadd("zset:parts", {member: int(member) for member in members[5:10005]})
+    pipeline.set("zset:parts", "text").execute_command(*removal.split()).delete("zset:parts")
+    replies = pipeline.execute(raise_on_error=False)
+    assert (replies[0], str(replies[1])[:9], replies[2]) == (True, "WRONGTYPE", 1)
+
+
 def test_too_many_changes_write_nothing_and_pass_in_parts(client: redis.Redis) -> None:
     members = names(MAX_CHANGES + 1)
     with pytest.raises(redis.ResponseError, match="change them in several parts"):

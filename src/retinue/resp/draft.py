@@ -26,7 +26,7 @@ from retinue.resp.replies import OK, REPLY_LIMIT_BYTES, WRONG_TYPE, CommandError
 from retinue.resp.reply_budget import SMALL_REPLY_BYTES, TOO_MANY_REPLIES, charge_reply
 from retinue.resp.script_budget import ScriptBudget
 from retinue.resp.slots import Slot
-from retinue.resp.writes import Changes, KeySteps, StoredValue, check_batch, content_for, stored_value_of, sum_of
+from retinue.resp.writes import Changes, KeySteps, Parts, StoredValue, check_batch, content_for, stored_value_of, sum_of
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
@@ -57,6 +57,13 @@ class Atomic(msgspec.Struct, frozen=True):
 
     keys: list[str]
     work: Callable[[Draft], bytes]
+
+
+class InParts(Atomic, frozen=True):
+    """A command that is too large to be atomic: `part` runs so many times before `work`. The replies are summed."""
+
+    part: Callable[[Draft], bytes]
+    times: int
 
 
 class Draft(View):
@@ -239,3 +246,21 @@ class AtomicCommand(Slot):
             self.resolve(result, self._commit_reply if self._has_writes else error(EARLIER_WRITE_FAILED))
         else:
             self.connection.server.pubsub.publish(self._messages, partial(self.resolve, result, self._commit_reply))
+
+
+class _AtomicPart(AtomicCommand):
+    __slots__ = ("_parts",)
+
+    def __init__(self, connection: RespConnection, atomic: Atomic, parts: Parts) -> None:
+        super().__init__(connection, atomic)
+        self._parts = parts
+
+    def finish(self, result: Result) -> None:
+        """See `Parts`."""
+        self._parts.finish(self, result, self._commit_reply)
+
+
+def parts_of(connection: RespConnection, whole: InParts) -> list[AtomicCommand]:
+    """The commands that the executor runs for it."""
+    parts, part = Parts(whole.times + 1), Atomic(whole.keys, whole.part)
+    return [_AtomicPart(connection, atomic, parts) for atomic in [part] * whole.times + [whole]]

@@ -155,28 +155,37 @@ class StepsCommand(Slot):
         self.resolve(result, self.commit_reply)
 
 
-class _Chunk(StepsCommand):
-    """A part of a command with more keys than a batch may have. The part that ends last replies for all."""
+class Parts:
+    """The outcome of a command that commits in several parts. The part that ends last replies for all."""
 
-    __slots__ = ("_count", "_ended")
-
-    def __init__(
-        self, connection: RespConnection, steps: KeySteps, count: int, ended: list[tuple[Result, bytes]]
-    ) -> None:
-        super().__init__(connection, steps.keys, steps.step)
+    def __init__(self, count: int) -> None:
         self._count = count
-        self._ended = ended
+        self._ended: list[tuple[Result, bytes]] = []
+
+    def finish(self, slot: Slot, result: Result, reply: bytes) -> None:
+        """Note the end of a part. After the last, reply with the sum, or with an error if a part has failed."""
+        ended = self._ended
+        ended.append((result, reply))
+        if len(ended) < self._count:
+            slot.fill(b"", result.version if result.outcome is Outcome.COMMITTED else 0)
+        elif failures := [each for each in ended if each[0].outcome is not Outcome.COMMITTED or each[1][:1] == b"-"]:
+            slot.resolve(*failures[0])
+        else:
+            slot.resolve(result, sum_of([reply for _, reply in ended]))
+
+
+class _Chunk(StepsCommand):
+    """A part of a command with more keys than a batch may have."""
+
+    __slots__ = ("_parts",)
+
+    def __init__(self, connection: RespConnection, keys: list[str], step: KeyStep, parts: Parts) -> None:
+        super().__init__(connection, keys, step)
+        self._parts = parts
 
     def finish(self, result: Result) -> None:
-        """Reply with the sum, or with an error if a part has failed."""
-        ended = self._ended
-        ended.append((result, self.commit_reply))
-        if len(ended) < self._count:
-            self.fill(b"", result.version if result.outcome is Outcome.COMMITTED else 0)
-        elif failures := [each for each, _ in ended if each.outcome is not Outcome.COMMITTED]:
-            self.resolve(failures[0])
-        else:
-            self.resolve(result, sum_of([reply for _, reply in ended]))
+        """See `Parts`."""
+        self._parts.finish(self, result, self.commit_reply)
 
 
 def commands_for(connection: RespConnection, steps: KeySteps) -> list[StepsCommand]:
@@ -185,7 +194,5 @@ def commands_for(connection: RespConnection, steps: KeySteps) -> list[StepsComma
     if len(keys) <= limit:
         return [StepsCommand(connection, keys, steps.step)]
     starts = range(0, len(keys), limit)
-    ended: list[tuple[Result, bytes]] = []
-    return [
-        _Chunk(connection, KeySteps(keys[start : start + limit], steps.step), len(starts), ended) for start in starts
-    ]
+    parts = Parts(len(starts))
+    return [_Chunk(connection, keys[start : start + limit], steps.step, parts) for start in starts]
