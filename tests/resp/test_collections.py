@@ -178,6 +178,17 @@ def test_a_large_range_goes_in_parts_and_in_order(cluster: Cluster, open_client:
     assert (replies[0], str(replies[1])[:9], replies[2]) == (True, "WRONGTYPE", 1)
 
 
+@pytest.mark.parametrize("seed", range(5))
+def test_a_range_of_large_members_goes_in_parts(start_leader: StartLeader, open_client: Open, seed: int) -> None:
+    client, rng = open_client(start_leader(batch_limit_bytes=4000)), random.Random(seed)
+    members = [name + bytes(rng.choice([0, 100, 2000, 3990, 5000])) for name in names(60)]
+    for score, member in enumerate(members):
+        client.zadd("zset", {member: score})
+    removed = rng.randrange(10, 59)
+    assert client.zremrangebyscore("zset", 1, removed) == removed
+    assert client.zrange("zset", 0, -1) == members[:1] + members[removed + 1 :]
+
+
 def test_too_many_changes_write_nothing_and_pass_in_parts(client: redis.Redis) -> None:
     members = names(MAX_CHANGES + 1)
     with pytest.raises(redis.ResponseError, match="change them in several parts"):

@@ -28,6 +28,7 @@ from retinue.resp.commands import (  # noqa: F401
     sorted_sets,
     sorted_sets_algebra,
     sorted_sets_ranges,
+    sorted_sets_trims,
     streams,
     strings,
     transactions,

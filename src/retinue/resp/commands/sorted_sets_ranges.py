@@ -5,27 +5,21 @@ from __future__ import annotations
 import math
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable
-from functools import partial
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from retinue.core.collection import ZSET
-from retinue.core.entries import CollectionRow
 from retinue.resp.commands.arguments import SYNTAX_ERROR, integer_of, word_of
-from retinue.resp.commands.elements import editing, ranks_between, reading, run_editor, slice_of
+from retinue.resp.commands.elements import editing, ranks_between, reading, slice_of
 from retinue.resp.commands.sorted_sets import member_listing
-from retinue.resp.commands.table import ONE_KEY, TWO_KEYS, WRITE, command
-from retinue.resp.draft import MAX_CHANGES, Atomic, Draft, InParts
+from retinue.resp.commands.table import TWO_KEYS
 from retinue.resp.edits import Edits
 from retinue.resp.floats import parse_bound
-from retinue.resp.keys import Job, key_to_find
+from retinue.resp.keys import Job
 from retinue.resp.replies import CommandError, integer
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
-
-PART_MEMBERS = 2000
-"""A removal of more than `MAX_CHANGES` members runs in such parts: queues clear their registries with one command."""
 
 Finder = Callable[[Any], range]
 """Maps the pairs of score and member to the ranks within a range."""
@@ -61,7 +55,7 @@ def _by_member(low: bytes, high: bytes) -> Finder:
     return lambda order: range(rank(order, low, b"("), rank(order, high, b"["))
 
 
-_FINDERS = {"RANK": _by_rank, "SCORE": _by_score, "LEX": _by_member}
+FINDERS = {"RANK": _by_rank, "SCORE": _by_score, "LEX": _by_member}
 
 
 class Query(NamedTuple):
@@ -93,7 +87,7 @@ def _query_of(name: str, words: list[bytes]) -> Query:
         raise CommandError(f"{SYNTAX_ERROR}, LIMIT is only supported in combination with either BYSCORE or BYLEX")
     if has_scores and kind == "LEX":
         raise CommandError(f"{SYNTAX_ERROR}, WITHSCORES not supported in combination with BYLEX")
-    find = _FINDERS[kind](*(words[1::-1] if is_reversed and kind != "RANK" else words[:2]))
+    find = FINDERS[kind](*(words[1::-1] if is_reversed and kind != "RANK" else words[:2]))
 
     def ranks(order: Any) -> range:
         found = find(order)
@@ -126,32 +120,3 @@ def zcount(client: ClientState, arguments: list[bytes]) -> bytes:
     """ZCOUNT key min max: how many members have a score in this range. ZLEXCOUNT: how many are in it themselves."""
     find = (_by_score if word_of(arguments[0]) == "ZCOUNT" else _by_member)(*arguments[2:])
     return integer(len(find(client.view.collection(arguments[1], ZSET).open().order)))
-
-
-def _finder_of(arguments: list[bytes]) -> Finder:
-    return _FINDERS[word_of(arguments[0]).partition("BY")[2]](*arguments[2:])
-
-
-def _remove(edits: Edits, arguments: list[bytes], most: int | None = None) -> bytes:
-    ranks = _finder_of(arguments)(edits.of(arguments[1], ZSET).open().order)[:most]
-    edits.remove(arguments[1], ZSET, ranks)
-    return integer(len(ranks))
-
-
-@editing("zremrangebyrank", 4)
-def zremrangebyrank(edits: Edits, arguments: list[bytes]) -> bytes:
-    """ZREMRANGEBYRANK key start stop: removes a range of a sorted set."""
-    return _remove(edits, arguments)
-
-
-@command("zremrangebyscore zremrangebylex", 4, WRITE, ONE_KEY)
-def zremrangebyscore(client: ClientState, arguments: list[bytes]) -> Atomic:
-    """ZREMRANGEBYSCORE key min max: removes the members with these scores. ZREMRANGEBYLEX: those in this range."""
-    keys, work = [key_to_find(arguments[1])], partial(run_editor, _remove, arguments)
-    row = None if isinstance(client.view, Draft) else client.view.find(keys[0])
-    if isinstance(row, CollectionRow) and row.encoding == ZSET and row.collection.count > MAX_CHANGES:
-        removed = len(_finder_of(arguments)(row.collection.open().order))
-        if MAX_CHANGES < removed < row.collection.count:
-            part = partial(run_editor, partial(_remove, most=PART_MEMBERS), arguments)
-            return InParts(keys, work, part, removed // PART_MEMBERS)
-    return Atomic(keys, work)
