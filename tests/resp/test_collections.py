@@ -189,6 +189,36 @@ def test_a_range_of_large_members_goes_in_parts(start_leader: StartLeader, open_
     assert client.zrange("zset", 0, -1) == members[:1] + members[removed + 1 :]
 
 
+@pytest.mark.parametrize(("score", "kept"), [(0, slice(500, None)), (1, slice(500))])
+def test_a_removal_takes_the_way_that_fits(start_leader: StartLeader, open_client: Open, score, kept) -> None:
+    client = open_client(start_leader(batch_limit_bytes=4000))
+    members = names(500) + [name + bytes(3000) for name in names(3)]
+    client.zadd("zset", dict.fromkeys(members[:500], 0))
+    for member in members[500:]:
+        client.zadd("zset", {member: 1})
+    assert client.pipeline().zremrangebyscore("zset", score, score).execute() == [503 - len(members[kept])]
+    assert client.zrange("zset", 0, -1) == members[kept]
+
+
+def test_a_large_range_that_leaves_little_is_one_write(client: redis.Redis) -> None:
+    fill(client, "zset:little", members := names(MAX_CHANGES + 20))
+    offset = client.info()["master_repl_offset"]
+    assert client.zremrangebyscore("zset:little", 0, MAX_CHANGES + 9) == MAX_CHANGES + 10
+    assert client.info()["master_repl_offset"] == offset + 1
+    assert client.zrange("zset:little", 0, -1) == members[-10:]
+
+
+def test_a_range_that_needs_more_parts_says_so_and_can_be_sent_again(start_leader: StartLeader, open_client) -> None:
+    client = open_client(start_leader(batch_limit_bytes=1000))
+    members, pipeline = [name + bytes(600) for name in names(2020)], client.pipeline(transaction=False)
+    for score, member in enumerate(members):
+        pipeline.zadd("zset", {member: score})
+    pipeline.execute()
+    refused(client, "ZREMRANGEBYSCORE zset 0 2009", "only some were written: send it again")
+    assert client.zremrangebyscore("zset", 0, 2009) == 10
+    assert client.zrange("zset", 0, -1) == members[-10:]
+
+
 def test_too_many_changes_write_nothing_and_pass_in_parts(client: redis.Redis) -> None:
     members = names(MAX_CHANGES + 1)
     with pytest.raises(redis.ResponseError, match="change them in several parts"):

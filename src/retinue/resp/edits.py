@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 import msgspec
 
-from retinue.core.collection import ELEMENT_BYTES, ZSET, Changes, Collection, Patch
+from retinue.core.collection import CONTAINER_BYTES, ELEMENT_BYTES, ZSET, Changes, Collection, Patch
 from retinue.core.entries import CollectionRow
 from retinue.resp.draft import MAX_CHANGES, TOO_MANY_CHANGES, Aborted, Draft
 from retinue.resp.keys import View, key_of, key_to_find
@@ -46,6 +47,17 @@ def visit_at_once(view: View, count: float) -> None:
             f"ERR this command visits at most {MAX_VISITS} elements at once: use fewer arguments, a smaller count or a "
             "shorter pattern"
         )
+
+
+def fits_batch(order: Any, spans: Sequence[range], limit_bytes: int) -> bool:
+    """Whether one batch can write the elements with these ranks."""
+    if (count := sum(map(len, spans))) <= 1 or count > MAX_CHANGES:
+        return count <= 1
+    return sum(len(each) for pair in _pairs(order, spans) for each in pair if isinstance(each, bytes)) <= limit_bytes
+
+
+def _pairs(order: Any, spans: Sequence[range]) -> list[Any]:
+    return [pair for span in spans for pair in order[span.start : span.stop]]
 
 
 class Edit(Patch):
@@ -114,12 +126,16 @@ class Edits:
         kept, order = edit.count - removed, edit.open().order
         if min(kept, removed) > MAX_CHANGES:
             raise Aborted(TOO_MANY_CHANGES)
-        if removed > MAX_CHANGES or kept * edit.collection.size_bytes < removed * edit.count * ELEMENT_BYTES[type_]:
-            starts, stops = [0, *[span.stop for span in spans]], [*[span.start for span in spans], edit.count]
-            pairs = [pair for start, stop in zip(starts, stops, strict=True) for pair in order[start:stop]]
-            self.store(raw_key, type_, dict(pair[::-1] if type_ == ZSET else pair for pair in pairs), edit.expires_ms)
-        else:
-            edit.update({pair[type_ == ZSET]: None for span in spans for pair in order[span.start : span.stop]})
+        limit_bytes = self.draft.client.node.settings.batch_limit_bytes
+        is_cheaper = kept * edit.collection.size_bytes < removed * edit.count * ELEMENT_BYTES[type_]
+        # Only the removals of a sorted set name their elements in the log.
+        if is_cheaper or removed > MAX_CHANGES or (type_ == ZSET and not fits_batch(order, spans, limit_bytes)):
+            rest = list(map(range, [0, *[span.stop for span in spans]], [*[span.start for span in spans], edit.count]))
+            if removed > MAX_CHANGES or fits_batch(order, rest, limit_bytes - CONTAINER_BYTES):
+                elements = dict(pair[::-1] if type_ == ZSET else pair for pair in _pairs(order, rest))
+                self.store(raw_key, type_, elements, edit.expires_ms)
+                return
+        edit.update({pair[type_ == ZSET]: None for pair in _pairs(order, spans)})
 
     def pop(self, raw_key: bytes, type_: int, most: int, *, is_first: bool) -> list[tuple[Any, bytes]]:
         """Remove up to so many elements at one end. Returns their pairs in the container's `order`, from that end."""

@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
     from retinue.resp.connection import RespConnection
 
+PARTLY_WRITTEN = "ERR this command runs in parts, and only some were written: send it again"
+
 
 class StoredValue(msgspec.Struct, frozen=True, gc=False):
     """A key's value, with its encoding and expiry timestamp."""
@@ -168,8 +170,11 @@ class Parts:
         ended.append((result, reply))
         if len(ended) < self._count:
             slot.fill(b"", result.version if result.outcome is Outcome.COMMITTED else 0)
-        elif failures := [each for each in ended if each[0].outcome is not Outcome.COMMITTED or each[1][:1] == b"-"]:
-            slot.resolve(*failures[0])
+        elif failures := [each for each, _ in ended if each.outcome is not Outcome.COMMITTED]:
+            slot.resolve(failures[0])
+        elif errors := [each for _, each in ended if each[:1] == b"-"]:
+            has_written = any(each[:1] != b"-" and each != integer(0) for _, each in ended)
+            slot.resolve(result, error(PARTLY_WRITTEN) if has_written else errors[0])
         else:
             slot.resolve(result, sum_of([reply for _, reply in ended]))
 

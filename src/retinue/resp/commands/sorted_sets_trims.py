@@ -10,14 +10,14 @@ from functools import partial
 from itertools import accumulate
 from typing import TYPE_CHECKING, Any
 
-from retinue.core.collection import ELEMENT_BYTES, ZSET, Collection
+from retinue.core.collection import CONTAINER_BYTES, ELEMENT_BYTES, ZSET, Collection
 from retinue.core.entries import CollectionRow
 from retinue.resp.commands.arguments import word_of
 from retinue.resp.commands.elements import editing, run_editor
 from retinue.resp.commands.sorted_sets_ranges import FINDERS, Finder
 from retinue.resp.commands.table import ONE_KEY, WRITE, command
 from retinue.resp.draft import MAX_CHANGES, Atomic, Draft, InParts
-from retinue.resp.edits import Edits
+from retinue.resp.edits import Edits, fits_batch
 from retinue.resp.keys import key_to_find
 from retinue.resp.replies import integer
 
@@ -25,6 +25,9 @@ if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
 
 PART_MEMBERS = 2000
+
+MAX_PARTS = 2000
+"""All parts wait for the executor at once. More are needed only if `batch_limit_bytes` is small."""
 
 
 def _finder_of(arguments: list[bytes]) -> Finder:
@@ -58,10 +61,11 @@ def _count_parts(found: Collection, arguments: list[bytes], limit_bytes: int) ->
     if found.type != ZSET or (found.count <= MAX_CHANGES and members_bytes <= limit_bytes):
         return 0
     ranks = _finder_of(arguments)(order := found.open().order)
-    if len(ranks) == found.count or (len(ranks) <= MAX_CHANGES and _fitting(order, ranks, limit_bytes) == ranks):
+    rest = range(ranks.start), range(ranks.stop, found.count)
+    if fits_batch(order, [ranks], limit_bytes) or fits_batch(order, rest, limit_bytes - CONTAINER_BYTES):
         return 0
     # A part that ends at the limit exceeds it together with the next one.
-    return min(len(ranks) // PART_MEMBERS + 2 * members_bytes // limit_bytes + 1, len(ranks))
+    return min(len(ranks) // PART_MEMBERS + 2 * members_bytes // limit_bytes + 1, len(ranks), MAX_PARTS)
 
 
 @command("zremrangebyscore zremrangebylex", 4, WRITE, ONE_KEY)
