@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 
 from retinue.resp.commands import COMMANDS, SUBCOMMANDS
+from retinue.resp.floats import score_text
 from tests.resp.psync import VALKEY, external_server, port_of
 from tests.resp.sequences import (
     CLOCK_READS,
@@ -109,13 +110,26 @@ def normalized(request: Request, reply: Reply) -> object:
     """A reply without the order of its elements; of random ones, only the structure."""
     name, (kind, content) = command_of(request).decode(), reply
     if name in RANDOM:
-        return kind, [normalized(request, each) for each in content] if isinstance(content, list) else content == b"-1"
+        is_null = kind != b"," and content == b"-1"
+        return kind, [normalized(request, each) for each in content] if isinstance(content, list) else is_null
     if name.endswith("scan"):
         has_values = name != "sscan" and not {b"novalues", b"noscores"} & {word.lower() for word in request}
         return content[0], normalized([b"hgetall" if has_values else b"hkeys"], content[1])
     if name == "hgetall" and isinstance(content, list):
         content = list(zip(content[::2], content[1::2], strict=True))
     return sorted(content) if isinstance(content, list) else content
+
+
+def with_shortest_scores(reply: Reply) -> Reply:
+    """Valkey's reply, with our digits where it has used more than the same double needs."""
+    kind, content = reply
+    if isinstance(content, list):
+        return kind, list(map(with_shortest_scores, content))
+    if number := re.fullmatch(rb"(=?)(-?[0-9.]{16,}(?:e[+-][0-9]+)?)", content) if kind in b",$" else None:
+        texts = score_text(float(number[2])), number[2]
+        ours, theirs = (len(text.partition(b"e")[0].replace(b".", b"").strip(b"-0")) for text in texts)
+        return kind, number[1] + texts[0] if ours < theirs and float(texts[0]) == float(texts[1]) else content
+    return reply
 
 
 def agree(request: Request, ours: Reply, theirs: Reply) -> bool:
@@ -135,6 +149,8 @@ def agree(request: Request, ours: Reply, theirs: Reply) -> bool:
         return normalized(request, ours) == normalized(request, theirs)
     if name in (b"randomkey", b"object", b"memory") and ours[0] != b"-":
         return b"-1" not in (ours[1], theirs[1])
+    if name.startswith((b"z", b"bz")) and ours == with_shortest_scores(theirs):
+        return True
     return in_valkeys_words(ours) == in_valkeys_words(theirs)
 
 
@@ -283,6 +299,11 @@ def test_the_fast_paths_are_taken_and_give_the_same_replies(host: Host, cluster:
         host.run(profile(None))
     paths = ("_try_get", "_try_put", "_begin_sets")
     assert taken >= {*(f"RespConnection.{name}" for name in paths), "Executor.try_put", "Batch.try_update"}
+
+
+def test_the_type_is_checked_before_the_size(cluster: Cluster, valkey_port: int) -> None:
+    requests = [[b"RPUSH", b"k", b"v"], *[[b"SETRANGE", key, b"9999999999", b"v"] for key in (b"k", b"absent")]]
+    assert compare(cluster, valkey_port, [Round(0, requests)], [2]) == []
 
 
 def test_every_data_command_is_generated() -> None:

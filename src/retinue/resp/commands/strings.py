@@ -205,13 +205,13 @@ def setrange(client: ClientState, arguments: list[bytes]) -> KeySteps:
     offset, part = integer_of(arguments[2]), arguments[3]
     if offset < 0:
         raise CommandError("ERR offset is out of range")
-    if part and offset + len(part) > client.value_limit:
-        raise CommandError(TOO_LONG)
 
     def step(stored: StoredValue | None) -> tuple[bytes, StoredValue | None]:
         before = stored or StoredValue(b"")
         if not part:
             return integer(len(before.value)), stored
+        if offset + len(part) > client.value_limit:
+            return error(TOO_LONG), stored
         value = before.value[:offset].ljust(offset, b"\0") + part + before.value[offset + len(part) :]
         return integer(len(value)), StoredValue(value, _RAW, before.expires_ms)
 
