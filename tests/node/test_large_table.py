@@ -46,6 +46,31 @@ def test_jobs_take_turns_and_end_with_their_future():
     assert steps == ["a", "b", "a", "a"]
 
 
+@pytest.mark.parametrize("is_job", [True, False], ids=["job", "task"])
+def test_a_loop_that_never_sleeps_does_not_starve_commits_in_their_thread(host, tmp_path, monkeypatch, is_job):
+    monkeypatch.setattr("retinue.node.driver.commits.SLOW_MS", -1)
+    served = lone_leader(host, memory=False, data_dir=tmp_path)
+    steps = (sum(range(50_000)) and None for _ in range(20_000))
+
+    async def task():
+        for _ in steps:
+            await asyncio.sleep(0)
+
+    async def write_meanwhile():
+        running = served.node.jobs.run(steps) if is_job else asyncio.create_task(task())
+        reader, writer = await asyncio.open_connection("127.0.0.1", served.resp.port)
+        with closing(writer):
+            for number in range(20):
+                writer.write(encoded("SET", "k", str(number)))
+                assert await reader.readline() == b"+OK\r\n"
+        assert running.cancel()
+
+    try:
+        host.run(write_meanwhile())
+    finally:
+        host.stop(served)
+
+
 def test_a_follower_replaces_its_table_by_a_snapshot_and_refuses_reads_meanwhile(host):
     cluster = Cluster(host, write_quorum=1, log_retention=1)
     leader, follower = cluster.leader, cluster.followers[0]

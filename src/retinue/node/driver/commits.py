@@ -14,7 +14,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 
 from retinue.core.events import Install, Save
 from retinue.errors import DiskFull, NotServing, RetinueError, StorageError
@@ -27,6 +27,9 @@ SLOW_MS = 3.0
 
 WEIGHT = 0.1
 """The weight of one commit in that average: a single commit of 30 ms moves the next ones to the thread."""
+
+BUSY_S, REST_S = 0.003, 0.001
+"""During a commit in the thread, the event loop rests this long after each `BUSY_S` of its own CPU time."""
 
 DISK_RETRY_S = 0.2
 RECLAIM_PAUSE_S = 0.025
@@ -100,8 +103,22 @@ class GroupCommit:
 
     def _commit_in_thread(self, saves: Sequence[Save], then: Callable[[], None]) -> None:
         self._in_flight, self.busy = self._loop.create_future(), True
-        work = self._loop.run_in_executor(self._executor, self._save, saves)
-        work.add_done_callback(lambda done: self._on_done(done.result(), saves, then))
+        work = self._executor.submit(self._save, saves)
+        ended = asyncio.wrap_future(work, loop=self._loop)
+        ended.add_done_callback(lambda done: self._on_done(done.result(), saves, then))
+        self._share_gil(work, time.thread_time())
+
+    def _share_gil(self, work: Future[Exception | None], rested_s: float) -> None:
+        """Keep a loop that never sleeps, as in a long job or a dump, from starving the thread.
+
+        Such a loop releases the GIL for microseconds, too short for a thread on another core to wake. And each release
+        restarts the interval after which that thread would demand the GIL.
+        """
+        if time.thread_time() - rested_s >= BUSY_S:
+            wait([work], REST_S)
+            rested_s = time.thread_time()
+        if not work.done():
+            self._loop.call_later(BUSY_S, self._share_gil, work, rested_s)
 
     def _save(self, saves: Sequence[Save]) -> Exception | None:
         """Commit, and return the error if that fails."""
