@@ -219,6 +219,17 @@ def test_a_range_that_needs_more_parts_says_so_and_can_be_sent_again(start_leade
     assert client.zrange("zset", 0, -1) == members[-10:]
 
 
+def test_a_refused_part_keeps_its_code_and_says_that_others_were_written(start_leader: StartLeader, open_client):
+    client = open_client(start_leader(batch_limit_bytes=1000, max_pending_writes=5))
+    members = [name + bytes(600) for name in names(20)]
+    for score, member in enumerate(members):
+        client.zadd("zset", {member: score})
+    refused(client, "ZREMRANGEBYSCORE zset 0 6", "^BUSY .* only some were written: send it again")
+    left = client.zcount("zset", 0, 6)
+    assert client.zremrangebyscore("zset", 0, 6) == left < 7
+    assert client.zrange("zset", 0, -1) == members[7:]
+
+
 def test_too_many_changes_write_nothing_and_pass_in_parts(client: redis.Redis) -> None:
     members = names(MAX_CHANGES + 1)
     with pytest.raises(redis.ResponseError, match="change them in several parts"):

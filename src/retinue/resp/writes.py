@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
     from retinue.resp.connection import RespConnection
 
-PARTLY_WRITTEN = "ERR this command runs in parts, and only some were written: send it again"
+PARTLY_WRITTEN = "this command runs in parts, and only some were written: send it again"
 
 
 class StoredValue(msgspec.Struct, frozen=True, gc=False):
@@ -170,13 +170,21 @@ class Parts:
         ended.append((result, reply))
         if len(ended) < self._count:
             slot.fill(b"", result.version if result.outcome is Outcome.COMMITTED else 0)
-        elif failures := [each for each, _ in ended if each.outcome is not Outcome.COMMITTED]:
+            return
+        replies = [reply for each, reply in ended if each.outcome is Outcome.COMMITTED]
+        failures = [each for each, _ in ended if each.outcome is not Outcome.COMMITTED]
+        errors = [each for each in replies if each[:1] == b"-"]
+        has_written = any(each[:1] != b"-" and each != integer(0) for each in replies)
+        if unknown := [each for each in failures if each.outcome is Outcome.UNKNOWN]:
+            slot.resolve(unknown[0])
+        elif failures:
             slot.resolve(failures[0])
-        elif errors := [each for _, each in ended if each[:1] == b"-"]:
-            has_written = any(each[:1] != b"-" and each != integer(0) for _, each in ended)
-            slot.resolve(result, error(PARTLY_WRITTEN) if has_written else errors[0])
+            if has_written and slot.reply:  # Its code stays, because clients retry or fail over on it.
+                slot.fill(error(f"{slot.reply[1:].split()[0].decode()} {PARTLY_WRITTEN}"))
+        elif errors:
+            slot.resolve(result, error(f"ERR {PARTLY_WRITTEN}") if has_written else errors[0])
         else:
-            slot.resolve(result, sum_of([reply for _, reply in ended]))
+            slot.resolve(result, sum_of(replies))
 
 
 class _Chunk(StepsCommand):
