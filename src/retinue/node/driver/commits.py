@@ -28,8 +28,8 @@ SLOW_MS = 3.0
 WEIGHT = 0.1
 """The weight of one commit in that average: a single commit of 30 ms moves the next ones to the thread."""
 
-BUSY_S, REST_S = 0.003, 0.001
-"""During a commit in the thread, the event loop rests this long after each `BUSY_S` of its own CPU time."""
+REST_AFTER_S, REST_S = 0.003, 0.001
+"""During a commit in the thread, the event loop rests this long after each `REST_AFTER_S` of its own CPU time."""
 
 DISK_RETRY_S = 0.2
 RECLAIM_PAUSE_S = 0.025
@@ -108,17 +108,17 @@ class GroupCommit:
         ended.add_done_callback(lambda done: self._on_done(done.result(), saves, then))
         self._share_gil(work, time.thread_time())
 
-    def _share_gil(self, work: Future[Exception | None], rested_s: float) -> None:
+    def _share_gil(self, work: Future[Exception | None], cpu_at_rest_s: float) -> None:
         """Keep a loop that never sleeps, as in a long job or a dump, from starving the thread.
 
         Such a loop releases the GIL for microseconds, too short for a thread on another core to wake. And each release
         restarts the interval after which that thread would demand the GIL.
         """
-        if time.thread_time() - rested_s >= BUSY_S:
+        if time.thread_time() - cpu_at_rest_s >= REST_AFTER_S:
             wait([work], REST_S)
-            rested_s = time.thread_time()
+            cpu_at_rest_s = time.thread_time()
         if not work.done():
-            self._loop.call_later(BUSY_S, self._share_gil, work, rested_s)
+            self._loop.call_later(REST_AFTER_S, self._share_gil, work, cpu_at_rest_s)
 
     def _save(self, saves: Sequence[Save]) -> Exception | None:
         """Commit, and return the error if that fails."""
