@@ -33,7 +33,7 @@ __all__ = [
     "WriteReceipt",
     "__version__",
 ]
-__version__ = "0.7.0"
+__version__ = "0.7.1"
 
 _MODULES = {
     "AsyncClient": "client.asynchronous",
