@@ -157,3 +157,23 @@ def test_a_promoted_node_continues_ttl_expiry(retinue_cluster: LocalCluster, con
     wait_until(lambda: leader("SET", "k", "9").endswith(expected))
     wait_until(lambda: other("DBSIZE") == b":1")
     wait_until(lambda: leader("DBSIZE") == b":1")
+
+
+@pytest.mark.retinue(write_quorum=2, write_timeout_ms=1500, failover_ms=0, batch_limit=2, max_pending_writes=2)
+def test_a_delete_in_parts_never_says_that_nothing_was_written_if_a_part_may_be(retinue_cluster, connect) -> None:
+    leader, keys = connect(retinue_cluster.leader), [f"key{number}" for number in range(6)]
+
+    def fill() -> None:
+        assert [leader("SET", key, "v") for key in keys] == [b"+OK"] * 6
+
+    fill()
+    assert leader("DEL", *keys) == b"-BUSY this command runs in parts, and only some were written: send it again"
+    assert [leader("EXISTS", key) for key in keys] == [b":0"] * 4 + [b":1"] * 2
+
+    fill()
+    for node in retinue_cluster.followers:
+        node.pause()
+    assert leader("DEL", *keys).startswith(b"-UNKNOWN "), "although the refusal of the last part came first"
+    for node in retinue_cluster.followers:
+        node.resume()
+    wait_until(lambda: leader("DBSIZE") == b":2")
