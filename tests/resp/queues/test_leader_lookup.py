@@ -3,6 +3,7 @@
 import asyncio
 import re
 import runpy
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -10,35 +11,53 @@ import redis.asyncio
 
 from bench.jobs_apps import App
 
-LOOKUPS = 8
+NAME = {"service_name": "mymaster"}
 
 
-def in_threads(sentinel):
-    with sentinel, ThreadPoolExecutor(LOOKUPS) as threads:
-        return list(threads.map(sentinel.discover_master, ["mymaster"] * LOOKUPS))
+def ports(sentinel):
+    return [node.connection_pool.connection_kwargs["port"] for node in sentinel.sentinels]
 
 
-def in_tasks(sentinel):
-    async def look_up():
+def in_threads(sentinel, delays_s):
+    def look_up(delay_s):
+        time.sleep(delay_s)
+        return sentinel.discover_master(**NAME), ports(sentinel)
+
+    with sentinel, ThreadPoolExecutor(len(delays_s)) as threads:
+        return list(threads.map(look_up, delays_s))
+
+
+def in_tasks(sentinel, delays_s):
+    async def look_up(delay_s):
+        await asyncio.sleep(delay_s)
+        return await sentinel.discover_master(**NAME), ports(sentinel)
+
+    async def look_up_all():
         async with sentinel:
-            return await asyncio.gather(*[sentinel.discover_master("mymaster") for _ in range(LOOKUPS)])
+            return await asyncio.gather(*map(look_up, delays_s))
 
-    return asyncio.run(look_up())
+    return asyncio.run(look_up_all())
+
+
+def for_asyncio(code):
+    """The changes that docs/redis.md names."""
+    code = re.sub(r"from redis(?=\.(retry|sentinel))", "from redis.asyncio", code)
+    return code.replace("def discover_master", "async def discover_master").replace("= ask(", "= await ask(")
 
 
 @pytest.mark.parametrize(("client", "look_up"), [(redis, in_threads), (redis.asyncio, in_tasks)])
 def test_overlapping_lookups_past_a_silent_node_forget_no_node(retinue_cluster, tmp_path, monkeypatch, client, look_up):
+    addresses = dict(zip(retinue_cluster.nodes, retinue_cluster.sentinels, strict=True))
     silent, leader = retinue_cluster.followers[0], retinue_cluster.leader
-    nodes = dict(zip(retinue_cluster.nodes, retinue_cluster.sentinels, strict=True))
-    listed = sorted(nodes.values(), key=lambda address: address != nodes[silent])
+    listed = sorted(addresses.values(), key=lambda address: address != addresses[silent])
     code = App("dramatiq", listed, tmp_path / "app").folder / "store.py"
-    code.write_text(re.sub(r"from redis(?=\.(retry|sentinel))", f"from {client.__name__}", code.read_text()))
+    if client is redis.asyncio:
+        code.write_text(for_asyncio(code.read_text()))
     monkeypatch.setattr(client.Sentinel, "discover_master", client.Sentinel.discover_master)  # to undo the page's patch
     sentinel = runpy.run_path(code)["leader"].connection_pool.sentinel_manager
 
     silent.pause()
-    assert look_up(sentinel) == [nodes[leader]] * LOOKUPS
-
-    known = [node.connection_pool.connection_kwargs["port"] for node in sentinel.sentinels]
-    assert sorted(known) == sorted(port for _, port in listed)
-    assert known[0] != nodes[silent][1], "the next lookup does not wait for the silent node"
+    for address, known in look_up(sentinel, [0] * 8 + [0.5]):  # The last still waits when the others end.
+        assert address == addresses[leader]
+        assert sorted(known) == sorted(port for _, port in listed)
+        assert known[0] != addresses[silent][1], "the next lookup does not wait for the silent node"
