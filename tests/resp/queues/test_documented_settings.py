@@ -2,6 +2,8 @@
 
 import itertools
 import secrets
+import subprocess
+import sys
 import threading
 import time
 from contextlib import contextmanager, suppress
@@ -145,6 +147,31 @@ def test_leader_kills_and_a_silent_leader_under_load_lose_nothing(app, retinue_c
         app.stop_worker()
         app.start_worker()
     wait_for_runs(app, acknowledged, RECOVERY_TIMEOUT_S)
+
+
+ASK_AGAIN = """
+from celery.exceptions import TimeoutError
+from celery_app import enqueue
+
+job = enqueue("held")
+for _ in range(40):
+    try:
+        print(job.get(timeout=2))
+        break
+    except TimeoutError:
+        pass
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("app", ["celery"], indirect=True)
+def test_celery_gets_a_result_past_a_silent_leader_by_asking_again(app, retinue_cluster):
+    with subprocess.Popen([sys.executable, "-c", ASK_AGAIN], cwd=app.folder, stdout=subprocess.PIPE) as caller:
+        wait_for_runs(app, ["held"])
+        retinue_cluster.leader.pause()
+        retinue_cluster.wait_for_leader()
+        app.release()
+        assert caller.stdout.read() == b"HELD\n"
 
 
 @pytest.mark.long
