@@ -169,6 +169,7 @@ def test_a_delete_in_parts_never_says_that_nothing_was_written_if_a_part_may_be(
     fill()
     assert leader("DEL", *keys) == b"-BUSY this command runs in parts, and only some were written: send it again"
     assert [leader("EXISTS", key) for key in keys] == [b":0"] * 4 + [b":1"] * 2
+    assert [leader("DEL", *keys[:4]), leader("DEL", *keys[4:])] == [b":0", b":2"], "split, as limits.md says"
 
     fill()
     for node in retinue_cluster.followers:
