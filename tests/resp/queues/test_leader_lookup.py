@@ -11,8 +11,6 @@ import redis.asyncio
 
 from bench.jobs_apps import App
 
-NAME = {"service_name": "mymaster"}
-
 
 def ports(sentinel):
     return [node.connection_pool.connection_kwargs["port"] for node in sentinel.sentinels]
@@ -21,7 +19,7 @@ def ports(sentinel):
 def in_threads(sentinel, delays_s):
     def look_up(delay_s):
         time.sleep(delay_s)
-        return sentinel.discover_master(**NAME), ports(sentinel)
+        return sentinel.discover_master(service_name="mymaster"), ports(sentinel)
 
     with sentinel, ThreadPoolExecutor(len(delays_s)) as threads:
         return list(threads.map(look_up, delays_s))
@@ -30,7 +28,7 @@ def in_threads(sentinel, delays_s):
 def in_tasks(sentinel, delays_s):
     async def look_up(delay_s):
         await asyncio.sleep(delay_s)
-        return await sentinel.discover_master(**NAME), ports(sentinel)
+        return await sentinel.discover_master(service_name="mymaster"), ports(sentinel)
 
     async def look_up_all():
         async with sentinel:
@@ -42,7 +40,7 @@ def in_tasks(sentinel, delays_s):
 def for_asyncio(code):
     """The changes that docs/redis.md names."""
     code = re.sub(r"from redis(?=\.(retry|sentinel))", "from redis.asyncio", code)
-    return code.replace("def discover_master", "async def discover_master").replace("= ask(", "= await ask(")
+    return code.replace("def discover_master", "async def discover_master").replace("= unpatched(", "= await unpatched(")
 
 
 @pytest.mark.parametrize(("client", "look_up"), [(redis, in_threads), (redis.asyncio, in_tasks)])
