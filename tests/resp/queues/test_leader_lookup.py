@@ -40,7 +40,8 @@ def in_tasks(sentinel, delays_s):
 def for_asyncio(code):
     """The changes that docs/redis.md names."""
     code = re.sub(r"from redis(?=\.(retry|sentinel))", "from redis.asyncio", code)
-    return code.replace("def discover_master", "async def discover_master").replace("= unpatched(", "= await unpatched(")
+    code = code.replace("def discover_master", "async def discover_master")
+    return code.replace("= unpatched(", "= await unpatched(")
 
 
 @pytest.mark.parametrize(("client", "look_up"), [(redis, in_threads), (redis.asyncio, in_tasks)])
