@@ -61,6 +61,7 @@ DIFFERENCES = {
     "`XADD`, `XTRIM`": ["XADD k 1 f v; XADD k 2 f v; XTRIM k MAXLEN ~ 1"],
     "scripts": ["EVAL 'return redis.call([[scan]], 0)' 0", "EVAL 'return cmsgpack.pack(1)' 0"],
     "subscriptions": ["SUBSCRIBE news; GET k", "PUBLISH +switch-master forged"],
+    "keyspace notifications": ["CONFIG SET notify-keyspace-events ''"],
     "`INCRBYFLOAT`, `HINCRBYFLOAT`": ["INCRBYFLOAT k 1e-20", "HINCRBYFLOAT k f 1e-20", "INCRBYFLOAT k 0x10"],
     "`OBJECT`, `MEMORY USAGE`": ["SET k 1; OBJECT ENCODING k", "SET k 1; MEMORY USAGE k"],
     "`SCAN`, `KEYS`": ["SCAN +0"],
