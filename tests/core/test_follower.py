@@ -349,6 +349,24 @@ def test_an_injected_entry_is_provisional_and_replaces_nothing() -> None:
     assert node.log.above[2].value == b"real"
 
 
+def test_a_write_drops_the_injected_entries_of_its_key_also_after_a_restart() -> None:
+    node = replica(F2, member_image("f2.1", put(5, 0), put(6, 0, "other")))
+    effects = receive(node, append(put(1, OWN), start=9))
+    assert only(effects, SaveEntries) == [SaveEntries([put(1, OWN)], []), SaveEntries([], [5])]
+    assert sorted(node.log.above) == [1, 6]
+
+
+@pytest.mark.parametrize(
+    "message", [append(Change(Kind.FLUSH, "").at(1, OWN)), Snapshot(OWN, 1, 1, 0, Configuration(3), 0)]
+)
+def test_a_flush_or_snapshot_drops_all_injected_entries(message: Message) -> None:
+    node = follower()
+    receive(node, beat(0))
+    assert [inject(node, version) for version in (1, 5, 0)] == [Reason.OK] * 3
+    assert SaveEntries([], [5, 6]) in receive(node, message)
+    assert (node.log.newest("k"), node.log.last) == (None, 1)
+
+
 def test_an_injected_entry_is_neither_acknowledged_nor_trusted() -> None:
     node = follower()
     receive(node, beat(1))

@@ -50,6 +50,22 @@ def test_missing_fields_are_bad_requests(alone: Served, path: str, body: object)
     assert alone.last_version == before
 
 
+@pytest.mark.parametrize("path", ["/set", "/write"])
+def test_key_and_value_in_the_query(alone: Served, path: str) -> None:
+    key = fresh()
+    for sent, value in (("a+b%26%C3%A9", "a b&\u00e9"), ("", ""), ("null", "null"), ("1", "1")):
+        assert alone("POST", f"{path}?key={key}&value={sent}&ttl=60&w=0").json()["expires_ms"]
+        assert alone("GET", f"/get/{key}").json()["value"] == value
+    before = alone.last_version
+    for headers in ({"Origin": "http://example.org"}, {"Origin": "null"}, {"Sec-Fetch-Site": "cross-site"}):
+        assert alone("POST", f"{path}?key={key}&value=x", None, headers).status == 403
+    assert alone("GET", f"{path}?key={key}&value=x").status == 405
+    for query in ("", "key=a", "value=1", "key=&value=1", "key=a&value=1&value=2", "key=a&value=1&ttl=0"):
+        assert alone("POST", f"{path}?{query}").status == 400, query
+    assert alone.last_version == before
+    assert alone("POST", f"{path}?key=other&value=x", {"key": key, "value": 2}).json()["key"] == key
+
+
 def test_unknown_fields_and_content_types_are_tolerated(alone: Served) -> None:
     key = fresh()
     for content_type in ("text/plain", "application/x-www-form-urlencoded", None):
@@ -115,6 +131,28 @@ def test_replicate_follows_the_rules_of_the_links(own_cluster: Cluster) -> None:
     assert (shown["value"], shown["version"], shown["committed"]) == ([1], version + 1, False)
 
 
+def test_replicate_without_a_version_takes_the_next_one(own_cluster: Cluster) -> None:
+    follower = own_cluster.followers[0]
+    last = own_cluster.leader("PUT", "/kv/a?w=all", {"value": "old"}).json()["version"]
+    with ThreadPoolExecutor(8) as pool:
+        responses = pool.map(lambda key: follower("POST", "/replicate", {"key": key, "value": key}), "abcdefgh")
+    assert sorted(response.json()["current_version"] for response in responses) == list(range(last + 1, last + 9))
+    assert "".join(follower("GET", f"/get/{key}").json()["value"] for key in "abcdefgh") == "abcdefgh"
+
+
+def test_replicate_hides_no_later_write(own_cluster: Cluster) -> None:
+    leader, follower = own_cluster.leader, own_cluster.followers[0]
+    leader("PUT", "/kv/deleted?w=all", {"value": "old"})
+    for version, key in enumerate(("put", "put", "batch", "deleted", "untouched"), 200):
+        assert follower("POST", "/replicate", {"key": key, "value": "injected", "version": version}).status == 200
+    assert follower("POST", "/replicate", {"key": "revived", "delete": True}).status == 200
+    leader("PUT", "/kv/put?w=all", {"value": "new"})
+    leader("POST", "/batch?w=all", {"writes": [{"key": key, "value": "new"} for key in ("batch", "revived")]})
+    leader("DELETE", "/kv/deleted?w=all")
+    values = {key: row["value"] for key, row in follower("GET", "/dump").json().items()}
+    assert values == {"put": "new", "batch": "new", "revived": "new", "untouched": "injected"}
+
+
 def test_an_injected_entry_does_not_acknowledge_the_leaders_write(own_cluster: Cluster) -> None:
     """The leader's entry takes a second to arrive; meanwhile a caller injects another value under its version."""
     leader, delay_ms = own_cluster.leader, 1000
@@ -135,7 +173,6 @@ def test_an_injected_entry_does_not_acknowledge_the_leaders_write(own_cluster: C
 @pytest.mark.parametrize(
     ("body", "status"),
     [
-        ({"key": "a", "value": 1}, 400),
         ({"key": "a", "version": 1}, 400),
         ({"value": 1, "version": 1}, 400),
         ({"key": "a", "value": 1, "version": 0}, 400),

@@ -18,6 +18,7 @@ The simulator's mutants override methods of `Follower`, to show that the tests n
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -52,6 +53,8 @@ class Follower:
         self.replica = replica
         self.heard_ms = 0.0
         """Time of the last request from the leader."""
+        self.provisional = {version for version, entry in replica.log.above.items() if not entry.epoch}
+        """The versions of the provisional entries. Some may have been replaced or dropped since."""
         self.new_epoch()
         if replica.promised:  # A blank node has provisional entries at most.
             self._extend_contiguous()
@@ -184,6 +187,8 @@ class Follower:
                     log.accept(in_epoch)
                     fresh.append(in_epoch)
         replica.save_entries(fresh, [], message.epoch, message.start)
+        if self.provisional:
+            self._drop_overwritten(fresh)
         self._extend_contiguous()
         self._advance(sender, message.commit)
         self._acknowledge(sender, accepted)
@@ -251,6 +256,7 @@ class Follower:
         if message.trusted > self.replica.log.trusted:
             if not self.replica.try_install(sender, message):
                 return
+            self._drop_provisional(self.provisional)  # A snapshot does not show which keys were deleted.
             self.replica.note_epoch(message.epoch, message.start)
             self.contiguous = max(self.contiguous, message.trusted)
             self._extend_contiguous()
@@ -299,14 +305,33 @@ class Follower:
         Its epoch is 0, below that of every leader. So it never counts as accepted, and what a leader sends replaces it.
         """
         replica, log = self.replica, self.replica.log
-        reason = Reason.OK
+        reason, version = Reason.OK, event.version or log.last + 1
         if replica.leadership is not None:
             reason = Reason.NOT_FOLLOWER
-        elif event.version > self.contiguous + replica.limits.window:
+        elif version > self.contiguous + replica.limits.window:
             reason = Reason.BEYOND_WINDOW
-        elif event.version > log.trusted and event.version not in log.above:
-            entry = event.change.at(event.version, 0)
+        elif version > log.trusted and version not in log.above:
+            entry = event.change.at(version, 0)
+            self.provisional.add(version)
             log.accept(entry)
             replica.save_entries([entry], [], 0, 0)
         outcome = Outcome.ACCEPTED if reason is Reason.OK else Outcome.NOT_WRITTEN
-        replica.out.append(Reply(event.call_id, Result(outcome, reason, event.version, replica.promised)))
+        replica.out.append(Reply(event.call_id, Result(outcome, reason, version, replica.promised)))
+
+    def _drop_overwritten(self, entries: list[Entry]) -> None:
+        """Drop the provisional entries of the keys that the leader has written: a higher version would hide its own."""
+        log = self.replica.log
+        self.provisional.difference_update(entry.version for entry in entries)
+        if any(entry.version in log.flushes for entry in entries):
+            self._drop_provisional(self.provisional)
+        else:
+            keys = {key for entry in entries for key in log.keys_at(entry.version)}
+            self._drop_provisional(version for key in keys for version in log.versions_of[key])
+
+    def _drop_provisional(self, versions: Iterable[int]) -> None:
+        """Drop those of these versions that are still provisional."""
+        log, chosen = self.replica.log, self.provisional.intersection(versions)
+        self.provisional -= chosen
+        if dropped := sorted(version for version in chosen if version in log.above and not log.above[version].epoch):
+            log.drop(dropped)
+            self.replica.save_entries([], dropped, 0, 0)

@@ -19,7 +19,7 @@ from retinue.http.collections import count_of, digests, type_of
 from retinue.http.expiry import ttl_ms
 from retinue.http.keys import delete_one, read_one, read_response, write_one
 from retinue.http.responses import JsonResponse, encode_json, streamed
-from retinue.http.schemas import KeyAndValue, KeyQuery, ReadQuery, ReplicatedEntry, RowAnswer, validate
+from retinue.http.schemas import KeyAndValue, KeyQuery, Maybe, PutQuery, ReadQuery, ReplicatedEntry, RowAnswer, validate
 from retinue.http.values import json_from_stored, without_fraction
 from retinue.node.node import Node, next_page
 
@@ -30,9 +30,18 @@ if TYPE_CHECKING:
 ROWS_PER_CHUNK = 500
 
 
+class _KeyAndValueQuery(PutQuery):
+    key: Maybe[str] = UNSET
+    value: Maybe[str] = UNSET
+    encoding: Maybe[str] = UNSET
+
+
 async def write_from_body(request: NodeRequest) -> Response:
-    """Store a value (compatibility route)."""
-    body = validate(await request.read_object_with_value(), KeyAndValue, BadRequest)
+    """Store a value (compatibility route). Without a body, `key` and `value` are taken from the query."""
+    document = await request.read_object_with_value(may_be_empty=True)
+    if not document:
+        document = request.query(_KeyAndValueQuery)
+    body = validate(document, KeyAndValue, BadRequest)
     change = Change(Kind.PUT, request.take_key(body.key), *request.stored(body), ttl_ms(body.ttl))
     return await write_one(request, change)
 
@@ -108,4 +117,4 @@ async def replicate(request: NodeRequest) -> Response:
         if entry.value is UNSET:
             raise BadRequest('The field value is missing: send it, or "delete": true.')
         value, encoding = request.stored(entry)
-    return JsonResponse(await request.node.replicate(key, value, encoding, entry.version, delete=entry.delete))
+    return JsonResponse(await request.node.replicate(key, value, encoding, entry.version or 0, delete=entry.delete))

@@ -156,7 +156,7 @@ class NodeRequest:
             raise InvalidValue("The body must be a JSON object, such as {}.")
         return document
 
-    async def read_object_with_value(self) -> dict[str, object]:
+    async def read_object_with_value(self, *, may_be_empty: bool = False) -> dict[str, object]:
         """Read the body as a JSON object that contains a value of up to `value_limit_bytes`."""
         limit_bytes = self.settings.value_limit_bytes
         body = await self.read_body(limit_bytes * ESCAPE_FACTOR + ENVELOPE_BYTES)
@@ -164,7 +164,7 @@ class NodeRequest:
         least_bytes = len(body) - (ESCAPE_FACTOR - 1) * body.count(b"\\") - ENVELOPE_BYTES
         if least_bytes > limit_bytes and (least_bytes * 3 // 4 > limit_bytes or b'"base64"' not in body):
             raise _value_too_large(limit_bytes)
-        document = await _parse(body)
+        document = {} if may_be_empty and not body else await _parse(body)
         if not isinstance(document, dict):
             raise BadRequest('The body must be a JSON object, such as {"value": "blue"}.')
         return document

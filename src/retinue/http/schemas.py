@@ -189,10 +189,10 @@ class BatchBody(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class ReplicatedEntry(msgspec.Struct):
-    """One entry for a follower, for the compatibility route."""
+    """One entry for a follower, for the compatibility route. Without a version it gets the follower's next one."""
 
     key: Key
-    version: Version
+    version: Maybe[Version] = UNSET
     value: Any = UNSET
     encoding: Encoding = None
     delete: bool = False
