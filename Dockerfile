@@ -20,9 +20,10 @@ RUN groupadd --system --gid 10001 retinue \
 COPY --from=packages /opt/retinue /opt/retinue
 ENV PATH=/opt/retinue/bin:$PATH
 # The base image has no bytecode and a node cannot cache it. Compile now, or compiling would dominate its start time.
-RUN python -c 'import socket, retinue.cli, retinue.server'
+RUN python -c 'import socket, retinue.cli, retinue.server, retinue.cli.role'
 ENV PYTHONDONTWRITEBYTECODE=1 \
     PYTHONUNBUFFERED=1 \
+    RETINUE_IN_IMAGE=1 \
     PORT=8000 \
     DATA_DIR=/data
 USER retinue

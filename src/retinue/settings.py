@@ -54,6 +54,7 @@ PREFIX = "RETINUE_"
 PEER_PORT_OFFSET = 1000
 RESP_PORT_OFFSET = 1600
 DEFAULT_WRITE_QUORUM = 3
+DATA_PARENT = Path(".retinue")
 HOME_IDENTITY_FILE = "node.json"
 """The file that makes a directory a node's home."""
 
@@ -72,8 +73,19 @@ RANDOM_DELAYS = ("min_delay_ms", "max_delay_ms", "delay_distribution")
 
 CREATE_SECRET_COMMAND = "(umask 077; head -c 32 /dev/urandom | base64 > peer-secret)"  # noqa: S105 - a command
 
-# Variables that are not node settings: those of the command, the Compose file and the tests.
-_OTHER_VARIABLES = ("TOKEN", "URL", "CA", "HOME", "FOLLOWER_COUNT", "IMAGE", "LONG", "CONTAINERS", "CONTAINER_SETUP")
+# Variables that are not node settings: those of the command, the image, the Compose file and the tests.
+_OTHER_VARIABLES = (
+    "TOKEN",
+    "URL",
+    "CA",
+    "HOME",
+    "FOLLOWER_COUNT",
+    "IMAGE",
+    "LONG",
+    "CONTAINERS",
+    "CONTAINER_SETUP",
+    "IN_IMAGE",
+)
 _INJECTED_NAME = re.compile(r"_SERVICE_(HOST|PORT)|_PORT_[0-9]+_(TCP|UDP)|_ENV_|RETINUE_NAME$")
 
 _ASSIGNMENT = re.compile(r"(?:export\s+)?([\w-]+)\s*=\s*(\"[^\"]*\"|'[^']*'|[^\"'\s].*?)?(?:\s+#.*)?")
@@ -157,7 +169,13 @@ def _setting(
 class Settings:
     """The settings of one node, validated on creation. Raises `SettingsError` with the setting and the remedy."""
 
-    role: str = _setting(_ROLE, "initial role of this node", "leader", aliases=("ROLE", "NODE_ROLE"))
+    role: str = _setting(
+        _ROLE,
+        "initial role of this node",
+        "leader",
+        aliases=("ROLE", "NODE_ROLE"),
+        default_text="`leader`; with a `follower_id` and no `followers`, `follower`, unless its data is a leader's",
+    )
     host: str = _setting(host_name, "address to listen on; see `insecure`", "127.0.0.1")
     port: int = _setting(
         integer(0, PORT_MAX),
@@ -216,7 +234,7 @@ class Settings:
         "directory of this node's data; created if missing",
         aliases=("DATA_DIR",),
         default_text="`.retinue/<name of the node>`",
-        derive=lambda s: Path(".retinue") / s.name,
+        derive=lambda s: DATA_PARENT / s.name,
     )
     memory: bool = _setting(switch, "keep everything in memory: a restart loses it", default=False)
     synchronous: str = _setting(

@@ -40,7 +40,7 @@ from retinue.errors import EXIT_DONE, EXIT_FAILED, ClusterError, RetinueError, S
 from retinue.home import process, systemd
 from retinue.home.files import Home, named_home
 from retinue.parsing import acknowledgements, cleaned, integer, path, quorum
-from retinue.settings import DEFINITIONS, HTTP_PORT_MAX, PREFIX, RANDOM_DELAYS, collect, load
+from retinue.settings import DEFINITIONS, HTTP_PORT_MAX, PREFIX, RANDOM_DELAYS, collect
 
 DEFAULT_PORT = 8000
 DEFAULT_FOLLOWERS = 5
@@ -179,6 +179,7 @@ def _as_text(value: object) -> str:
 
 def _serve(parsed: argparse.Namespace) -> int:
     from retinue import server
+    from retinue.cli.role import load_with_role
 
     warn_of_unknown_variables(os.environ)
     flags = given_settings(parsed)
@@ -189,7 +190,7 @@ def _serve(parsed: argparse.Namespace) -> int:
         if parsed.config:
             raise SettingsError(f"--config is not allowed with --home: edit {home.settings_file}.")
         return serving.serve(home, flags)
-    return server.run(load(flags, os.environ, parsed.config))
+    return server.run(load_with_role(flags, os.environ, parsed.config))
 
 
 def _environment_has_settings() -> bool:

@@ -370,6 +370,7 @@ class HealthResponse(msgspec.Struct):
     no_leader: str | None
     write_quorum: Count
     uptime_s: Duration
+    advice: Maybe[Annotated[str, Meta(description="What to set so that others reach this container.")]] = UNSET
 
 
 class LivenessResponse(msgspec.Struct):

@@ -1,4 +1,4 @@
-"""The address that a leader advertises when it listens on every address.
+"""The address that a leader advertises when it listens on every address, and advice for a node that nobody reaches.
 
 A host name often resolves only on its own machine, or to loopback. The address from which the leader reaches its
 followers is one that they can reach too. A follower needs none: the leader's settings have its address.
@@ -8,11 +8,28 @@ from __future__ import annotations
 
 import dataclasses
 import logging
+import os
 import socket
 
 from retinue.settings import Settings, is_loopback, join_address, peer_address
 
 log = logging.getLogger("retinue.node.advertising")
+
+
+def loopback_advice(settings: Settings) -> str:
+    """What to add for a container's node that listens on loopback by default; empty for any other node."""
+    if "host" in settings.explicit or not (os.getpid() == 1 or "RETINUE_IN_IMAGE" in os.environ):
+        return ""
+    advice = (
+        f"This node listens only on {join_address(settings.host, settings.port)} inside its container, where published "
+        "ports and other containers do not reach it. Add to the environment of every node: `RETINUE_HOST=0.0.0.0`"
+    )
+    if settings.insecure or (settings.needs_token and settings.peer_secret_file):
+        return f"{advice}."
+    return (
+        f"{advice} and `RETINUE_INSECURE=true`. Whoever reaches a node can then read and write, so publish its port on "
+        "127.0.0.1 only."
+    )
 
 
 def with_reachable_address(settings: Settings) -> Settings:

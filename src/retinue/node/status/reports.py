@@ -10,6 +10,7 @@ from retinue.core.quorum import promises_needed
 from retinue.core.standing import Verdict
 from retinue.core.takeover import Takeover
 from retinue.errors import NotServing, StorageError
+from retinue.node.advertising import loopback_advice
 from retinue.node.node import Node
 from retinue.node.refusals import lack_of_followers
 from retinue.node.status.tolerance import failures_survivable
@@ -46,6 +47,7 @@ def health(node: Node) -> dict[str, object]:
             f"Node {node.display_name} has an empty data directory, but the followers belong to a cluster already, so "
             "it does not bootstrap one: promote a follower, and this node will resync from it."
         )
+    advice = loopback_advice(node.settings)
     return {
         "status": "healthy",
         "role": node.cluster.role,
@@ -56,6 +58,7 @@ def health(node: Node) -> dict[str, object]:
         "no_leader": node.leaders.why_nobody_leads(),
         "write_quorum": node.cluster.write_quorum,
         "uptime_s": round(time.monotonic() - node.started_s, 3),
+        **({"advice": advice} if advice else {}),
     }
 
 
@@ -97,7 +100,7 @@ def _why_not_leading_yet(node: Node) -> str | None:
     if takeover is not None:
         responded = len(takeover.votes()) if takeover.promises else len(takeover.links) + 1
         if takeover.is_bootstrapping:
-            return _why_not_bootstrapped(node.display_name, takeover, responded)
+            return _why_not_bootstrapped(node, takeover, responded)
         return (
             f"Node {node.display_name} is taking over: {responded} of the {takeover.needed} nodes with a vote that "
             "it needs have responded."
@@ -116,10 +119,13 @@ def _why_not_leading_yet(node: Node) -> str | None:
     return None
 
 
-def _why_not_bootstrapped(name: str, takeover: Takeover, present: int) -> str:
+def _why_not_bootstrapped(node: Node, takeover: Takeover, present: int) -> str:
+    name = node.display_name
     waits = f"Node {name} has no data yet and waits for {', '.join(takeover.absent)}"
     if present >= takeover.needed:
         return f"{waits}. In a few seconds it bootstraps a cluster without them."
+    if advice := loopback_advice(node.settings):
+        return f"{waits}. {advice}"
     return (
         f"{waits}: it bootstraps a cluster when {takeover.needed} nodes without data are reachable, and {present} are. "
         f"Start the others. If they and their data are permanently lost, promote {name} with --accept-loss."

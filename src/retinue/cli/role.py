@@ -1,0 +1,40 @@
+"""The role of a node whose settings name none.
+
+The exercise gives its followers only a `follower_id`. Earlier releases made such a node a leader, and one that has
+data as a leader stays one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from retinue.settings import DATA_PARENT, Settings, collect
+from retinue.storage.inspecting import stored_state
+
+
+def load_with_role(flags: Mapping[str, object], environ: Mapping[str, str], toml_path: Path | None = None) -> Settings:
+    """Like `settings.load`, but a `follower_id` without a role and without followers makes a follower."""
+    values, sources = collect(flags, environ, toml_path)
+    if "role" in values or values.get("followers") or values.get("follower_id", "") in ("", "leader"):
+        return Settings(**values, sources=sources)
+    if not _has_led(values):
+        return Settings(**values, role="follower", sources=sources)
+    settings = Settings(**values, sources=sources)
+    settings.warnings.append(
+        f"{sources['follower_id']} is ignored, because {settings.data_dir} has the data of a leader. To make this node "
+        "a follower, give it an empty data directory. To keep it as a leader, set ROLE=leader."
+    )
+    return settings
+
+
+def _has_led(values: Mapping[str, Any]) -> bool:
+    """Whether there is data that a leader without the setting `followers` can start from."""
+    if values.get("memory") or ("data_dir" not in values and (DATA_PARENT / values["follower_id"]).exists()):
+        return False
+    hard = stored_state(values.get("data_dir", DATA_PARENT / "leader"))
+    if hard is None or hard.name != "leader" or not hard.cluster_id:
+        return False
+    # The default directory may also be that of this follower's own leader.
+    return "data_dir" in values or hard.nodes == 1 or bool(hard.configuration and hard.configuration.roster)

@@ -1,0 +1,83 @@
+"""The role of a node that has a FOLLOWER_ID, on real processes."""
+
+import os
+import subprocess
+from contextlib import contextmanager, suppress
+
+import pytest
+
+from retinue.cli.role import load_with_role
+from retinue.client.blocking import call
+from retinue.cluster.ports import free_ports
+from retinue.cluster.processes import RETINUE
+from retinue.errors import RetinueError
+from retinue.storage.store import Store
+from tests.waiting import wait_until
+
+
+@pytest.fixture(autouse=True)
+def _in_own_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+@contextmanager
+def serving(**environment):
+    """A healthy node's URL. The node is killed afterwards."""
+    [port] = free_ports(1)
+    url = f"http://127.0.0.1:{port}"
+    with subprocess.Popen([*RETINUE, "serve"], env=os.environ | environment | {"PORT": str(port)}) as node:
+
+        def is_healthy():
+            assert node.poll() is None
+            with suppress(RetinueError):
+                return call(url, "GET", "/health").status == 200
+
+        try:
+            wait_until(is_healthy, "the node is healthy", 60)
+            yield url
+        finally:
+            node.kill()
+
+
+def role_with(**environment):
+    return load_with_role({}, {"FOLLOWER_ID": "1"} | environment).role
+
+
+def test_a_follower_id_alone_makes_a_follower():
+    with serving(FOLLOWER_ID="follower-1", DATA_DIR="data", WRITE_QUORUM="1") as follower:
+        assert call(follower, "POST", "/write?key=a&value=1").json()["outcome"] == "not_written"
+        with serving(FOLLOWERS=follower) as leader:
+            assert call(leader, "POST", "/write?key=a&value=2").json()["acks"] == 1
+            assert role_with() == "follower", "beside its running leader"
+        assert call(follower, "GET", "/get/a").json()["value"] == "2"
+    assert role_with() == "follower", "beside its stopped leader"
+    assert role_with(DATA_DIR="data") == "follower", "after a restart"
+
+
+@pytest.mark.parametrize("given", [{"ROLE": "leader"}, {"FOLLOWERS": "127.0.0.1:8001"}, {"FOLLOWER_ID": "leader"}])
+def test_other_settings_still_make_a_leader(given):
+    assert role_with(**given) == "leader"
+
+
+def test_a_node_with_the_data_of_a_leader_stays_one(capfd):
+    with serving(ROLE="leader", FOLLOWER_ID="1") as url:
+        call(url, "POST", "/write?key=a&value=1").checked()
+    with serving(FOLLOWER_ID="1") as url:
+        assert call(url, "GET", "/get/a").json()["value"] == "1"
+        call(url, "POST", "/write?key=a&value=2").checked()
+    assert "To make this node a follower, give it an empty data directory" in capfd.readouterr().err
+    assert (role_with(DATA_DIR=".retinue/leader"), role_with(DATA_DIR="empty")) == ("leader", "follower")
+
+
+def test_finding_the_role_hides_no_lost_commit(tmp_path):
+    with serving(DATA_DIR="data") as url:
+        log = tmp_path / "data/retinue.db-wal"
+        size = log.stat().st_size
+        while log.stat().st_size == size:
+            call(url, "POST", "/write?key=a&value=1").checked()
+    os.truncate(log, size)
+    assert role_with(DATA_DIR="data") == "leader"
+    store = Store(tmp_path / "data")
+    store.load()
+    store.close()
+    assert store.opened.lost_commits
