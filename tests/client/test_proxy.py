@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import shutil
 import socket
 import subprocess
@@ -11,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from retinue import Client
+from retinue import AsyncClient, Client
 from retinue.cluster.ports import free_ports
 from retinue.errors import QuorumTimeout, RetinueError, Unreachable
 from tests.serving import Cluster, Host, Served
@@ -90,3 +91,18 @@ def test_a_proxy_that_rewrites_keys_is_reported(alone: Served, nginx: StartProxy
         for key in ("merged//a", "merged//absent"):
             with pytest.raises(RetinueError, match="pass paths unchanged"):
                 client.get(key)
+
+
+def test_a_header_of_several_lines_is_accepted(alone: Served, nginx: StartProxy) -> None:
+    policy = "default-src 'self';\n    img-src *;\n    "
+    url = nginx(f'proxy_pass {alone.http.url}; add_header Content-Security-Policy "{policy}" always;')
+
+    async def put_asynchronously():
+        async with AsyncClient(url, retry=False) as client:
+            await client.put("folded/a", 2)
+
+    with Client(url, retry=False) as client, closing(client.watch("folded/")) as changes:
+        assert client.put("folded/a", 1).committed
+        assert next(changes).value == 1
+        asyncio.run(put_asynchronously())
+        assert (next(changes).value, client.get("folded/a").value, client.get("folded/b")) == (2, 2, None)

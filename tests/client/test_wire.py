@@ -1,6 +1,9 @@
 """The HTTP/1.1 code that both clients share, against responses as servers and proxies really send them."""
 
+import http.client
+import io
 import math
+from types import SimpleNamespace
 
 import pytest
 
@@ -108,3 +111,43 @@ def test_a_request_has_its_host_once_and_a_length_if_it_may_have_a_body():
 def test_text_cannot_add_a_header(fields):
     with pytest.raises(ValueError, match="line break"):
         head_of("db", **fields)
+
+
+LENGTH = b"Content-Length: 2\r\n"
+IRREGULAR = {
+    "folded": (OK + b"Policy: a;\r\n\tb\r\n" + LENGTH + b"\r\nhi", True),
+    "folded by nginx": (OK + LENGTH + b"Policy: \n    a;\n    b\n  \r\n\r\nhi", True),
+    "folded length": (OK + b"Content-Length:\r\n 2\r\n\r\nhi", True),
+    "after an interim response": (b"HTTP/1.1 100 Continue\n\n" + OK + LENGTH * 2 + b"\r\nhi", True),
+    "line feeds": (SIZED.replace(b"\r", b""), True),
+    "control character": (OK + b"Note: a\x01b\r\n" + LENGTH + b"\r\nhi", True),
+    "odd name": (OK + b"X(a): b\r\n" + LENGTH + b"\r\nhi", True),
+    "no field": (OK + LENGTH + b"Policy: a;\nb c\r\n\r\nhi", True),
+    "wide status line": (SIZED.replace(b" 200", b"  200"), True),
+    "same length twice": (OK + LENGTH * 2 + b"\r\nhi", True),
+    "list of lengths": (OK + b"Content-Length: 2, 2\r\n\r\nhi", True),
+    "two lengths": (OK + LENGTH + b"Content-Length: 9\r\n\r\nhi", False),
+    "length beside chunks": (OK + b"Content-Length: 9\r\n" + CHUNKS + b"0\r\n\r\n", False),
+    "length beside identity": (OK + b"Transfer-Encoding: identity\r\n" + LENGTH + b"\r\nhi", True),
+    "padded chunk size": (OK + b"Transfer-Encoding: chunked\r\n\r\n2 \r\nhi\r\n0\r\n\r\n", True),
+}
+
+
+@pytest.mark.parametrize("step", [1, 7, 1000])
+@pytest.mark.parametrize("kind", IRREGULAR)
+def test_what_the_standard_library_accepts_is_accepted(kind, step):
+    data, keeps_alive = IRREGULAR[kind]
+    expected = http.client.HTTPResponse(SimpleNamespace(makefile=lambda _: io.BytesIO(data)))
+    expected.begin()
+    parser = ResponseParser(math.inf)
+    for _ in range(2 if keeps_alive else 1):
+        parser.expect("GET")
+        response = feed(parser, data, step)
+        assert (response.status, response.body, parser.keeps_alive) == (200, b"hi", keeps_alive)
+    assert (expected.status, expected.read()) == (200, b"hi")
+    assert response.headers.get("policy", "").split() == expected.getheader("policy", "").split()
+
+
+def test_an_irregular_head_without_an_end_is_given_up():
+    with pytest.raises(ResponseLost, match="not HTTP"):
+        feed(ResponseParser(math.inf), OK + LENGTH * 100_000, 100_000)

@@ -10,8 +10,10 @@ from types import SimpleNamespace
 import httptools
 
 from retinue.client.exchange import Address, Request, Response, ResponseLost
+from retinue.client.irregular_heads import normalize
 
 _WITHOUT_BODY = ("GET", "HEAD", "OPTIONS")
+_HEAD_LIMIT_BYTES = 1 << 20
 
 # The states of a response. The parser logs each change among the chunks of the body.
 _IN_HEAD, _IN_BODY, _ENDED = range(3)
@@ -63,13 +65,17 @@ class ResponseParser:
             on_body=note,
             on_message_complete=partial(note, _ENDED),
         )
-        return httptools.HttpResponseParser(callbacks)
+        parser = httptools.HttpResponseParser(callbacks)
+        parser.set_dangerous_leniencies(lenient_spaces_after_chunk_size=True)  # Some servers pad the size.
+        return parser
 
     def expect(self, method: str, *, may_stream: bool = False) -> None:
         """Begin the response to a request. With `may_stream`, a stream is returned after its head: see `read`."""
         self.received_bytes, self.keeps_alive = 0, False
         self._is_head, self._may_stream, self.is_streaming = method == "HEAD", may_stream, False
         self._state = _IN_HEAD
+        self._head: bytes | None = b""
+        """All input so far, until the head of the final response is complete."""
         self._body: list[bytes] = []
         self._fields.clear()
 
@@ -79,14 +85,25 @@ class ResponseParser:
         if self.received_bytes > self._limit_bytes and not self.is_streaming:
             raise ResponseLost(f"the response is larger than {self._limit_bytes / (1 << 20):g} MiB", begun=True)
         is_valid = self._parse(data)
+        if self._head is not None:
+            self._head += data
+            if not is_valid and self._state == _IN_HEAD:
+                if (normalized := normalize(self._head)) is not None:
+                    self._fields.clear()
+                    self._parser = self._new_parser()
+                    is_valid = self._parse(normalized)
+                elif self.received_bytes < _HEAD_LIMIT_BYTES:
+                    return None  # The parser stays in its error, so the rest of the head comes here too.
         if self._state != _IN_HEAD and not self.is_streaming:
             if self._parser.get_status_code() < 200:  # An interim response is skipped.
                 self._fields.clear()
-            elif self._may_stream and (head := self._response(b"")).is_stream:
-                self.is_streaming = True
-                return head
-            elif self._state == _ENDED or self._is_head:
-                return self._complete(is_valid=is_valid)
+            else:
+                self._head = None
+                if self._may_stream and (head := self._response(b"")).is_stream:
+                    self.is_streaming = True
+                    return head
+                if self._state == _ENDED or self._is_head:
+                    return self._complete(is_valid=is_valid)
         if not is_valid:
             raise ResponseLost("the response is not HTTP", begun=True)
         return None
