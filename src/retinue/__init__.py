@@ -1,6 +1,8 @@
 """retinue: a key-value store that one leader replicates to its followers, with a write quorum you choose.
 
 The public API is `__all__` and the exceptions of `retinue.errors`; docs/python.md and docs/testing.md describe it.
+
+pytest warns if the package of a plugin is imported before it starts, unless it finds this word: PYTEST_DONT_REWRITE
 """
 
 from __future__ import annotations
@@ -12,6 +14,7 @@ from typing import TYPE_CHECKING
 from retinue._moved import OldPathFinder
 
 if TYPE_CHECKING:
+    from retinue import errors as errors
     from retinue.client.asynchronous import AsyncClient
     from retinue.client.blocking import Client
     from retinue.client.locks import AsyncLock, Lock
@@ -33,7 +36,7 @@ __all__ = [
     "WriteReceipt",
     "__version__",
 ]
-__version__ = "0.7.1"
+__version__ = "0.8.0"
 
 _MODULES = {
     "AsyncClient": "client.asynchronous",
@@ -55,6 +58,8 @@ if not TYPE_CHECKING:  # A type checker that saw this function would accept any 
 
     def __getattr__(name: str) -> object:
         """Import a class on first use, so that importing the core brings in no sockets."""
+        if name == "errors":
+            return importlib.import_module("retinue.errors")
         if name not in _MODULES:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         return getattr(importlib.import_module(f"retinue.{_MODULES[name]}"), name)

@@ -5,8 +5,9 @@ pytest imports this module in every run of every project that has retinue instal
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Generator, Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import pytest
 
@@ -59,16 +60,26 @@ def _retinue_pool() -> Iterator[ClusterPool]:
     pool.stop()
 
 
+def _fixture_value(request: pytest.FixtureRequest, pool: ClusterPool, nodes: int) -> LocalCluster:
+    """An empty cluster, unless a plugin that was loaded earlier has a fixture of this name, which ours would hide."""
+    try:
+        return cast("LocalCluster", request.getfixturevalue(str(request.fixturename)))
+    except pytest.FixtureLookupError as error:
+        if error.argname != request.fixturename:
+            raise
+    return pool.empty_cluster(request, nodes)
+
+
 @pytest.fixture
 def retinue_node(request: pytest.FixtureRequest, _retinue_pool: ClusterPool) -> LocalCluster:
     """An empty `retinue.LocalCluster` of one node."""
-    return _retinue_pool.empty_cluster(request, 1)
+    return _fixture_value(request, _retinue_pool, 1)
 
 
 @pytest.fixture
 def retinue_cluster(request: pytest.FixtureRequest, _retinue_pool: ClusterPool) -> LocalCluster:
     """An empty, healthy `retinue.LocalCluster` of three nodes. The test may break it in any way."""
-    return _retinue_pool.empty_cluster(request, 3)
+    return _fixture_value(request, _retinue_pool, 3)
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -82,5 +93,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     report = (yield).get_result()
     used = (getattr(item, "funcargs", None) or {}) if report.failed else {}
     for fixture in FIXTURES:
-        if getattr(used.get(fixture), "is_running", False):
+        # A project's own fixture of that name may be anything. If it is a cluster, that module is imported already.
+        module = sys.modules.get("retinue.embedded.cluster")
+        if module and isinstance(used.get(fixture), module.LocalCluster) and used[fixture].is_running:
             report.sections += [(f"Log of {fixture}: {node.name}", node.log(LOG_LINES)) for node in used[fixture].nodes]

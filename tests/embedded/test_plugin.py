@@ -20,12 +20,13 @@ ROOT = Path(__file__).parents[2]
 
 @pytest.fixture(scope="module")
 def installed(tmp_path_factory):
-    """The wheel's metadata. The code stays that of the checkout, which is compiled already."""
+    """The wheel's metadata. The code stays that of the checkout, which is compiled already; `whole` has both."""
     folder = tmp_path_factory.mktemp("installed")
     (wheel,) = WheelBuilder(str(ROOT)).build(directory=str(folder), versions=["standard"])
     with zipfile.ZipFile(wheel) as opened:
         assert "retinue/pytest_plugin.py" in opened.namelist()
         opened.extractall(folder, [name for name in opened.namelist() if name.endswith(("METADATA", "points.txt"))])
+        opened.extractall(folder / "whole")
     return folder
 
 
@@ -92,6 +93,41 @@ def test_the_fixture_the_marker_and_the_logs(run_pytest, tmp_path):
     assert "The marker retinue takes keywords" in output
     assert "Log of retinue_node: leader" in output
     assert output.count("it bootstrapped the cluster") == 1, "only the log of the failed test"
+
+
+OWN_PLUGIN = """
+import pytest
+
+@pytest.fixture(scope="session")
+def retinue_cluster():
+    return "their own"
+"""
+
+OWN_FIXTURES = """
+import psutil, pytest
+from retinue import LocalCluster
+
+@pytest.fixture
+def retinue_node():
+    return psutil.Process()
+
+def test_fails(retinue_node):
+    assert False
+
+def test_passes(retinue_cluster, pytestconfig):
+    assert pytestconfig.pluginmanager.has_plugin("retinue")
+    assert retinue_cluster == "their own"
+"""
+
+
+def test_a_suite_that_never_asked_for_the_plugin_is_not_disturbed(installed, tmp_path):
+    (tmp_path / "own_plugin.py").write_text(OWN_PLUGIN)
+    (tmp_path / "test_suite.py").write_text(OWN_FIXTURES)
+    (tmp_path / "pytest.ini").write_text("[pytest]\nfilterwarnings = error\naddopts = -p own_plugin -p no:schemathesis")
+    command = [sys.executable, "-c", "import retinue.errors, pytest; pytest.main()"]
+    environment = {"PYTHONPATH": str(installed / "whole")}
+    done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
+    assert "1 failed, 1 passed" in done.stdout, done.stdout + done.stderr
 
 
 WAITING = """

@@ -53,3 +53,7 @@ def test_the_public_names():
 @pytest.mark.filterwarnings("ignore:retinue.* is deprecated:DeprecationWarning")
 def test_a_pickle_with_an_old_path_loads():
     assert pickle.loads(b"cretinue.client.rules\nKeyValue\n.") is retinue.KeyValue
+
+
+def test_the_errors_need_no_import_of_their_own():
+    subprocess.run([sys.executable, "-c", "import retinue; retinue.errors.ClusterError"], check=True)
