@@ -30,6 +30,6 @@ def pass_time(monkeypatch):
     def now_s(*_):
         return time.monotonic() + sum(skipped_s)
 
-    monkeypatch.setattr("retinue.client.deadlines.time", SimpleNamespace(monotonic=now_s, clock_gettime=now_s))
+    monkeypatch.setattr("retinue.clock.time", SimpleNamespace(monotonic=now_s, clock_gettime=now_s))
     monkeypatch.setattr("retinue.client.lease.CHECK_S", 0.01)
     return skipped_s.append

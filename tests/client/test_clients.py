@@ -115,6 +115,7 @@ def test_importing_the_client_imports_no_store_or_server() -> None:
     imported = [
         "_moved",
         "client",
+        "clock",
         "core",
         "errors",
         "files",

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, closing
 from itertools import count
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -15,6 +13,7 @@ import uvloop
 
 from retinue import AsyncClient, Client
 from retinue.client.watching import KeyChange
+from retinue.clock import now_s
 from retinue.errors import Compacted, Conflict, Unreachable
 from tests.serving import Cluster, Host, Served, StartLeader, lone_leader
 from tests.waiting import wait_until
@@ -144,7 +143,7 @@ def test_watch_errors_are_raised(host: Host, start_watch: Watch, monkeypatch: py
     assert next(changes).key == "k"
     host.stop(leader)
     # A second passes with each look at the clock, so the retries end soon.
-    monkeypatch.setattr("retinue.client.router.time", SimpleNamespace(monotonic=count(time.monotonic()).__next__))
+    monkeypatch.setattr("retinue.client.router.now_s", count(now_s()).__next__)
     with pytest.raises(Unreachable):
         next(changes)
 

@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 import psutil
+import pytest
 
 from retinue.cluster import processes
 from tests.waiting import wait_until
@@ -66,3 +67,14 @@ def test_a_keeper_does_not_wait_for_zombies(tmp_path: Path) -> None:
     keeper._watchdog.stdin.close()  # as when this program is killed
     wait_until(lambda: not folder.exists(), "the folder is gone")
     keeper.end()
+
+
+@pytest.mark.parametrize("is_macos", [False, True])
+def test_a_process_is_found_again_after_the_clock_was_set(monkeypatch, is_macos) -> None:
+    """On both systems, psutil then shifts what `create_time` returns."""
+    monkeypatch.setattr(processes, "IS_MACOS", is_macos)
+    own, booted = psutil.Process(), psutil.boot_time()
+    started = processes.started_s(own)
+    monkeypatch.setattr("psutil._psplatform.boot_time", lambda: booted + 60)
+    assert processes.find(own.pid, started) == own
+    assert processes.started_s(own) == started

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
+from retinue.clock import now_s
 from retinue.errors import RetinueError, Unreachable
 
 T = TypeVar("T")
@@ -46,10 +46,10 @@ class Admission:
             raise
 
     async def _wait(self, ticket: object) -> None:
-        queued_s = time.monotonic()
+        queued_s = now_s()
         admitted = self._queued[ticket] = asyncio.get_running_loop().create_future()
         await admitted
-        if self._failure and time.monotonic() - max(queued_s, self._progress_s) > self._timeout_s:
+        if self._failure and now_s() - max(queued_s, self._progress_s) > self._timeout_s:
             raise Unreachable(
                 f"The request was not sent, because earlier requests have failed for {self._timeout_s:g} s. The last "
                 f"error was: {self._failure}"
@@ -62,9 +62,9 @@ class Admission:
             if error.status >= 500:
                 self._failure = error.detail
             else:
-                self._failure, self._progress_s = "", time.monotonic()
+                self._failure, self._progress_s = "", now_s()
             raise
-        self._failure, self._progress_s = "", time.monotonic()
+        self._failure, self._progress_s = "", now_s()
         return result
 
     def _leave(self, ticket: object) -> None:

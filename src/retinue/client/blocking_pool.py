@@ -10,11 +10,11 @@ import weakref
 from collections import deque
 
 from retinue.client.blocking_connection import BlockingConnection
-from retinue.client.deadlines import now_s
 from retinue.client.exchange import IDLE_LIMIT_S, Address, Request, Response
 from retinue.client.interruptions import reraise_interruption, suppress_own
 from retinue.client.trust import Trust, connect
 from retinue.client.watching import SILENCE_S, ClientClosed
+from retinue.clock import now_s
 from retinue.tokens import checked
 
 SWEEP_S = 0.1

@@ -1,9 +1,8 @@
-"""Deadlines of locks and watches: their clock, and cutting an operation of the router short."""
+"""Deadlines of locks and watches, and cutting an operation of the router short."""
 
 from __future__ import annotations
 
 import math
-import time
 from contextlib import closing
 from typing import TypeVar
 
@@ -11,23 +10,16 @@ from msgspec import structs
 
 from retinue.client.exchange import NotSent, ResponseLost
 from retinue.client.router import Steps
+from retinue.clock import now_s
 
 MIN_REQUEST_S = 0.005
 """No request is sent with less time left."""
 
 T = TypeVar("T")
 
-# `time.monotonic` stands still while Linux or macOS is suspended, but a TTL runs on.
-_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC) if hasattr(time, "clock_gettime") else None
-
 
 class DeadlinePassed(Exception):
     """An operation was cut short. If it was a write, its outcome is unknown."""
-
-
-def now_s() -> float:
-    """A monotonic clock that includes the time for which the machine was suspended."""
-    return time.monotonic() if _CLOCK is None else time.clock_gettime(_CLOCK)
 
 
 def deadline_after(timeout_s: float | None) -> float:

@@ -27,12 +27,13 @@ from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
-from retinue.client.deadlines import DeadlinePassed, now_s, until
+from retinue.client.deadlines import DeadlinePassed, until
 from retinue.client.exchange import EVENTS, Request
 from retinue.client.interruptions import reraise_interruption, suppress_own
 from retinue.client.results import WriteReceipt
 from retinue.client.router import MAX_BACKOFF_S, MIN_BACKOFF_S, Router, Steps, query_of
 from retinue.client.sse import EventParser
+from retinue.clock import now_s
 from retinue.errors import UNKNOWN, CollectionTooLarge, ConditionFailed, LockError, QuorumTimeout, RetinueError
 
 log = logging.getLogger("retinue.client")

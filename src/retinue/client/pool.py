@@ -20,7 +20,6 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, cast
 
-from retinue.client.deadlines import now_s
 from retinue.client.exchange import (
     IDLE_LIMIT_S,
     Address,
@@ -38,6 +37,7 @@ from retinue.client.trust import Trust, dialed_host
 from retinue.client.wakeup import wait_for_event
 from retinue.client.watching import SILENCE_S
 from retinue.client.wire import ResponseParser, encode_head, host_header
+from retinue.clock import now_s
 from retinue.tokens import checked
 
 CONNECT_TIMEOUT_S = 5.0

@@ -28,7 +28,6 @@ import json
 import math
 import os
 import random
-import time
 from collections.abc import Callable, Generator, Iterable, Mapping
 from functools import partial
 from typing import Any, TypedDict, TypeVar, Unpack
@@ -56,6 +55,7 @@ from retinue.client.results import ProvisionalTags, write_receipt
 from retinue.client.results import WriteReceipt as WriteReceipt
 from retinue.client.results import key_value as key_value
 from retinue.client.session import CLUSTER_HEADER, Session, SessionState, cluster_header, newer, version_of
+from retinue.clock import now_s
 from retinue.core.origin import base_version, supersedes
 from retinue.errors import (
     NOT_WRITTEN,
@@ -399,7 +399,7 @@ class Router:
         max_wait_s = wait_s or self._attempt_timeout_s()
         wait_s = min(FIRST_TIMEOUT_S, max_wait_s) if fail_fast else max_wait_s
         # Without retries each node gets the full timeout, because it is tried only once.
-        end_s = time.monotonic() + self.timeout_s * (1 if self._retry else len(self.named))
+        end_s = now_s() + self.timeout_s * (1 if self._retry else len(self.named))
         this_round, in_doubt, backoff_s = _Round(set()), False, MIN_BACKOFF_S
         while True:
             this_round.tried.add(address)
@@ -424,7 +424,7 @@ class Router:
                 if this_round.foreign and not this_round.leader_error:
                     raise _final(this_round.foreign, in_doubt)
                 pause_s = backoff_s * random.uniform(0.5, 1)  # noqa: S311 - jitter, no secret
-            if (following is None and (one_round or not self._retry)) or time.monotonic() + pause_s >= end_s:
+            if (following is None and (one_round or not self._retry)) or now_s() + pause_s >= end_s:
                 # The leader's error is more informative than the followers' redirects.
                 raise _final(this_round.leader_error or this_round.unlisted_leader or _without_leader(error), in_doubt)
             if following is None:
@@ -468,7 +468,7 @@ class Router:
                 raise ResponseLost(f"status {response.status} from a proxy")
         except (NotSent, ResponseLost) as failure:
             if isinstance(failure, ResponseLost):
-                self._avoided_until_s[address] = time.monotonic() + AVOID_S
+                self._avoided_until_s[address] = now_s() + AVOID_S
             raise explained(failure, address.url, method) from None
         if self._avoided_until_s:
             self._avoided_until_s.pop(address, None)
@@ -528,7 +528,7 @@ class Router:
 
     def _is_avoided(self, address: Address) -> bool:
         """Whether a node has recently failed to respond."""
-        return time.monotonic() < self._avoided_until_s.get(address, 0.0)
+        return now_s() < self._avoided_until_s.get(address, 0.0)
 
     def _record_success(self, address: Address, *, at_leader: bool) -> None:
         if at_leader:

@@ -16,12 +16,13 @@ import msgspec
 
 from retinue.client import arguments
 from retinue.client.arguments import Duration
-from retinue.client.deadlines import deadline_after, now_s, until
+from retinue.client.deadlines import deadline_after, until
 from retinue.client.exchange import EVENTS
 from retinue.client.interruptions import reraise_interruption
 from retinue.client.router import MIN_BACKOFF_S, PAGE_SIZE, KeyValue, Router, Steps, key_value, query_of
 from retinue.client.session import cluster_header, newer
 from retinue.client.sse import EventParser
+from retinue.clock import now_s
 from retinue.core.origin import supersedes
 from retinue.errors import Compacted, Conflict, RetinueError
 

@@ -11,6 +11,7 @@ import msgspec
 from retinue import tokens
 from retinue.client.blocking import call
 from retinue.client.exchange import Response
+from retinue.clock import now_s
 from retinue.cluster.supervisor import Supervisor
 from retinue.errors import ClusterError, RetinueError
 
@@ -80,8 +81,8 @@ class Health(Supervisor):
 
         `now_and_then` is called during a long wait, and may drop nodes.
         """
-        deadline = time.monotonic() + timeout_s
-        called_s = time.monotonic()
+        deadline = now_s() + timeout_s
+        called_s = now_s()
         for name in names:
             while name in self.names:
                 reason = why_not(name)
@@ -91,11 +92,11 @@ class Health(Supervisor):
                         raise NodeGone(f"{node} has exited: {self.last_words(node)}")
                 if not reason:
                     break
-                if time.monotonic() >= deadline:
+                if now_s() >= deadline:
                     raise ClusterError(f"{name} is running but did not become healthy within {timeout_s:g} s: {reason}")
-                if now_and_then is not None and time.monotonic() >= called_s + HEALTH_TIMEOUT_S:
+                if now_and_then is not None and now_s() >= called_s + HEALTH_TIMEOUT_S:
                     now_and_then()
-                    called_s = time.monotonic()
+                    called_s = now_s()
                 time.sleep(_POLL_S)
 
     def _why_not_healthy(self, name: str, path: str = "/health") -> str:

@@ -21,6 +21,7 @@ from pathlib import Path
 
 import psutil
 
+from retinue.clock import now_s
 from retinue.platforms import IS_MACOS
 
 _POLL_S = 0.003
@@ -42,6 +43,25 @@ TERMINATION_SIGNALS = _signals("SIGINT", "SIGTERM", "SIGHUP")
 OPEN_FILES = 8192
 
 
+def _with_import_path(environment: Mapping[str, str]) -> dict[str, str]:
+    """Let a Python child find retinue and its dependencies where this program has found them.
+
+    The other entries of `sys.path` are left out: a module of the application must not hide one that a node needs.
+    """
+    roots = {Path(__file__).parents[2], Path(psutil.__file__).parents[1], Path(os.__file__).parent}
+    folders = [Path(entry).absolute() for entry in sys.path if entry]
+    libraries = [folder for folder in folders if folder in roots or _has_distributions(folder)]
+    entries = [*environment.get("PYTHONPATH", "").split(os.pathsep), *map(str, [*libraries, *sorted(roots)])]
+    return {**environment, "PYTHONPATH": os.pathsep.join(dict.fromkeys(filter(None, entries)))}
+
+
+def _has_distributions(folder: Path) -> bool:
+    """Whether packages are installed in a folder. Others may be able to write to the current directory."""
+    with suppress(OSError):
+        return any(folder.glob("*.dist-info")) and not folder.samefile(os.curdir)
+    return False
+
+
 def spawn(arguments: Sequence[str], environment: Mapping[str, str], log_file: Path) -> psutil.Process:
     """Start a process in a new session, without input, with its standard error appended to `log_file`.
 
@@ -52,7 +72,7 @@ def spawn(arguments: Sequence[str], environment: Mapping[str, str], log_file: Pa
         os.posix_spawn,
         arguments[0],
         list(arguments),
-        dict(environment),
+        _with_import_path(environment) if arguments[0] == sys.executable else dict(environment),
         file_actions=[
             (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
             (os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_WRONLY, 0),
@@ -87,9 +107,14 @@ def as_user(user: str, command: Sequence[str]) -> list[str]:
 def started_s(process: psutil.Process) -> float:
     """The start time of a process in seconds, as the kernel keeps it, so that changes of the clock do not affect it.
 
-    Linux counts it from the boot, and macOS from the epoch.
+    Linux counts it from the boot, and macOS from the epoch. The public `create_time` of a recent psutil follows the
+    clock, so this reads the value by which psutil itself tells processes apart.
     """
-    return round(process.create_time() - (0 if IS_MACOS else psutil.boot_time()), 2)
+    try:
+        started: float = process._proc.create_time(monotonic=True)  # type: ignore[attr-defined]
+    except (AttributeError, TypeError):  # An older psutil has no such argument, and does not adjust the time on macOS.
+        started = process.create_time() - (0 if IS_MACOS else psutil.boot_time())
+    return round(started, 2)
 
 
 def find(pid: int, started: float) -> psutil.Process | None:
@@ -134,8 +159,8 @@ def wait(
     processes: Sequence[psutil.Process], timeout_s: float, lasts: Callable[[psutil.Process], bool] = alive
 ) -> list[psutil.Process]:
     """Wait for these processes to exit, or until `lasts` is false. Returns those that remain after `timeout_s`."""
-    deadline = time.monotonic() + timeout_s
-    while (remaining := list(filter(lasts, processes))) and time.monotonic() < deadline:
+    deadline = now_s() + timeout_s
+    while (remaining := list(filter(lasts, processes))) and now_s() < deadline:
         time.sleep(_POLL_S)
     return remaining
 
@@ -209,6 +234,7 @@ class Keeper:
         self._processes: dict[psutil.Process, float] = {}
         self._watchdog = subprocess.Popen(
             [sys.executable, "-Pc", self._PROGRAM, signal_name, str(folder or ""), str(os.getpid())],
+            env=_with_import_path(os.environ),
             bufsize=0,
             stdin=subprocess.PIPE,
             stdout=subprocess.DEVNULL,

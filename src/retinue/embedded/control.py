@@ -14,6 +14,7 @@ from typing import Any
 
 import msgspec
 
+from retinue.clock import now_s
 from retinue.cluster.health import START_TIMEOUT_S
 from retinue.embedded.children import ChildCluster
 from retinue.embedded.options import ClusterArguments
@@ -221,9 +222,9 @@ class ControlledCluster(ChildCluster):
 
         A crash of one of them may be why it waits, so each crash ends one wait. A later one can wait for the others.
         """
-        started_s = time.monotonic()
+        started_s = now_s()
         while reason := why_not():
-            waited_s = time.monotonic() - started_s
+            waited_s = now_s() - started_s
             if self.has_ended:
                 raise ClusterError("The LocalCluster was stopped meanwhile.")
             if crashed := [name for name in self.unreported_crashes() if name in names]:
