@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 import gc
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import ExitStack, asynccontextmanager, contextmanager
 
 import pytest
 
-from retinue import AsyncClient
+from retinue import AsyncClient, Lock
 from retinue.errors import LockError
 from tests.waiting import in_loop, until, wait_until
 
@@ -20,30 +20,34 @@ def is_free(leader):
     return leader("GET", "/kv/job").status == 404
 
 
-class Worker:
-    """Refers to its lock, which refers back to it."""
-
-    def __init__(self, client, name, ttl):
-        self.lock = client.lock(name, ttl, on_lost=self.stop)
-
-    def stop(self, _):
-        pass
+def version(leader):
+    return leader("GET", "/kv/job").json()["version"]
 
 
-def test_a_lock_that_nothing_refers_to_expires(leader, client, caplog):
-    assert Worker(client, "long", LONG_S).lock.acquire()
-    assert Worker(client, "job", 1).lock.acquire()
+@pytest.mark.parametrize("take", [Lock.acquire, Lock.__enter__, lambda lock: ExitStack().enter_context(lock)])
+def test_a_lock_without_a_variable_is_held_until_its_client_closes(leader, client, pass_time, take):
+    lost = []
+    take(client.lock("job", LONG_S, on_lost=lost.append))
     gc.collect()
-    wait_until(lambda: is_free(leader) and "'long' is left to expire" in caplog.text)
+    acquired = version(leader)
+    pass_time(LONG_S / 2)
+    wait_until(lambda: version(leader) > acquired, "a renewal")
+    assert not lost
+    client.close()
+    wait_until(lambda: lost, "the call of on_lost")
 
 
 @in_loop
-async def test_an_asynchronous_lock_that_nothing_refers_to_expires(leader, caplog):
+async def test_an_asynchronous_lock_without_a_variable_is_held_until_its_client_closes(leader, pass_time):
+    lost = []
     async with AsyncClient(leader.http.url) as client:
-        assert await Worker(client, "long", LONG_S).lock.acquire()
-        assert await Worker(client, "job", 1).lock.acquire()
+        await client.lock("job", LONG_S, on_lost=lost.append).acquire()
         gc.collect()
-        await until(lambda: is_free(leader) and "'long' is left to expire" in caplog.text)
+        acquired = version(leader)
+        pass_time(LONG_S / 2)
+        await until(lambda: version(leader) > acquired, "a renewal")
+        assert not lost
+    await until(lambda: lost, "the call of on_lost")
 
 
 @contextmanager

@@ -14,10 +14,10 @@ import weakref
 from collections.abc import Callable
 
 from retinue.client.blocks import Block
-from retinue.client.deadlines import now_s
 from retinue.client.interruptions import suppress_own
 from retinue.client.lease import CHECK_S, Lease, LockSteps, Pause
 from retinue.client.wakeup import Wakeup
+from retinue.clock import now_s
 
 _competitors: dict[object, ClaimQueue] = {}
 """The queue of each process, event loop, client and name that is in use."""
@@ -41,7 +41,7 @@ class Claim:
         return (owner := self.owner) is not None and owner() is caller and self.is_active()
 
     def is_wanted(self) -> bool:
-        """Whether the program can still release the lock."""
+        """Whether the caller is still there: its `with` block has not ended, and it has not dropped its wait."""
         return self.lock() is not None and (self.block is None or self.block.is_open)
 
     def is_active(self) -> bool:

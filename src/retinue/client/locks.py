@@ -1,7 +1,7 @@
 """`Lock` and `AsyncLock`: the API of a lock, and the thread or task that renews it.
 
 `lease.py` has the protocol, `claims.py` the order among the callers of one process, and `blocks.py` their `with`
-blocks. The renewal has no strong reference to the lock object, and ends once the program cannot release the lock.
+blocks. The renewal keeps the lock object alive, so a lock stays held although the program has no variable for it.
 """
 
 from __future__ import annotations
@@ -23,11 +23,12 @@ from retinue.client import arguments
 from retinue.client.arguments import Duration
 from retinue.client.blocks import Block, tracked_exit
 from retinue.client.claims import Claim, ClaimQueue
-from retinue.client.deadlines import deadline_after, now_s
+from retinue.client.deadlines import deadline_after
 from retinue.client.interruptions import suppress_own
 from retinue.client.lease import Lease, LockSteps, log
 from retinue.client.router import Router
 from retinue.client.wakeup import Wakeup
+from retinue.clock import now_s
 from retinue.errors import BadRequest, LockError, LockLost, LockTimeout
 
 DEFAULT_TTL_S = 10.0
@@ -229,7 +230,7 @@ class Lock(_LockState):
                 caller = self._caller()
                 if caller is not threading.main_thread() and not (claim.block and claim.block.encloses(caller)):
                     claim.owner = None  # A pool may give this thread to another job, which has to wait.
-                _start_thread(partial(_keep, self._run, claim, self.name), self.name)
+                _start_thread(partial(_keep, self._run, claim, self), self.name)
                 is_held = True
         finally:
             if not is_held:
@@ -297,7 +298,7 @@ class AsyncLock(_LockState):
         is_held = False
         try:
             if await self._run(self._acquiring(claim, deadline_s, asyncio.get_running_loop()), claim.wakeup):
-                keep = partial(_keep_async, self._run, claim, self.name)
+                keep = partial(_keep_async, self._run, claim, self)
                 _in_background(keep()).add_done_callback(partial(_keep_elsewhere, keep, claim, self.name))
                 is_held = True
         finally:
@@ -365,36 +366,32 @@ async def finish_releases(router: Router) -> None:
         await asyncio.wait(releases)
 
 
-def _renewing(claim: Claim, name: str) -> LockSteps[Callable[[], object] | None]:
-    """Renew a lease for as long as the program can release it. After a loss, returns the call of `on_lost`."""
+def _renewing(claim: Claim, lock: _LockState) -> LockSteps[Callable[[], object] | None]:
+    """Renew a lease until its release, or the end of its `with` block. After a loss, returns the call of `on_lost`."""
     if (yield from claim.lease.keep(claim.is_wanted)):
-        log.warning("Lock %r was lost, because %s.", name, claim.lease.loss())
-        lock: Any = claim.lock()
-        return None if lock is None or lock._on_lost is None else partial(lock._on_lost, lock)
+        log.warning("Lock %r was lost, because %s.", lock.name, claim.lease.loss())
+        return None if lock._on_lost is None else partial(lock._on_lost, lock)
     if claim.lease.try_end():
-        if claim.block is None or claim.block.is_open:  # The program may still be doing the guarded work.
-            log.warning("Lock %r is left to expire, because nothing refers to it: keep it in a variable.", name)
-        else:
-            yield from claim.lease.release()
+        yield from claim.lease.release()
         claim.leave()
     return None
 
 
-def _keep(run: _Run, claim: Claim, name: str) -> None:
-    if (on_lost := run(_renewing(claim, name), claim.wakeup)) is not None:
+def _keep(run: _Run, claim: Claim, lock: _LockState) -> None:
+    if (on_lost := run(_renewing(claim, lock), claim.wakeup)) is not None:
         try:
             on_lost()
         except Exception:
-            log.exception("on_lost of lock %r failed", name)
+            log.exception("on_lost of lock %r failed", lock.name)
 
 
-async def _keep_async(run: _AsyncRun, claim: Claim, name: str) -> None:
-    if (on_lost := await run(_renewing(claim, name), claim.wakeup)) is not None:
+async def _keep_async(run: _AsyncRun, claim: Claim, lock: _LockState) -> None:
+    if (on_lost := await run(_renewing(claim, lock), claim.wakeup)) is not None:
         try:
             if inspect.isawaitable(called := on_lost()):
                 await called
         except Exception:
-            log.exception("on_lost of lock %r failed", name)
+            log.exception("on_lost of lock %r failed", lock.name)
 
 
 def _keep_elsewhere(keep: Callable[[], Any], claim: Claim, name: str, _: object) -> None:
