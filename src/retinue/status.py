@@ -164,7 +164,15 @@ class Probe(Struct, frozen=True):
     problem: Annotated[str, _about("Why there can be no link; empty if nothing is known against one")]
 
 
+class RefusedPeer(Struct, frozen=True):
+    """A caller that a node refuses on its peer port."""
+
+    host: Annotated[str, _about("The IP address from which it calls")]
+    reason: Annotated[str, _about("Why it is refused, and what to do")]
+
+
 class Links(Struct, frozen=True):
-    """Whether a node reaches the peer ports of the others."""
+    """Whether a node reaches the peer ports of the others, and whom it refuses on its own."""
 
     links: Annotated[list[Probe], _about("One for each other member")]
+    refused: Annotated[list[RefusedPeer], _about("The callers that it has kept refusing in the last seconds")] = []

@@ -26,6 +26,7 @@ from retinue.storage.directory import connect_sqlite
 from retinue.storage.store import Store
 from tests.home.test_homes import machines  # noqa: F401
 from tests.home.test_leaving import three
+from tests.releases.recorded import source_of
 from tests.waiting import wait_until
 
 # ruff: noqa: F811
@@ -85,6 +86,31 @@ def test_the_survivor_with_most_data_recovers_and_the_old_cluster_stays_out(mach
     assert "leave --force" in findings(machines, "a")["machine"]["cures"][0]["steps"][0]["command"]
     assert "has been recovered already" in machines.run("a", "recover", "--yes", code=1)
     assert "has not joined: run `retinue leave" in machines.create("a", "join", ticket, code=1)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("release", [None, "323a153"])
+def test_old_members_stay_out_after_rotations_and_can_join_anew(machines, monkeypatch, tmp_path, release) -> None:
+    three(machines)
+    machines.kill("a"), machines.kill("b")
+    machines.run("c", "recover", "--yes")
+    for _ in range(2):
+        machines.run("c", "rotate"), machines.run("c", "rotate", "--finish")
+        machines.run("c", "restart")
+    if release:
+        monkeypatch.setenv("PYTHONPATH", str(source_of(release, tmp_path)))
+    for name in "ab":
+        machines.run(name, "start")
+        wait_until(lambda name=name: status(machines, name)["shut_out"] == "superseded", f"{name} is shut out")
+        assert not release or status(machines, name)["release"] == "0.7.1"
+        machines.run(name, "leave", "--yes")
+    logged = machines.home("c").log_file.read_text()
+    assert "run `retinue leave --force` on its machine" in logged
+    assert "secrets differ" not in logged
+    machines.create("a", "join", machines.invite("c"))
+    machines.run("a", "promote")  # Now it dials, and needs the present certificate.
+    machines.run("a", "put", "after", "1")
 
 
 @pytest.mark.long

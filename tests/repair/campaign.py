@@ -21,6 +21,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from retinue.client.cluster_url import parse_cluster_url
+from retinue.core.origin import supersedes
 from tests.repair.application import Application
 from tests.repair.faults import Faults
 from tests.repair.jobs import Jobs
@@ -49,6 +50,18 @@ def _replicated(site: Site, application: Application, jobs: Jobs | None) -> tupl
     return acknowledged
 
 
+def _bring_back(site: Site, faults: Faults) -> None:
+    """Start the machines that were given up. Those that reach a recovered cluster must stop serving by themselves."""
+    returning, present = list(faults.returning), site.leader().status()
+    faults.bring_back()
+    urls = {member["url"] for member in present["members"]}
+    for machine in returning:
+        status = machine.status()
+        is_in_reach = not machine.is_cut_off and any(member["url"] in urls for member in status.get("members", ()))
+        if is_in_reach and supersedes(present["cluster_id"], status["cluster_id"]):
+            wait_until(lambda m=machine: m.status().get("shut_out"), f"{machine} shuts itself out", 30, poll_s=0.1)
+
+
 def run_schedule(seed: int, folder: Path, rounds: list[list[str]], source: str) -> str:
     """Run a schedule in these namespaces, and return its summary."""
     rng, site = random.Random(seed), Site(folder, source)
@@ -70,8 +83,11 @@ def run_schedule(seed: int, folder: Path, rounds: list[list[str]], source: str) 
         operator.repair()
         assert not operator.was_told_of_loss or re.search("lose|wipe", summary[-1]), "a recovery was not needed"
         application.wait_for_writes()
+        if operator.was_told_to_rotate and not source:  # With a rotation, an earlier release lets old members serve.
+            for command in ("retinue rotate", "retinue rotate --finish"):
+                site.leader().must(command)
         if faults.returning:
-            faults.bring_back()
+            _bring_back(site, faults)
             operator.repair()
             application.wait_for_writes()
         application.check_ledger(safe, may_have_lost=operator.was_told_of_loss)

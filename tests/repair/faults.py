@@ -105,6 +105,11 @@ class Faults:
         for machine in self.rng.sample(others, (len(self._members) + 1) // 2):
             self._lose(machine)
 
+    def lose_majority_for_a_while(self) -> None:
+        """All that are lost come back, so they are enough to form the old cluster again."""
+        self.lose_majority()
+        self.returning = [each for each in self._members if each.is_lost]
+
     def _lose(self, machine: Machine) -> None:
         machine.switch(on=False)
         if self.rng.random() < 0.5 and machine not in self.returning:

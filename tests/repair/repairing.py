@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import random
+import time
 from collections import Counter
 from urllib.parse import urlsplit
 
@@ -19,7 +20,7 @@ class Operator:
 
     def __init__(self, site: Site, rng: random.Random, interruption: Interruption | None = None) -> None:
         self.site, self.rng, self.interruption = site, rng, interruption
-        self.was_told_of_loss = False
+        self.was_told_of_loss = self.was_told_to_rotate = False
         self.failed_commands = 0
         self._tries = Counter()
 
@@ -91,6 +92,7 @@ class Operator:
             interruption = None if "doctor" in step["command"] else self.interruption
             done = machine.run(step["command"].replace("TICKET", ticket), interruption)
             self.was_told_of_loss |= "may be lost" in done.err
+            self.was_told_to_rotate |= "change it with `retinue rotate`" in " ".join(done.err.split())
             if done.code < 0:
                 self.interruption = None
             if done.code:
@@ -99,10 +101,12 @@ class Operator:
             ticket = done.out.split()[-1].strip("'") if done.out.startswith("retinue join") else ""
 
     def _act(self, step: dict) -> None:
-        """The two actions that faults of the campaign can need. The application fetches new CAs by itself."""
+        """The actions that faults of the campaign can need. The application fetches new CAs by itself."""
         log(f"  on {step['machine']}: {step['action']}")
         if step["action"].startswith("open its"):
             for machine in self.site.with_nodes():
                 machine.cut_off(False)
+        elif step["action"].startswith("stop the node that calls"):
+            time.sleep(1)  # The doctor on that machine has the commands, and this finding outlasts them by seconds.
         else:
             assert step["action"].startswith("give applications the CAs"), f"no command: {step}"

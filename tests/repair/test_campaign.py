@@ -22,7 +22,13 @@ def namespaces():
 @pytest.mark.long(unless=["3-wipe"])
 @pytest.mark.parametrize(
     ("seed", "faults"),
-    [(1, "lose_majority"), (2, "new_addresses,wipe"), (3, "wipe"), (3027, "finish_rotation,lose_majority")],
+    [
+        (1, "lose_majority"),
+        (2, "new_addresses,wipe"),
+        (3, "wipe"),
+        (4, "lose_majority_for_a_while"),
+        (3027, "finish_rotation,lose_majority"),
+    ],
 )
 def test_the_printed_advice_repairs(tmp_path, seed, faults):
     done = run_isolated(seed, tmp_path, "--faults", faults)

@@ -26,8 +26,7 @@ from retinue.http.schemas import (
 )
 from retinue.http.values import without_fraction
 from retinue.node.status import reports as node_status
-from retinue.node.status.reachability import probe_members
-from retinue.status import Links
+from retinue.node.status.reachability import check_links
 from retinue.tokens import Role
 
 if TYPE_CHECKING:
@@ -110,7 +109,7 @@ async def status(request: NodeRequest) -> Response:
 
 async def links(request: NodeRequest) -> Response:
     """Check whether this node reaches the peer port of each other member."""
-    return JsonResponse(Links(await probe_members(request.node)))
+    return JsonResponse(await check_links(request.node))
 
 
 async def config(request: NodeRequest) -> Response:

@@ -6,9 +6,8 @@ import asyncio
 import ssl
 
 from retinue.links.frames import encode_frame
-from retinue.links.handshake import Refusal
+from retinue.links.handshake import SECRETS_DIFFER, Refusal
 from retinue.tls.credentials import Credentials
-from retinue.tls.identity import NODE_NAME
 from retinue.tls.layer import NotTls, TlsLayer, TlsPort
 
 SILENCE_S = 2.0
@@ -19,14 +18,22 @@ TLS_HELLO = b"\x16\x03"
 
 ONLY_REMOTE_HAS_TLS = "The remote node uses TLS and this one does not: set tls=true on all nodes, or on none."
 _ONLY_LOCAL_HAS_TLS = "This node uses TLS and the remote one does not: set tls=true on all nodes, or on none."
+_HOST_LIMIT = 256
 _OUTSIDE_VALIDITY = (9, 10)  # OpenSSL's codes for "not yet valid" and "expired"
 
 
 class LinkEncryption:
-    """Wraps the links of a node in TLS, if its credentials have it."""
+    """Wraps the links of a node in TLS, if its credentials have it.
+
+    After a recovery and a rotation, a node has a certificate for each former secret too, and a dialer's server name
+    says which one it can verify. Up to release 0.7.1 it does not. Such a dialer is most likely a former member, so its
+    host gets the certificates in turn, the present one last, until one works. No certificate grants a link: that takes
+    the proof of a trusted secret in the handshake.
+    """
 
     def __init__(self, credentials: Credentials) -> None:
         self._credentials = credentials
+        self._turns: dict[str, int] = {}  # by host: how many certificates have failed
         # The dialer shows this text, so it has the dialer's point of view.
         self._port = TlsPort(credentials.for_accepting, encode_frame(Refusal(ONLY_REMOTE_HAS_TLS)), SILENCE_S)
 
@@ -36,7 +43,23 @@ class LinkEncryption:
 
     def dial(self, link: asyncio.Protocol) -> asyncio.Protocol:
         """The socket's protocol for an outbound link."""
-        return TlsLayer(link, self._credentials.for_dialing(), server_name=NODE_NAME) if self._credentials.tls else link
+        credentials = self._credentials
+        return TlsLayer(link, credentials.for_dialing(), server_name=credentials.link_name) if credentials.tls else link
+
+    def offer_certificate(self, host: str, connection: ssl.SSLObject) -> None:
+        """Choose the certificate of a new inbound connection, for the case that its dialer names no CA."""
+        connection.context = self._context_for(host)
+
+    def note_failure(self, host: str, connection: ssl.SSLObject) -> None:
+        """Give a host the next certificate, if it has failed with the one whose turn it is."""
+        if self._credentials.former() and connection.context is self._context_for(host):
+            self._turns[host] = self._turns.pop(host, 0) + 1
+            if len(self._turns) > _HOST_LIMIT:
+                del self._turns[next(iter(self._turns))]
+
+    def _context_for(self, host: str) -> ssl.SSLContext:
+        contexts = list(self._credentials.for_any_dialer().values())
+        return contexts[self._turns.get(host, 0) % len(contexts)]
 
 
 def tls_refusal(error: Exception | None) -> str:
@@ -52,8 +75,5 @@ def tls_refusal(error: Exception | None) -> str:
     ):
         return "A node's certificate is not valid at the other's time: their clocks differ by over a day. Correct them."
     if is_invalid or reason.endswith("ALERT_UNKNOWN_CA"):
-        return (
-            "The peer secrets differ, so the nodes do not trust each other's certificates: give all nodes of the "
-            "cluster the same peer secret, or correct the address if it leads to another cluster."
-        )
+        return SECRETS_DIFFER
     return f"The TLS handshake failed ({reason or error}): only nodes of this cluster can use the peer port."

@@ -71,6 +71,16 @@ HANDSHAKE_TIMEOUT_S = 5.0
 # Characters of a refusal that are kept and logged.
 REASON_LIMIT = 400
 
+SECRETS_DIFFER = (
+    "The peer secrets differ. If one of the two nodes was removed, replaced or left behind by `retinue recover`, stop "
+    "it, and do not give it the new secret. If both are members, give them the same peer secret. If an address leads "
+    "to another cluster, correct it."
+)
+
+SUPERSEDED = (
+    "The caller belongs to a cluster that `retinue recover` has replaced: run `retinue leave --force` on its machine."
+)
+
 
 class Member(msgspec.Struct, frozen=True, array_like=True):
     """The name and addresses of one node."""
@@ -249,7 +259,7 @@ def refuse_hello(hello: Hello, challenge: Challenge, identity: PeerIdentity, sec
             "upgrade the node with the older release."
         )
     if not is_signed_with(hello, challenge, secret):
-        return "The peer secrets differ: give all nodes of the cluster the same peer secret."
+        return SECRETS_DIFFER
     if isinstance(hello, Offer) and (hello.acceptor, hello.protocol) != (own, own.negotiate(offered)):
         return "The versions of the peer protocol were changed in transit: check what is between the two nodes."
     if hello.node_id == identity.node_id:

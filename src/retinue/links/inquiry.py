@@ -8,6 +8,9 @@ Both standings are authenticated like a handshake. An inquiry displaces no link,
 
 An acceptor that has a link to the caller's member first asks at that member's address. On a cloned machine, the
 member's host name may resolve to the clone itself, so only another node can find the original.
+
+A caller with a former secret (`node/admin/former_secrets.py`) is not believed. If its cluster is superseded, it gets
+the id of the successor, and nothing else.
 """
 
 from __future__ import annotations
@@ -21,6 +24,7 @@ from typing import TYPE_CHECKING, cast
 
 import msgspec
 
+from retinue.core.origin import supersedes
 from retinue.core.standing import Standing
 from retinue.links.frames import FrameError, FrameReader, encode_frame
 from retinue.links.handshake import (
@@ -28,6 +32,8 @@ from retinue.links.handshake import (
     HANDSHAKE_TIMEOUT_S,
     INQUIRY_PROTOCOL,
     NONCE_BYTES,
+    SECRETS_DIFFER,
+    SUPERSEDED,
     Challenge,
     HandshakeFrame,
     Inquiry,
@@ -96,12 +102,14 @@ class Inquiries:
         is_genuine = hmac.compare_digest(report.proof, inquiry_proof(secret, challenge, inquiry.nonce, report))
         return msgspec.msgpack.decode(report.standing, type=Standing) if is_genuine else None
 
-    async def respond(self, challenge: Challenge, inquiry: Inquiry) -> InquiryResponse | None:
-        """The report for a caller; `None` if it does not know the peer secret, or gets none for another reason."""
-        for secret in self._peers.credentials.trusted:
+    async def respond(self, challenge: Challenge, inquiry: Inquiry, host: str) -> InquiryResponse | None:
+        """The report for a caller at `host`; `None` if it knows no peer secret, or gets none for another reason."""
+        peers = self._peers
+        for secret in (*peers.credentials.trusted, *peers.credentials.former()):
             if hmac.compare_digest(inquiry.proof, inquiry_proof(secret, challenge, inquiry.nonce, inquiry)):
                 break
         else:
+            peers.refused.add(host, SECRETS_DIFFER)
             return None
         if inquiry.nonce in self._came_back:
             self._came_back[inquiry.nonce] = True
@@ -110,14 +118,25 @@ class Inquiries:
             caller = msgspec.msgpack.decode(inquiry.standing, type=Standing)
         except (msgspec.MsgspecError, UnicodeDecodeError):
             return None
-        if self._peers.network.cut(caller.name):
+        if peers.network.cut(caller.name):
             return None
+        is_trusted, cluster_id = secret in peers.credentials.trusted, peers.identity().cluster_id
+        standing = await self._exchange_with(caller, inquiry) if is_trusted else None
+        if supersedes(cluster_id, caller.cluster_id):
+            peers.refused.add(host, SUPERSEDED)
+            standing = standing or msgspec.msgpack.encode(Standing("", "", cluster_id))
+        elif not is_trusted:
+            peers.refused.add(host, SECRETS_DIFFER)
+        if standing is None:
+            return None
+        return InquiryResponse(standing, inquiry_proof(secret, challenge, inquiry.nonce, InquiryResponse(standing)))
+
+    async def _exchange_with(self, caller: Standing, inquiry: Inquiry) -> bytes | None:
+        """Consider the standing of a trusted caller, and return this node's, if it can tell now."""
         self._on_inquiry(caller, inquiry.your_name)
         original = "" if inquiry.is_probe else await self._find_original(caller)
-        if (own := self._standing()) is None:
-            return None
-        report = InquiryResponse(self._encode(own, original))
-        return msgspec.structs.replace(report, proof=inquiry_proof(secret, challenge, inquiry.nonce, report))
+        own = self._standing()
+        return None if own is None else self._encode(own, original)
 
     async def _find_original(self, caller: Standing) -> str:
         """The address of the caller's member, if another process with the caller's id responds there."""

@@ -15,6 +15,7 @@ import asyncio
 import contextlib
 import logging
 import socket
+import ssl
 import time
 from collections import deque
 from collections.abc import Callable, Generator
@@ -71,6 +72,7 @@ class Link(asyncio.Protocol):
     def __init__(self, peers: Peers, peer: str = "") -> None:
         loop = asyncio.get_running_loop()
         self.peer = peer  # the other node's name; empty until an inbound peer is authenticated
+        self.remote = "an unknown address"  # the other node's host
         self.dialed = bool(peer)
         self.is_open = False
         self.is_closed = False
@@ -105,10 +107,9 @@ class Link(asyncio.Protocol):
     # --- connection state ---
 
     @property
-    def remote(self) -> str:
-        """The remote address, for log lines."""
-        name = self._transport.get_extra_info("peername") if self._transport is not None else None
-        return str(name[0]) if name else "an unknown address"
+    def tls(self) -> ssl.SSLObject | None:
+        """The TLS state of the connection, if it is encrypted."""
+        return None if self._transport is None else self._transport.get_extra_info("ssl_object")
 
     @property
     def queued_bytes(self) -> int:
@@ -328,6 +329,8 @@ class Link(asyncio.Protocol):
             return
         self.connected_s = self.last_received_s = time.monotonic()
         self._transport.set_write_buffer_limits(high=TRANSPORT_BUFFER_BYTES)
+        if address := transport.get_extra_info("peername"):
+            self.remote = str(address[0])
         raw_socket = transport.get_extra_info("socket")
         if raw_socket is not None:
             with contextlib.suppress(OSError):  # macOS refuses options on a connection that was already reset

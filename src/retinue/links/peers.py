@@ -43,6 +43,8 @@ from retinue.links.handshake import (
     HANDSHAKE_TIMEOUT_S,
     INQUIRY_PROTOCOL,
     PROTOCOLS,
+    SECRETS_DIFFER,
+    SUPERSEDED,
     Challenge,
     HandshakeFrame,
     Hello,
@@ -68,6 +70,7 @@ from retinue.links.handshake import (
 from retinue.links.inquiry import Inquiries
 from retinue.links.link import Link
 from retinue.links.network import Network, NetworkPatch
+from retinue.links.refused import REFUSAL_TTL_S, RefusedCallers
 from retinue.status import LinkStatus
 from retinue.tls.credentials import Credentials
 
@@ -88,9 +91,6 @@ UNAUTHENTICATED_LIMIT = 64
 
 # Exponential backoff for reconnecting. Jitter keeps nodes from dialing in lockstep.
 MIN_BACKOFF_S, MAX_BACKOFF_S = 0.05, 1.0
-
-# A refused dialer retries every second, so an older refusal is stale.
-REFUSAL_TTL_S = 5.0
 
 # A set of types: `isinstance` calls the metaclass of every class that does not match.
 _RESPONSES = frozenset((Promise, Ack, Confirmed, Fetched, Rejected, Diverged, PreVoteResponse, TransferReady))
@@ -203,7 +203,7 @@ class Peers:
         self.on_protocols: Callable[[], None] = lambda: None  # `spoken` or the members have changed
         self.on_common_protocol: Callable[[str, int], None] = lambda sender, version: None
         self._unauthenticated: dict[Link, None] = {}  # an ordered set, oldest first
-        self._last_refusal = ""
+        self.refused = RefusedCallers()
         self._dirty: list[Link] = []
         self._tasks: set[asyncio.Task[None]] = set()
         self._dialing = self._is_idle = False
@@ -442,6 +442,8 @@ class Peers:
         self._unauthenticated[link] = None
         if len(self._unauthenticated) > UNAUTHENTICATED_LIMIT:
             next(iter(self._unauthenticated)).abort()
+        if link.tls is not None:
+            self.encryption.offer_certificate(link.remote, link.tls)
         link.challenge = new_challenge(self.protocols)
         link.send_now(encode_frame(link.challenge))
 
@@ -457,6 +459,8 @@ class Peers:
     def refused_by_tls(self, link: Link, reason: str) -> None:
         """Report and close a link whose two ends disagree on TLS."""
         if not link.dialed:
+            if link.tls is not None and reason == SECRETS_DIFFER:
+                self.encryption.note_failure(link.remote, link.tls)
             self._refuse_inbound(link, "", reason)
         elif (dialer := self._peer(link.peer).dialer) is not None:
             dialer.handle_handshake(link, Refusal(reason))
@@ -524,7 +528,7 @@ class Peers:
             return
 
         async def respond() -> None:
-            report = await inquiries.respond(challenge, inquiry)
+            report = await inquiries.respond(challenge, inquiry, link.remote)
             if report is None:
                 link.abort()
             else:
@@ -554,11 +558,13 @@ class Peers:
             or refuse_name(frame, self.identity())
         )
         if reason:
-            # A node of a superseded cluster says nothing about the member that has its name now.
-            is_former = supersedes(self.identity().cluster_id, frame.cluster_id)
-            self._refuse_inbound(link, "" if is_former else frame.name, reason)
+            if supersedes(self.identity().cluster_id, frame.cluster_id):
+                self._refuse_inbound(link, "", SUPERSEDED)  # It says nothing about the member that has its name now.
+            else:
+                is_former = not is_genuine and link.tls is not None  # Only a former secret gets this far with TLS.
+                self._refuse_inbound(link, "" if is_former else frame.name, reason)
             return
-        self._last_refusal = ""
+        self.refused.forget(link.remote)
         del self._unauthenticated[link]
         link.secret = secret
         link.open(frame.name)
@@ -580,10 +586,7 @@ class Peers:
         return f"Another machine is {printable(hello.name)} now, and leads: stop the one that was replaced."
 
     def _refuse_inbound(self, link: Link, caller: str, reason: str) -> None:
-        # Keep only the last refusal: unauthenticated peers could otherwise fill the memory with names.
-        if reason != self._last_refusal:
-            _logger.warning("Refused a peer connection from %s: %s", link.remote, reason)
-        self._last_refusal = reason
+        self.refused.add(link.remote, reason)
         if caller in self._members:
             peer = self._peer(caller)
             peer.refused, peer.refused_s = reason, time.monotonic()

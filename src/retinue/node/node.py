@@ -141,7 +141,7 @@ class Node:
         self.tokens = ClusterTokens(self.cluster, self.driver, self._reads, self.member_requests)
         self.issue_ticket = partial(tickets.issue, self.driver, self.member_requests)
         self.redeem_ticket = partial(tickets.redeem, self.driver, self.member_requests)
-        self.rotator = Rotator(self.cluster, self.driver, self._reads)
+        self.rotator = Rotator(self.cluster, self.driver, self._reads, self.member_requests)
         self.label_of = self.driver.directory.label_of
         self.naming = self.driver.directory.naming
         self.exclusion = self.driver.exclusion

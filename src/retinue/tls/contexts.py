@@ -19,7 +19,7 @@ import psutil
 from retinue.errors import SettingsError
 from retinue.settings import Settings, is_ip_address
 from retinue.tls.certificates import Authority, expiry_s
-from retinue.tls.identity import NODE_NAME, split_certificates
+from retinue.tls.identity import NODE_NAME, ca_hash, split_certificates
 from retinue.tls.pem import read_pem
 
 _EVERY_ADDRESS = ("0.0.0.0", "::", "")  # noqa: S104 - compared, not bound
@@ -39,6 +39,9 @@ class NodeContexts:
         self.ca_pem = "".join(authority.pem for authority in authorities)
         self.for_clients, self.accepting = _server_context(), _server_context()
         self.dialing = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        # A dialer names its CA as the server name. That CA signs only nodes, so the name needs no check.
+        self.link_name = f"{ca_hash(authorities[0].pem)[:32]}.{NODE_NAME}"
+        self.dialing.check_hostname = False
         with _as_file(pem) as file:
             for context in (self.for_clients, self.accepting, self.dialing):
                 context.load_cert_chain(file, password=password)

@@ -6,6 +6,7 @@ import logging
 import ssl
 import time
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -31,6 +32,9 @@ class Credentials:
         self._settings = settings if settings is not None and settings.tls else None
         self._clock = clock
         self._own: NodeContexts | None = None
+        self.former: Callable[[], tuple[bytes, ...]] = tuple
+        """Returns the secrets of the clusters that this one has superseded, the latest first. They grant nothing."""
+        self._former_contexts: dict[bytes, NodeContexts] = {}
         self._operator: tuple[ssl.SSLContext, float] | None = None
         self._operator_stamps: object = None
         self._problems: dict[str, str] = {}
@@ -50,6 +54,8 @@ class Credentials:
                 self._own = NodeContexts(trusted, self._settings, self._clock())
             except OSError as error:
                 raise SettingsError(f"The certificate of this node cannot be created: {error}.") from None
+            self._own.accepting.sni_callback = self._choose_authority
+            self._former_contexts = {}
         self.secret, self.trusted = secret, trusted
 
     @property
@@ -80,6 +86,29 @@ class Credentials:
     def for_dialing(self) -> ssl.SSLContext:
         """The context for a link that this node dials."""
         return self._current().dialing
+
+    @property
+    def link_name(self) -> str:
+        """The server name for a link that this node dials. It identifies the CA of this node."""
+        return self._current().link_name
+
+    def for_any_dialer(self) -> dict[str, ssl.SSLContext]:
+        """The accepting contexts by `link_name`: those of the former secrets, and last that of the signing one."""
+        from retinue.tls.contexts import NodeContexts
+
+        assert self._settings is not None, "TLS is on"
+        own = self._current()
+        for secret in self.former():
+            if secret != self.secret and secret not in self._former_contexts:
+                with suppress(OSError):  # The next connection tries again.
+                    made = self._former_contexts[secret] = NodeContexts([secret], self._settings, self._clock())
+                    made.accepting.sni_callback = self._choose_authority
+        return {each.link_name: each.accepting for each in (*self._former_contexts.values(), own)}
+
+    def _choose_authority(self, connection: ssl.SSLSocket | ssl.SSLObject, name: str | None, _: object) -> None:
+        """A dialer that names the CA of a former secret gets a certificate that it can verify."""
+        if name != NODE_NAME:
+            connection.context = self.for_any_dialer().get(name or "", self.for_accepting())
 
     def _current(self) -> NodeContexts:
         assert self._own is not None, "TLS is on"

@@ -1,10 +1,13 @@
-"""Encrypts a new peer secret for one member, so that knowing the old one and reading the link does not reveal it.
+"""Encrypts peer secrets: a new one for one member, and former ones for all who know the present one.
 
-Both ends make an X25519 key for this one message. The link's secret is mixed into the key, so that without TLS a
-man in the middle cannot substitute a key. `cryptography` is slow to import, so import this module late.
+Knowing the old secret and reading the link does not reveal the new one, because both ends make an X25519 key for this
+one message. The link's secret is mixed into the key, so that without TLS a man in the middle cannot substitute a key.
+`cryptography` is slow to import, so import this module late.
 """
 
 from __future__ import annotations
+
+import secrets
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives import hashes
@@ -35,6 +38,24 @@ def enclose(content: bytes, public_key: bytes, link_secret: bytes) -> bytes:
     """An envelope that only the owner of `public_key` can open. Raises `ValueError` for an invalid key."""
     key = X25519PrivateKey.generate()
     return key.public_key().public_bytes_raw() + _cipher(key, public_key, link_secret).encrypt(_NONCE, content, None)
+
+
+def encrypt(content: bytes, secret: bytes) -> bytes:
+    """Encrypt for every node that has this peer secret."""
+    salt = secrets.token_bytes(_KEY_BYTES)
+    return salt + _shared_cipher(secret, salt).encrypt(_NONCE, content, None)
+
+
+def decrypt(encrypted: bytes, secret: bytes) -> bytes:
+    """The inverse of `encrypt`. Raises `ValueError`."""
+    try:
+        return _shared_cipher(secret, encrypted[:_KEY_BYTES]).decrypt(_NONCE, encrypted[_KEY_BYTES:], None)
+    except InvalidTag:
+        raise ValueError("it was encrypted with another secret") from None
+
+
+def _shared_cipher(secret: bytes, salt: bytes) -> ChaCha20Poly1305:
+    return ChaCha20Poly1305(HKDF(hashes.SHA256(), _KEY_BYTES, salt, b"retinue former secrets 1").derive(secret))
 
 
 def _cipher(own: X25519PrivateKey, other: bytes, link_secret: bytes) -> ChaCha20Poly1305:

@@ -282,7 +282,9 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         self._socket.set_write_buffer_limits(high, low)
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """The socket's information, and `sslcontext`."""
+        """The socket's information, `sslcontext` and `ssl_object`."""
+        if name == "ssl_object":
+            return self._tls
         return self._tls.context if name == "sslcontext" else self._socket.get_extra_info(name, default)
 
 

@@ -191,7 +191,6 @@ def _report(url: str, status: Future[_Timed], config: Future[_Timed], links: Fut
     own = msgspec.convert(response.checked().json(), Status)
     settings = msgspec.convert(config.result(0)[0].checked().json(), dict[str, Any])
     response = links.result(0)[0]
-    probes = (
-        [] if response.status == 404 else msgspec.convert(response.checked().json(), Links).links
-    )  # an earlier release
-    return Report(url, own, settings, probes, asked_ms, responded_ms)
+    is_earlier_release = response.status == 404
+    found = Links([]) if is_earlier_release else msgspec.convert(response.checked().json(), Links)
+    return Report(url, own, settings, found.links, asked_ms, responded_ms, found.refused)

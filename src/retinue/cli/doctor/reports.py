@@ -6,7 +6,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from retinue.status import Probe, Status
+from retinue.status import Probe, RefusedPeer, Status
 
 
 class Report(Struct, frozen=True):
@@ -19,6 +19,7 @@ class Report(Struct, frozen=True):
     asked_ms: float
     responded_ms: float
     """The node read its clock between `asked_ms` and this time, both by the local clock."""
+    refused: list[RefusedPeer] = []
 
 
 class Failure(Struct, frozen=True):

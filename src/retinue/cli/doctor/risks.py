@@ -30,7 +30,7 @@ _DAY_S, _MIB = 86_400, 1 << 20
 
 def check_risks(survey: Survey) -> Iterator[Finding]:
     """The findings of a cluster in which some member responds."""
-    for check in (_tolerance, _rotation, _clocks, _releases, _settings, _exposure):
+    for check in (_tolerance, _rotation, _clocks, _releases, _settings, _exposure, _refused_peers):
         yield from check(survey)
     for name, report in survey.nodes.items():
         yield from _space(survey, name, report)
@@ -69,6 +69,19 @@ def _rotation(survey: Survey) -> Iterator[Finding]:
         usual, other = (finish, begin) if "signing" in stages else (begin + finish, finish)
         problem = "A change of the peer secret is unfinished, so the old secret still works."
         yield Finding("warning", "rotation", None, problem, [Cure(usual), Cure(other, "still_wrong")])
+
+
+def _refused_peers(survey: Survey) -> Iterator[Finding]:
+    """A node that keeps calling takes itself for a member, and may be serving clients."""
+    refusing = defaultdict(list)
+    for name, report in survey.nodes.items():
+        for peer in report.refused:
+            refusing[peer].append(survey.label(name))
+    for peer, labels in refusing.items():
+        problem = f"A peer at {peer.host} keeps calling, and is refused by {', '.join(labels)}. {peer.reason}"
+        # No command, because a member may run at the same address, and would be the one to leave.
+        stop = Step(peer.host, action="stop the node that calls, unless it is a member")
+        yield Finding("warning", "refused_peer", None, problem, [Cure([stop])])
 
 
 def _clocks(survey: Survey) -> Iterator[Finding]:

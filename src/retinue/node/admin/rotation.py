@@ -14,6 +14,7 @@ import asyncio
 import hmac
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import NamedTuple
 
 from retinue import tokens
@@ -21,10 +22,13 @@ from retinue.errors import NOT_WRITTEN, Conflict, SettingsError
 from retinue.links.frames import RotationReply, RotationRequest, RotationStep
 from retinue.links.handshake import ROTATION_PROTOCOL, printable
 from retinue.links.link import Link
+from retinue.node.admin.former_secrets import FormerSecrets
 from retinue.node.admin.keyring import Keyring, fingerprint
+from retinue.node.admin.members import MemberRequests
 from retinue.node.driver.driver import Driver
 from retinue.node.reads import Reads
 from retinue.node.refusals import not_leader
+from retinue.node.versions import wait_until_trusted
 from retinue.node.view import ClusterView
 from retinue.tls.secret_files import Rotation
 
@@ -60,12 +64,14 @@ class RotationReport(NamedTuple):
 class Rotator:
     """Rotates the peer secret while this node leads. The methods raise `NotLeader`, `NotServing` and `Conflict`."""
 
-    def __init__(self, cluster: ClusterView, driver: Driver, reads: Reads) -> None:
+    def __init__(self, cluster: ClusterView, driver: Driver, reads: Reads, requests: MemberRequests) -> None:
         self._cluster = cluster
         self._driver = driver
         self._reads = reads
         self._credentials = driver.peers.credentials
         self._keyring = Keyring(driver)
+        self._requests = requests
+        self._former = FormerSecrets(driver)
         self._running = asyncio.Lock()
 
     @property
@@ -144,6 +150,9 @@ class Rotator:
     async def _trust(self, new: bytes, report: RotationReport) -> None:
         members = {state.node_id: self._cluster.naming.name(name) for name, state in report.states.items()}
         recipients = report.recipients(new) | members
+        if not self._former.are_kept_for(new):
+            await self._requests.update_metadata(partial(self._former.keep_for, new))
+            await wait_until_trusted(self._driver, self._driver.replica.log.last)
         self._check_members(report)
         await self._take_here(self._keyring.trust(new, recipients))
         self._check_members(report)

@@ -10,9 +10,14 @@ import asyncio
 
 from retinue.links.handshake import Member, split_address
 from retinue.node.node import Node
-from retinue.status import Probe
+from retinue.status import Links, Probe
 
 PROBE_TIMEOUT_S = 1.0
+
+
+async def check_links(node: Node) -> Links:
+    """The probes of all other members, and the callers that this node keeps refusing."""
+    return Links(await probe_members(node), node.driver.peers.refused.lasting())
 
 
 async def probe_members(node: Node) -> list[Probe]:
