@@ -3,6 +3,7 @@
 import json
 import os
 import resource
+import signal
 import subprocess
 from contextlib import closing, contextmanager
 
@@ -83,6 +84,42 @@ def test_a_cluster_grows_from_one_to_five_and_loses_its_leader_under_load(operat
     put(cluster, "after", "a restart", led(cluster))
     assert Cluster.load(cluster.data_dir).names == cluster.names
     verify(cluster, history)
+
+
+@pytest.mark.parametrize("restarts", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_an_interrupted_addition_keeps_its_node_and_a_repeat_adds_no_other(operate, restarts):
+    retinue = operate(1, write_quorum=1, failover_ms=60_000, peer_timeout_ms=60_000)
+    cluster = retinue.cluster
+    version = put(cluster, "color", "blue")["version"]
+    cluster.pause("follower1")
+    with subprocess.Popen([*processes.RETINUE, "member", "add"], preexec_fn=default_interrupt) as adding:
+        wait_until(lambda: cluster.request("leader", "GET", "/status").json_object["last_version"] > version)
+        adding.send_signal(signal.SIGINT)
+    cluster.resume("follower1")
+    if restarts:
+        retinue("restart", "--failover-ms=1000")
+        dashboard.stop(cluster.data_dir)
+    else:
+        assert "Nodes: 3." in retinue("member", "add")
+    assert cluster.names == tuple(retinue.members()) == ("leader", "follower1", "follower2")
+    cluster.wait_healthy()
+
+
+def default_interrupt():
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
+
+
+def test_a_repeated_change_claims_nothing_and_finishes_the_local_part(operate):
+    retinue = operate(0, write_quorum=0)
+    cluster = retinue.cluster
+    assert "cellar was added" in retinue("member", "add", "--name", "cellar")
+    again = ("member", "add", cluster.url("follower1"), "--name")
+    assert "cellar is a member already. Nodes: 2" in retinue(*again, "cellar")
+    message = retinue(*again, "attic", "--write-quorum", "1")
+    assert "not renamed to attic" in message
+    assert "was not changed: run `retinue config write_quorum=1`" in message
+    cluster.request("leader", "DELETE", "/members/cellar", timeout_s=20).checked()
+    assert "Stopped the local process of follower1" in retinue("member", "remove", "cellar", code=3)
 
 
 def test_a_dead_machine_is_replaced_under_a_new_address_under_load(operate, tmp_path):

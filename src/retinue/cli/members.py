@@ -15,7 +15,7 @@ from retinue.client.exchange import quoted
 from retinue.client.router import query_of
 from retinue.cluster.local import Cluster
 from retinue.cluster.lookup import running_cluster
-from retinue.errors import Conflict, SettingsError
+from retinue.errors import Conflict, NotFound, SettingsError
 
 
 def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
@@ -93,7 +93,11 @@ def _replace(parsed: argparse.Namespace) -> int:
 
 def _remove(parsed: argparse.Namespace) -> int:
     to = destination.resolve(parsed)
-    return _report(parsed, to, remove_member(parsed, to))
+    try:
+        return _report(parsed, to, remove_member(parsed, to))
+    except NotFound:
+        _stop_removed(to)  # An interrupted removal has left its process running.
+        raise
 
 
 def remove_member(parsed: argparse.Namespace, to: ChosenCluster | None = None) -> dict[str, Any]:
@@ -133,7 +137,11 @@ def _path(parsed: argparse.Namespace) -> str:
 
 
 def _report(parsed: argparse.Namespace, to: ChosenCluster, response: Mapping[str, Any]) -> int:
+    _stop_removed(to)
+    return output.result(parsed, response, lambda: output.print_line(str(response["message"])))
+
+
+def _stop_removed(to: ChosenCluster) -> None:
     if (cluster := _local_cluster(to)) is not None:
         for name in cluster.follow_members():
             output.note(f"Stopped the local process of {name}. Its data is still in {cluster.data_dir / name}.")
-    return output.result(parsed, response, lambda: output.print_line(str(response["message"])))

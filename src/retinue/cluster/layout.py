@@ -39,6 +39,7 @@ class ClusterLayout:
         self._ports = dict(zip(names_of(len(ports) - 1), ports, strict=True))
         self.members_changed = False
         self.token = ""
+        self._joining = ""
         self._children: dict[tuple[int, float], psutil.Process] = {}
         self.reload()
         ports = self.ports
@@ -53,11 +54,11 @@ class ClusterLayout:
     def reload(self) -> None:
         """Take over the member changes that another program has recorded, unless their data is gone."""
         state = cluster_state.read(self.data_dir)
-        if state is None or not state.members_changed:
+        if state is None or not (state.members_changed or state.joining or self._joining):
             return
         ports = {record.name: record.port for record in state.nodes if is_member_name(record.name)}
         if not state.stopped or any(any((self.data_dir / name).glob("*.db")) for name in ports):
-            self._ports, self.members_changed = ports, True
+            self._ports, self.members_changed, self._joining = ports, state.members_changed, state.joining
 
     def _has_recorded_distances(self) -> bool:
         """Whether the state file has these distances, for as many nodes."""

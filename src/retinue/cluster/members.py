@@ -17,20 +17,28 @@ class Members(Health):
     """Starts a node for a new member, and stops those of removed ones."""
 
     def add(self, admit: Callable[[str], object]) -> str:
-        """Start one more node, and return its name. `admit` gets its URL, and must make it a member or raise."""
+        """Start one more node, and return its name. `admit` gets its URL, and must make it a member or raise.
+
+        After an interruption the node keeps running while it may become a member, and the next call goes on with it.
+        """
         with self._locked():
-            listed = self._list_members()
-            if listed is None:
-                raise ClusterError("The local cluster has no leader: start it first.")
-            name = str(listed["next_name"])
+            if not self._joining:
+                if (listed := self._list_members()) is None:
+                    raise ClusterError("The local cluster has no leader: start it first.")
+                self._joining = str(listed["next_name"])
+            name, is_admitted = self._joining, False
             if name not in self._ports:  # Else an interrupted call has started it.
                 self._ports = self._ports | {name: next_free_port(self._host, max(self.ports))}
             try:
                 self._launch([name])
                 self._wait_until(self._why_not_listening, [name], START_TIMEOUT_S)
                 admit(self.url(name))
+                is_admitted = self.members_changed = True
+                self._joining = ""
+                self._write_state({}, stopped=False)
             finally:
-                self._follow_members(self._list_members() or listed, joining=name)
+                if (listed := self._list_members()) is not None:
+                    self._follow_members(listed, is_interrupted=not is_admitted)
         return name
 
     def follow_members(self) -> list[str]:
@@ -51,16 +59,19 @@ class Members(Health):
                 return self.request(name, "GET", "/members").checked().json_object
         return None
 
-    def _follow_members(self, listed: Mapping[str, Any], joining: str = "") -> list[str]:
+    def _follow_members(self, listed: Mapping[str, Any], *, is_interrupted: bool = False) -> list[str]:
         urls = {each["name"]: urlsplit(each["url"]) for each in listed["members"]}
 
         def is_member(name: str) -> bool:
             own, url = urlsplit(self.url(name)), urls.get(name)
             return url is not None and url.port == own.port and (name == "leader" or url.hostname == own.hostname)
 
-        gone = [name for name in self.names if not is_member(name)]
-        if not (gone or joining or listed["changed"]):
+        undecided = [name for name in self.names if self.url(name) in listed.get("joining", ())]
+        gone = [name for name in self.names if not is_member(name) and name not in undecided]
+        if not (gone or listed["changed"]):
             return []
+        if self._joining in gone or not (is_interrupted or self._joining in undecided):
+            self._joining = ""
         self._terminate({name: process for name in gone if (process := self._process(name))})
         self._ports = {name: port for name, port in self._ports.items() if name not in gone}
         self.members_changed = listed["changed"]

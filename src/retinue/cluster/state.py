@@ -47,6 +47,8 @@ class ClusterState(msgspec.Struct, frozen=True):
     """Whether the last operation stopped all nodes."""
     members_changed: bool = False
     """Whether the nodes differ from the founders. Their data then fixes their names and ports."""
+    joining: str = ""
+    """The node of an unfinished `member add`, which may or may not become a member."""
 
     def record(self, name: str) -> NodeRecord | None:
         """The record of a node."""

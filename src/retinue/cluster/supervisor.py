@@ -138,7 +138,8 @@ class Supervisor(ClusterLayout):
         """The environment of a node process: the shared settings and its own, under canonical names only."""
         own = {"port": str(self._ports[name]), "data_dir": str(self.node_dir(name))}
         if name == "leader" and not self.members_changed:
-            own |= {"role": "leader", "followers": ",".join(map(self.url, self.names[1:]))}
+            founders = (each for each in self.names[1:] if each != self._joining)
+            own |= {"role": "leader", "followers": ",".join(map(self.url, founders))}
         else:
             own |= {"role": "follower", "follower_id": "" if name == "leader" else name}
         given = {
@@ -178,4 +179,6 @@ class Supervisor(ClusterLayout):
                 records.append(NodeRecord(name, self._ports[name], process.pid, processes.started_s(process)))
             else:
                 records.append(NodeRecord(name, self._ports[name]))
-        cluster_state.write(self.data_dir, ClusterState(self.settings, records, stopped, self.members_changed))
+        cluster_state.write(
+            self.data_dir, ClusterState(self.settings, records, stopped, self.members_changed, self._joining)
+        )

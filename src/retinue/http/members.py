@@ -15,7 +15,7 @@ from retinue.http.admin import read_document
 from retinue.http.responses import JsonResponse
 from retinue.http.schemas import validate
 from retinue.node.status.tolerance import failures_survivable
-from retinue.parsing import node_url
+from retinue.parsing import acknowledgements, node_url
 from retinue.settings import HTTP_PORT_MAX, PEER_PORT_OFFSET, PORT_MAX, peer_address
 
 if TYPE_CHECKING:
@@ -55,12 +55,16 @@ class ListedMember(msgspec.Struct):
 
 
 class MemberList(msgspec.Struct, kw_only=True):
-    """The members, the write quorum, whether the members ever changed, and the name that a new one would get."""
+    """The members, the write quorum, whether the members ever changed, and the name that a new one would get.
+
+    `joining` has the URLs of the nodes whose admission is not decided yet.
+    """
 
     members: list[ListedMember]
     write_quorum: int
     changed: bool
     next_name: str
+    joining: list[str] = []
 
 
 class ChangedMembers(MemberList):
@@ -95,7 +99,19 @@ async def add_response(node: Node, body: NewMember) -> Response:
     """Add a member, and build the response."""
     checked_label(body.label)
     url = checked_url(body.url)
-    return await _admission(node, await node.member_requests.add(url, body.label, body.write_quorum), url, "was added")
+    done = "is a member already" if node.member_requests.was_added_before(url, body.label) else "was added"
+    name = await node.member_requests.add(url, body.label, body.write_quorum)
+    return await _admission(node, name, url, done + _not_applied(node, name, body.label, body.write_quorum))
+
+
+def _not_applied(node: Node, name: str | None, label: str, write_quorum: WriteQuorum | None = None) -> str:
+    """Further sentences on what a request has asked for in vain, because an earlier one has made the change."""
+    text = ""
+    if name is not None and label and node.cluster.label_of(name) != label:
+        text += f". It was not renamed to {label}: only a new machine gets a new name"
+    if write_quorum is not None and acknowledgements(write_quorum, len(node.members) - 1) != node.write_quorum:
+        text += f". The write quorum was not changed: run `retinue config write_quorum={write_quorum}`"
+    return text
 
 
 async def replace_member(request: NodeRequest) -> Response:
@@ -103,7 +119,7 @@ async def replace_member(request: NodeRequest) -> Response:
     node, body = request.node, validate(await read_document(request), NewLocation)
     url = checked_url(body.url)
     name = await node.member_requests.replace(request.tail, url, label=checked_label(body.label))
-    return await _admission(node, name, url, f"runs at {url}")
+    return await _admission(node, name, url, f"runs at {url}{_not_applied(node, name, body.label)}")
 
 
 async def remove_member(request: NodeRequest) -> Response:
@@ -158,7 +174,11 @@ def describe_members(node: Node) -> MemberList:
         for each in cluster.members
     ]
     return MemberList(
-        members=members, write_quorum=cluster.write_quorum, changed=cluster.has_roster, next_name=cluster.next_name
+        members=members,
+        write_quorum=cluster.write_quorum,
+        changed=cluster.has_roster,
+        next_name=cluster.next_name,
+        joining=node.member_requests.joining(),
     )
 
 

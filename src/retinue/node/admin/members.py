@@ -71,10 +71,24 @@ class MemberRequests:
             return self._member_at(url) is not None
 
         if is_done():
-            return self._member_at(url) if await self._wait_until(self._is_roster_final, wait_s) else None
+            if not await self._wait_until(self._is_roster_final, wait_s):
+                return None
+            self._changes.pop(("", location), None)
+            return self._member_at(url)
         if ("", location) not in self._changes:
             self._begin("", location, lambda: self._quorum_with(label, write_quorum), is_done)
         return self._member_at(url) if await self._poll(("", location), wait_s) else None
+
+    def was_added_before(self, url: str, label: str) -> bool:
+        """Whether `url` is that of a member, and not by an addition whose result is yet to be reported."""
+        return self._member_at(url) is not None and ("", _location(url, label)) not in self._changes
+
+    def joining(self) -> list[str]:
+        """The URLs that a change in progress, or an undecided entry, may still make those of members."""
+        configurations = self._driver.replica.membership.known_configurations()
+        locations = [location for each in configurations for location in each.roster.values()]
+        locations += [location for (_, location), task in self._changes.items() if not task.done()]
+        return sorted({each.url for each in locations if self._member_at(each.url) is None})
 
     async def replace(self, member: str, url: str, wait_s: float = 2.0, label: str = "") -> str | None:
         """Give a member the machine at `url`, and perhaps a new label. Returns as `add` does."""
