@@ -39,6 +39,16 @@ def test_a_start_ends_with_advice_if_the_node_is_locked_out_or_slow(machines, mo
     assert f"(pid {process.running(home).pid})" in machines.capsys.readouterr().err
 
 
+@pytest.mark.long
+def test_a_start_waits_beyond_its_timeout_for_a_busy_node(machines, monkeypatch, tmp_path) -> None:
+    machines.create("a", "init")
+    (tmp_path / "sitecustomize.py").write_text("import time\nwhile time.process_time() < 3: pass")
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    monkeypatch.setattr(process, "START_TIMEOUT_S", 2)
+    monkeypatch.setattr(process, "_BUSY_SHARE", 0.01)  # Other tests share the cores.
+    machines.run("a", "restart")
+
+
 def test_a_start_ends_with_advice_if_the_node_is_paused(machines, monkeypatch) -> None:
     machines.create("a", "init")
     node = process.running(home := machines.home("a"))

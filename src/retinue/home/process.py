@@ -22,6 +22,7 @@ from retinue.parsing import join_address
 
 START_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 30.0
+_BUSY_SHARE = 0.2  # of a core. Responding to the probes takes less.
 _POLL_S = 0.03
 _PROBE_TIMEOUT_S = 2.0
 _PID_FILE = "pid"
@@ -123,18 +124,21 @@ def start(home: Home, *, background: bool = False, as_unit: bool = False) -> str
     """Start the node unless it runs, and wait until it listens. Returns a sentence on how it runs.
 
     It keeps its supervisor, unless `background` or `as_unit` chooses one. A new node gets a unit if that is possible.
-    Raises `ClusterError` if the node exits, or does not listen within `START_TIMEOUT_S`; it then keeps running.
+    Raises `ClusterError` if the node exits, or neither listens nor loads for `START_TIMEOUT_S`; it keeps running.
     """
     url = own_url(home)  # An invalid setting is reported here, not in a log.
-    deadline_s = time.monotonic() + START_TIMEOUT_S
+    deadline = _StartDeadline(running(home))
     if (process := running(home)) is not None:
         how = f"It was already running (pid {process.pid})."
     else:
         check_startable(home, background=background, as_unit=as_unit)
         if as_unit or (not background and supervisor(home) != "background" and systemd.is_available()):
             how = systemd.start(home, START_TIMEOUT_S)
-            if time.monotonic() >= deadline_s and not _listens(home, url):
-                raise _not_listening(home)
+            is_late = time.monotonic() >= deadline.at_s
+            while is_late and not _listens(home, url):
+                if deadline.has_passed(running(home)):
+                    raise _not_listening(home)
+                time.sleep(_POLL_S)
             return how
         systemd.uninstall(home)
         command = [*processes.RETINUE, "serve", "--home", str(home.path)]
@@ -148,10 +152,30 @@ def start(home: Home, *, background: bool = False, as_unit: bool = False) -> str
                     f"The node did not start; see {home.log_file}. {last.removeprefix('retinue: ')}".rstrip()
                 )
             how = f"Another command has started it (pid {process.pid})."
-        elif time.monotonic() >= deadline_s:
+        elif deadline.has_passed(process):
             raise _not_listening(home)
         time.sleep(_POLL_S)
     return how
+
+
+class _StartDeadline:
+    """The end of the wait for a node. It is renewed while the node is busy, because much data takes long to load."""
+
+    def __init__(self, process: psutil.Process | None) -> None:
+        self.at_s, self._cpu_s = time.monotonic() + START_TIMEOUT_S, _cpu_s(process)
+
+    def has_passed(self, process: psutil.Process | None) -> bool:
+        if time.monotonic() >= self.at_s and (cpu_s := _cpu_s(process)) > self._cpu_s + _BUSY_SHARE * START_TIMEOUT_S:
+            self.at_s, self._cpu_s = time.monotonic() + START_TIMEOUT_S, cpu_s
+        return time.monotonic() >= self.at_s
+
+
+def _cpu_s(process: psutil.Process | None) -> float:
+    with suppress(psutil.Error):
+        if process is not None:
+            times = process.cpu_times()
+            return times.user + times.system
+    return 0.0
 
 
 def _not_listening(home: Home) -> ClusterError:
