@@ -132,6 +132,7 @@ class Status(Struct, frozen=True, kw_only=True):
     oldest_peer_protocol: Annotated[int | None, _about("The oldest that it accepts; 9 with collections")] = None
     store_format: Annotated[int | None, _about("The format of its data directory; null in memory")] = None
     time_ms: Annotated[int | None, _about("This node's clock, in milliseconds since 1970")] = None
+    uptime_s: Annotated[float | None, _about("Time since this node started")] = None
     disk_free_bytes: Annotated[int | None, _about("Free space on the disk of the data directory")] = None
     certificate_expiry_s: Annotated[int | None, _about("Time until its certificate expires; null without TLS")] = None
 

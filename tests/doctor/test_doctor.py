@@ -142,6 +142,15 @@ def test_the_diagnosis_of_a_changed_report(three, doctor, check, status, setting
     assert "follower2" in message
 
 
+def test_halfway_through_a_change_of_a_setting_the_cure_goes_on_and_ends_with_the_leader(start_cluster):  # noqa: F811
+    cluster = start_cluster(2, write_quorum=1, failover_ms=0)
+    cluster.settings["value_limit_bytes"] = "4096"
+    for name, remaining in ("follower1", ["follower2", "leader"]), ("follower2", ["leader"]):
+        cluster.restart(name)
+        [cure] = next(e.cures for e in diagnose(survey_cluster([cluster.url("leader")], "")) if e.check == "settings")
+        assert [step.machine for step in cure.steps if step.action == "set value_limit_bytes = 4096"] == remaining
+
+
 def test_members_whose_addresses_lead_to_another_member_are_not_taken_for_lost(three, doctor):
     assert doctor(three.url("leader"), "--wait", "20")[0] == 0
     survey = survey_cluster([three.url("leader")], "")
@@ -211,6 +220,7 @@ def test_a_read_token_goes_to_listed_members_only_over_tls(doctor, tmp_path, mon
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("release", ["e345ee1"])
 def test_a_rolling_upgrade_is_not_held_up_by_its_mixed_releases(start_cluster, old_source, doctor, monkeypatch):  # noqa: F811
     with monkeypatch.context() as patched:
         patched.setenv("PYTHONPATH", str(old_source))

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4, generate_latest
 from starlette.responses import Response
 
-from retinue.errors import Forbidden, NotServing, Unauthorized, UnsupportedMediaType
+from retinue.errors import Forbidden, InvalidValue, NotServing, Unauthorized, UnsupportedMediaType
 from retinue.http.live import page_file
 from retinue.http.openapi import describe
 from retinue.http.responses import JsonResponse
@@ -27,6 +27,7 @@ from retinue.http.schemas import (
 from retinue.http.values import without_fraction
 from retinue.node.status import reports as node_status
 from retinue.node.status.reachability import check_links
+from retinue.settings import named
 from retinue.tokens import Role
 
 if TYPE_CHECKING:
@@ -121,10 +122,24 @@ async def change_config(request: NodeRequest) -> Response:
     """Change the write quorum or the simulated network."""
     document = await read_document(request)
     without_fraction(document, "write_quorum", "seed")
+    _refuse_fixed_settings(document, is_in_home=request.node.naming.is_in_home)
     patch = validate(document, ConfigPatch)
     if document.keys() - {"write_quorum"}:
         request.app.guard.check_fault_injection()
     return JsonResponse(await request.node.configure(patch, patch.write_quorum) | {"port": request.app.port})
+
+
+def _refuse_fixed_settings(document: dict[str, object], *, is_in_home: bool) -> None:
+    """Raise `InvalidValue`, which says how to change it, for a setting that a node reads only at its start."""
+    for setting in filter(None, map(named, document)):
+        if setting.name not in ConfigPatch.__struct_fields__:
+            option = f"--{setting.name.replace('_', '-')}"
+            how = (
+                "on each machine in turn, set it in retinue.toml in the home, and run `retinue restart`"
+                if is_in_home
+                else f"start each node again with {option}; for a local cluster, give that option to `retinue restart`"
+            )
+            raise InvalidValue(f"{setting.name} cannot change while a node runs: {how}.")
 
 
 async def promote(request: NodeRequest) -> Response:

@@ -42,7 +42,8 @@ def _on(survey: Survey, names: Iterable[str], action: str) -> list[Cure]:
 
 
 def _then_restart(survey: Survey, names: Iterable[str], action: str) -> list[Cure]:
-    """An action that takes effect at a restart, on one machine at a time."""
+    """An action that takes effect at a restart, on one machine at a time. The leader comes last."""
+    names = sorted(names, key=lambda name: survey.nodes[name].status.node_type == "leader")
     steps = Steps(survey)
     return [Cure([step for name in names for step in (steps.do(name, action), *steps.restart(name), *steps.wait())])]
 
@@ -130,9 +131,21 @@ def _settings(survey: Survey) -> Iterator[Finding]:
         values = {name: each.settings[setting] for name, each in survey.nodes.items() if setting in each.settings}
         texts = {name: json.dumps(value).removesuffix(".0") for name, value in values.items()}
         if differences := _differences(survey, texts):
-            [(usual, _)] = Counter(texts.values()).most_common(1)
-            cures = _then_restart(survey, [name for name in texts if texts[name] != usual], f"set {setting} = {usual}")
-            yield Finding("warning", "settings", None, f"The setting {setting} differs: {differences}.", cures)
+            wanted, why = _intended_value(survey, texts)
+            others = [name for name in texts if texts[name] != wanted]
+            cures = _then_restart(survey, others, f"set {setting} = {wanted}")
+            yield Finding("warning", "settings", None, f"The setting {setting} differs: {differences}. {why}", cures)
+
+
+def _intended_value(survey: Survey, values: Mapping[str, str]) -> tuple[str, str]:
+    """The value that all nodes should probably have, and why. A change takes a restart, so the last start shows it."""
+    uptimes = {name: uptime_s for name in values if (uptime_s := survey.nodes[name].status.uptime_s) is not None}
+    if not uptimes:  # an earlier release
+        [(usual, _)] = Counter(values.values()).most_common(1)
+        return usual, "If you are changing it, go on with that instead of these steps."
+    last = min(uptimes, key=uptimes.__getitem__)
+    why = f"These steps spread the value of {survey.label(last)}, which started last. If that is the wrong one, "
+    return values[last], why + "correct it instead."
 
 
 def _exposure(survey: Survey) -> Iterator[Finding]:

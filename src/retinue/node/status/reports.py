@@ -234,6 +234,7 @@ def _machine(node: Node) -> dict[str, Any]:
         "oldest_peer_protocol": node.driver.peers.protocols.oldest,
         "store_format": node.driver.store.format,
         "time_ms": round(now_s * 1000),
+        "uptime_s": round(time.monotonic() - node.started_s, 3),
         "disk_free_bytes": free,
         "certificate_expiry_s": round(credentials.expiry_s - now_s) if credentials.tls else None,
     }
