@@ -47,6 +47,8 @@ class Header(msgspec.Struct, frozen=True):
     """The member that served it."""
     label: str | UnsetType = UNSET
     """The operator's name for that member."""
+    nodes: int | UnsetType = UNSET
+    """How many members the cluster had."""
 
 
 class KeyRecord(msgspec.Struct, omit_defaults=True, gc=False):
@@ -123,11 +125,21 @@ class Encoder:
         self._keys = 0
 
     def header(
-        self, cluster_id: str, version: int, taken_ms: int, node: str, label: str = "", *, has_collections: bool = False
+        self,
+        cluster_id: str,
+        version: int,
+        taken_ms: int,
+        node: str,
+        label: str = "",
+        *,
+        has_collections: bool = False,
+        nodes: int = 0,
     ) -> bytes:
         """The first line."""
         format_version = COLLECTIONS_VERSION if has_collections else FORMAT_VERSION
-        return self._lines([Header(FORMAT, format_version, cluster_id, version, taken_ms, node, label or UNSET)])
+        return self._lines(
+            [Header(FORMAT, format_version, cluster_id, version, taken_ms, node, label or UNSET, nodes or UNSET)]
+        )
 
     def records(self, rows: Iterable[tuple[str, Row]]) -> bytes:
         """The lines of these rows."""

@@ -7,6 +7,7 @@ import shutil
 import time
 import uuid
 from collections.abc import Iterator, Mapping
+from contextlib import nullcontext
 from pathlib import Path
 
 import msgspec
@@ -55,7 +56,7 @@ def check_no_partial_restore(data_dir: Path) -> None:
 
 def restore_into(
     data_dir: Path,
-    file: Path,
+    file: Path | Reader,
     *,
     nodes: int,
     write_quorum: int,
@@ -70,7 +71,7 @@ def restore_into(
     """
     if not 0 <= write_quorum < nodes:
         raise SettingsError(f"write_quorum={write_quorum} is not allowed with {nodes} nodes: use 0 to {nodes - 1}.")
-    with open_backup(file) as reader:
+    with nullcontext(file) if isinstance(file, Reader) else open_backup(file) as reader:
         directory = DataDirectory(data_dir)
         try:
             if has_data(data_dir):

@@ -7,6 +7,8 @@ import os
 import shlex
 import sys
 from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -124,11 +126,18 @@ def _restore(parsed: argparse.Namespace) -> int:
         key_progress() as stage,
         interruptible(),
         waiting_for(f"{_READING}, or for another command in {cluster.data_dir}"),
+        reading.open_backup(_file(parsed)) as reader,
     ):
-        restored = cluster.restore(_file(parsed), stage("restoring"))
+        if options.followers is None and reader.header.nodes == 1:
+            with suppress(SettingsError):  # The settings need followers.
+                cluster = replace(options, followers=0).cluster()
+        restored = cluster.restore(reader, stage("restoring"))
     if default_home().exists():
         place = shlex.quote(str(cluster.data_dir))
-        output.note(f"This is a local cluster beside this machine's node: `retinue stop --data-dir {place}` ends it.")
+        output.note(
+            f"This is a local cluster beside this machine's node: `retinue stop --data-dir {place}` ends it. Until "
+            "then, give --home to subcommands that are meant for the node."
+        )
     document = _announce(parsed, restored)
     timeout_s = START_TIMEOUT_S + (restored.keys + restored.elements) / START_KEYS_PER_S
     with spinner(f"starting {len(cluster.names)} nodes"), waiting_for("every node to have the data"):

@@ -21,7 +21,7 @@ from retinue.cluster.members import Members
 from retinue.errors import SettingsError
 
 if TYPE_CHECKING:
-    from retinue.backup.reading import OnProgress
+    from retinue.backup.reading import OnProgress, Reader
     from retinue.backup.restoring import Restored
 
 
@@ -64,7 +64,7 @@ class Cluster(FaultInjection, Members):
                 raise
         return list(started)
 
-    def restore(self, file: Path, progress: OnProgress | None = None) -> Restored:
+    def restore(self, file: Path | Reader, progress: OnProgress | None = None) -> Restored:
         """Give this cluster, which must have no data, that of a backup. `start` then starts it.
 
         Raises `SettingsError`, and the errors of `restore_into`.

@@ -42,7 +42,13 @@ async def _chunks(request: NodeRequest, state: BackupState) -> AsyncGenerator[by
     node, connection, encoder = request.node, request.connection, Encoder()
     parts, label = _parts(encoder, state), node.label_of(node.name)
     yield encoder.header(
-        state.cluster_id, state.version, state.taken_ms, node.name, label, has_collections=state.has_collections
+        state.cluster_id,
+        state.version,
+        state.taken_ms,
+        node.name,
+        label,
+        has_collections=state.has_collections,
+        nodes=len(node.members),
     )
     try:
         while not connection.is_closing and (chunk := await node.jobs.run(_next_chunk(parts))):
