@@ -88,7 +88,9 @@ Space(db).rebuild('It')"""
     assert "It keeps its free space" in isolated(tmp_path, script)
 
 
-def test_a_trial_restore_does_not_take_the_place_of_the_home(machines, monkeypatch, capsys) -> None:
+@pytest.fixture
+def plain(machines, monkeypatch, capsys):
+    """Runs a subcommand without --home, on a machine whose default home has a node."""
     monkeypatch.delenv("RETINUE_HOME")
     home = machines.home("retinue")
     monkeypatch.setenv("XDG_STATE_HOME", str(home.path.parent))
@@ -99,19 +101,46 @@ def test_a_trial_restore_does_not_take_the_place_of_the_home(machines, monkeypat
         return "".join(capsys.readouterr())
 
     machines.create("retinue", "init")
+    return plain
+
+
+def test_a_local_cluster_precedes_the_default_home(machines, plain, monkeypatch) -> None:
+    node, real = process.running(machines.home("retinue")), json.loads(plain("backup", "real", "--json"))["cluster_id"]
+    try:
+        plain("start", "--follower-count=0", f"--port={free_ports(1)[0]}")
+        assert "about the local cluster" in plain("put", "k", "v")
+        assert real in plain("backup", "real", "--json")
+        for _ in range(2):
+            assert "1 key at" in plain("backup", "local")
+        assert "Stopped leader" in plain("stop")
+        assert "Started leader" in plain("restart")
+    finally:
+        plain("stop", "--data-dir", ".retinue")
+    assert process.running(machines.home("retinue")) == node
+    assert "about the node" in plain("logs")
+    (machines.folder / "empty").mkdir()
+    for directory, code in (".retinue", 4), ("mistyped", 4), ("empty", 3), (machines.home("retinue").data_dir, 3):
+        monkeypatch.setenv("DATA_DIR", str(directory))
+        plain("get", "k", code=code)
+    monkeypatch.setenv("RETINUE_HOME", str(machines.home("retinue").path))
+    monkeypatch.setenv("DATA_DIR", ".retinue")
+    assert "is stopped" in plain("get", "k", code=4)
+
+
+def test_a_trial_restore_does_not_end_the_backups_of_the_home(machines, plain, monkeypatch) -> None:
+    home = machines.home("retinue")
     real = json.loads(plain("backup", "nightly.jsonl", "--json"))["cluster_id"]
     try:
-        assert "beside" in plain("restore", "nightly.jsonl", "--follower-count=0", f"--port={free_ports(1)[0]}")
+        assert "beside" in plain("restore", "nightly.jsonl", f"--port={free_ports(1)[0]}")
         assert real in plain("backup", "nightly.jsonl", "--json")
-        for words in (["put", "k", "v"], ["stop"], ["restart"]):
-            assert "a local cluster runs too" in plain(*words, code=2)
+        assert real in plain("backup", "dated.jsonl", "--json")
         with monkeypatch.context() as trial:
             trial.setenv("DATA_DIR", ".retinue")
             assert "about the local cluster" in plain("put", "k", "v")
         machines.run("retinue", "get", "k", code=3)
     finally:
         plain("stop", "--data-dir", ".retinue")
-    assert json.loads(plain("nodes", "--json"))["nodes"][0]["role"] == "none"
+    assert [each["role"] for each in json.loads(plain("nodes", "--json"))["nodes"]] == ["none"]
     node = process.running(home)
     assert "in the background" in plain("restart")
     assert process.running(home) not in (None, node)

@@ -8,14 +8,16 @@ import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
+from pathlib import Path
 
 from retinue import tokens
-from retinue.cli import output
+from retinue.cli import output, precedence
 from retinue.client.blocking import Client, call
 from retinue.client.cluster_url import is_cluster_url, parse_cluster_url
 from retinue.client.exchange import parse_address
 from retinue.client.trust import CONNECT_TO
-from retinue.cluster.lookup import DEFAULT_DATA_DIR, DEFAULT_URL, addresses, running_cluster
+from retinue.cluster.lookup import DEFAULT_DATA_DIR, DEFAULT_URL, addresses, named_directory, running_cluster
+from retinue.cluster.state import STATE_FILE
 from retinue.errors import SettingsError, Unreachable
 from retinue.home import process
 from retinue.home.files import ROOT_HOME, Home, default_home, named_home
@@ -60,14 +62,33 @@ def resolve(parsed: argparse.Namespace) -> ChosenCluster:
         return ChosenCluster(url.nodes, url.token or tokens.from_environment(), ",".join(url.hashes) or None)
     cluster = None if text else running_cluster(os.environ)
     home = chosen_home(parsed, has_local_cluster=cluster is not None)
+    directory = None if text or cluster else named_directory(os.environ)
+    if directory is not None and not getattr(parsed, "home", None):
+        home = _home_for(directory, home)
     if home is not None and not text:
         return of_home(home, tokens.from_environment())
-    if not text and cluster is None:
+    if not text and cluster is None and directory is None:
         check_no_hidden_home()
     urls, token = addresses(text, os.environ), tokens.from_environment()
     if home is not None and home.exists() and {*urls} <= {*home.member_urls()}:
         return replace(of_home(home, token), urls=urls)
     return ChosenCluster(urls, token, str(cluster.ca_file) if cluster is not None and cluster.ca_file else None)
+
+
+def _home_for(directory: Path, other: Home | None) -> Home | None:
+    """The home to which a named directory belongs.
+
+    The `other` home stands in only for a directory without a store, such as that of the image. The default home does
+    not stand in for a missing one, whose name may be mistyped.
+    """
+    with suppress(OSError):
+        real = Path(os.path.realpath(directory))
+        for home in (Home(real), Home(real.parent)):
+            if real in (home.path, home.data_dir) and home.exists():
+                return home
+        if any(any(real.glob(name)) for name in (STATE_FILE, "retinue.db", "*/retinue.db")):
+            return None
+    return other if named_home() is not None or os.access(directory, os.R_OK | os.X_OK) else None
 
 
 def _given_url(parsed: argparse.Namespace) -> str:
@@ -118,8 +139,8 @@ def _as_variables(parsed: argparse.Namespace) -> dict[str, str]:
 def chosen_home(parsed: argparse.Namespace, *, has_local_cluster: bool) -> Home | None:
     """The home that `--home` names; else, unless the local cluster is meant, that of `RETINUE_HOME` or the default.
 
-    The local cluster is meant by its directory, which `run.sh` always gives. One that merely exists never takes the
-    place of the default home: while it runs, this raises `SettingsError`.
+    The local cluster is meant by its directory, which `run.sh` always gives. Without that it can precede only the
+    default home.
     """
     if given := getattr(parsed, "home", None):
         return named_home(given)
@@ -133,12 +154,10 @@ def chosen_home(parsed: argparse.Namespace, *, has_local_cluster: bool) -> Home 
         return None
     if has_local_cluster:
         cluster = running_cluster(os.environ)
+        if precedence.local_cluster_precedes(parsed, cluster, home):
+            note_passed_over("it takes precedence")
+            return None
         for_cluster = f"DATA_DIR={shlex.quote(str(cluster.data_dir if cluster else DEFAULT_DATA_DIR))}"
-        if cluster is not None and parsed.subcommand != "backup":  # A trial restore must not end the real backups.
-            raise SettingsError(
-                f"This machine has a node, and a local cluster runs too. Give --home {shlex.quote(str(home.path))} for "
-                f"the node, or set {for_cluster} for the local cluster."
-            )
         output.note(f"This is about the node in {home.path}. For the local cluster, set {for_cluster}.")
     return home
 

@@ -14,9 +14,9 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from retinue import tokens
-from retinue.cli import output
+from retinue.cli import output, precedence
 from retinue.cli.changes import stop_node
-from retinue.cli.destination import chosen_home, note_passed_over
+from retinue.cli.destination import chosen_home, names_local_cluster, note_passed_over
 from retinue.cli.home import start as start_home
 from retinue.cli.home import started as home_started
 from retinue.cli.options import (
@@ -38,7 +38,7 @@ from retinue.cluster.state import STATE_FILE
 from retinue.dashboard import process as dashboard
 from retinue.errors import EXIT_DONE, EXIT_FAILED, ClusterError, RetinueError, SettingsError
 from retinue.home import process, systemd
-from retinue.home.files import Home, named_home
+from retinue.home.files import Home, default_home, named_home
 from retinue.parsing import acknowledgements, cleaned, integer, path, quorum
 from retinue.settings import DEFINITIONS, HTTP_PORT_MAX, PREFIX, RANDOM_DELAYS, collect
 
@@ -312,6 +312,8 @@ def _stop(parsed: argparse.Namespace) -> int:
     with spinner("stopping"):
         page = cluster is not None and parsed.node is None and dashboard.stop(cluster.data_dir)
         stopped = cluster.stop(_chosen(parsed)) if cluster else []
+    if cluster is not None and parsed.node is None:
+        precedence.record_stop(cluster, has_preceded=not names_local_cluster(parsed) and default_home().exists())
     return _show_stopped(parsed, stopped, page=page)
 
 
@@ -323,26 +325,35 @@ def _show_stopped(parsed: argparse.Namespace, stopped: list[str], *, page: bool 
 
 def _nodes(parsed: argparse.Namespace) -> int:
     cluster = _existing(parsed)
-    nodes = [_node_fields(node) for node in cluster.status()] if cluster else []
+    nodes = cluster.status() if cluster else []
     page = dashboard.running(cluster.data_dir) if cluster else None
 
     def show() -> None:
         if nodes:
-            output.show_rows(nodes)
+            output.show_rows([_node_fields(node) for node in nodes])
         else:
             output.print_line("No cluster exists here yet: start one with `retinue start`.")
         if page is not None:
             output.print_line(f"Dashboard (pid {page.pid}): {page.address}")
 
-    return output.result(parsed, {"nodes": nodes, "dashboard": _dashboard_fields(page)}, show)
+    return output.result(parsed, {"nodes": _listed(nodes), "dashboard": _dashboard_fields(page)}, show)
 
 
 def _dashboard_fields(page: dashboard.DashboardRecord | None) -> dict[str, object] | None:
     return None if page is None else {"address": page.address, "pid": page.pid}
 
 
+def _listed(nodes: list[NodeStatus]) -> list[dict[str, object]]:
+    return [_node_fields(node) | role_fields(node) for node in nodes]
+
+
+def role_fields(node: NodeStatus) -> dict[str, object]:
+    """The roles in JSON output. A follower that is stopped or silent keeps its `role`, but no such node is a leader."""
+    is_absent_follower = node.role in ("none", "unknown") and node.name != "leader"
+    return {"role": "follower" if is_absent_follower else node.role, "live_role": node.role}
+
+
 def _node_fields(node: NodeStatus) -> dict[str, object]:
-    """The fields of a node in JSON output."""
     return {name: getattr(node, name) for name in ("name", "role", "url", "pid", "data_dir", "healthy")}
 
 
@@ -440,7 +451,7 @@ def show_started(
     document = {
         **(fields or {}),
         "started": started,
-        "nodes": [_node_fields(node) for node in nodes],
+        "nodes": _listed(nodes),
         "dashboard": _dashboard_fields(page),
     }
     output.result(parsed, document, show)

@@ -26,6 +26,13 @@ ones of an [experiment](lab-experiments.md). `retinue --completion bash` prints 
 `--url` names the nodes to contact, separated by commas. The default is `RETINUE_URL`, else the running local cluster,
 else the node in this machine's [home](operate.md#the-home). For `check`, `lab`, `bench` and `dashboard`, see their
 help.
+
+With `DATA_DIR`, the default is only what runs in that directory: a local cluster, a `retinue serve` without TLS, or a
+home's node. If nothing does, the subcommand fails. Only for a directory without a store does `RETINUE_HOME` apply, or
+the default home if that directory exists.
+
+In the JSON of `nodes`, `start` and `up`, `live_role` is `none` for a stopped node and `unknown` for a silent one. So is
+`role` for the node named `leader`; for the others it is then `follower`.
 """
 
 

@@ -5,16 +5,25 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 
+import psutil
+
+from retinue import tokens
+from retinue.client.blocking import call
 from retinue.cluster.local import Cluster
-from retinue.parsing import cleaned, path, unquoted
+from retinue.cluster.state import STATE_FILE
+from retinue.errors import RetinueError, SettingsError, Unreachable
+from retinue.parsing import cleaned, join_address, path, unquoted
 from retinue.platforms import IS_WINDOWS
-from retinue.settings import PREFIX
+from retinue.settings import PEER_PORT_OFFSET, PREFIX
 
 DEFAULT_URL = "http://127.0.0.1:8000"
 DEFAULT_DATA_DIR = Path(".retinue")
 _CHECKOUT = Path(__file__).parents[3]
+_PROBE_TIMEOUT_S = 2.0
+_LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - compared, not bound
 
 
 def data_dir_from(environ: Mapping[str, str]) -> str | Path:
@@ -23,22 +32,87 @@ def data_dir_from(environ: Mapping[str, str]) -> str | Path:
     return next(filter(cleaned, given), DEFAULT_DATA_DIR)
 
 
+def named_directory(environ: Mapping[str, str]) -> Path | None:
+    """The directory that the user has named. That of the checkout, which `run.sh` gives by itself, does not count."""
+    given = data_dir_from(environ)
+    if IS_WINDOWS or given is DEFAULT_DATA_DIR or given == str(_CHECKOUT / DEFAULT_DATA_DIR):
+        return None
+    try:
+        return path(given)
+    except ValueError as error:
+        raise SettingsError(f"DATA_DIR={given} is not allowed: {error}.") from None
+
+
 def addresses(given: str | None, environ: Mapping[str, str]) -> tuple[str, ...]:
     """The node addresses that a subcommand uses. Its token is sent to no other address.
 
-    They come from `given` (comma-separated), else from `RETINUE_URL`, else from the running local cluster: in the
-    directory that the environment names, or in this program's checkout.
+    They come from `given` (comma-separated), else from `RETINUE_URL`, else from the running local cluster. If the
+    environment names a directory, only what runs there will do: otherwise this raises `Unreachable`.
     """
     named = given or environ.get(f"{PREFIX}URL") or ""
     urls = tuple(_as_url(url) for text in re.split(r"[,;\s]+", unquoted(named)) if (url := unquoted(text)))
-    if urls or (cluster := running_cluster(environ)) is None:
-        return urls or (DEFAULT_URL,)
+    if urls:
+        return urls
+    if (cluster := running_cluster(environ)) is None:
+        directory = named_directory(environ)
+        return (DEFAULT_URL if directory is None else _node_in(directory),)
     return tuple(cluster.url(name) for name in sorted(cluster.names, key=lambda name: not cluster.running(name)))
 
 
 def running_cluster(environ: Mapping[str, str]) -> Cluster | None:
     """The local cluster that subcommands use if they are given no address."""
-    return _running(data_dir_from(environ)) or _running(_CHECKOUT / DEFAULT_DATA_DIR)
+    found = _running(data_dir_from(environ))
+    return found if found or named_directory(environ) else _running(_CHECKOUT / DEFAULT_DATA_DIR)
+
+
+def _node_in(directory: Path) -> str:
+    """The address of the `retinue serve` that runs in a directory. Raises `Unreachable`."""
+    from retinue.storage.directory import lock_holder  # not at the top: Windows has no store
+
+    # By default, a node has a subdirectory with its name.
+    process = lock_holder(directory) or lock_holder(directory / "leader")
+    if process is not None and (url := _http_address(process)):
+        return url
+    if process is not None:
+        problem = f"The node in DATA_DIR={directory} does not respond to plain HTTP: wait until it has started"
+    elif _is_own(directory / STATE_FILE):
+        problem = f"The cluster in DATA_DIR={directory} is stopped: start it"
+    elif _is_at_default_address(directory):
+        return DEFAULT_URL
+    else:
+        problem = f"No running node was found in DATA_DIR={directory}: start one, correct or unset DATA_DIR"
+    raise Unreachable(f"{problem}, or give --url.", data_dir=str(directory))
+
+
+def _http_address(process: psutil.Process) -> str:
+    """The address at which a node's process serves plain HTTP; empty if there is none."""
+    try:
+        hosts = {each.laddr[1]: each.laddr[0] for each in process.net_connections() if each.status == "LISTEN"}
+    except psutil.Error:
+        return ""
+    # The likely port comes first, because the other two log a request that is not in their protocol.
+    for port in sorted(hosts, key=lambda port: (port + PEER_PORT_OFFSET not in hosts, -port)):
+        url = f"http://{join_address(_LOOPBACK.get(hosts[port], hosts[port]), port)}"
+        with suppress(RetinueError):
+            return url if call(url, "GET", "/livez", timeout_s=_PROBE_TIMEOUT_S).status == 200 else ""
+    return ""
+
+
+def _is_at_default_address(directory: Path) -> bool:
+    """Whether the node there reports this directory. No lock shows one that runs in memory, or as another user."""
+    with suppress(RetinueError):
+        config = call(DEFAULT_URL, "GET", "/config", token=tokens.from_environment(), timeout_s=_PROBE_TIMEOUT_S)
+        reported, node = (str(config.json_object.get(name)) for name in ("data_dir", "node"))
+        places = map(os.path.realpath, (directory, directory / node))
+        return Path(reported).is_absolute() and os.path.realpath(reported) in places
+    return False
+
+
+def _is_own(file: Path) -> bool:
+    try:
+        return file.stat().st_uid == os.getuid()
+    except OSError:
+        return False
 
 
 def _as_url(text: str) -> str:
@@ -55,8 +129,7 @@ def _running(directory: str | Path) -> Cluster | None:
         return None
     try:
         data_dir = path(directory)
-        owned = data_dir.stat().st_uid == os.getuid()
-    except (OSError, ValueError):
+    except ValueError:
         return None
-    cluster = Cluster.load(data_dir) if owned else None
+    cluster = Cluster.load(data_dir) if _is_own(data_dir) else None
     return cluster if cluster is not None and any(map(cluster.running, cluster.names)) else None

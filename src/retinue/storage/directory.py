@@ -169,6 +169,16 @@ def is_abandoned(path: Path) -> bool:
         return False
 
 
+def lock_holder(path: Path) -> psutil.Process | None:
+    """The process that uses a data directory, if there is one whose open files this user may see."""
+    with suppress(OSError, ValueError, OverflowError, msgspec.MsgspecError, psutil.Error):
+        lock = (path / LOCK_NAME).resolve()
+        process = psutil.Process(msgspec.json.decode(lock.read_bytes(), type=_LockInfo).pid)
+        if any(file.path == str(lock) for file in process.open_files()):
+            return process
+    return None
+
+
 class DataDirectory:
     """A data directory, locked exclusively until `release`. Raises `StorageError`."""
 

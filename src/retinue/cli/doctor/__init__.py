@@ -10,13 +10,13 @@ import time
 import msgspec
 
 from retinue import parsing
-from retinue.cli import destination, output
-from retinue.cli.doctor.cures import Finding
+from retinue.cli import destination, output, precedence
+from retinue.cli.doctor.cures import HERE, Cure, Finding, Step
 from retinue.cli.doctor.diagnosis import diagnose, summary
 from retinue.cli.doctor.gathering import Survey, survey_cluster, survey_home
 from retinue.cli.options import Subparsers, add_home_option, add_subcommand
 from retinue.cluster.lookup import DEFAULT_URL, running_cluster
-from retinue.errors import EXIT_DONE, EXIT_VIOLATION
+from retinue.errors import EXIT_DONE, EXIT_VIOLATION, Unreachable
 
 DEFAULT_WAIT_S = 300.0
 MAX_WAIT_S = 86_400
@@ -53,18 +53,24 @@ def _seconds(text: str) -> object:
 
 def _doctor(parsed: argparse.Namespace) -> int:
     deadline_s, shown = time.monotonic() + (parsed.wait or 0), None
-    to = destination.resolve(parsed)
+    to = None
     while True:
-        survey = _survey(parsed, to)
-        findings = diagnose(survey)
+        try:
+            if to is None or (not parsed.url and to.urls == (DEFAULT_URL,)):  # A local cluster may have started since.
+                to = destination.resolve(parsed)
+            survey = _survey(parsed, to)
+            findings = diagnose(survey)
+        except Unreachable as error:
+            if "data_dir" not in error.fields:
+                raise
+            start = Cure([Step(HERE, action=f"start the node or the cluster in {error.fields['data_dir']}")])
+            survey, findings = Survey(None, [], {}, {}), [Finding("wrong", "address", None, error.detail, [start])]
         wrong = [finding for finding in findings if finding.level == "wrong"]
         if not wrong or time.monotonic() >= deadline_s:
             break
         if shown != (shown := (wrong[0].check, wrong[0].member)):
             output.note(f"waiting: {wrong[0].problem}")
         time.sleep(POLL_S)
-        if not parsed.url and to.urls == (DEFAULT_URL,):  # A local cluster may have started meanwhile.
-            to = destination.resolve(parsed)
     passed = not (findings if parsed.wait is None else wrong)
     output.result(parsed, _document(survey, findings, passed), lambda: _show(survey, findings))
     return EXIT_DONE if passed else EXIT_VIOLATION
@@ -76,7 +82,8 @@ def _survey(parsed: argparse.Namespace, to: destination.ChosenCluster) -> Survey
     if cluster is not None and {*to.urls} <= {*map(cluster.url, cluster.names)}:
         return msgspec.structs.replace(survey_cluster(to.urls, to.token, to.ca), local_dir=str(cluster.data_dir))
     if to.home is not None and not parsed.url:
-        option = f" --home {shlex.quote(str(to.home.path))}" if parsed.home else ""
+        needs_option = parsed.home or destination.names_local_cluster(parsed) or precedence.precedes_while_stopped()
+        option = f" --home {shlex.quote(str(to.home.path))}" if needs_option else ""
         return survey_home(to.home, token=to.token, home_option=option)
     return survey_cluster(to.urls, to.token, to.ca)
 
