@@ -1,10 +1,11 @@
-"""An application of a job queue: a producer and a supervised worker, with the code and commands of docs/queues.md."""
+"""An application of a job queue: a producer and a supervised worker, with the recipes in examples/queues."""
 
 from __future__ import annotations
 
 import os
 import re
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
@@ -21,40 +22,47 @@ from retinue.cluster import processes
 from retinue.errors import ClusterError
 
 PAGE = Path(__file__).resolve().parents[1] / "docs" / "queues.md"
+RECIPES = PAGE.parents[1] / "examples" / "queues"
 SUPERVISOR_POLL_S = 0.2
 STOP_TIMEOUT_S = 60.0
 
 
-def _write_code(folder: Path, sentinels: Sequence[tuple[str, int]]) -> None:
-    """Save the page's files, which name themselves in their first line, with these nodes in place of the example's."""
-    for name, code in re.findall(r"```python\n# (\w+\.py)\n(.*?)```", PAGE.read_text(), re.DOTALL):
-        (folder / name).write_text(re.sub(r"(?m)^NODES = .*", f"NODES = {list(sentinels)}", code))
-    (folder / "myapp.py").write_text(Path(jobs_program.__file__).read_text())
-
-
-def _worker_command(library: str) -> list[str]:
-    """The page's command, with the program of this Python environment."""
+def _worker_command(library: str, packages: Path | None) -> list[str]:
+    """The page's command, with the program in `packages` or else of this Python environment."""
     (line,) = re.findall(rf"```sh\n(.* {library}_app .*)\n```", PAGE.read_text())
     words = shlex.split(line)
     at = words.index(library)
-    return ["/usr/bin/env", *words[:at], sys.executable, str(Path(sys.executable).with_name(library)), *words[at + 1 :]]
+    programs = packages / "bin" if packages else Path(sys.executable).parent
+    return ["/usr/bin/env", *words[:at], sys.executable, str(programs / library), *words[at + 1 :]]
 
 
 class App:
-    """The application in a new `folder`. Its processes end with the `with` block, or with this program."""
+    """The application in a new `folder`. Its processes end with the `with` block, or with this program.
 
-    def __init__(self, library: str, sentinels: Sequence[tuple[str, int]], folder: Path) -> None:
+    `store` is a `RETINUE_URL`, or the Sentinels of any server. `packages` has other versions of the libraries.
+    """
+
+    def __init__(
+        self, library: str, store: str | Sequence[tuple[str, int]], folder: Path, packages: Path | None = None
+    ) -> None:
         self.library = library
         self.folder = folder
         self.worker_exits = 0
         """How often the supervisor had to restart the worker."""
-        self._environment = {**os.environ, "PYTHONPATH": str(folder), "C_FORCE_ROOT": "1"}
+        self._command = _worker_command(library, packages)
+        import_path = f"{folder}{os.pathsep}{packages}" if packages else str(folder)
+        self.environment = {**os.environ, "PYTHONPATH": import_path, "C_FORCE_ROOT": "1"}
         self._worker: psutil.Process | None = None
         self._lock = threading.RLock()
         self._ended = threading.Event()
-        folder.mkdir(parents=True)
+        shutil.copytree(RECIPES, folder)
+        shutil.copy(jobs_program.__file__, folder / "myapp.py")
         (folder / jobs_program.RUNS).touch()
-        _write_code(folder, sentinels)
+        if isinstance(store, str):
+            self.environment["RETINUE_URL"] = store
+        else:
+            code = folder / "store.py"
+            code.write_text(code.read_text().replace("retinue.redis_access()", f"{list(store)}, {{}}"))
 
     def __enter__(self) -> Self:
         self._keeper = processes.Keeper(None)
@@ -64,7 +72,7 @@ class App:
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=log,
-                env=self._environment,
+                env=self.environment,
                 text=True,
                 start_new_session=True,
             )
@@ -114,7 +122,7 @@ class App:
     def start_worker(self) -> None:
         """Start the worker. It is restarted whenever it exits by itself."""
         with self._lock:
-            self._worker = processes.spawn(_worker_command(self.library), self._environment, self.folder / "worker.log")
+            self._worker = processes.spawn(self._command, self.environment, self.folder / "worker.log")
             self._keeper.keep(self._worker)
 
     def stop_worker(self) -> None:

@@ -1,4 +1,4 @@
-"""The application behind the code of docs/queues.md, which imports it as `myapp`: one job, and a producer.
+"""The application behind the recipes in examples/queues, which import it as `myapp`: one job, and a producer.
 
 The job's argument is its name, whose beginning says what it does. Each run is logged beside this file.
 """

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from retinue.client.blocking import Client
     from retinue.client.locks import AsyncLock, Lock
     from retinue.client.results import KeyValue, Listing, WriteReceipt
+    from retinue.client.sentinels import redis_access
     from retinue.client.watching import KeyChange
     from retinue.embedded.cluster import LocalCluster
     from retinue.embedded.node import LocalNode
@@ -35,6 +36,7 @@ __all__ = [
     "Lock",
     "WriteReceipt",
     "__version__",
+    "redis_access",
 ]
 __version__ = "0.8.0"
 
@@ -49,6 +51,7 @@ _MODULES = {
     "LocalNode": "embedded.node",
     "Lock": "client.locks",
     "WriteReceipt": "client.results",
+    "redis_access": "client.sentinels",
 }
 
 sys.meta_path.insert(0, OldPathFinder())
@@ -57,7 +60,7 @@ sys.meta_path.insert(0, OldPathFinder())
 if not TYPE_CHECKING:  # A type checker that saw this function would accept any name.
 
     def __getattr__(name: str) -> object:
-        """Import a class on first use, so that importing the core brings in no sockets."""
+        """Import a name on first use, so that importing the core brings in no sockets."""
         if name == "errors":
             return importlib.import_module("retinue.errors")
         if name not in _MODULES:

@@ -5,9 +5,11 @@ import socket
 import ssl
 
 from retinue.client.blocking import call
+from retinue.client.cluster_url import ClusterUrl
 from retinue.cluster.ports import free_ports
 from retinue.settings import Settings
 from retinue.tls.certificates import Authority
+from retinue.tls.identity import ca_hash
 from tests.serving import WAIT_S, wait_until
 
 SECRET, OTHER_SECRET = b"s" * 40, b"o" * 40
@@ -46,3 +48,9 @@ def is_closed(connection):
         except ConnectionResetError:
             return True
     return False
+
+
+def application_url(cluster):
+    """The URL of a `LocalCluster` with a new token that may write, as `retinue token create` prints it."""
+    created = cluster.client().request("POST", "/tokens", {"role": "write", "name": "app"}, at_leader=True)
+    return ClusterUrl(tuple(cluster.urls), created["token"], (ca_hash(cluster.ca_file.read_text()),))

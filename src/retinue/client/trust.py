@@ -68,6 +68,11 @@ class Trust:
         """Whether `context` would send a request."""
         return bool(self._hashes) and self._pinned is None
 
+    @property
+    def certificates(self) -> str:
+        """The PEM text of the CAs, once `context` has loaded them; empty for those of the system."""
+        return "".join(self._fetched.values()) if self._hashes else self._source
+
     def server_name(self, address: Address) -> str:
         """The name that the certificate of this server must have."""
         return NODE_NAME if self.is_cluster_ca else address.host

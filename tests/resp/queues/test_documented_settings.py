@@ -1,4 +1,4 @@
-"""Celery, RQ and dramatiq on node processes, with the code and the commands of docs/queues.md."""
+"""Celery, RQ and dramatiq on node processes with TLS and tokens, by the recipes and commands of docs/queues.md."""
 
 import itertools
 import secrets
@@ -13,17 +13,40 @@ import redis
 
 from bench.jobs_apps import App
 from retinue.errors import ClusterError
+from tests.tls.encrypted import application_url
 from tests.waiting import wait_until
 
 RECOVERY_TIMEOUT_S = 300
+OLDER_VERSIONS = {
+    "redis5": "redis==5.2.1 celery==5.5.3 kombu==5.5.4 rq==2.4.1 dramatiq==1.17.1",
+    "redis6": "redis==6.4.0 celery==5.4.0 kombu==5.4.2 rq==2.6.1 dramatiq==1.18.0",
+    "redis7": "redis==7.4.1 celery==5.6.2 kombu==5.6.2 rq==2.6.1 dramatiq==2.0.0",
+}
+
+pytestmark = pytest.mark.retinue(tls=True, require_token=True)
+each_redis_py = pytest.mark.parametrize(
+    "packages", ["redis8", *(pytest.param(name, marks=pytest.mark.long) for name in OLDER_VERSIONS)], indirect=True
+)
+
+
+@pytest.fixture(scope="module")
+def packages(request, tmp_path_factory):
+    """A folder with older versions of the libraries; `None` for those that are installed."""
+    if (versions := OLDER_VERSIONS.get(getattr(request, "param", None))) is None:
+        return None
+    folder = tmp_path_factory.mktemp("packages")
+    subprocess.run([sys.executable, "-m", "pip", "install", "-q", "--target", folder, *versions.split()], check=True)
+    return folder
 
 
 @pytest.fixture(params=["celery", "rq", "dramatiq"])
-def app(request, retinue_cluster, tmp_path):
-    with App(request.param, retinue_cluster.sentinels, tmp_path / "app") as running:
+def app(request, retinue_cluster, tmp_path, packages):
+    url = application_url(retinue_cluster)
+    with App(request.param, url.with_token(), tmp_path / "app", packages) as running:
         running.start_worker()
         yield running
         print(running.log("worker"))
+        assert url.token not in running.log("worker")
 
 
 def transfer(cluster):
@@ -75,6 +98,7 @@ def wait_for_progress(app):
     wait_until(lambda: len(app.runs()) >= wanted, "ten more jobs", 120, poll_s=0.05)
 
 
+@each_redis_py
 def test_results_retries_and_delays_and_then_a_transfer_a_worker_restart_and_a_leader_kill(app, retinue_cluster):
     """One test, because starting the processes takes most of the time."""
     sent_s = time.time()
@@ -119,6 +143,7 @@ def test_a_planned_stop_repeats_nothing(app, retinue_cluster):
 
 @pytest.mark.long
 @pytest.mark.timeout(300)
+@each_redis_py
 def test_planned_transfers_and_stops_under_load_repeat_no_job(app, retinue_cluster):
     with steady_load(app) as acknowledged:
         for _ in range(3):
@@ -130,6 +155,7 @@ def test_planned_transfers_and_stops_under_load_repeat_no_job(app, retinue_clust
     assert app.call("last") == "LAST"
     assert repeated(app) == {}
     assert acknowledged == [f"job{number}" for number in range(len(acknowledged))], "no enqueue failed"
+    assert app.worker_exits == 0
 
 
 @pytest.mark.long
@@ -166,7 +192,7 @@ for _ in range(40):
 @pytest.mark.long
 @pytest.mark.parametrize("app", ["celery"], indirect=True)
 def test_celery_gets_a_result_past_a_silent_leader_by_asking_again(app, retinue_cluster):
-    with subprocess.Popen([sys.executable, "-c", ASK_AGAIN], cwd=app.folder, stdout=subprocess.PIPE) as caller:
+    with subprocess.Popen([sys.executable, "-c", ASK_AGAIN], env=app.environment, stdout=subprocess.PIPE) as caller:
         wait_for_runs(app, ["held"])
         retinue_cluster.leader.pause()
         retinue_cluster.wait_for_leader()

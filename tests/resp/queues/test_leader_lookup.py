@@ -1,4 +1,4 @@
-"""`store.py` of docs/queues.md keeps all nodes when lookups overlap. Plain redis-py ends up with one, and hangs."""
+"""examples/queues/store.py keeps all nodes when lookups overlap. Plain redis-py ends up with one, and hangs."""
 
 import asyncio
 import re
@@ -52,7 +52,8 @@ def test_overlapping_lookups_past_a_silent_node_forget_no_node(retinue_cluster, 
     code = App("dramatiq", listed, tmp_path / "app").folder / "store.py"
     if client is redis.asyncio:
         code.write_text(for_asyncio(code.read_text()))
-    monkeypatch.setattr(client.Sentinel, "discover_master", client.Sentinel.discover_master)  # to undo the page's patch
+    monkeypatch.setattr(client.Sentinel, "discover_master", client.Sentinel.discover_master)  # to undo the patch
+    monkeypatch.setenv("RETINUE_URL", retinue_cluster.url)  # or the recipe would leave its default there
     sentinel = runpy.run_path(code)["leader"].connection_pool.sentinel_manager
 
     silent.pause()
