@@ -78,6 +78,7 @@ class Reason(enum.Enum):
     NOT_FOUND = "not_found"
     REQUEST_ID_REUSED = "request_id_reused"
     EXPIRED = "expired"
+    UNCONFIRMED = "unconfirmed"
     BUSY = "busy"
     TIMEOUT = "timeout"
     LEADERSHIP_LOST = "leadership_lost"

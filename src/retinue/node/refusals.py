@@ -162,6 +162,10 @@ def _other_refusal(reason: Reason, fields: dict[str, object]) -> RetinueError:
             "nothing was written, try again.",
             **fields,
         )
+    if reason is Reason.UNCONFIRMED:
+        return NoQuorum(
+            "Too few followers confirmed in time that this node still leads: nothing was written, try again.", **fields
+        )
     if reason is Reason.INTERNAL_ERROR:
         return RetinueError("Internal error; see the node's log. Nothing was written.", **fields)
     if reason is Reason.BUSY:

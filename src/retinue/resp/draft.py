@@ -77,6 +77,7 @@ class Draft(View):
         self.client = client
         self.used: dict[str, None] = {}
         """The keys that were read or changed."""
+        self.has_listed_keys = False
         self.budget = ScriptBudget(client.node.settings.failover_ms)
         """That of all its scripts."""
         self.outbox = Outbox()
@@ -156,6 +157,7 @@ class Draft(View):
         return super()._row(key) if self._state is None else self._state.stored(key)
 
     def _untrusted(self) -> list[str]:
+        self.has_listed_keys = True
         batch = self._state.batch.contents if self._state else ()
         return list({*super()._untrusted(), *self._changed, *batch} - {POP_RECEIPTS_KEY})
 
@@ -211,7 +213,7 @@ class Draft(View):
 class AtomicCommand(Slot):
     """Atomic work as the executor runs it."""
 
-    __slots__ = ("_commit_reply", "_has_writes", "_messages", "_work", "keys")
+    __slots__ = ("_commit_reply", "_has_writes", "_messages", "_work", "keys", "needs_confirmation")
     reads = True
 
     def __init__(self, connection: RespConnection, atomic: Atomic) -> None:
@@ -220,13 +222,14 @@ class AtomicCommand(Slot):
         self._work = atomic.work
         self._commit_reply = b""
         self._messages: list[Message] = []
-        self._has_writes = False
+        self._has_writes = self.needs_confirmation = False
 
     def run(self, state: State) -> Writes:
         """Do the work, and add the keys that it turned out to use."""
         connection, draft = self.connection, Draft(self.connection, state)
         reply, writes = draft.run(self._work)
         self.keys = list(dict.fromkeys(self.keys) | draft.used)
+        self.needs_confirmation = bool(self.keys) or draft.has_listed_keys  # `PUBLISH` depends on no key.
         outbox = draft.outbox
         state.work = int((draft.budget.cpu_s + outbox.comparisons * COMPARISON_S) / KEY_S)
         state.work += int(draft.visits / 2) + draft.changed_elements

@@ -43,7 +43,7 @@ class Slot:
         """Finish a write: with `reply` if it has committed, else with its error. `count` commands share this slot."""
         if result.outcome is not _COMMITTED:
             self.connection.has_failed_write = True
-            if result.reason in (Reason.TIMEOUT, Reason.EXPIRED):
+            if result.reason in (Reason.TIMEOUT, Reason.EXPIRED, Reason.UNCONFIRMED):
                 self.connection.scheduler.note_timeout()
             self.fill(refusal(self.connection.node, result) * count)
         elif self.connection.lone_slot is self:

@@ -96,7 +96,7 @@ class PutCommand(Slot):
     """A blind write: stores values regardless of the current ones."""
 
     __slots__ = ("_writes", "keys")
-    reads = False
+    reads = needs_confirmation = False
 
     def __init__(self, connection: RespConnection, changes: Changes) -> None:
         self.connection = connection
@@ -115,7 +115,7 @@ class StepsCommand(Slot):
     """Reads each of its keys once, and may write it."""
 
     __slots__ = ("_needs_string", "_step", "commit_reply", "keys")
-    reads = True
+    reads = needs_confirmation = True
 
     def __init__(self, connection: RespConnection, keys: list[str], step: KeyStep, needs_string: bool = False) -> None:
         self.connection = connection

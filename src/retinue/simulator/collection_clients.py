@@ -61,6 +61,8 @@ def _perform(action: Action, row: Row | None) -> tuple[Writes, Popped | None]:
 class _Command:
     """A command that does not block."""
 
+    needs_confirmation = True
+
     def __init__(self, ledger: CollectionLedger, action: Action, then: Callable[[], None]) -> None:
         self.ledger, self.action, self.then = ledger, action, then
         self.keys, self.reads = [action.key], action.reads

@@ -77,6 +77,12 @@ class _RepliesBeforeEntry(Executor):
         return state.has_written
 
 
+@mutant("a write that changes nothing waits for a confirmation of the leadership", draw_pipelined)
+class _RepliesUnconfirmed(Executor):
+    def may_be_replaced(self, leadership: Leadership) -> bool:
+        return False
+
+
 @mutant("with simulated delays independent commands do not share an entry", draw_pipelined)
 class _DelaysAreShared(Executor):
     @property

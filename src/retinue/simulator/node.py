@@ -446,6 +446,9 @@ class _Host:
     def schedule(self) -> None:
         self._node.schedule()
 
+    def post(self, event: Event) -> None:
+        self._node.deliver(event)
+
     def call_later(self, delay_s: float, callback: Callable[[], None]) -> _Timer:
         return _Timer(self._node, delay_s * 1000, callback)
 

@@ -1,7 +1,7 @@
 """Clients that use the executor as Redis connections do: pipelines, transactions, `WATCH` and TTLs on a few keys.
 
 An operation is timed at the node, from its arrival to its result, which is stricter than at the client. A deposed
-leader may return stale state, as the guarantees allow; what it reads without writing is left out of the history.
+leader may return stale state, as the guarantees allow; its committed reads are left out of the history.
 """
 
 from __future__ import annotations
@@ -35,6 +35,8 @@ def _text(row: Row | None) -> str | None:
 
 class _Operation:
     """A command that reads the keys `read`, and writes `wanted` if `allows` accepts the values found."""
+
+    needs_confirmation = True
 
     def __init__(
         self, client: PipelineClient, read: Sequence[str], wanted: Values, allows: Callable[[Values], bool]
@@ -313,15 +315,12 @@ class PipelineClient:
 
     def finished(self, operation: _Operation) -> None:
         """Record an operation's result."""
-        result, replica = operation.result, operation.replica
+        result = operation.result
         assert result is not None
-        assert replica is not None
         if result.reason is Reason.NOT_FOUND:
             operation.result = result = Result(Outcome.COMMITTED, Reason.OK)
         if result.outcome is Outcome.COMMITTED and result.epoch:
             self.ledger.committed(operation, result)
-        elif result.outcome is Outcome.COMMITTED and not self.ledger.is_current(replica):
-            operation.found = {}
         if operation in self._unfinished:
             self._unfinished.remove(operation)
             if not self._unfinished:

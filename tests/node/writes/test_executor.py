@@ -26,6 +26,8 @@ TIMEOUT_MS = 1000
 class Command:
     """Reads `read`, then writes what `make` makes of their values."""
 
+    needs_confirmation = True
+
     def __init__(self, read=(), written=(), make=lambda *values: "v"):
         self.read, self.written, self.make = read, written, make
         self.keys, self.reads = [*read, *written], bool(read)
@@ -56,6 +58,8 @@ class Harness:
 
     def __init__(self, cluster, name=L):
         self.cluster, self.name, self.timers = cluster, name, []
+        self.inbox = []
+        self.post = self.inbox.append
         self.requests = Requests(call_id_step=-1)
         self.executor = Executor(self, cluster[name], self.requests, TIMEOUT_MS)
 
@@ -112,6 +116,8 @@ class Harness:
             timer.fire()
         writes, replies = self.executor.take()
         self.cluster.step(self.name, Proposed(writes))
+        while self.inbox:
+            self.cluster.step(self.name, self.inbox.pop(0))
         self.cluster.run()
         for reply in replies:
             self.requests.complete(reply.call_id, reply.result)

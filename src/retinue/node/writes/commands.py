@@ -35,6 +35,10 @@ class Command(Protocol):
     def reads(self) -> bool:
         """Whether it depends on the current values of these keys."""
 
+    @property
+    def needs_confirmation(self) -> bool:
+        """After a `run` without writes: whether its reply would mislead a client if the leader has been replaced."""
+
     def run(self, state: State) -> Writes:
         """Return the writes, and keep the reply for `finish`. May be called again; only the last call counts."""
 
@@ -58,7 +62,7 @@ class FailedCommand:
     """Replaces a command that raised or was refused: it writes nothing, whatever the outcome of the batch."""
 
     keys: Sequence[str] = ()
-    reads = False
+    reads = needs_confirmation = False
 
     def __init__(self, command: Command, reason: Reason = Reason.INTERNAL_ERROR) -> None:
         self._command = command

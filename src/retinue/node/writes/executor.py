@@ -18,6 +18,7 @@ The rules, each with a mutant in `simulator/executor_mutants.py` or `collection_
 8. A value that a command read as present does not expire before that command's entry is trusted (`ttl.py`).
 9. No entry overtakes an earlier one that it would split for a reader (`core/commit_order.py`).
 10. No patch gets a version before the collections flag is trusted. The first command with one requests it, and waits.
+11. A write that has no entry, because it changes nothing, waits for a confirmed leadership (`confirmations.py`).
 
 A flush counts as a write of every key. A command that `max_data_bytes` has no room for is refused alone
 (`data_limit.py`). Blocking commands wait elsewhere (`waiters.py`).
@@ -43,6 +44,7 @@ from retinue.node.requests import CoreResult, Requests
 from retinue.node.ttl import is_pinned
 from retinue.node.writes.batch import PIPELINE_BYTES, Batch, Finish, PatchContent, State, content_bytes
 from retinue.node.writes.commands import Command, FailedCommand, Flush, Lane, SoloWrite, Update, Writes
+from retinue.node.writes.confirmations import Confirmations
 from retinue.node.writes.data_limit import DataLimit
 from retinue.node.writes.host import Host
 from retinue.node.writes.linger import Linger
@@ -83,6 +85,7 @@ class Executor:
         self.pop_receipts = self.pop_receipts_class(self)
         self.waiters = self.waiters_class(self)
         self._requests = requests
+        self._confirmations = Confirmations(host, replica, requests)
         self._max_pending = replica.limits.max_pending_writes
         self._linger = Linger(host.call_later, self._wake)
         self._open: Batch | None = None
@@ -402,7 +405,12 @@ class Executor:
         elif self.needs_entry(state):
             self._join(batch, state, lane, ran)
         else:
-            self._reply(lane, ran, Result(Outcome.COMMITTED, Reason.OK, state.version))
+            confirm = any(each.needs_confirmation for each in ran) and self.may_be_replaced(leadership)
+            self._reply(lane, ran, Result(Outcome.COMMITTED, Reason.OK, state.version), confirm=confirm)
+
+    def may_be_replaced(self, leadership: Leadership) -> bool:
+        """Rule 11. If a write needs no follower, a take-over needs every node, and thus this one."""
+        return leadership.required > 0
 
     def allows_collections(self) -> bool:
         """Rule 10."""
@@ -440,7 +448,10 @@ class Executor:
                 self.hold(lane)
                 return
             if (failure := write.failure(state)) is not None:
-                self._reply(lane, [lane.commands.popleft()], failure)
+                # To a client, "not found" means that its delete is done. A failed condition counts as a read.
+                wants_quorum = write.acks is None or write.acks >= leadership.quorum
+                confirm = failure.reason is Reason.NOT_FOUND and wants_quorum and self.may_be_replaced(leadership)
+                self._reply(lane, [lane.commands.popleft()], failure, confirm=confirm)
                 return
             if not self.data_limit.admit_solo(write):
                 self.host.on_refused(1)
@@ -531,13 +542,18 @@ class Executor:
 
     # --- results ---
 
-    def _reply(self, lane: Lane, commands: Sequence[Command | SoloWrite], result: Result) -> None:
-        """Finish commands that have no entry, when this step is durable."""
+    def _reply(
+        self, lane: Lane, commands: Sequence[Command | SoloWrite], result: Result, *, confirm: bool = False
+    ) -> None:
+        """Finish commands that have no entry, when this step is durable. `confirm`: and after a confirmation."""
         batch = Batch(0.0, lane.deadline)
         batch.clients.append(partial(self.finish_lane, lane, commands))
         batch.commands = len(commands)
-        call_id = self._requests.enter(partial(self._finish_batch, batch), deadline=self.host.now_ms + self.timeout_ms)
-        self._replies.append(Reply(call_id, result))
+        finish = partial(self._finish_batch, batch)
+        if confirm:
+            self._confirmations.request(finish, result, lane.deadline)
+        else:
+            self._replies.append(Reply(self._requests.enter(finish, self.host.now_ms + self.timeout_ms), result))
 
     def _finish_batch(self, batch: Batch, result: CoreResult) -> None:
         assert isinstance(result, Result)
@@ -576,6 +592,7 @@ class Executor:
         self.data_limit.recount((*self._closed, self._open))
         if not self.pending:
             return
+        self._confirmations.tick()
         leadership, now_ms = self.replica.leadership, self.host.now_ms
         is_leading = leadership is not None and leadership.recovered and not leadership.transfer.transferee
         self.refuse(Reason.EXPIRED if is_leading else Reason.RECOVERING, now_ms)

@@ -145,6 +145,7 @@ class _DeleteExpired:
     """The command that deletes those of its keys whose values have expired; a newer value stays."""
 
     reads = True
+    needs_confirmation = False
 
     def __init__(self, keys: list[str], index: TtlIndex, on_result: Callable[[_DeleteExpired, Result], None]) -> None:
         self.keys = keys

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from retinue.core.entries import COLLECTIONS_FLAG
-from retinue.core.events import MetadataRequested, Write
+from retinue.core.events import Event, MetadataRequested, Write
 from retinue.core.replica import Replica
 from retinue.node.writes.linger import Timer
 
@@ -40,6 +40,9 @@ class Host(Protocol):
 
     def schedule(self) -> None:
         """Call `Executor.take` soon."""
+
+    def post(self, event: Event) -> None:
+        """Give the core an event in its next step."""
 
     def call_later(self, delay_s: float, callback: Callable[[], None]) -> Timer:
         """Set a timer."""

@@ -56,6 +56,7 @@ class PopReceipts:
     """The receipts of one node, and the command that drops them or gives their elements back."""
 
     reads = True
+    needs_confirmation = False
 
     def __init__(self, executor: Executor) -> None:
         self.hold_ms = HOLD_MS

@@ -84,6 +84,7 @@ class _Attempt:
     """One run of a blocking command."""
 
     reads = True
+    needs_confirmation = False
 
     def __init__(self, waiter: Waiter) -> None:
         self.keys = waiter.keys
