@@ -100,7 +100,6 @@ class Executor:
         # The rest is valid only while commands run.
         self._owners: dict[str, Batch] = {}  # the last batch of this step that reads or writes each key
         self._replies: list[Reply] = []
-        self._woken: list[Command] = []
         self._step_bytes = self._step_keys = 0
 
     # --- the fast paths ---
@@ -318,8 +317,7 @@ class Executor:
         now_ms, is_separate = self.host.wall_ms(), self.separates_writes
         reachable, quorum = leadership.reachable, leadership.quorum
         refusal = leadership.reason_to_refuse(None, reachable, quorum)
-        after_woken = 0
-        for following, lane in enumerate(lanes, 1):
+        for lane in lanes:
             first = lane.commands[0]
             if self._step_bytes <= 0 or self._step_keys <= 0:
                 self.hold(lane)
@@ -332,17 +330,11 @@ class Executor:
             elif refusal is not None:
                 self._refuse_lane(lane, leadership.refusal(refusal, quorum))
             else:
-                self._run_lane(lane, self._batch_for(lane, is_separate), leadership, now_ms)
-                if self._woken:
-                    after_woken = self._insert_woken(lanes, max(following, after_woken))
+                batch = self._batch_for(lane, is_separate)
+                free_bytes = batch.free_bytes
+                self._run_lane(lane, State(self.replica, batch, now_ms), leadership, free_bytes - PIPELINE_BYTES)
+                self._step_bytes -= free_bytes - batch.free_bytes
         self._owners = {}
-
-    def _insert_woken(self, lanes: list[Lane], index: int) -> int:
-        """Let woken commands run next, but after those that were woken earlier. Returns the index after them."""
-        woken, self._woken = self._woken, []
-        self.pending += len(woken)
-        lanes[index:index] = [Lane.active(command, self.host.now_ms + self.timeout_ms) for command in woken]
-        return index + len(woken)
 
     def transfers_leadership(self, leadership: Leadership) -> bool:
         """Rule 1: the core would hold the entry back, and its keys would not count as undecided."""
@@ -365,11 +357,13 @@ class Executor:
             return batch
         return self.batch_class(lane.deadline - self.timeout_ms, lane.deadline)
 
-    def _run_lane(self, lane: Lane, batch: Batch, leadership: Leadership, now_ms: int) -> None:
-        """Run the commands of a lane into one batch, as far as they may run now."""
-        commands, state, free_bytes = lane.commands, State(self.replica, batch, now_ms), batch.free_bytes
+    def _run_lane(
+        self, lane: Lane, state: State, leadership: Leadership, min_free_bytes: int, is_woken: bool = False
+    ) -> None:
+        """Run the commands of a lane into one batch, as far as they may run now, and the waiters that they wake."""
+        commands, batch, waiters = lane.commands, state.batch, self.waiters
         ran: list[Command] = []
-        while commands and free_bytes - batch.free_bytes < PIPELINE_BYTES and self._step_keys > 0:
+        while commands and batch.free_bytes > min_free_bytes and self._step_keys > 0:
             command = commands[0]
             if isinstance(command, SoloWrite) or self.must_wait(command.keys, command.reads, state, leadership):
                 break
@@ -385,6 +379,9 @@ class Executor:
             state.work = 0
             if used_keys > known_keys and self.must_wait(command.keys, True, state, leadership):
                 break
+            # The first command of a lane has either held its keys since before the wake, or is behind the waiter.
+            if ran and waiters.deferred and waiters.is_deferred(command.keys):
+                break
             size_bytes, needs_flag = 0, False
             for key, content in writes:
                 size_bytes += ROW_BYTES + len(key) + (0 if content is None else content_bytes(content))
@@ -399,7 +396,8 @@ class Executor:
                 command = FailedCommand(command, Reason.NO_COLLECTIONS if needs_flag else Reason.DATA_LIMIT)
             commands.popleft()
             ran.append(command)
-        self._step_bytes -= free_bytes - batch.free_bytes
+            if waiters.ready and not is_woken and not self._serve_waiters(state, leadership, min_free_bytes):
+                break
         if not ran:
             self.hold(lane)
         elif self.needs_entry(state):
@@ -407,6 +405,15 @@ class Executor:
         else:
             confirm = any(each.needs_confirmation for each in ran) and self.may_be_replaced(leadership)
             self._reply(lane, ran, Result(Outcome.COMMITTED, Reason.OK, state.version), confirm=confirm)
+
+    def _serve_waiters(self, state: State, leadership: Leadership, min_free_bytes: int) -> bool:
+        """Run the waiters that a command has woken into its batch. False if one of them is deferred."""
+        have_run = True
+        for lane in self.waiters.turns(state.batch, self.host.now_ms + self.timeout_ms):
+            self.pending += 1
+            self._run_lane(lane, State(self.replica, state.batch, state.now_ms), leadership, min_free_bytes, True)
+            have_run &= not lane.commands
+        return have_run
 
     def may_be_replaced(self, leadership: Leadership) -> bool:
         """Rule 11. If a write needs no follower, a take-over needs every node, and thus this one."""
@@ -427,7 +434,7 @@ class Executor:
                 self._step_keys -= len(content.patch.changes)
                 batch.patch(key, content)
                 if key in self.waiters:
-                    self._woken += self.waiters.woken(key, content.encoding)
+                    self.waiters.ready[key] = None
             else:
                 batch.write(key, content, 0)
             if watchers and content is not None and key in watchers:

@@ -1,19 +1,21 @@
 """Blocking commands: one that finds nothing waits outside the executor, where it holds no key.
 
-A patch wakes the oldest waiter of its key, which runs next, in the same batch: delivery costs no second commit. If that
-leaves elements, its own patch wakes the next. A waiter that leaves passes the wake on. Reading a stream takes nothing,
-so all its waiters are woken.
+A patch makes its key *ready*. Before the next command runs, even one of the same pipeline, the waiters of that key run,
+oldest first, while it has elements. They join the batch of the patch, so delivery costs no second commit.
+
+A waiter that cannot join that batch is *deferred* to a later step, and no pipeline passes it. Its own patch then wakes
+the next waiter, or it passes the wake on when it leaves. Reading a stream takes nothing, so all its waiters are woken.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from retinue.core.collection import POP_RECEIPTS_KEY, STREAM
 from retinue.core.events import Outcome, Reason, Result
-from retinue.node.writes.batch import State
+from retinue.node.writes.batch import Batch, PatchContent, State
 from retinue.node.writes.commands import Lane, Writes
 from retinue.node.writes.pop_receipts import Popped
 
@@ -126,6 +128,10 @@ class Waiters(dict[str, dict[Waiter, None]]):
 
     def __init__(self, executor: Executor) -> None:
         self.receipts = executor.pop_receipts
+        self.ready: dict[str, None] = {}
+        """The keys with waiters that the last command has patched."""
+        self.deferred: dict[str, Lane] = {}
+        """By key, the lane of the last waiter that was deferred. The lane is empty once the waiter has run."""
         self._executor = executor
         self._was_draining = False
         self._epoch = 0
@@ -150,6 +156,7 @@ class Waiters(dict[str, dict[Waiter, None]]):
                 others.pop(waiter, None)
                 if not others:
                     del self[key]
+                    self.deferred.pop(key, None)
                 elif waiter.type != STREAM:
                     self.look_again(key)
 
@@ -157,13 +164,34 @@ class Waiters(dict[str, dict[Waiter, None]]):
         """Whether the client gets what its pop has taken."""
         return result.outcome is Outcome.COMMITTED and not waiter.command.is_abandoned
 
+    def turns(self, batch: Batch, deadline: float) -> Iterator[Lane]:
+        """Wake the waiters of the ready keys, one at a time. The caller runs or defers each lane before the next."""
+        while self.ready:
+            key = next(iter(self.ready))
+            for waiter in self[key]:
+                content = batch.contents[key]
+                if type(content) is not PatchContent:
+                    break
+                if waiter.attempt is None and waiter.type == content.encoding:
+                    yield (lane := Lane.active(waiter.wake(), deadline))
+                    if lane.commands:
+                        self.deferred[key] = lane
+                        if not self._wakes_all(waiter.type):
+                            break
+            del self.ready[key]
+
+    def is_deferred(self, keys: Sequence[str]) -> bool:
+        """Whether a waiter was woken for one of these keys, and has yet to run."""
+        return any(self.deferred[key].commands for key in keys if key in self.deferred)
+
+    def _wakes_all(self, type_: int) -> bool:
+        """A pop that is held back by draining must not keep a move from its turn."""
+        return type_ == STREAM or self.receipts.is_draining
+
     def woken(self, key: str, type_: int) -> list[_Attempt]:
         """The attempts to make because a key has elements of this type."""
         waiting = (waiter for waiter in self[key] if waiter.attempt is None and waiter.type == type_)
-        if type_ == STREAM:
-            return [waiter.wake() for waiter in waiting]
-        # A pop that is held back by draining must not keep a move from its turn.
-        return [waiter.wake() for waiter in (waiting if self.receipts.is_draining else islice(waiting, 1))]
+        return [waiter.wake() for waiter in (waiting if self._wakes_all(type_) else islice(waiting, 1))]
 
     def look_again(self, key: str) -> None:
         """Wake a waiter if the key has elements."""
