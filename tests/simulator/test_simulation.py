@@ -71,6 +71,7 @@ KILLED_BY = {
     "refused-retry-is-definite": 2,
     "renewed-values-expire": 2,
     "replies-before-entry": 4,
+    "replies-unconfirmed": 3,
     "reproposals-keep-old-epoch": 0,
     "rollback-unnoticed": 1,
     "runs-during-transfer": 3,

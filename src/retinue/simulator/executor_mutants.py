@@ -12,7 +12,7 @@ from retinue.node.writes.batch import Batch, State
 from retinue.node.writes.commands import Command, Lane, SoloWrite
 from retinue.node.writes.executor import Executor
 from retinue.node.writes.watched_keys import WatchedKeys
-from retinue.simulator.faults import draw_flushing, draw_pipelined, draw_transferring
+from retinue.simulator.faults import draw_flushing, draw_pipelined, draw_stale_leaders, draw_transferring
 from retinue.simulator.mutant_registry import mutant
 from retinue.simulator.pipelines import PipelineClient
 
@@ -77,7 +77,7 @@ class _RepliesBeforeEntry(Executor):
         return state.has_written
 
 
-@mutant("a write that changes nothing waits for a confirmation of the leadership", draw_pipelined)
+@mutant("a write that changes nothing waits for a confirmation of the leadership", draw_stale_leaders)
 class _RepliesUnconfirmed(Executor):
     def may_be_replaced(self, leadership: Leadership) -> bool:
         return False

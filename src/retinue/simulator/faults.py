@@ -348,6 +348,13 @@ class FaultInjector:
         flaps = self.time.random.choice((1, 1, 1, 4))
         self._cut(pairs, 1500 / flaps, flaps - 1)
 
+    def replace_leader(self) -> None:
+        """Isolate a leader and promote another node, so that two nodes believe that they lead."""
+        for node in self.cluster.serving()[:1]:
+            others = [name for name in self.names if name != node.name]
+            self._cut([pair for other in others for pair in ((node.name, other), (other, node.name))], 1500)
+            self._promote_one_of(others)
+
     def _cut(self, pairs: Pairs, longest_ms: float, flaps: int = 0) -> None:
         """Block these directions for a while, and then `flaps` more times."""
         self.cluster.network.cut(pairs)
@@ -697,6 +704,18 @@ def draw_transferring(rng: random.Random) -> SeedPlan:
     return _changed(draw_pipelined(rng), {"promote": 0, "wipe": 0, "abort_transfer": 12}, fixed_leader=False)
 
 
+def draw_stale_leaders(rng: random.Random) -> SeedPlan:
+    """Pipelines on a fast network, with leaders that take long to notice that they are replaced."""
+    plan = msgspec.structs.replace(draw_pipelined(rng), faults={"replace_leader": 10}, fixed_leader=False)
+    return msgspec.structs.replace(
+        plan,
+        pipelines=8,
+        workload=msgspec.structs.replace(plan.workload, think_ms=50.0),
+        network_faults=NetworkFaults(latency_ms=(0.2, 3.0)),
+        duration_ms=3000.0,
+    )
+
+
 def draw_collections(rng: random.Random) -> SeedPlan:
     """Busy collections; in half of the runs with few faults, and in half with a short log, which needs snapshots."""
     plan = rng.choice((draw_mixed, draw_mixed, draw_scattered))(rng)
@@ -732,7 +751,8 @@ _PROFILES = (
     (0.52, draw_damaged),
     (0.65, draw_elected),
     (0.78, draw_mixed),
-    (0.86, draw_pipelined),
+    (0.84, draw_pipelined),
+    (0.86, draw_stale_leaders),
     (0.88, draw_flushing),
     (0.90, draw_transferring),
     (0.95, draw_injected),

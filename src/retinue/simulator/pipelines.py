@@ -1,7 +1,7 @@
 """Clients that use the executor as Redis connections do: pipelines, transactions, `WATCH` and TTLs on a few keys.
 
 An operation is timed at the node, from its arrival to its result, which is stricter than at the client. A deposed
-leader may return stale state, as the guarantees allow; its committed reads are left out of the history.
+leader may return stale state, as the guarantees allow; it gets no committed reads.
 """
 
 from __future__ import annotations
@@ -329,12 +329,18 @@ class PipelineClient:
     # --- reads ---
 
     def _read(self, executor: Executor) -> None:
-        """`MGET` of all keys."""
+        """`MGET` of all keys. A replaced leader may serve that stale, so it gets a write that changes nothing."""
         replica, now_ms = executor.replica, executor.host.wall_ms()
         if self.ledger.is_current(replica):
             self._note(
                 {key: alive(replica, key, replica.read_committed(key), now_ms) for key in KEYS}, self.time.now_ms
             )
+        elif replica.serving:
+            operation = _Operation(
+                self, [key for key in KEYS if key not in replica.log.versions_of], {}, lambda _: True
+            )
+            executor.submit(Lane(), *self._arrived(executor, [operation]))
+            return
         self._end(self._round)
 
     def _read_strongly(self, executor: Executor) -> None:

@@ -7,7 +7,7 @@ import pytest
 
 from retinue.core.entries import Change, Kind, RichValue
 from retinue.core.events import Condition, DiskLow, Outcome, Proposed, Reason, Received
-from retinue.core.messages import Rejected, TransferRequest
+from retinue.core.messages import Confirm, Rejected, TransferRequest
 from retinue.core.replica import Limits
 from retinue.node.requests import Requests
 from retinue.node.ttl import alive, read_time
@@ -186,6 +186,30 @@ def test_a_reply_waits_for_the_entry_only_if_it_depends_on_it():
     harness.step()
     assert (dependent.found, dependent.result) == (["v"], None)
     assert independent.result.outcome is Outcome.COMMITTED
+
+
+@pytest.mark.parametrize("reason", [Reason.OK, Reason.NOT_LEADER, Reason.NO_QUORUM, Reason.UNCONFIRMED])
+def test_commands_that_change_nothing_share_a_confirmation_and_its_outcome(reason):
+    harness = Harness(cluster := Cluster())
+    cluster.hold(lambda sender, to, message: isinstance(message, Confirm))
+    commands = harness.submit(Command(["a"]), Command(["b"]))
+    assert harness.step() == []
+    assert [command.result for command in commands] == [None, None]
+    assert len(cluster.held) == len(FOLLOWERS)
+    if reason is Reason.OK:
+        cluster.release()
+    elif reason is Reason.NOT_LEADER:
+        cluster.promote(F1)
+    elif reason is Reason.NO_QUORUM:
+        for name in QUORUM:
+            cluster.stop(name)
+        harness.executor.tick()
+    else:
+        cluster.advance(TIMEOUT_MS / 10, times=10)
+    harness.deliver()
+    outcome = Outcome.COMMITTED if reason is Reason.OK else Outcome.NOT_WRITTEN
+    assert {(command.result.outcome, command.result.reason) for command in commands} == {(outcome, reason)}
+    assert harness.executor.pending == 0
 
 
 def test_with_delays_only_commands_that_depend_on_each_other_share_an_entry():
