@@ -442,6 +442,36 @@ def _cut_after_blocking(turn: Round) -> Iterator[Round]:
     yield turn._replace(requests=turn.requests[start:])
 
 
+WAITING = (
+    *("BLPOP {a} 0", "BRPOP {a} {b} 0", "BLMPOP 0 2 {a} {b} LEFT COUNT 2", "BLMOVE {a} {b} LEFT RIGHT 0"),
+    *("BRPOPLPUSH {a} {a} 0", "BRPOPLPUSH {a} z 0", "BZPOPMIN z 0", "BZMPOP 0 1 z MAX COUNT 2"),
+    *("XREAD BLOCK 0 STREAMS s $", "XREAD BLOCK 0 STREAMS s 9"),
+)
+BESIDE_WAITING = (
+    *("RPUSH {a} {n}", "LPUSH {a} {n} x{n} y{n}", "LPOP {a}", "BLPOP {a} 0.001", "LTRIM {a} -1 -1", "DEL {a}"),
+    *(
+        "LMOVE {a} {b} LEFT LEFT",
+        "RPUSH new {n};RENAME new {a}",
+        "MULTI;RPUSH {a} {n} x{n};RPUSH {b} y{n};RPOP {a};EXEC",
+    ),
+    *("ZADD z -{n} a{n} {n} b{n}", "ZPOPMIN z", "SET z text;DEL z", "XADD s MAXLEN 1 {n} f v", "LLEN {a}"),
+)
+
+
+def waiting_and_pipeline(seed: int) -> tuple[list[Request], list[Request]]:
+    """Commands that block on a server without keys, and a pipeline that competes with them for what it adds."""
+    rng = random.Random(seed)
+
+    def draw(templates: tuple[str, ...], count: int) -> list[Request]:
+        lines = []
+        for number in range(1, count + 1):
+            a, b = rng.sample("pqr", 2)
+            lines += rng.choice(templates).format(a=a, b=b, n=number).split(";")
+        return [line.encode().split() for line in lines]
+
+    return draw(WAITING, rng.randint(1, 8)), draw(BESIDE_WAITING, rng.randint(2, 20))
+
+
 class Sequence:
     """The rounds of one seed. It has only strings, or mostly one type of collection."""
 

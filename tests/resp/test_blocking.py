@@ -94,6 +94,33 @@ def test_a_waiter_that_another_one_wakes_does_not_overtake(lone, connect):
     assert [conn.reply() for conn in waiting[:2]] == [pair("q", "a"), pair("q", "b")]
 
 
+def test_a_pipeline_and_the_waiters_that_it_serves_share_one_entry(lone, connect):
+    served = lone()
+    pusher = connect(served)
+    pusher("SADD", "flag", "x")
+    waiting, version = [block(connect(served), served, "BRPOP", "q", 0) for _ in range(3)], served.last_version
+    pusher.send(b"".join(encoded("RPUSH", "q", each) for each in "abcd") + encoded("BLPOP", "q", 0))
+    assert [pusher.reply() for _ in range(5)] == [b":1\r\n"] * 4 + [pair("q", "d")]
+    assert [conn.reply() for conn in waiting] == [pair("q", each) for each in "abc"]
+    assert served.last_version == version + 1
+
+
+@pytest.mark.parametrize("rest", [("LPOP", "q"), ("SET", "q", "text")], ids=str)
+def test_no_pipeline_passes_waiters_that_cannot_join_the_entry_of_the_push(three, connect, rest):
+    leader, executor = three.leader, three.leader.node.executor
+    block(connect(leader), leader, "BLMOVE", "q", "pending", "LEFT", "LEFT", 0)  # It fails, and takes nothing.
+    waiter = block(connect(leader), leader, "BLPOP", "q", 0)
+    with three.holding_back():
+        version = leader.last_version
+        connect(leader).send(encoded("SET", "pending", 1))
+        wait_until(lambda: leader.last_version > version)
+        connect(leader).send(encoded("INCR", "pending") + encoded(*rest))
+        wait_until(lambda: executor.pending == 3)
+        connect(leader).send(encoded("RPUSH", "q", "a") + encoded(*rest))
+        wait_until(lambda: executor.waiters.deferred)
+    assert waiter.reply() == pair("q", "a")
+
+
 def test_a_finished_command_is_freed_without_the_garbage_collector(lone, connect):
     def commands():
         return [each for each in gc.get_objects() if type(each) is BlockedCommand and each.connection.node is node]
@@ -173,7 +200,7 @@ def test_a_client_that_has_gone_pops_nothing(lone, connect, resets):
     assert elements(served) == [b"a"]
 
 
-def test_a_follower_refuses_to_block(three, connect):
+def test_a_follower_refuses_a_blocking_pop(three, connect):
     assert connect(three.followers[0])("BLPOP", "q", 0).startswith(b"-READONLY")
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import io
 import re
 import shlex
+import socket
 import sys
 import time
 from collections.abc import Iterator
@@ -29,9 +30,11 @@ from tests.resp.sequences import (
     Round,
     Sequence,
     command_of,
+    waiting_and_pipeline,
 )
 from tests.resp.serving import Raw, encoded
 from tests.serving import Cluster, Host
+from tests.waiting import wait_until
 
 STEPS = 30
 DEFAULT_SEEDS = range(45)
@@ -215,7 +218,7 @@ def valkey_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
 @pytest.fixture(scope="module")
 def cluster(host: Host) -> Iterator[Cluster]:
     """Three nodes that these tests may flush. Both followers have a write before its reply."""
-    running = Cluster(host)
+    running = Cluster(host, pop_receipt_ms=600_000)
     yield running
     running.stop()
 
@@ -233,6 +236,34 @@ def test_valkey_gives_the_same_replies_and_keeps_the_same_data(
         found = compare(cluster, valkey_port, Sequence(seed).rounds(STEPS), protocols)
         failures += [f"seed {seed}: {text}" for text in found[:1]]
     assert not failures, "\n".join(failures)
+
+
+def beside_blocked_clients(port: int, waiting: list[Request], pipeline: list[Request]) -> list[bytes]:
+    """The replies to a pipeline, the data that it leaves, and the replies of the clients that were waiting."""
+    reads = [*[[b"LRANGE", key, 0, -1] for key in "pqrz"], [b"ZRANGE", b"z", 0, -1], [b"XRANGE", b"s", b"-", b"+"]]
+    with ExitStack() as stack:
+        conn, *blocked = [stack.enter_context(closing(Raw(port))) for _ in range(len(waiting) + 1)]
+        conn("FLUSHALL")
+        for count, (each, request) in enumerate(zip(blocked, waiting, strict=True), 1):
+            each.send(encoded(*request))
+            wait_until(lambda count=count: b"\nblocked_clients:%d\r" % count in conn("INFO", "clients"), poll_s=0.001)
+        conn.send(b"".join([encoded(*request) for request in pipeline + reads]))
+        replies = [conn.reply() for _ in pipeline + reads]
+        for each in blocked:
+            each.socket.shutdown(socket.SHUT_WR)  # If it still waits, Valkey closes it, and retinue sends a null first.
+        return replies + [each.rest() or b"*-1\r\n" for each in blocked]
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("seeds", [range(60), pytest.param(range(60, 2000), marks=pytest.mark.long)], ids=str)
+def test_valkey_serves_the_same_blocked_clients_beside_a_pipeline(
+    cluster: Cluster, valkey_port: int, seeds: range
+) -> None:
+    assert compare(cluster, valkey_port, [Round(0, [[b"SADD", b"first", b"collection"]])], [2]) == []
+    for seed in seeds:
+        requests = waiting_and_pipeline(seed)
+        ours, theirs = [beside_blocked_clients(port, *requests) for port in (cluster.leader.resp.port, valkey_port)]
+        assert ours == theirs, f"seed {seed}: {requests}"
 
 
 # What the sequences avoid or rarely reach. Each line starts without keys.

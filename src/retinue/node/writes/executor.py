@@ -396,6 +396,8 @@ class Executor:
                 command = FailedCommand(command, Reason.NO_COLLECTIONS if needs_flag else Reason.DATA_LIMIT)
             commands.popleft()
             ran.append(command)
+            if waiters.deferred:
+                waiters.resume(lane, command.keys)
             if waiters.ready and not is_woken and not self._serve_waiters(state, leadership, min_free_bytes):
                 break
         if not ran:
@@ -409,7 +411,7 @@ class Executor:
     def _serve_waiters(self, state: State, leadership: Leadership, min_free_bytes: int) -> bool:
         """Run the waiters that a command has woken into its batch. False if one of them is deferred."""
         have_run = True
-        for lane in self.waiters.turns(state.batch, self.host.now_ms + self.timeout_ms):
+        for lane in self.waiters.turns(state, self.host.now_ms + self.timeout_ms):
             self.pending += 1
             self._run_lane(lane, State(self.replica, state.batch, state.now_ms), leadership, min_free_bytes, True)
             have_run &= not lane.commands

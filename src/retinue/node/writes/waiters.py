@@ -3,8 +3,8 @@
 A patch makes its key *ready*. Before the next command runs, even one of the same pipeline, the waiters of that key run,
 oldest first, while it has elements. They join the batch of the patch, so delivery costs no second commit.
 
-A waiter that cannot join that batch is *deferred* to a later step, and no pipeline passes it. Its own patch then wakes
-the next waiter, or it passes the wake on when it leaves. Reading a stream takes nothing, so all its waiters are woken.
+A waiter that cannot join that batch is *deferred* to a later step, and no pipeline passes it. A waiter that leaves
+without having run passes the wake on. Reading a stream takes nothing, so all its waiters are woken.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from retinue.core.collection import POP_RECEIPTS_KEY, STREAM
 from retinue.core.events import Outcome, Reason, Result
-from retinue.node.writes.batch import Batch, PatchContent, State
+from retinue.node.writes.batch import State
 from retinue.node.writes.commands import Lane, Writes
 from retinue.node.writes.pop_receipts import Popped
 
@@ -123,6 +123,15 @@ class _Attempt:
             waiter.end(None if is_committed else result)
 
 
+class _Deferred(NamedTuple):
+    """A waiter that was woken, and runs in a later step."""
+
+    lane: Lane
+    """Empty if it was refused."""
+    passes_wake_on: bool
+    """Whether the waiters behind it have yet to be woken."""
+
+
 class Waiters(dict[str, dict[Waiter, None]]):
     """The waiters of each key, oldest first."""
 
@@ -130,8 +139,8 @@ class Waiters(dict[str, dict[Waiter, None]]):
         self.receipts = executor.pop_receipts
         self.ready: dict[str, None] = {}
         """The keys with waiters that the last command has patched."""
-        self.deferred: dict[str, Lane] = {}
-        """By key, the lane of the last waiter that was deferred. The lane is empty once the waiter has run."""
+        self.deferred: dict[str, _Deferred] = {}
+        """By key, the last waiter that was deferred."""
         self._executor = executor
         self._was_draining = False
         self._epoch = 0
@@ -164,25 +173,34 @@ class Waiters(dict[str, dict[Waiter, None]]):
         """Whether the client gets what its pop has taken."""
         return result.outcome is Outcome.COMMITTED and not waiter.command.is_abandoned
 
-    def turns(self, batch: Batch, deadline: float) -> Iterator[Lane]:
+    def turns(self, state: State, deadline: float) -> Iterator[Lane]:
         """Wake the waiters of the ready keys, one at a time. The caller runs or defers each lane before the next."""
         while self.ready:
             key = next(iter(self.ready))
             for waiter in self[key]:
-                content = batch.contents[key]
-                if type(content) is not PatchContent:
+                if waiter.attempt is not None:
+                    continue
+                if (row := state.get(key)) is None:
                     break
-                if waiter.attempt is None and waiter.type == content.encoding:
+                if waiter.type == row.encoding:
                     yield (lane := Lane.active(waiter.wake(), deadline))
                     if lane.commands:
-                        self.deferred[key] = lane
-                        if not self._wakes_all(waiter.type):
+                        self.deferred[key] = deferred = _Deferred(lane, not self._wakes_all(waiter.type))
+                        if deferred.passes_wake_on:
                             break
             del self.ready[key]
 
+    def resume(self, lane: Lane, keys: Sequence[str]) -> None:
+        """A command on `keys` has run. If it was a deferred waiter, the next ones of its key have their turn."""
+        for key in keys:
+            if (deferred := self.deferred.get(key)) is not None and deferred.lane is lane:
+                del self.deferred[key]
+                if deferred.passes_wake_on:
+                    self.ready[key] = None
+
     def is_deferred(self, keys: Sequence[str]) -> bool:
         """Whether a waiter was woken for one of these keys, and has yet to run."""
-        return any(self.deferred[key].commands for key in keys if key in self.deferred)
+        return any(self.deferred[key].lane.commands for key in keys if key in self.deferred)
 
     def _wakes_all(self, type_: int) -> bool:
         """A pop that is held back by draining must not keep a move from its turn."""
