@@ -544,6 +544,22 @@ def test_without_a_token_nothing_is_allowed(guarded: tuple[Served, dict[str, str
     assert conn.rest() == b"-ERR Protocol error: unauthenticated multibulk length\r\n"
 
 
+@pytest.mark.parametrize("login", ["AUTH", "HELLO 2 AUTH name"])
+@pytest.mark.parametrize("is_inline", [False, True])
+def test_a_request_in_the_packet_of_a_login_has_the_limits_of_its_outcome(
+    guarded: tuple[Served, dict[str, str]], connect: Connect, login: str, is_inline: bool
+) -> None:
+    def reply_after(token: str, request: bytes) -> bytes:
+        conn = connect(guarded[0])
+        conn.send((f"{login} {token}\n".encode() if is_inline else encoded(*login.split(), token)) + request)
+        conn.reply()
+        return conn.line()
+
+    for request in encoded("MSET", *range(12)), encoded("SET", "k", bytes(20_000)):
+        assert reply_after(guarded[1]["write"], request) == b"+OK"
+        assert reply_after("wrong", request).startswith(b"-ERR Protocol error: unauthenticated")
+
+
 def test_an_unauthenticated_client_is_closed(
     start_leader: StartLeader, connect: Connect, tmp_path: Path, pass_time: Callable[[float], None]
 ) -> None:
