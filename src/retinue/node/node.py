@@ -42,6 +42,7 @@ from retinue.node.admin.rotation import Rotator
 from retinue.node.admin.tokens import ClusterTokens
 from retinue.node.driver.driver import Driver
 from retinue.node.driver.loading import LoadingTable
+from retinue.node.key_changes import KeyChanges
 from retinue.node.memory import MemoryMonitor
 from retinue.node.reads import Reads
 from retinue.node.refusals import (
@@ -137,6 +138,7 @@ class Node:
         self.wait_for_snapshot = self._reads.wait_for_snapshot
         self.memory = MemoryMonitor(self.driver)
         self.watches = Watches(self.driver)
+        self.key_changes = KeyChanges(self.driver)
         self.member_requests = MemberRequests(self.cluster, self.driver)
         self.tokens = ClusterTokens(self.cluster, self.driver, self._reads, self.member_requests)
         self.issue_ticket = partial(tickets.issue, self.driver, self.member_requests)

@@ -1,7 +1,11 @@
-"""Clients that are blocked in a pop or in `XREAD`. `node/writes/waiters.py` decides when they run."""
+"""Clients that are blocked in a pop or in `XREAD`.
+
+`node/writes/waiters.py` decides when they run on the leader, and `node/key_changes.py` on a follower.
+"""
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
@@ -11,6 +15,7 @@ from retinue.node.writes.commands import Lane
 from retinue.node.writes.pop_receipts import Popped
 from retinue.node.writes.waiters import DEPOSED, Found, Waiter
 from retinue.resp.draft import Atomic, Draft
+from retinue.resp.keys import Job
 from retinue.resp.replies import NO_LIST
 from retinue.resp.slots import DeferredSlot
 
@@ -31,6 +36,8 @@ class Blocking(Atomic, frozen=True):
     type: int
     timeout_s: float
     """0: forever."""
+    read: Callable[[], Job] | None = None
+    """Of a command that only reads: an attempt outside the executor, whose reply is empty if there is nothing yet."""
 
 
 class BlockedCommand(DeferredSlot):
@@ -92,3 +99,42 @@ class BlockedCommand(DeferredSlot):
             self.fill(NO_LIST[client.protocol])
         else:
             self.resolve(result, self._commit_reply)
+
+
+class BlockedRead:
+    """An `XREAD` that waits where no command can run in the executor. It goes on if the node becomes the leader."""
+
+    def __init__(self, connection: RespConnection, blocking: Blocking, read: Callable[[], Job]) -> None:
+        self._connection = connection
+        self._keys = blocking.keys
+        loop = connection.server.loop
+        self._woken: asyncio.Future[None] = loop.create_future()
+        self._timer = loop.call_later(blocking.timeout_s, self.give_up) if blocking.timeout_s else None
+        connection.node.key_changes.add(self._keys, self._wake)
+        connection.start_job(self._reply(read))
+
+    def _reply(self, read: Callable[[], Job]) -> Job:
+        client = self._connection
+        try:
+            while client.blocked is self and not client.input_closed:
+                yield self._woken
+                self._woken = client.server.loop.create_future()
+                if not client.closing and (reply := (yield from read())):
+                    return reply
+            return b"" if client.closing else NO_LIST[client.protocol]
+        finally:
+            self.give_up()
+
+    def _wake(self) -> None:
+        if not self._woken.done():
+            self._woken.set_result(None)
+
+    def give_up(self) -> None:
+        """Wait no longer."""
+        client = self._connection
+        if client.blocked is self:
+            client.blocked = None
+            client.node.key_changes.remove(self._keys, self._wake)
+            if self._timer is not None:
+                self._timer.cancel()
+            self._wake()

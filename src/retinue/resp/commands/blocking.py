@@ -13,13 +13,13 @@ from retinue.node.writes.pop_receipts import Popped
 from retinue.resp.blocking import Attempt, Blocking, Taken
 from retinue.resp.commands import lists, sorted_sets
 from retinue.resp.commands.arguments import INTEGER_MAX, word_of
-from retinue.resp.commands.elements import MultiPop, answer, finish, is_first_of, multi_pop_of
+from retinue.resp.commands.elements import MultiPop, answer, finish, is_first_of, multi_pop_of, read_later
 from retinue.resp.commands.streams import read_streams, stream_keys, stream_read_of
 from retinue.resp.commands.table import NO_KEY, READ, TWO_KEYS, WRITE, command, counted_keys
 from retinue.resp.draft import Draft
 from retinue.resp.edits import Edits
 from retinue.resp.floats import parse_score, score_reply
-from retinue.resp.keys import key_to_find
+from retinue.resp.keys import Job, key_to_find
 from retinue.resp.replies import NO_LIST, NULLS, CommandError, array, bulk
 from retinue.resp.writes import check_batch
 
@@ -146,4 +146,12 @@ def xread(client: ClientState, arguments: list[bytes]) -> bytes | Blocking | Non
         job = read_streams(draft, client.protocol, wanted)
         return None if job is None else (finish(job), None)
 
-    return _blocking(stream_keys(arguments), STREAM, wanted.block_ms / 1000, attempt)
+    blocking = _blocking(stream_keys(arguments), STREAM, wanted.block_ms / 1000, attempt)
+
+    def read() -> bytes | Job:
+        # A key that gets another type does not end the wait.
+        if client.node.key_changes.is_readable and "stream" in map(client.view.type_of, blocking.keys):
+            return read_streams(client.view, client.protocol, wanted) or b""
+        return b""
+
+    return msgspec.structs.replace(blocking, read=partial(read_later, client.view, read))

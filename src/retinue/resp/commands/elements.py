@@ -114,6 +114,17 @@ def answer(client: ClientState, job: Job, again: Callable[[], bytes | Job]) -> b
     return None
 
 
+def read_later(view: View, begin: Callable[[], bytes | Job]) -> Job:
+    """Like `answer`, for a read whose reply is already deferred. Only a long one waits for its turn."""
+    job = _begun(view, begin)
+    try:
+        next(job)
+    except StopIteration as done:
+        return done.value  # type: ignore[no-any-return]
+    job = _begun(view, begin) if view.is_reading else _paused(job)
+    return (yield from view.in_turn(job))
+
+
 def _paused(job: Job) -> Job:
     yield None
     return (yield from job)

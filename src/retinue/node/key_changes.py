@@ -1,0 +1,72 @@
+"""Notifies readers that wait outside the executor, as on a follower, when a key may have changed on this node."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from retinue.core.entries import Entry
+from retinue.core.table import Table
+from retinue.node.driver.driver import Driver
+
+Listener = Callable[[], None]
+"""It is called within a step of the driver, so it only schedules its work."""
+
+
+class KeyChanges:
+    """The listeners of each key. Without any, this costs nothing; with many, a step costs only what it has changed."""
+
+    def __init__(self, driver: Driver) -> None:
+        self._driver = driver
+        self._log = driver.replica.log
+        self._listeners: dict[str, dict[Listener, None]] = {}
+        self._newly_trusted: list[Entry] = []
+        # What the last step has left.
+        self._rows: Table | None = None
+        self._node_state: object = None
+        self._log_state: object = None
+        self._untrusted_keys: set[str] = set()
+
+    @property
+    def is_readable(self) -> bool:
+        """False while this node loads a snapshot or recovers as a new leader. All listeners are called afterwards."""
+        leadership = self._driver.replica.leadership
+        return not self._driver.is_loading and (leadership is None or leadership.recovered)
+
+    def add(self, keys: Iterable[str], listener: Listener) -> None:
+        """Call `listener` whenever a read of one of these distinct keys may have another result."""
+        if not self._listeners:
+            self._log.on_trusted = self._newly_trusted.append
+            self._driver.after_step.add(self._poll)
+        for key in keys:
+            self._listeners.setdefault(key, {})[listener] = None
+            if key in self._log.versions_of:
+                self._untrusted_keys.add(key)
+
+    def remove(self, keys: Iterable[str], listener: Listener) -> None:
+        """Undo `add`."""
+        for key in keys:
+            del self._listeners[key][listener]
+            if not self._listeners[key]:
+                del self._listeners[key]
+        if not self._listeners:
+            self._log.on_trusted = self._rows = None
+            self._driver.after_step.discard(self._poll)
+
+    def _poll(self) -> None:
+        for key in self._changed_keys():
+            for listener in self._listeners.get(key, ()):
+                listener()
+
+    def _changed_keys(self) -> Iterable[str]:
+        log, keys, changed = self._log, self._listeners.keys(), set[str]()
+        if (log_state := (log.trusted, log.last, len(log.above))) != self._log_state:
+            # An untrusted patch appears when the hole before it is filled, and an untrusted delete may be dropped.
+            before, self._untrusted_keys = self._untrusted_keys, keys & log.versions_of.keys()
+            changed = before.union(self._untrusted_keys, *[keys & each.contents() for each in self._newly_trusted])
+            self._log_state = log_state
+            self._newly_trusted.clear()
+        node_state = self.is_readable, self._driver.exclusion.verdict, bool(log.flushes)
+        if log.rows is not self._rows or node_state != self._node_state:
+            self._rows, self._node_state = log.rows, node_state
+            return keys
+        return changed
