@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 import msgspec
 
@@ -14,6 +14,7 @@ from retinue.core.log import Log
 from retinue.core.table import Table, TableSnapshot
 from retinue.core.transfer import LeadershipTransfer
 from retinue.node.writes.batch import Batch, PatchContent, State
+from retinue.node.writes.commands import Lane
 from retinue.node.writes.executor import Executor
 from retinue.node.writes.pop_receipts import Popped, PopReceipts
 from retinue.node.writes.waiters import Waiter, Waiters
@@ -121,8 +122,16 @@ class _TransfersUndrained(LeadershipTransfer):
 # --- waiters ---
 
 
-@mutant("a waiter that leaves passes the wake on", draw_waiting)
+@mutant("a waiter that takes nothing passes the wake on", draw_waiting)
 class _WakeNotPassedOn(Waiters):
+    def turns(self, state: State, deadline: float) -> Iterator[Lane]:
+        for lane in super().turns(state, deadline):
+            free_bytes = state.batch.free_bytes
+            yield lane
+            if not lane.commands and state.batch.free_bytes == free_bytes:
+                self.ready.clear()
+                return
+
     def leave(self, waiter: Waiter) -> None:
         waiter.type = STREAM  # whose readers have nothing to pass on
         super().leave(waiter)
