@@ -26,7 +26,17 @@ EXPERIMENTS = ("quorum", "consistency", "staleness", "throughput", "faults", "or
 
 # Module, and the names of it that are public; None: all that it defines.
 PYTHON = {
-    "retinue": ("__version__", "Client", "AsyncClient", "Lock", "AsyncLock"),
+    "retinue": (
+        "__version__",
+        "Client",
+        "AsyncClient",
+        "Lock",
+        "AsyncLock",
+        "LocalCluster",
+        "LocalNode",
+        "redis_access",
+    ),
+    "retinue.tokens": ("operator_token",),
     "retinue.errors": None,
     "retinue.client.blocking": ("Client", "call"),
     "retinue.client.asynchronous": ("AsyncClient", "Servers"),

@@ -8,7 +8,8 @@ It runs the code of that commit, and writes the folder `tests/releases/COMMIT`:
 - `home.tar.xz`, if the release has homes: the home that `init` made, a backup of it, and `expected.json`
 - `check.json`, if the release has `retinue check`: its output for the naive server of the examples
 
-Then raise `__version__`: pip does not replace an installed package by another one of the same version.
+Then write its `own_tests.toml`, which `test_own_tests.py` describes.
+Also raise `__version__`: pip does not replace an installed package by another one of the same version.
 """
 
 from __future__ import annotations
@@ -196,7 +197,7 @@ def main(commit: str) -> None:
             pack(record_home(release), HERE / commit / "home.tar.xz")
         with naive_server(release) as naive:
             pack(record_results(release, naive), HERE / commit / "results.tar.xz")
-            if release.has("lab/check"):
+            if release.has("lab/check") or release.has("exercise"):
                 (HERE / commit / "check.json").write_text(record_check(release, naive))
         interface = release.python(str(HERE / "interface.py"), str(consecutive_ports(2)))
         (HERE / commit / "interface.txt").write_text(interface)

@@ -18,12 +18,17 @@ def releases_with(file: str) -> list[str]:
     return [release for release in RELEASES if (HERE / release / file).exists()]
 
 
-def source_of(release: str, folder: Path) -> Path:
-    """Put the code of a release into a folder, and return the path for PYTHONPATH."""
-    command = ["git", "-C", HERE.parents[1], "archive", release, "src"]
+def extract(release: str, folder: Path, *paths: str) -> None:
+    """Put these paths of a release into a folder."""
+    command = ["git", "-C", HERE.parents[1], "archive", release, *paths]
     if shutil.which("git") is None or (archive := subprocess.run(command, capture_output=True, check=False)).returncode:
         pytest.skip(f"needs the commit {release} in the history of this checkout")
     subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
+
+
+def source_of(release: str, folder: Path) -> Path:
+    """Put the code of a release into a folder, and return the path for PYTHONPATH."""
+    extract(release, folder, "src")
     return folder / "src"
 
 
