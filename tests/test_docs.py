@@ -157,6 +157,7 @@ SLOW = re.compile(r"\./run\.sh (perf|retinue (simulate|lab (?!advice)))")
 # Parsed here, and executed by the tests named.
 TESTED_ELSEWHERE = {
     "./run.sh test": "tests/test_run_sh.py",  # The whole suite would run itself.
+    "pip install .": "tests/platforms/test_dependencies.py",
     "./run.sh retinue up": "tests/cluster/test_up.py",
     "./run.sh retinue lab advice --url redis://HOST": "tests/lab/advice/test_redis.py",
     "./run.sh check ../my-solution": "tests/containers/test_check.py",
