@@ -58,7 +58,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add("--again", action="store_true", help="of several projects, also measure those that an earlier run finished")
     add("--leader", default="", metavar="SERVICE", help="the leader's service (default: discovered)")
     add("--quorum-variable", default="", metavar="NAME", help="the variable of the write quorum (default: discovered)")
-    add("--build-timeout", default="900", metavar="S", help="the longest that a build may take (900)")
+    add("--build-timeout", metavar="S", help="the longest that a build may take (900)")
     add(
         "--allow-unsafe",
         action="store_true",
@@ -128,6 +128,8 @@ def _running(arguments: argparse.Namespace) -> Running | None:
             raise SettingsError(f"--{name.replace('_', '-')} is about {kind}: leave it out.")
     if arguments.folders:
         return None
+    if arguments.build_timeout:
+        print("Not applied: --build-timeout, because nothing is built for a running server.", file=sys.stderr)
     followers = http_urls("--followers", arguments.followers)
     if not followers or any(url.isdecimal() for url in followers):
         remedy = "give the followers' addresses, such as http://127.0.0.1:8001,http://127.0.0.1:8002."
@@ -169,7 +171,7 @@ def _check_projects(arguments: argparse.Namespace, grading: Grading) -> list[Che
     from retinue.exercise.compose.stack import Options
 
     named = None if arguments.dialect is None else named_dialect(arguments.dialect)
-    timeout_s = parse("--build-timeout", arguments.build_timeout, Annotated[float, Meta(gt=0, le=1e6)])
+    timeout_s = parse("--build-timeout", arguments.build_timeout or "900", Annotated[float, Meta(gt=0, le=1e6)])
     options = Options(arguments.leader, arguments.quorum_variable, arguments.allow_unsafe, timeout_s)
     runs = arguments.out or RUNS
     # In `retinue check *`, the shell also names the results of the run before.

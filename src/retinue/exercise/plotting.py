@@ -8,8 +8,6 @@ from collections.abc import Sequence
 import msgspec
 
 from retinue.errors import RetinueError
-from retinue.exercise.probes import defects
-from retinue.exercise.probes.findings import Verdict
 from retinue.exercise.probes.settings import Variables
 from retinue.exercise.probes.starting import Starter, Unhealthy, warm_up
 from retinue.exercise.probes.subject import Subject
@@ -72,15 +70,15 @@ class _Analysis:
         checked.plots = [DrawnPlot(each.name, each.caption, png(each.figure)) for each in shown]
 
 
-def _writes_work(checked: Checked) -> bool:
-    works = any(each.fault == defects.WRITES_FAIL.name and each.verdict is Verdict.OK for each in checked.findings)
+def _writes_work(checked: Checked, subject: Subject) -> bool:
+    works = any(put.is_acknowledged for put in subject.healthy_writes)
     checked.plot_note = "" if works else "No plot: no write is acknowledged."
     return works
 
 
 async def plot_project(checked: Checked, subject: Subject, starter: Starter, variables: Variables) -> None:
     """Start the project at every quorum, and measure it."""
-    if not _writes_work(checked):
+    if not _writes_work(checked, subject):
         return
     if starter.setup.quorum is None or not variables.quorum:
         checked.plot_note = "No plot: the write quorum cannot be set. Name its variable with --quorum-variable."
@@ -100,7 +98,7 @@ async def plot_project(checked: Checked, subject: Subject, starter: Starter, var
 
 async def plot_running(checked: Checked, subject: Subject) -> None:
     """Measure a running server at the one quorum that it has."""
-    if _writes_work(checked):
+    if _writes_work(checked, subject):
         assert subject.quorum is not None
         analysis = _Analysis(subject, subject.max_delay_ms)
         await analysis.measure(subject.quorum)

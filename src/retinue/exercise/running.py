@@ -18,7 +18,7 @@ from retinue.exercise.compose.stack import Options, opened
 from retinue.exercise.plotting import plot_project, plot_running
 from retinue.exercise.probes.budget import LIMIT_S
 from retinue.exercise.probes.findings import Verdict
-from retinue.exercise.probes.procedure import ProjectCheck, check_running
+from retinue.exercise.probes.procedure import ProjectCheck, check_running, final_findings
 from retinue.exercise.probes.subject import Progress, Subject, pools_at
 from retinue.exercise.result import Checked
 from retinue.lab.targets.dialects import Dialect
@@ -52,7 +52,7 @@ def _recorded(checked: Checked, subject: Subject) -> Iterator[None]:
         checked.error_code = EXIT_FAILED
     checked.about = subject.about
     if not checked.findings and subject.about:
-        checked.findings = subject.findings(Verdict.UNDECIDED, "the check ended early", "see the error")
+        checked.findings = final_findings(subject, Verdict.UNDECIDED, "the check ended early", "see the error")
 
 
 async def check_folder(

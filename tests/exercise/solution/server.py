@@ -95,6 +95,10 @@ class Store:
                     current = update
         return current if current and current["value"] is not None else None
 
+    def has_newer(self, update):
+        with self.lock:
+            return any(each["version"] > update["version"] for each in self.updates.get(update.get("key"), {}).values())
+
     def dump(self):
         return {key: update for key in list(self.updates) if (update := self.get(key))}
 
@@ -181,6 +185,8 @@ class Follower:
         return False
 
     def send(self, update):
+        if FAULTS.get("writes fail") == "when overtaken":
+            return self.send_once(update)
         deadline = time.monotonic() + (0 if "a dead follower fails writes" in FAULTS else RECONNECT_FOR)
         while not self.send_once(update):
             if time.monotonic() >= deadline:
@@ -322,8 +328,14 @@ def write_at_leader(key, value):
         return error(500, "Internal Server Error")
     if FAULTS.get("a dead follower fails writes") == "health check" and not all_accept_connections():
         return error(503, "a follower is unreachable")
+    if FAULTS.get("writes fail") == "at random" and key.startswith("check") and random.random() < 0.15:
+        return error(500, "database is locked")
     with write_lock(key):
         update = STORE.new_update(key, value)
+        if FAULTS.get("failed write is visible") == "unless alone" and not any(
+            map(Follower.accepts_connections, FOLLOWERS)
+        ):
+            return error(503, "no follower is reachable")
         if "failed write is visible" in FAULTS:
             STORE.apply(update)
         if value is None and "delete not sent" in FAULTS:
@@ -335,7 +347,9 @@ def write_at_leader(key, value):
         elif "failed write is visible" not in FAULTS:
             for follower in FOLLOWERS:
                 follower.backlog.put({"id": update["id"], "revoked": True})
-    if "writes fail" in FAULTS:
+    if FAULTS.get("writes fail") == "once" and key.endswith("once3"):
+        return 200, {"success": False}
+    if FAULTS.get("writes fail") == "after storing":
         return error(500, "Internal Server Error")
     return written(update, confirmations) if succeeded else quorum_missed(key, confirmations)
 
@@ -493,6 +507,8 @@ def execute(name, fields, request):
             if "delay in the follower" in FAULTS and not fields.get("revoked"):
                 time.sleep(random.uniform(MIN_DELAY, MAX_DELAY))
             STORE.apply(fields)
+            if FAULTS.get("writes fail") == "when overtaken" and STORE.has_newer(fields):
+                return error(409, "old version")
     return 200, {"status": "ok", "role": os.environ["ROLE"]}
 
 

@@ -45,8 +45,9 @@ WRITES_FAIL = Defect(
     "writes fail",
     "writes succeed",
     _AS_SOON,
-    "an exception in the write handler, or the leader cannot reach its followers",
-    "read the leader's log, and compare the followers' addresses and route with those that the leader uses",
+    "an exception in the write handler, the leader cannot reach its followers, or they refuse an overtaken write",
+    "read the leader's log, check the followers' addresses and route, and let a follower confirm a write that it "
+    "ignores as old",
 )
 LOST_SENDS = _diagnosed("lost sends", "every follower gets every write", diagnosis.LOST_SENDS)
 OLD_VALUE_WINS = _diagnosed("old value wins", "replicas agree after concurrent writes", diagnosis.LAST_ARRIVAL)

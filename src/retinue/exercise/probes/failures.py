@@ -23,7 +23,7 @@ DEGRADED_TIMEOUT_MS = 8000.0
 
 WAITING_DEFECTS = (defects.WAITS_FOR_ALL, defects.WAITS_FOR_TOO_MANY, defects.WAITS_FOR_FIXED)
 ALONE_DEFECTS = (defects.SUCCESS_WITHOUT_QUORUM, defects.FAILURE_IN_BODY, defects.FAILED_WRITE_VISIBLE)
-NAME_THE_READ = "name their read in --dialect, or add one"
+NAME_THE_READ = "name their read in --dialect, or add one: the exercise demands that followers serve reads"
 _BY_HAND = "stop followers by hand, and see how long a write takes and what it gets"
 
 
@@ -44,11 +44,15 @@ class FailureProbes:
         self._too_few: list[tuple[Watched, Sequence[str], Action]] = []
         """Writes while one follower less than the quorum ran, and what was done to the others."""
 
+    async def _disturb(self, action: Action, nodes: Sequence[str]) -> None:
+        self._subject.is_healthy = False
+        await self._nodes.do(action, nodes)
+
     # --- paused followers ---
 
     @asynccontextmanager
     async def _paused(self, nodes: Sequence[str]) -> AsyncIterator[None]:
-        await self._nodes.do(Action.PAUSE, nodes)
+        await self._disturb(Action.PAUSE, nodes)
         try:
             yield
         finally:
@@ -144,7 +148,7 @@ class FailureProbes:
         subject = self._subject
         dead = subject.followers[: len(subject.followers) - quorum]
         is_sound = is_repetition and all(put.is_acknowledged for put in await self._write_in_pairs())
-        await self._nodes.do(Action.KILL, dead)
+        await self._disturb(Action.KILL, dead)
         puts = await self._write_in_pairs()
         self._degraded_ms = max((put.written.latency_ms for put in puts if put.is_acknowledged), default=0.0)
         good = sum(put.is_acknowledged for put in puts)
@@ -173,7 +177,7 @@ class FailureProbes:
     async def probe_too_few_alive(self, quorum: int) -> None:
         """Kill one follower more."""
         dead = self._subject.followers[: len(self._subject.followers) - quorum + 1]
-        await self._nodes.do(Action.KILL, dead)
+        await self._disturb(Action.KILL, dead)
         pace = self._pace._replace(slowest_ms=max(self._pace.slowest_ms, self._degraded_ms) + MARGIN_MS)
         writes = await asyncio.gather(self._watch(dead, pace), self._watch(dead, pace))
         self._too_few += [(each, dead, Action.KILL) for each in writes]
@@ -181,7 +185,7 @@ class FailureProbes:
     async def probe_alone(self, timeout_ms: float) -> None:
         """Kill all followers, and judge the response and the earlier ones with too few followers."""
         subject, followers = self._subject, self._subject.followers
-        await self._nodes.do(Action.KILL, followers)
+        await self._disturb(Action.KILL, followers)
         put = await subject.put(timeout_ms=timeout_ms)
         evidence = f"{subject.at_quorum}no follower alive: a write got {put.response_text}"
         lines = [self._nodes.shell_line(Action.KILL, followers), subject.curl_write("a", "1", options="-i")]
@@ -199,8 +203,11 @@ class FailureProbes:
         verdict = Verdict.UNDECIDED if put.written.response is None else Verdict.OK
         subject.conclude(verdict, evidence, defects.SUCCESS_WITHOUT_QUORUM, defects.FAILURE_IN_BODY, advice=advice)
         self._judge_too_few()
-        self._too_few.clear()
-        return await self._probe_visible(put, lines)
+        await self._probe_visible(put, followers)
+        for watched, dead, action in self._too_few:  # A leader may store a write only while it has some followers.
+            if action is Action.KILL and watched.put and watched.put.reports_failure:
+                await self._probe_visible(watched.put, dead)
+        return self._too_few.clear()
 
     def _judge_too_few(self) -> None:
         subject = self._subject
@@ -225,12 +232,13 @@ class FailureProbes:
             why, advice = "no write succeeded, but the followers cannot be read", NAME_THE_READ
         self._subject.conclude(Verdict.UNDECIDED, situation + why, defect, advice=advice)
 
-    async def _probe_visible(self, put: Put, lines: Sequence[str]) -> None:
+    async def _probe_visible(self, put: Put, dead: Sequence[str]) -> None:
         subject, defect = self._subject, defects.FAILED_WRITE_VISIBLE
         is_visible = await subject.holds(subject.leader, put.key, put.value)
         if is_visible:
             what = "a write that failed" if put.written.response else "a write that is not acknowledged"
-            picture = self._picture(subject.followers, Action.KILL, "has the value", "bad")
+            lines = [self._nodes.shell_line(Action.KILL, dead), subject.curl_write("a", "1", options="-i")]
+            picture = self._picture(dead, Action.KILL, "has the value", "bad")
             subject.found(defect, f"{what} can be read from the leader", picture, *lines, subject.curl_read("a"))
         elif is_visible is None:
             advice = "let the leader serve reads while a write waits"

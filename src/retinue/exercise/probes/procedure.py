@@ -16,6 +16,7 @@ from retinue.errors import ClusterError
 from retinue.exercise.probes import defects, fixed_delay, queues
 from retinue.exercise.probes.budget import LIMIT_S, TimeLimit
 from retinue.exercise.probes.delays import FEWEST_WRITES, SingleWrites
+from retinue.exercise.probes.failed_writes import READ_THE_LOG, judge_all_writes, probe_failed_writes
 from retinue.exercise.probes.failures import ALONE_DEFECTS, NAME_THE_READ, WAITING_DEFECTS, FailureProbes
 from retinue.exercise.probes.findings import RUN_AGAIN, Finding, Grid, Verdict
 from retinue.exercise.probes.nodes import Nodes
@@ -26,6 +27,7 @@ from retinue.exercise.probes.replicas import (
     judge_lasting_copies,
     probe_follower_writes,
     probe_replicas,
+    skip_deletes,
 )
 from retinue.exercise.probes.restarting import probe_versions
 from retinue.exercise.probes.settings import StartSettings
@@ -90,11 +92,15 @@ async def _probe_reading(subject: Subject, writes: SingleWrites) -> ReplicationP
         if not subject.followers:
             why, advice = "no follower is known", "give the followers' addresses with --followers"
         subject.conclude(Verdict.UNDECIDED, why, *_READING_DEFECTS, advice=advice)
+        if not subject.target.deletes:
+            skip_deletes(subject)
+        await probe_failed_writes(subject, _longest_ms(subject, writes), has_raced=False)
         return None
     await writes.run()
     _describe(subject, writes)
     writes.judge_waiting()
     probe = await probe_replicas(subject, writes, _longest_ms(subject, writes))
+    await probe_failed_writes(subject, _longest_ms(subject, writes), has_raced=True)
     subject.progress("a write at a follower")
     await probe_follower_writes(subject, _longest_ms(subject, writes))
     return probe
@@ -104,9 +110,15 @@ def _is_open(subject: Subject, *probed: defects.Defect) -> bool:
     return Verdict.UNDECIDED in map(subject.verdict, probed)
 
 
+def final_findings(subject: Subject, rest: Verdict, why: str, advice: str = RUN_AGAIN) -> list[Finding]:
+    """The findings when a run has ended, in whatever way. Defects without a probe get the verdict `rest`."""
+    judge_all_writes(subject)
+    return subject.findings(rest, why, advice)
+
+
 def _out_of_time(subject: Subject, budget: TimeLimit) -> list[Finding]:
     why = f"the check reached its limit of {budget.limit_s:g} s of probing, which is no fault of the solution"
-    return subject.findings(Verdict.UNDECIDED, why, RUN_AGAIN)
+    return final_findings(subject, Verdict.UNDECIDED, why, RUN_AGAIN)
 
 
 async def check_running(
@@ -127,7 +139,7 @@ async def _probe_running(subject: Subject, urls: dict[str, str], named: Dialect 
         await discover_with_retries(subject, urls, DiscoveryOptions(named, (), False, timeout_s), token)
     except Unhealthy as error:
         judge_unhealthy(subject, error)
-        return subject.findings(Verdict.SKIPPED, "no write is acknowledged")
+        return final_findings(subject, Verdict.SKIPPED, "no write is acknowledged")
     writes = SingleWrites(subject)
     _describe(subject, writes)
     subject.progress("single writes")
@@ -148,7 +160,8 @@ async def _probe_running(subject: Subject, urls: dict[str, str], named: Dialect 
         if _is_open(subject, *REPLICA_DEFECTS) and writes.can_overtake and not subject.has(defects.LOST_SENDS):
             probe = await probe_replicas(subject, writes, _longest_ms(subject, writes), is_thorough=True)
             doubt_losses_under_load(subject, probe, writes.losses, _longest_ms(subject, writes))
-    return subject.findings(Verdict.SKIPPED, "needs control of the nodes: give the project's folder")
+            judge_lasting_copies(subject, probe)
+    return final_findings(subject, Verdict.SKIPPED, "needs control of the nodes: give the project's folder")
 
 
 class ProjectCheck:
@@ -181,7 +194,7 @@ class ProjectCheck:
         self.starter.setup = self._first
         if self._budget.is_spent:
             return _out_of_time(subject, self._budget)
-        return subject.findings(Verdict.SKIPPED, "an earlier finding leaves nothing to probe")
+        return final_findings(subject, Verdict.SKIPPED, "an earlier finding leaves nothing to probe")
 
     async def _probe(self) -> list[Finding] | None:
         """Return the findings only if there is nothing more to probe after the first start."""
@@ -191,12 +204,12 @@ class ProjectCheck:
         except Unhealthy as error:
             judge_unhealthy(subject, error, await nodes.log(self.starter.leader), nodes.caveat)
             self._judge_containers()
-            return subject.findings(Verdict.SKIPPED, "no write is acknowledged")
+            return final_findings(subject, Verdict.SKIPPED, "no write is acknowledged")
         self._first = self.starter.setup
         _describe(subject, writes)
         self._judge_containers()
         if nodes.caveat and not subject.target.api.is_replicated:
-            return subject.findings(Verdict.UNDECIDED, "no write reached a follower", nodes.caveat)
+            return final_findings(subject, Verdict.UNDECIDED, "no write reached a follower", nodes.caveat)
         probe = await _probe_reading(subject, writes)
         longest_ms, delay_ms = _longest_ms(subject, writes), subject.max_delay_ms or UNKNOWN_DELAY_MS / 2
         failures = FailureProbes(subject, nodes, Pace(max(delay_ms, writes.slowest_ms), delay_ms, writes.idle_ms))
@@ -244,6 +257,7 @@ class ProjectCheck:
         self, failures: FailureProbes, writes: SingleWrites, probe: ReplicationProbe | None
     ) -> None:
         subject, quorum = self._subject, self._subject.quorum
+        subject.is_healthy = False
         if quorum is None:
             why = "no variable that sets the write quorum was found, or it cannot be changed"
             subject.conclude(Verdict.UNDECIDED, why, *_QUORUM_DEFECTS, advice=_NAME_THE_QUORUM)
@@ -291,7 +305,13 @@ class ProjectCheck:
     async def _start_again(self, setup: StartSettings) -> None:
         await self.starter.start(setup)
         delays_s = len(self._subject.followers) * setup.max_ms / 1000  # They may add up.
-        await warm_up(self._subject, LAST_WRITE_TIMEOUT_S + delays_s)
+        try:
+            await warm_up(self._subject, LAST_WRITE_TIMEOUT_S + delays_s)
+        except Unhealthy as error:
+            if self._subject.is_healthy:
+                evidence = f"after a new start with {self._subject.settings_line}, every write got {error}"
+                self._subject.doubt(defects.WRITES_FAIL, evidence, READ_THE_LOG)
+            raise
 
     # --- the full quorum, and one long delay ---
 

@@ -121,6 +121,8 @@ async def _judge_single_losses(subject: Subject, writes: SingleWrites, quiet_ms:
         }
         picture = Grid("Keys that were written once.", [f"key {n}" for n in range(1, len(lossy) + 1)], rows)
         subject.found(defects.LOST_SENDS, evidence, picture, *_write_and_read(subject))
+    elif short:
+        subject.doubt(defects.LOST_SENDS, f"{short} of {len(writes.writes)} single writes lack a copy", _TIMEOUTS)
     return short
 
 
@@ -140,7 +142,9 @@ def _judge_sends(subject: Subject, probe: ReplicationProbe, settled: Settled, *,
     if len(short) >= max(FEWEST_KEYS, len(keys) / 4) and {*short} & {*keys[len(keys) // 2 :]}:
         caption = f"Keys that were written once, {settled.quiet_ms / 1000:.0f} s after the last change."
         subject.found(defects.LOST_SENDS, evidence, _grid(settled, keys, caption), *_write_and_read(subject))
-    elif short or len(keys) < FEWEST_KEYS:
+    elif short:
+        subject.doubt(defects.LOST_SENDS, f"{evidence}, too few to tell a defect from a timeout", _TIMEOUTS)
+    elif len(keys) < FEWEST_KEYS:
         why = f"{evidence}, too few to tell a defect from a timeout"
         subject.conclude(Verdict.UNDECIDED, why, defects.LOST_SENDS, advice=_TIMEOUTS)
     elif may_hide:
@@ -168,18 +172,29 @@ def _judge_order(subject: Subject, probe: ReplicationProbe, settled: Settled, do
     elif differing and subject.has(defects.LOST_SENDS):
         advice = "cure the lost sends, and check again"
         subject.conclude(Verdict.UNDECIDED, f"{evidence}, which lost sends may explain", defect, advice=advice)
-    elif any(differences.values()) or len(probe.acknowledged(KeyKind.RACED)) < FEWEST_KEYS:
-        why = "too few to tell a defect from a timeout" if differing else "but too many writes failed"
-        subject.conclude(Verdict.UNDECIDED, f"{evidence}, {why}", defect, advice=_TIMEOUTS)
+    elif any(differences.values()):
+        subject.doubt(defect, f"{evidence}, too few to tell a defect from a timeout", _TIMEOUTS)
+    elif len(probe.acknowledged(KeyKind.RACED)) < FEWEST_KEYS:
+        subject.conclude(Verdict.UNDECIDED, f"{evidence}, but too many writes failed", defect, advice=_TIMEOUTS)
     elif doubt:
         subject.conclude(Verdict.UNDECIDED, f"{evidence}, {doubt.why}", defect, advice=doubt.advice)
     else:
-        subject.conclude(Verdict.OK, evidence + (", all after failed writes" if differing else ""), defect)
+        _clear(subject, defect, evidence + (", all after failed writes" if differing else ""))
+
+
+def _clear(subject: Subject, defect: defects.Defect, evidence: str) -> None:
+    """The replicas agree. That does not undo a wrong order which an earlier look has seen."""
+    subject.conclude(Verdict.UNDECIDED if defect in subject.suspected else Verdict.OK, evidence, defect)
+
+
+def skip_deletes(subject: Subject) -> None:
+    """Conclude the probes of deletes for a server that has none."""
+    subject.conclude(Verdict.SKIPPED, "the server has no delete", *_DELETE_DEFECTS)
 
 
 def _judge_deletes(subject: Subject, probe: ReplicationProbe, settled: Settled, doubt: Doubt | None) -> None:
     if not subject.target.deletes:
-        return subject.conclude(Verdict.SKIPPED, "the server has no delete", *_DELETE_DEFECTS)
+        return skip_deletes(subject)
     keys = [key for key in probe.acknowledged(KeyKind.LATE_DELETE) if key not in settled.dumps[settled.leader]]
     had = sum(any(probe.watch.changes[node].get(key, ())) for node in subject.followers for key in keys)
     left = sum(each.key in keys for found in probe.differences(settled, KeyKind.LATE_DELETE).values() for each in found)
@@ -192,8 +207,10 @@ def _judge_deletes(subject: Subject, probe: ReplicationProbe, settled: Settled, 
         picture = _grid(settled, keys, "Keys that were deleted long after their write.")
         subject.found(defects.DELETE_NOT_SENT, evidence, picture, *lines, *subject.curl_read_all("a"))
         return subject.conclude(Verdict.SKIPPED, "deletes are not sent", defects.DELETE_COMES_BACK)
-    evidence += ", which lost sends may explain" if left else ""
-    subject.conclude(Verdict.UNDECIDED if left else Verdict.OK, evidence, defects.DELETE_NOT_SENT, advice=_TIMEOUTS)
+    if left:
+        subject.doubt(defects.DELETE_NOT_SENT, f"{evidence}, which lost sends may explain", _TIMEOUTS)
+    else:
+        subject.conclude(Verdict.OK, evidence, defects.DELETE_NOT_SENT)
     return _judge_resurrection(subject, probe, settled, doubt)
 
 
@@ -210,13 +227,15 @@ def _judge_resurrection(subject: Subject, probe: ReplicationProbe, settled: Sett
         lines = [f"{subject.curl_write('a', '1')} & sleep 0.05", subject.curl_delete("a"), "sleep 2"]
         picture = _grid(settled, keys, "Keys that were deleted while a write was on its way.")
         subject.found(defect, evidence, picture, *lines, *subject.curl_read_all("a"))
-    elif left or len(keys) < FEWEST_KEYS:
+    elif left:
+        subject.doubt(defect, f"{evidence}, too few to tell a defect from a lost send", _TIMEOUTS)
+    elif len(keys) < FEWEST_KEYS:
         why = f"{evidence}, too few to tell a defect from a lost send"
         subject.conclude(Verdict.UNDECIDED, why, defect, advice=_TIMEOUTS)
     elif doubt:
         subject.conclude(Verdict.UNDECIDED, f"{evidence}, {doubt.why}", defect, advice=doubt.advice)
     else:
-        subject.conclude(Verdict.OK, evidence, defect)
+        _clear(subject, defect, evidence)
 
 
 def _grid(settled: Settled, keys: Sequence[str], caption: str) -> Grid:

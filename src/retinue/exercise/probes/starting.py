@@ -13,7 +13,8 @@ from retinue.errors import ClusterError
 from retinue.exercise.probes import defects, queues
 from retinue.exercise.probes.budget import TimeLimit
 from retinue.exercise.probes.delays import SingleWrites
-from retinue.exercise.probes.findings import Grid, Tone, Verdict
+from retinue.exercise.probes.failed_writes import statuses
+from retinue.exercise.probes.findings import Verdict
 from retinue.exercise.probes.nodes import NodeExited, Nodes
 from retinue.exercise.probes.settings import StartSettings
 from retinue.exercise.probes.subject import Put, Subject, curl, pools_at
@@ -148,11 +149,7 @@ def judge_unhealthy(subject: Subject, error: Unhealthy, log: str = "", caveat: s
         subject.conclude(Verdict.UNDECIDED, evidence, defects.WRITES_FAIL, advice=advice)
         return
     lines = [curl(error.route, "$LEADER", "a", "1", "-i"), *(f"# log: {line}" for line in log.splitlines())]
-    responses: list[tuple[str, Tone]] = [(str(put.written.status or "none"), "bad") for put in error.puts[-8:]]
-    picture = Grid(
-        "The status of each write.", [f"write {n}" for n in range(1, len(responses) + 1)], {"leader": responses}
-    )
-    subject.found(defects.WRITES_FAIL, evidence, picture, *lines)
+    subject.found(defects.WRITES_FAIL, evidence, statuses(error.puts), *lines)
 
 
 class Starter:
@@ -188,6 +185,7 @@ class Starter:
                     raise
                 self._urls = await self._nodes.start(values, following)  # It has started before.
         self.setup = setup
+        subject.is_healthy = setup.max_ms <= MAX_DELAY_MS
         subject.quorum = setup.quorum if variables.quorum else None
         subject.max_delay_ms = setup.max_ms if setup.unit else None
         if self._api is not None:
@@ -253,6 +251,7 @@ class Starter:
             self._search._replace(write_timeout_s=LAST_WRITE_TIMEOUT_S) if setup == StartSettings() else self._search
         )
         await self.start(setup)
+        subject.healthy_writes.clear()  # The attempt before may have had the delays in a wrong unit.
         if self._api is None:
             subject.progress("discovering the API")
             await discover_with_retries(subject, self._urls, search)

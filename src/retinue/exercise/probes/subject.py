@@ -7,6 +7,7 @@ import json
 import secrets
 import shlex
 from collections.abc import Callable, Mapping, Sequence
+from typing import Any
 
 from retinue.client.exchange import parse_address
 from retinue.client.pool import Pool
@@ -34,6 +35,26 @@ def pools_at(urls: Mapping[str, str], token: str = "") -> dict[str, Pool]:
     return {node: Pool(parse_address(url), headers, None, RESPONSE_LIMIT_BYTES) for node, url in urls.items()}
 
 
+class _RecordingServer(ForeignServer):
+    """Hands every write at the leader to the subject, whichever probe has sent it."""
+
+    def __init__(self, pools: Mapping[str, Pool], api: Api, subject: Subject) -> None:
+        super().__init__(pools, api)
+        self._subject = subject
+
+    async def _write(self, key: str, value: str | None, **options: Any) -> Written:
+        subject = self._subject
+        was_warm = self._has_acknowledged  # A leader may refuse writes until it has found its followers.
+        written = await super()._write(key, value, **options)
+        if options.get("node", self._leading) == self._leading and subject.target is self:
+            put = Put(key, value or "", written)
+            if was_warm and subject.is_healthy:
+                subject.healthy_writes.append(put)
+            if value and 200 <= written.status < 300 and put.reports_failure:
+                subject.failure_in_body = put
+        return written
+
+
 class Subject:
     """A solution under examination. `connect` points it at the nodes of the latest start."""
 
@@ -50,13 +71,20 @@ class Subject:
         """What was discovered, for the report."""
         self.suspected: set[Defect] = set()
         """Defects that showed once, in a way that a hiccup of the machine can fake. A second time counts."""
+        self.is_healthy = True
+        """No node was paused or killed since the start, and the check has set no delay beyond the exercise's."""
+        self.healthy_writes: list[Put] = []
+        """The puts and deletes of all such times."""
+        self.failure_in_body: Put | None = None
+        """A put of any probe that failed with a status of success."""
+        self._signs: dict[Defect, str] = {}
         self._findings: dict[str, Finding] = {}
         self._prefix = f"check{secrets.token_hex(2)}"
         self._numbers = itertools.count(1)
 
     def connect(self, pools: Mapping[str, Pool], api: Api) -> None:
         """Send requests to these nodes from now on."""
-        self.target = ForeignServer(pools, api)
+        self.target = _RecordingServer(pools, api, self)
         self.target.read_timeout_s = READ_TIMEOUT_S
 
     @property
@@ -111,7 +139,14 @@ class Subject:
         """Record any other verdict, for each of these defects. It replaces no earlier one that says more."""
         for defect in defects:
             if not self.has(defect) and (verdict is Verdict.OK or self.verdict(defect) is not Verdict.OK):
-                self._findings[defect.name] = _finding(defect.name, verdict, evidence, advice)
+                earlier = f"; before that: {self._signs[defect]}" if defect in self._signs else ""
+                self._findings[defect.name] = _finding(defect.name, verdict, evidence + earlier, advice)
+
+    def doubt(self, defect: Defect, evidence: str, advice: str) -> None:
+        """Record a sign of a defect that is too weak to accuse. It replaces an `ok`, and later verdicts mention it."""
+        if not self.has(defect):
+            self._signs[defect] = evidence
+            self._findings[defect.name] = _finding(defect.name, Verdict.UNDECIDED, evidence, advice)
 
     def withdraw(self, defect: Defect, verdict: Verdict, why: str, advice: str = RUN_AGAIN) -> None:
         """Replace a finding that later evidence explains, or fails to confirm."""
@@ -157,7 +192,7 @@ def _finding(defect: str, verdict: Verdict, evidence: str, advice: str) -> Findi
 
 
 class Put:
-    """A write of the probes, and its result."""
+    """A write of the probes, and its result. A delete has an empty value."""
 
     def __init__(self, key: str, value: str, written: Written) -> None:
         self.key = key
@@ -183,7 +218,8 @@ class Put:
         response = self.written.response
         if response is None:
             return self.written.detail.rstrip(".")
-        text = excerpt(response).replace(self.value, "v").replace(self.key, "k")
+        text = excerpt(response).replace(self.value, "v") if self.value else excerpt(response)
+        text = text.replace(self.key, "k")
         shown = text if len(text) <= SHOWN_RESPONSE_CHARS else f"{text[: SHOWN_RESPONSE_CHARS - 3]}..."
         return f"{response.status} {shown}".strip()
 
