@@ -30,6 +30,8 @@ x-environment: &environment
   MIN_DELAY: ${MIN_DELAY:-0}
   MAX_DELAY: ${MAX_DELAY:-0}
   DISTANCES: ${DISTANCES:-}
+  RETINUE_DELAY_DISTRIBUTION: ${RETINUE_DELAY_DISTRIBUTION:-}
+  RETINUE_IN_ORDER_DELIVERY: ${RETINUE_IN_ORDER_DELIVERY:-}
   DATA_DIR: /data
 
 # Each node has two addresses: RETINUE_PEER_HOST, which the other nodes connect to and which is also allowed in the Host

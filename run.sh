@@ -154,7 +154,7 @@ install() { # REQUIREMENTS PYTHON
 run_retinue() {
     ensure_installed requirements.txt
     case ${1:-} in
-    check | lab | verify | bench) ensure_installed requirements-lab.txt ;;
+    check | lab | bench) ensure_installed requirements-lab.txt ;;
     esac
     case " $* " in
     ' lab advice '* | ' lab loss '* | ' lab '*' --on'[\ =]*) ensure_installed requirements-engines.txt ;;
@@ -196,7 +196,7 @@ run_tests() {
     echo '2 of 3: the replication protocol, with full branch coverage'
     pytest -q -n 2 --cov --cov-report=term tests/core tests/scenarios
     echo '3 of 3: all other tests, including real clusters (several minutes)'
-    # Four workers on two cores, because these tests mostly wait for processes and timers.
+    # Four workers on two cores, so that the cores stay busy while some tests wait for processes and timers.
     exec pytest -n 4 --dist worksteal --durations=15 --ignore=tests/core --ignore=tests/scenarios
 }
 

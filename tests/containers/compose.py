@@ -44,6 +44,8 @@ def until(condition: Callable[[], bool], what: str, timeout_s: float = 30) -> No
 class Project:
     """The six nodes and their dashboard. `settings` are what a user would set in the shell."""
 
+    file = ROOT / "docker-compose.yml"
+
     def __init__(self, name: str, image: str, ports: Sequence[int], **settings: str) -> None:
         self.name = name
         self.image = image
@@ -56,7 +58,7 @@ class Project:
 
     def run(self, *arguments: str, timeout_s: float = 60) -> str:
         """Run `docker compose` with these arguments, ignoring any .env file in the checkout."""
-        options = ("--project-name", self.name, "--file", str(ROOT / "docker-compose.yml"), "--env-file", os.devnull)
+        options = ("--project-name", self.name, "--file", str(self.file), "--env-file", os.devnull)
         return docker("compose", *options, *arguments, timeout_s=timeout_s, environ=self._environ)
 
     def up(self, *arguments: str) -> None:

@@ -161,6 +161,8 @@ def _experiment(arguments: argparse.Namespace) -> int:
         _print_json(measured)
     else:
         last = [ENGINES[arguments.on]] if arguments.on and arguments.lab_subcommand == "quorum" else []
+        if measured.record.not_applied:
+            last.append(f"Not applied: {', '.join(measured.record.not_applied)}. The report says why.")
         last.append(f"To repeat this run, pass --seed {measured.record.seed}.")
         last.append(f"Report: {measured.folder / 'report.html'}")
         if arguments.details:
@@ -181,6 +183,7 @@ def _print_json(measured: Measured) -> None:
     record = measured.record
     output: dict[str, Any] = {"folder": str(measured.folder), "state": record.state, "note": record.note}
     output |= {"experiment": record.experiment, "preset": record.preset, "settings": record.settings}
+    output["not_applied"] = record.not_applied
     output["summary"] = msgspec.to_builtins(record.summary)
     if isinstance(measured.stopped_by, RetinueError):
         measured.stopped_by.fields |= output
@@ -197,6 +200,7 @@ def _plan(arguments: argparse.Namespace) -> Plan:
     if arguments.preset is not None:
         values |= preset(arguments.preset, experiment.name).settings
     values |= (given := given_options(arguments, experiment.settings_type))
+    requested = dict(values)
     if arguments.on:
         defaults = experiment.settings_type.on_engines
         if defaults is None:
@@ -206,7 +210,7 @@ def _plan(arguments: argparse.Namespace) -> Plan:
         values = {**defaults, **values, "delivery": Delivery.IN_ORDER}
     count, urls = _followers(arguments.followers)
     if count is not None:
-        values["followers"] = count
+        values["followers"] = requested["followers"] = count
     elif "distances_ms" in values:
         values["followers"] = len(values["distances_ms"])
     write_quorum = None if arguments.write_quorum is None else parse("--write-quorum", arguments.write_quorum, Count)
@@ -235,6 +239,8 @@ def _plan(arguments: argparse.Namespace) -> Plan:
         command=shlex.join(["retinue", "lab", arguments.lab_subcommand, *argv]),
         out=arguments.out,
         quiet=arguments.json,
+        requested=requested,
+        typed=frozenset(given),
     )
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import signal
 import sys
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -18,7 +18,8 @@ from retinue.errors import RetinueError, SettingsError
 from retinue.lab.experiments.contract import Experiment, Run
 from retinue.lab.experiments.key_figures import key_figures
 from retinue.lab.experiments.restarts import with_restarts
-from retinue.lab.options import UNKNOWN_DELAYS, Delivery, ExperimentSettings
+from retinue.lab.experiments.unapplied import require_delays, unapplied
+from retinue.lab.options import NETWORK_FIELDS, UNKNOWN_DELAYS, Delivery, ExperimentSettings, option_name
 from retinue.lab.reports import folder as folders
 from retinue.lab.reports.folder import RunRecord, describe_host, describe_versions, write_record
 from retinue.lab.reports.page import write_report
@@ -26,8 +27,6 @@ from retinue.lab.targets.contract import Target
 from retinue.lab.targets.opening import Where, open_target
 from retinue.lab.tasks import run_here
 from retinue.simulator.virtual_time import run_virtually
-
-NETWORK_FIELDS = ("distribution", "min_delay_ms", "max_delay_ms", "distances_ms", "delivery")
 
 
 class Plan(msgspec.Struct, kw_only=True):
@@ -42,6 +41,10 @@ class Plan(msgspec.Struct, kw_only=True):
     command: str
     out: Path
     quiet: bool = False
+    requested: Mapping[str, Any] = {}
+    """The values of the preset and the options."""
+    typed: Collection[str] = ()
+    """Those of them that came from options."""
 
 
 class Measured(msgspec.Struct):
@@ -60,6 +63,7 @@ class _RunState(msgspec.Struct):
     settings: ExperimentSettings
     """The effective settings."""
     target: str = ""
+    not_applied: dict[str, str] = {}
 
 
 def measure(plan: Plan) -> Measured:
@@ -136,7 +140,19 @@ async def _measure(plan: Plan, progress: _RunState) -> None:
     async with open_target(plan.where, plan.settings) as target:
         progress.target = target.description
         progress.settings = effective_settings(plan, target)
+        progress.not_applied = _not_applied(plan, progress.settings, target)
+        for option, why in progress.not_applied.items():
+            print(f"Not applied: {option}, because {why}.", file=sys.stderr, flush=True)
         await plan.experiment.measure(target, progress.settings, progress.run)
+
+
+def _not_applied(plan: Plan, settings: ExperimentSettings, target: Target) -> dict[str, str]:
+    """The reason for each option without effect. Raises `Unsuitable` if the run makes no sense without it."""
+    if target.sessions and target.settings is not None and target.network is None:  # retinue, beyond loopback
+        require_delays(plan.requested, plan.typed, plan.settings, settings)
+    reasons = unapplied(plan.requested, settings, plan.where, target)
+    reasons |= {name: why for name, why in plan.experiment.unused(target, settings).items() if name in plan.given}
+    return {option_name(name): why for name, why in reasons.items()}
 
 
 def effective_settings(plan: Plan, target: Target) -> ExperimentSettings:
@@ -159,6 +175,8 @@ def effective_settings(plan: Plan, target: Target) -> ExperimentSettings:
         return msgspec.structs.replace(plan.settings, **changes)
     if len(target.nodes) > 1:
         changes["followers"] = len(target.nodes) - 1
+    if target.memory is not None and plan.settings.takes_memory:
+        changes["memory"] = target.memory
     chosen = {*NETWORK_FIELDS} & {*plan.given}
     if not (chosen and target.network):
         changes |= _network_found(plan, target, chosen)
@@ -171,6 +189,8 @@ def _network_found(plan: Plan, target: Target, chosen: set[str]) -> dict[str, An
     if found is not None:
         known = (found.delay_distribution, found.min_delay_ms, found.max_delay_ms, found.distances_ms, target.delivery)
         changes = dict[str, Any](zip(NETWORK_FIELDS, known, strict=True))
+        if plan.settings.delivery is Delivery.UNKNOWN:  # This only turns the theory off.
+            del changes["delivery"]
         if found.distances_ms and "concurrency" in {*plan.settings.__struct_fields__} - {*plan.given}:
             changes["concurrency"] = 1  # as with --distances-ms
         return changes
@@ -213,6 +233,7 @@ def _record(plan: Plan, progress: _RunState, begun: str, stopped_by: BaseExcepti
         host=describe_host(),
         attachments=[attachment.name for attachment in progress.run.attachments],
         probes=progress.run.probes,
+        not_applied=progress.not_applied,
     )
 
 

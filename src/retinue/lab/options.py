@@ -86,6 +86,8 @@ LargestDelay = Annotated[
 ]
 
 
+NETWORK_FIELDS = ("distribution", "min_delay_ms", "max_delay_ms", "distances_ms", "delivery")
+
 UNKNOWN_DELAYS = {"delay_known": False, "min_delay_ms": 0.0, "max_delay_ms": 0.0, "delivery": Delivery.UNKNOWN}
 """The settings for a server whose delays are neither reported nor stated: no theory applies."""
 
@@ -104,6 +106,8 @@ class ExperimentSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     takes_distances: ClassVar[bool] = True
     """Whether `distances_ms` is allowed. Experiments whose theory assumes random delays reject it."""
+    takes_memory: ClassVar[bool] = True
+    """Whether `memory` is allowed."""
     on_engines: ClassVar[Mapping[str, Any] | None] = {}
     """Defaults that differ on other engines; `None` if the experiment cannot run there."""
 

@@ -86,6 +86,10 @@ class Experiment(ABC, Generic[SettingsT, SampleT]):
     settings_type: type[SettingsT]
     sample_type: type[SampleT]
 
+    def unused(self, target: Target, settings: SettingsT) -> dict[str, str]:
+        """The experiment's own settings that have no effect on this target or beside the others, with the reason."""
+        return {}
+
     @abstractmethod
     async def measure(self, target: Target, settings: SettingsT, run: Run[SampleT]) -> None:
         """Add samples to `run`. Raises `Unsuitable` before anything is written, and any error of the target."""

@@ -91,6 +91,7 @@ _VERSION = re.compile(r"(?<=Version )\d+|(?<=/writes/)\d+")
 class FaultsSettings(ExperimentSettings, frozen=True, kw_only=True):
     """Settings of `retinue lab faults`."""
 
+    takes_memory = False
     on_engines = None  # Their servers cannot be restarted.
     schedules: Annotated[
         Count, Meta(description="number of fault schedules, drawn from --seed and the following seeds")
@@ -175,6 +176,17 @@ class Faults(Experiment[FaultsSettings, TrialResult]):
     question = "What happens to writes while nodes are killed, paused and cut off, and is any acknowledged write lost?"
     settings_type = FaultsSettings
     sample_type = TrialResult
+
+    def unused(self, target: Target, settings: FaultsSettings) -> dict[str, str]:
+        """Some settings are only for schedules, and others only for a target without faults."""
+        if target.faults is None:
+            why = "the lab injects no faults into a running server: leave out --url"
+            reasons = dict.fromkeys(("schedule", "schedules", "write_timeout_ms"), why)
+            if target.sessions and target.settings is None:
+                reasons["quorum"] = "changing the write quorum takes an admin token"
+            return reasons
+        reasons = dict.fromkeys(("quiet_s", "probe_keys"), "it is for a run without faults, on the server at --url")
+        return reasons | ({"schedules": "--schedule runs only one"} if settings.schedule else {})
 
     async def measure(self, target: Target, settings: FaultsSettings, run: Run[TrialResult]) -> None:
         """Run the schedules in turn. A schedule that fails or is interrupted is reported too."""
@@ -434,7 +446,7 @@ class _ProbeTrial(_Trial):
     async def play(self, run: Run[TrialResult]) -> None:
         """Write while polling all nodes, wait until they settle, and compare them."""
         target, settings, observed = self._target, self._settings, self.observed
-        if settings.quorum and settings.other_server:
+        if settings.quorum:
             await switch_quorum(target, settings, settings.quorum, run)
         probe = ReplicationProbe(target, observed, self._prefix, settings.probe_keys)
         await probe.write(lambda share, what: run.at(0.6 * share, what))

@@ -87,6 +87,10 @@ class Ordering(Experiment[OrderingSettings, OrderingSample]):
     settings_type = OrderingSettings
     sample_type = OrderingSample
 
+    def unused(self, target: Target, settings: OrderingSettings) -> dict[str, str]:
+        """The delivery order is what this experiment varies."""
+        return {"delivery": "this experiment measures both delivery orders"}
+
     async def measure(self, target: Target, settings: OrderingSettings, run: Run[OrderingSample]) -> None:
         """Write at each rate over both kinds of links, then restore the network."""
         check_target(target, (settings.quorum,), "--quorum")

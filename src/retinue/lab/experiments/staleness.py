@@ -107,6 +107,10 @@ class Staleness(Experiment[StalenessSettings, ReadSample]):
     settings_type = StalenessSettings
     sample_type = ReadSample
 
+    def unused(self, target: Target, settings: StalenessSettings) -> dict[str, str]:
+        """Only retinue has sessions."""
+        return {} if target.sessions or not settings.session_reads else {"session_reads": "only retinue has sessions"}
+
     async def measure(self, target: Target, settings: StalenessSettings, run: Run[ReadSample]) -> None:
         """Write at each quorum, and read each write at the scheduled times."""
         check_target(target, settings.chosen_quorums, "--quorums")

@@ -201,6 +201,15 @@ class Throughput(Experiment[ThroughputSettings, LoadSample]):
     settings_type = ThroughputSettings
     sample_type = LoadSample
 
+    def unused(self, target: Target, settings: ThroughputSettings) -> dict[str, str]:
+        """Pipelines need the Redis protocol, and the open loop needs HTTP."""
+        reasons = (
+            {} if RESP in settings.door else {"pipeline": "only the Redis protocol has pipelines: add --door=resp"}
+        )
+        if settings.quick or HTTP not in settings.door:
+            reasons["fractions"] = "the open loop runs only over HTTP, and not with --quick"
+        return reasons
+
     async def measure(self, target: Target, settings: ThroughputSettings, run: Run[LoadSample]) -> None:
         """Measure writes at each quorum, reads, then writes at fixed rates."""
         check_target(target, settings.chosen_quorums, "--quorums", compares=len(target.nodes) == 1)

@@ -73,6 +73,8 @@ class RunRecord(msgspec.Struct, kw_only=True):
     attachments: list[str] = []
     probes: list[QuorumProbe] | None = None
     """The writes after restarts; `None` if the server was not restarted."""
+    not_applied: dict[str, str] = {}
+    """The reason for each option that had no effect."""
     format: int = FORMAT
 
     def __post_init__(self) -> None:

@@ -26,6 +26,7 @@ def write_report(folder: Path, record: RunRecord, plots: Iterable[Plot]) -> None
     """Write the plots and the page of a run whose record has a summary."""
     summary = record.summary
     alerts = [("partial", f"Not complete: {record.note}")] if record.state != COMPLETE else []
+    alerts += [("partial", f"Not applied: {option}, because {why}.") for option, why in record.not_applied.items()]
     alerts += [(NO, f"Violation: {violation}") for violation in summary.violations]
     alerts += [
         (verdict.answer, verdict_line(name, verdict))

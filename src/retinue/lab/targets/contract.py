@@ -143,6 +143,8 @@ class Target(ABC):
     """The write quorums that a write can request now; empty if the only one is unknown."""
     conditions: NetworkConditions | None = None
     """The current simulated network; `None` if the target does not report it."""
+    memory: bool | None = None
+    """Whether the leader keeps everything in memory; `None` if the target does not report it."""
     virtual = False
     """Time is virtual."""
     deletes = False

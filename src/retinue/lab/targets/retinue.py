@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
 import msgspec
@@ -42,6 +42,7 @@ RESPONSE_MARGIN_MS = 1000.0
 DEADLINE_MS = 4000.0
 """The deadline of a write to a started cluster, beyond the largest simulated delay."""
 
+_NAME_THEM = "give the followers' addresses as they are reached from here with --followers URL,URL,..."
 _REFUSED = (401, 403)
 _CANONICAL = DIALECTS["canonical"]
 _DUMP = Route("GET", "/dump")
@@ -91,6 +92,7 @@ class DiscoveredCluster:
     """The simulated network of each node that responded."""
     changes_quorum: bool
     changes_network: bool
+    memory: bool = False
 
 
 async def find_cluster(servers: Pools, url: str, followers: Sequence[str] = ()) -> DiscoveredCluster:
@@ -106,7 +108,11 @@ async def find_cluster(servers: Pools, url: str, followers: Sequence[str] = ()) 
     urls = {str(member["url"]): str(member["name"]) for member in listed if isinstance(member, dict)}
     pools = {}
     if not followers:
-        others = [url for url, name in urls.items() if name != status["node"]]
+        reached = {name: url for url, name in urls.items() if name != status["node"]}
+        unknown = [name for name, url in reached.items() if not await _resolves(url)]
+        advertised = await _advertised(servers, status, unknown) if unknown else {}
+        urls |= {url: name for name, url in advertised.items()}
+        others = (reached | advertised).values()
         if not all(servers.may_learn_token(url) for url in others):
             raise SettingsError(
                 f"The node at {first.url} reports the others at {','.join(others)}. Your token goes only to "
@@ -135,6 +141,7 @@ async def find_cluster(servers: Pools, url: str, followers: Sequence[str] = ()) 
         write_quorum=msgspec.convert(config["write_quorum"], int),
         write_timeout_ms=msgspec.convert(config["write_timeout_ms"], float),
         networks=networks,
+        memory=config.get("memory") is True,
         changes_quorum=may_change,
         changes_network=may_change and await _may_patch(pools[leader], {"max_delay_ms": config["max_delay_ms"]}),
     )
@@ -150,16 +157,46 @@ async def _get_json(pool: Pool, path: str) -> Mapping[str, object]:
     return response.json_object
 
 
+async def _advertised(servers: Pools, status: Mapping[str, Any], names: Sequence[str]) -> dict[str, str]:
+    """The addresses for clients, such as published ports, that these members have given the leader."""
+    leader_url = status.get("leader_url")
+    if not status.get("followers") and leader_url and servers.may_learn_token(leader_url):
+        status = await _own_status(servers.at(leader_url), status) or status
+    urls = {}
+    for follower in status.get("followers", ()):
+        url = (follower.get("link") or {}).get("advertise_url")
+        if follower["name"] in names and url and await _resolves(url):
+            if servers.may_learn_token(url):
+                await _own_status(servers.at(url), status)
+            urls[follower["name"]] = url
+    return urls
+
+
+async def _own_status(pool: Pool, known: Mapping[str, object]) -> Mapping[str, object] | None:
+    """A node's status; `None` if it is down. Raises `ClusterError` unless it is in the cluster of the `known` one."""
+    try:
+        status = (await pool.request("GET", "/status", timeout_s=RESPONSE_TIMEOUT_S)).json_object
+    except (NotSent, ResponseLost):
+        return None
+    if status.get("cluster_id") != known.get("cluster_id"):
+        raise ClusterError(f"A member advertises {pool.url}, which leads to another server from here: {_NAME_THEM}")
+    return status
+
+
+async def _resolves(url: str) -> bool:
+    address = parse_address(url)
+    try:
+        await asyncio.get_running_loop().getaddrinfo(address.host, address.port)
+    except OSError:
+        return False
+    return True
+
+
 async def _check_names(pools: Mapping[str, Pool]) -> None:
     """Raise `ClusterError` for a host name that does not resolve here, such as that of a node in a container."""
     for name, pool in pools.items():
-        try:
-            await asyncio.get_running_loop().getaddrinfo(pool.address.host, pool.address.port)
-        except OSError:
-            raise ClusterError(
-                f"The cluster has {name} at {pool.url}, a name that is not known here: give the followers' addresses "
-                "as they are reached from here with --followers URL,URL,..."
-            ) from None
+        if not await _resolves(pool.url):
+            raise ClusterError(f"The cluster has {name} at {pool.url}, a name that is not known here: {_NAME_THEM}")
 
 
 async def _may_patch(pool: Pool, noop: Mapping[str, object]) -> bool:
@@ -211,6 +248,7 @@ class RunningCluster(HttpTarget):
         self.settings = self if found.changes_quorum else None
         self.network = self if found.changes_network else None
         self.redis = self._dial
+        self.memory = found.memory
         self._found = found
         self._seed = seed
         self._token = token

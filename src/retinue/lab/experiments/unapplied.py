@@ -1,0 +1,77 @@
+"""The options that a run cannot apply to its target, each with the reason. None is dropped in silence."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import Any
+
+from retinue.lab.options import NETWORK_FIELDS, Delivery, ExperimentSettings
+from retinue.lab.targets.contract import Target, Unsuitable
+from retinue.lab.targets.opening import Where
+
+
+def unapplied(
+    requested: Mapping[str, Any], settings: ExperimentSettings, where: Where, target: Target
+) -> dict[str, str]:
+    """Why each of the `requested` settings, from options or a preset, has no effect under the effective `settings`."""
+    reasons = dict.fromkeys(_other_network(requested, settings), _why_other_network(settings, where))
+    if requested.get("followers") != settings.followers:
+        reasons["followers"] = f"the running cluster has {settings.followers}"
+    if target.virtual:
+        reasons["memory"] = "the simulator has its own model of a disk"
+    elif where.url and requested.get("memory") != target.memory:
+        reasons["memory"] = "a running server keeps the storage that it was started with"
+    for name in ("quorum", "quorums"):
+        if where.write_quorum and requested.get(name) != getattr(settings, name, None):
+            reasons[name] = "--write-quorum takes its place"
+    if settings.distribution in ("exponential", "lognormal") and not settings.has_spread:
+        reasons.setdefault("distribution", "the delays have no range: give a larger --max-delay-ms")
+    if settings.distribution == "fixed" and 0 < settings.min_delay_ms < settings.max_delay_ms:
+        reasons.setdefault("min_delay_ms", "a fixed delay is that of --max-delay-ms")
+    reasons = {name: why for name, why in reasons.items() if name in requested}
+    if where.restart and not settings.other_server:
+        reasons["restart"] = "retinue changes its write quorum without a restart"
+    return reasons
+
+
+def require_delays(
+    requested: Mapping[str, Any], typed: Collection[str], wanted: ExperimentSettings, settings: ExperimentSettings
+) -> None:
+    """Raise `Unsuitable` if a cluster whose network nobody may change lacks the `wanted` delays.
+
+    Its own delays may stand in for those of a preset, but not for the options in `typed`.
+    """
+    differing = _other_network(requested, settings)
+    if not differing or (settings.conditions.delayed and not {*differing} & {*typed}):
+        return
+    variables = [f"MIN_DELAY={wanted.min_delay_ms:.10g}", f"MAX_DELAY={wanted.max_delay_ms:.10g}"]
+    if wanted.distances_ms or settings.distances_ms:
+        variables.append(f"DISTANCES={','.join(f'{ms:.10g}' for ms in wanted.distances_ms)}")
+    if {wanted.distribution, settings.distribution} != {"uniform"}:
+        variables.append(f"RETINUE_DELAY_DISTRIBUTION={wanted.distribution}")
+    if Delivery.IN_ORDER in (wanted.delivery, settings.delivery):
+        variables.append(f"RETINUE_IN_ORDER_DELIVERY={str(wanted.conditions.in_order_delivery).lower()}")
+    raise Unsuitable(
+        f"This run needs {wanted.delays}, but the cluster has {settings.delays}. Its nodes listen beyond loopback "
+        "without tokens, so they take delays only at their start. Restart them with these variables, and repeat the "
+        f"run. With retinue's compose file, this keeps the data: `{' '.join(variables)} docker compose up -d --wait`."
+    )
+
+
+def _other_network(requested: Mapping[str, Any], settings: ExperimentSettings) -> list[str]:
+    """The requested settings of the network that are not in force."""
+    # A cluster reports equal distances as one fixed delay.
+    is_same = not settings.has_spread and {*requested.get("distances_ms", ())} == {settings.max_delay_ms}
+    names = ("delivery",) if is_same else NETWORK_FIELDS
+    return [name for name in names if name in requested and requested[name] != getattr(settings, name)]
+
+
+def _why_other_network(settings: ExperimentSettings, where: Where) -> str:
+    if where.engine:
+        return "TCP delivers in order"
+    if not settings.delay_known:
+        return "this server's delay is unknown: state it with --max-delay-ms"
+    return (
+        f"the cluster has {settings.delays}, and changing that takes an admin token, or a restart of its nodes with "
+        "MIN_DELAY and MAX_DELAY"
+    )
