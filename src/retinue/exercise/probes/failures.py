@@ -70,15 +70,17 @@ class FailureProbes:
         """Whether writes wait for these followers. Raises `ClusterError` if there is no evidence either way.
 
         One prompt write shows that they do not. A wait counts only if a write with all followers then takes less.
+        A failure is no wait if writes have failed with all nodes up too.
         """
         waits: list[Watched] = []
+        fails_anyway = not all(put.is_acknowledged for put in self._subject.healthy_writes)
         for _ in range(TRIES):
             watched = await self._watch_paused(paused)
             if watched.is_prompt:
                 return False
             control = await self._subject.put()
             if control.is_acknowledged and control.written.latency_ms + PROMPT_MS < watched.waited_ms:
-                waits += [] if watched.is_acknowledged else [watched]
+                waits += [] if watched.is_acknowledged or (fails_anyway and watched.put) else [watched]
             if len(waits) >= 2 + (self._pace.idle_ms > NOISY_MS):
                 self._waited_ms = [each.waited_ms for each in waits]
                 self.had_copies &= all(each.has_copies for each in waits)
