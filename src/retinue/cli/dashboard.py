@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import signal
 import sys
-import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -16,6 +15,7 @@ from retinue.cli.options import Subparsers, add_subcommand
 from retinue.cluster import processes
 from retinue.cluster.local import Cluster
 from retinue.cluster.lookup import addresses
+from retinue.cluster.owned import OwnedCluster, temporary_directory
 from retinue.cluster.ports import free_ports
 from retinue.errors import EXIT_DONE, ClusterError, SettingsError
 from retinue.parsing import switch
@@ -102,15 +102,14 @@ def _show_new_cluster(port: int | None) -> None:
     signals = [number for number in processes.TERMINATION_SIGNALS if signal.getsignal(number) is not signal.SIG_IGN]
     for number in signals:
         signal.signal(number, signal.default_int_handler)
-    with tempfile.TemporaryDirectory(prefix="retinue-") as folder:
-        cluster = Cluster(Path(folder), free_ports(DEFAULT_FOLLOWERS + 1))
-        try:
-            cluster.launch()
-            run(DashboardOptions(_urls(cluster), cluster, allow_faults=True, port=port), _print_address)
-        finally:
-            for number in signals:
-                signal.signal(number, signal.SIG_IGN)  # A second Ctrl-C would leave nodes behind.
-            cluster.stop()
+    cluster = OwnedCluster(temporary_directory(), free_ports(DEFAULT_FOLLOWERS + 1), is_temporary=True)
+    try:
+        cluster.launch()
+        run(DashboardOptions(_urls(cluster), cluster, allow_faults=True, port=port), _print_address)
+    finally:
+        for number in signals:
+            signal.signal(number, signal.SIG_IGN)  # After a second Ctrl-C too, the nodes are gone before this program.
+        cluster.end()
 
 
 def _urls(cluster: Cluster) -> dict[str, str]:

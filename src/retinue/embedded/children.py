@@ -2,16 +2,10 @@
 
 from __future__ import annotations
 
-import os
-import secrets
 import shutil
 import signal
-import tempfile
-import threading
 from collections.abc import Callable, Generator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
-from pathlib import Path
 from typing import Any, TypeVar
 from weakref import WeakSet
 
@@ -25,8 +19,8 @@ from retinue.cluster import state as cluster_state
 from retinue.cluster.health import HEALTH_TIMEOUT_S
 from retinue.cluster.local import Cluster
 from retinue.cluster.logs import read_end
+from retinue.cluster.owned import OwnedCluster, temporary_directory
 from retinue.cluster.ports import release_ports, reserve_ports
-from retinue.cluster.supervisor import STOP_TIMEOUT_S
 from retinue.embedded import program
 from retinue.embedded.options import ClusterArguments
 from retinue.errors import EXIT_DONE, ClusterError
@@ -57,7 +51,7 @@ class _ClusterClient(Client):
             self.close()
 
 
-class ChildCluster(Cluster):
+class ChildCluster(OwnedCluster):
     """The processes, ports and directory of a `LocalCluster`. `cleanup` gives them back.
 
     Raises `SettingsError` and `ClusterError`.
@@ -70,16 +64,10 @@ class ChildCluster(Cluster):
         else:
             ports = reserve_ports(count, options.settings.get("host", "127.0.0.1"))
             cleanup.callback(release_ports, ports)
-        self.has_ended = False
-        self._launching = threading.Lock()
-        self._owner = os.getpid()
         self._unreported: dict[str, psutil.Process] = {}
-        self.is_temporary = options.directory is None
-        place = options.directory or Path(tempfile.gettempdir(), f"retinue-{secrets.token_hex(8)}")
-        super().__init__(place, ports, options.settings)
-        self._keeper = processes.Keeper(place if self.is_temporary else None)
-        cleanup.callback(self._keeper.end)
-        cleanup.callback(self._end)
+        place = options.directory or temporary_directory()
+        super().__init__(place, ports, options.settings, is_temporary=options.directory is None)
+        cleanup.callback(self.end)
         self._clients: WeakSet[_ClusterClient] = WeakSet()
         cleanup.callback(self.close_clients)
 
@@ -138,11 +126,6 @@ class ChildCluster(Cluster):
         state = cluster_state.read(self.data_dir)
         return state is not None and not state.members_changed
 
-    def check_owner(self) -> None:
-        """Raise `ClusterError` in a forked child, whose nodes would end with it."""
-        if os.getpid() != self._owner:
-            raise ClusterError("A forked child cannot start nodes: do that in the process that started the cluster.")
-
     def stop_for_reset(self) -> None:
         """Stop all nodes, but not their processes, and remove all data and logs. See `program`."""
         running = [process for name in self.names if (process := self._process(name))]
@@ -188,38 +171,9 @@ class ChildCluster(Cluster):
         environment = super()._environment(name)
         return environment | {f"{PREFIX}RESP_PORT": str(port)} if (port := self.redis_port(name)) else environment
 
-    def _launch(self, names: Sequence[str] | None) -> dict[str, psutil.Process]:
-        """In a thread, which Ctrl-C cannot interrupt between spawning a process and recording it."""
-        self.check_owner()
-        with ThreadPoolExecutor(1) as thread:
-            return thread.submit(self._launch_unless_ended, names).result()
-
-    def _launch_unless_ended(self, names: Sequence[str] | None) -> dict[str, psutil.Process]:
-        """After Ctrl-C, the cleanup may come before this, or stop waiting for it."""
-        with self._launching:
-            try:
-                return {} if self.has_ended else super()._launch(names)
-            finally:
-                if self.has_ended:
-                    processes.terminate(list(self._children.values()), 0)
-                    if self.is_temporary:
-                        shutil.rmtree(self.data_dir, ignore_errors=True)
-
     def _spawn(self, name: str) -> psutil.Process:
-        for key, earlier in list(self._children.items()):
-            if not processes.alive(earlier):
-                self._keeper.release(self._children.pop(key))
         process = self._unreported[name] = super()._spawn(name)
-        self._keeper.keep(process)
         return process
-
-    def _end(self) -> None:
-        """Stop the nodes, also those that a subcommand has started. Without children, they are another program's."""
-        self.has_ended = True
-        with self._launching:
-            has_children = bool(self._children)
-        if has_children:
-            self.stop(timeout_s=0 if self.is_temporary else STOP_TIMEOUT_S)
 
 
 def _has_crashed(process: psutil.Process) -> bool:

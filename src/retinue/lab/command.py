@@ -342,8 +342,7 @@ def _loss(arguments: argparse.Namespace) -> int:
 
     if not arguments.json:
         print("Starting two clusters and killing their primaries; this takes about 15 seconds ...", file=sys.stderr)
-    with tempfile.TemporaryDirectory(prefix="retinue-loss-") as folder:
-        losses = run_here(lose(arguments.on, Path(folder)))
+    losses = run_here(lose(arguments.on, Path(tempfile.gettempdir())))
     if arguments.json:
         print(msgspec.json.encode(losses).decode())
     else:

@@ -208,6 +208,10 @@ class Throughput(Experiment[ThroughputSettings, LoadSample]):
         )
         if settings.quick or HTTP not in settings.door:
             reasons["fractions"] = "the open loop runs only over HTTP, and not with --quick"
+        if target.virtual and settings.duration_s > ThroughputSettings().duration_s:
+            reasons["duration_s"] = (
+                f"a simulated measurement ends early, after {MAX_VIRTUAL_REQUESTS:,} requests or more"
+            )
         return reasons
 
     async def measure(self, target: Target, settings: ThroughputSettings, run: Run[LoadSample]) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import shutil
 import tempfile
 from collections.abc import AsyncIterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -20,6 +19,7 @@ from retinue.client.exchange import NotSent, Response, ResponseLost, parse_addre
 from retinue.client.pool import Pool, Pools
 from retinue.client.trust import Trust
 from retinue.cluster.local import Cluster
+from retinue.cluster.owned import OwnedCluster
 from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError, NoLeader, NotLeader, RetinueError, SettingsError, Unauthorized
 from retinue.lab.options import ExperimentSettings, NetworkConditions
@@ -439,12 +439,12 @@ async def local_cluster(
         async with opened(cluster, worker, settings.seed) as target:
             yield target
     finally:
-        ended = worker.submit(_remove, cluster)
+        ended = worker.submit(cluster.end)
         worker.shutdown(wait=False)
         await asyncio.shield(asyncio.wrap_future(ended))
 
 
-def _new_cluster(followers: int, parent: Path, shared: Mapping[str, str]) -> Cluster:
+def _new_cluster(followers: int, parent: Path, shared: Mapping[str, str]) -> OwnedCluster:
     """Create a cluster in a new folder, without starting it."""
     ports = free_ports(followers + 1)
     try:
@@ -455,17 +455,10 @@ def _new_cluster(followers: int, parent: Path, shared: Mapping[str, str]) -> Clu
             f"The nodes cannot store their data in {parent} ({error.strerror}): name a directory that you may write to."
         ) from None
     try:
-        return Cluster(folder, ports, shared)
+        return OwnedCluster(folder, ports, shared, is_temporary=True)
     except RetinueError:
         folder.rmdir()
         raise
-
-
-def _remove(cluster: Cluster) -> None:
-    try:
-        cluster.stop()
-    finally:
-        shutil.rmtree(cluster.data_dir, ignore_errors=True)
 
 
 def _shared_settings(settings: ExperimentSettings) -> dict[str, str]:
