@@ -306,7 +306,8 @@ class _Trial:
         unknown = await _send(pool, "GET", f"/{key}x/{key}")
         if read is None or leading is None or read.status != leading.status:
             return False
-        return self._named is not None or read.status < 300 or (unknown is not None and unknown.body != read.body)
+        is_named = self._named is not None and read.body == leading.body
+        return is_named or read.status < 300 or (unknown is not None and unknown.body != read.body)
 
     # --- deletes ---
 
