@@ -40,6 +40,7 @@ from retinue.lab.urls import http_url, http_urls, refusal
 from retinue.redaction import redacted_errors
 
 if TYPE_CHECKING:
+    from retinue.lab.experiments.contract import Experiment
     from retinue.lab.measuring import Measured, Plan
 
     SubParsers = argparse._SubParsersAction[argparse.ArgumentParser]
@@ -202,12 +203,7 @@ def _plan(arguments: argparse.Namespace) -> Plan:
     values |= (given := given_options(arguments, experiment.settings_type))
     requested = dict(values)
     if arguments.on:
-        defaults = experiment.settings_type.on_engines
-        if defaults is None:
-            raise SettingsError(f"--on={arguments.on} is not possible with {experiment.name}: leave it out.")
-        if given.get("delivery", Delivery.IN_ORDER) is not Delivery.IN_ORDER:
-            raise SettingsError(f"--delivery={given['delivery']} and --on exclude each other: TCP delivers in order.")
-        values = {**defaults, **values, "delivery": Delivery.IN_ORDER}
+        values = _on_engine(arguments.on, experiment, values, given)
     count, urls = _followers(arguments.followers)
     if count is not None:
         values["followers"] = requested["followers"] = count
@@ -242,6 +238,18 @@ def _plan(arguments: argparse.Namespace) -> Plan:
         requested=requested,
         typed=frozenset(given),
     )
+
+
+def _on_engine(
+    engine: str, experiment: Experiment[Any, Any], values: Mapping[str, Any], given: Mapping[str, Any]
+) -> dict[str, Any]:
+    """The settings for another engine. `given`: those of the `values` that came from options."""
+    defaults = experiment.settings_type.on_engines
+    if defaults is None:
+        raise SettingsError(f"--on={engine} is not possible with {experiment.name}: leave it out.")
+    if given.get("delivery", Delivery.IN_ORDER) is not Delivery.IN_ORDER:
+        raise SettingsError(f"--delivery={given['delivery']} and --on exclude each other: TCP delivers in order.")
+    return {**defaults, **values, "delivery": Delivery.IN_ORDER}
 
 
 def _followers(text: str | None) -> tuple[int | None, tuple[str, ...]]:
