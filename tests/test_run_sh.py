@@ -197,6 +197,12 @@ def small_checkout(place: Path) -> Path:
 
 
 @pytest.mark.long
+def test_verify_installs_nothing_beyond_the_packages_of_a_node(tmp_path: Path) -> None:
+    done = Shell(small_checkout(tmp_path / "copy") / "run.sh", tmp_path)("retinue", "verify")
+    assert done.stdout == "hello\n", done.stderr
+
+
+@pytest.mark.long
 def test_foreign_environments_and_variables_neither_break_setup_nor_are_modified(tmp_path: Path) -> None:
     checkout = small_checkout(tmp_path / "copy")
     another = tmp_path / "another project"
