@@ -41,6 +41,7 @@ class LinkStatus(Struct, frozen=True):
     refused: Annotated[str, _about("Why either node refuses the link; empty if neither does")] = ""
     unreachable: Annotated[str, _about("Why connecting fails; empty if it does not")] = ""
     protocol: Annotated[int | None, _about("The peer protocol in use; null without a connection")] = None
+    advertise_url: Annotated[str, _about("The other node's address for clients; empty until it has been dialed")] = ""
 
 
 class FollowerStatus(Struct, frozen=True, kw_only=True):

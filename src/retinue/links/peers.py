@@ -108,6 +108,7 @@ class Peer:
         self.dialer: Dialer | None = None
         self.refused = ""  # why this node refused the peer's last connection
         self.refused_s = 0.0  # and when
+        self.advertise_url = ""  # from its last welcome
         self.sent_bytes = self.received_bytes = 0  # totals of closed links
 
     def refusal(self, now_s: float) -> str:
@@ -130,6 +131,7 @@ class Peer:
             refused=self.refusal(now_s),
             unreachable="" if self.dialer is None else self.dialer.unreachable,
             protocol=links[0].protocol if links else None,
+            advertise_url=self.advertise_url,
         )
 
 
@@ -502,7 +504,8 @@ class Peers:
 
     def opened(self, link: Link, welcome: Welcome) -> None:
         """Register an outbound link whose handshake succeeded."""
-        self._peer(link.peer).dialed = link
+        peer = self._peer(link.peer)
+        peer.dialed, peer.advertise_url = link, welcome.http_url
         self._note_protocol(link)
         link.ping()
         self.on_event(LinkUp(link.peer, welcome.node_id, welcome.cluster_id, welcome.promised))
