@@ -136,7 +136,7 @@ def test_replicate_without_a_version_takes_the_next_one(own_cluster: Cluster) ->
     last = own_cluster.leader("PUT", "/kv/a?w=all", {"value": "old"}).json()["version"]
     with ThreadPoolExecutor(8) as pool:
         responses = pool.map(lambda key: follower("POST", "/replicate", {"key": key, "value": key}), "abcdefgh")
-    assert sorted(response.json()["current_version"] for response in responses) == list(range(last + 1, last + 9))
+    assert sorted(response.json()["version"] for response in responses) == list(range(last + 1, last + 9))
     assert "".join(follower("GET", f"/get/{key}").json()["value"] for key in "abcdefgh") == "abcdefgh"
 
 

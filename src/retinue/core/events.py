@@ -308,7 +308,8 @@ class MetadataRequested(msgspec.Struct, frozen=True):
 class Injected(msgspec.Struct, frozen=True):
     """An entry that a client has sent to a follower. It is provisional, because it came from no leader.
 
-    Any leader's entry of the same version replaces it. It is never acknowledged, trusted, or proposed by a take-over.
+    Any leader's entry of the same version or key replaces it. It is never acknowledged, trusted, or proposed by a
+    take-over. Version 0 stands for the one after the node's last.
     """
 
     call_id: int

@@ -353,16 +353,16 @@ class Node:
     async def replicate(
         self, key: str, value: bytes, encoding: int, version: int, *, delete: bool = False
     ) -> dict[str, object]:
-        """Store an entry that did not come from the leader, until the leader sends its own for that version.
+        """Store an entry that did not come from the leader, until the leader sends its own for that version or key.
 
-        Raises `NotFollower` on the leader, `WindowExceeded` for a version too far ahead.
+        Version 0 is the next one. Raises `NotFollower` on the leader, `WindowExceeded` for a version too far ahead.
         """
         self.refuse_if_shut_out()
         change = Change(Kind.DELETE, key) if delete else Change(Kind.PUT, key, value, encoding)
         result = await self.driver.call(Injected(0, version, change))
         if result.reason is not _OK:
             raise replicate_error(result, key)
-        row = self.replica.log.newest(key)
+        row, version = self.replica.log.newest(key), result.version
         current = None if row is None else row.version
         return {"status": "success", "key": key, "version": version, "current_version": current, "node": self.name}
 
