@@ -30,12 +30,14 @@ USER retinue
 WORKDIR /data
 VOLUME /data
 STOPSIGNAL SIGTERM
-# Isolated and without site-packages, since this runs every second in every container. The engine records the output.
+# This runs every second in every container, so it imports only modules written in C. The engine records the output.
 HEALTHCHECK --interval=1s --timeout=5s --retries=10 --start-period=30s CMD ["python", "-I", "-S", "-c", "\
-import os, socket, sys\n\
-with socket.create_connection(('127.0.0.1', int(os.environ['PORT'])), 4) as node:\n\
-    node.sendall(b'GET /health HTTP/1.0\\r\\n\\r\\n')\n\
-    response = node.makefile('rb').read()\n\
+import _socket, posix, sys\n\
+node = _socket.socket()\n\
+node.settimeout(4)\n\
+node.connect(('127.0.0.1', int(posix.environ[b'PORT'])))\n\
+node.sendall(b'GET /health HTTP/1.0\\r\\n\\r\\n')\n\
+response = b''.join(iter(lambda: node.recv(65536), b''))\n\
 print(response.partition(b'\\r\\n\\r\\n')[2].decode())\n\
 sys.exit(response.split()[1] != b'200')\n"]
 ENTRYPOINT ["retinue"]
