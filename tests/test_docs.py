@@ -264,6 +264,9 @@ def test_the_other_commands_parse(command: str) -> None:
         if has_compose():  # Compose rejects unknown options before it prints its help.
             subprocess.run([program, subcommand, *arguments, "--help"], capture_output=True, check=True)
         return
+    if program == "pip":
+        assert (ROOT / command.split()[-1] / "pyproject.toml").is_file()
+        return
     script = (ROOT / program).read_text(encoding="utf-8")
     dispatch = re.search(rf'^(?:\w+ \| )*{subcommand}(?: \| \w+)*\) (\w+) (.*)"\$@"', script, re.MULTILINE)
     assert dispatch, f"run.sh has no subcommand {subcommand}"

@@ -67,7 +67,7 @@ REQUESTS = [
     *((0, "GET", path, None, {}) for path in ("/kv/bytes", "/kv/b", "/get/b", "/leader", "/writes/2", "/nothing")),
     *((1, "GET", path, None, {}) for path in ("/replica", "/leader")),
     *((node, "GET", path, None, {}) for node in (0, 1) for path in (*READS, *PROBES)),
-    (1, "POST", "/replicate", {**VALUE, "version": 100}, {}),
+    (1, "POST", "/replicate", {"key": "bytes", "value": "1", "version": 100}, {}),  # No later write replaces it.
     (0, "POST", "/promote", {}, {}),
 ]
 TRANSPORT_HEADERS = {"content-length", "transfer-encoding", "connection", "keep-alive", "date"}
