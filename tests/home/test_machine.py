@@ -127,6 +127,20 @@ def test_a_local_cluster_precedes_the_default_home(machines, plain, monkeypatch)
     assert "is stopped" in plain("get", "k", code=4)
 
 
+@pytest.mark.long
+def test_the_backup_file_of_a_home_stays_with_it_after_a_recovery(machines, plain) -> None:
+    machines.create("lost", "join", machines.invite("retinue"))
+    plain("put", "k", "v")
+    plain("backup", "nightly")
+    machines.kill("lost")
+    plain("recover", "--force", "--yes")
+    try:
+        plain("start", "--follower-count=0", f"--port={free_ports(1)[0]}")
+        assert "1 key at" in plain("backup", "nightly")
+    finally:
+        plain("stop", "--data-dir", ".retinue")
+
+
 def test_a_trial_restore_does_not_end_the_backups_of_the_home(machines, plain, monkeypatch) -> None:
     home = machines.home("retinue")
     real = json.loads(plain("backup", "nightly.jsonl", "--json"))["cluster_id"]

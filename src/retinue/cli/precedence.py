@@ -10,7 +10,7 @@ from retinue.backup.reading import open_backup
 from retinue.client.blocking import call
 from retinue.cluster.local import Cluster
 from retinue.cluster.lookup import DEFAULT_DATA_DIR
-from retinue.core.origin import base_version
+from retinue.core.origin import base_version, supersedes
 from retinue.errors import RetinueError
 from retinue.home import process
 from retinue.home.files import Home
@@ -61,5 +61,6 @@ def _is_of_home(file: str, cluster: Cluster, home: Home) -> bool:
             with open_backup(Path(file)) as reader:
                 saved = reader.header.cluster_id
             status = call(process.own_url(home), "GET", "/status", token=home.operator_token(), ca=home.ca_file)
-            return saved == str(status.checked().json_object["cluster_id"])
+            present = str(status.checked().json_object["cluster_id"])
+            return present == saved or supersedes(present, saved)
     return saved not in ("", _cluster_id(cluster))
