@@ -33,3 +33,10 @@ def test_a_redis_port_that_is_off_and_then_one_that_is_chosen(start_leader):
         redis_access(start_leader(resp=False).http.url)
     (port,) = free_ports(1)
     assert redis_access(start_leader(resp=True, resp_port=port).http.url) == ([("127.0.0.1", port)], {})
+
+
+def test_no_port_is_guessed_for_a_node_that_says_it_has_none(start_leader):
+    """Another server may have that port, and would get the token and the commands."""
+    (port,) = free_ports(1)
+    urls = [start_leader(resp=False).http.url, start_leader(resp=True, resp_port=port).http.url]
+    assert redis_access(urls) == ([("127.0.0.1", port)], {})

@@ -23,7 +23,7 @@ def redis_access(
 
     The arguments are those of `Client`, so the default is `RETINUE_URL`. It asks the nodes for their Redis ports, and
     raises the error of the first node if none responds. A node that is down is assumed to have the same distance
-    between its two ports as one that responds.
+    between its two ports as one that responds. A node that has no Redis port is left out.
     """
     to = destination(nodes, token, ca)
     addresses = [parse_address(node) for node in to.nodes]
@@ -35,6 +35,7 @@ def redis_access(
             offsets[address] = lookup.result() - address.port
     if not offsets:
         lookups[addresses[0]].result()
+    addresses = [each for each in addresses if not isinstance(lookups[each].exception(), SettingsError)]
     usual = next(iter(offsets.values()))
     options: dict[str, Any] = {"password": to.token} if to.token else {}
     if addresses[0].tls:
