@@ -110,8 +110,11 @@ def test_a_local_cluster_precedes_the_default_home(machines, plain, monkeypatch)
         plain("start", "--follower-count=0", f"--port={free_ports(1)[0]}")
         assert "about the local cluster" in plain("put", "k", "v")
         assert real in plain("backup", "real", "--json")
-        for _ in range(2):
-            assert "1 key at" in plain("backup", "local")
+        assert real in plain("backup", "dated", "--json")
+        with monkeypatch.context() as named:
+            named.setenv("DATA_DIR", ".retinue")
+            plain("backup", "local")
+        assert "1 key at" in plain("backup", "local")
         assert "Stopped leader" in plain("stop")
         assert "Started leader" in plain("restart")
     finally:
@@ -121,7 +124,7 @@ def test_a_local_cluster_precedes_the_default_home(machines, plain, monkeypatch)
     (machines.folder / "empty").mkdir()
     for directory, code in (".retinue", 4), ("mistyped", 4), ("empty", 3), (machines.home("retinue").data_dir, 3):
         monkeypatch.setenv("DATA_DIR", str(directory))
-        plain("get", "k", code=code)
+        assert ("has no store" in plain("get", "k", code=code)) == (directory == "empty")
     monkeypatch.setenv("RETINUE_HOME", str(machines.home("retinue").path))
     monkeypatch.setenv("DATA_DIR", ".retinue")
     assert "is stopped" in plain("get", "k", code=4)

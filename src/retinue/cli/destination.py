@@ -88,7 +88,11 @@ def _home_for(directory: Path, other: Home | None) -> Home | None:
                 return home
         if any(any(real.glob(name)) for name in (STATE_FILE, "retinue.db", "*/retinue.db")):
             return None
-    return other if named_home() is not None or os.access(directory, os.R_OK | os.X_OK) else None
+    if other is not None and named_home() is None:
+        if not os.access(directory, os.R_OK | os.X_OK):
+            return None
+        output.note(f"DATA_DIR={directory} has no store, so this is about the node in {other.path}.")
+    return other
 
 
 def _given_url(parsed: argparse.Namespace) -> str:
@@ -154,7 +158,7 @@ def chosen_home(parsed: argparse.Namespace, *, has_local_cluster: bool) -> Home 
         return None
     if has_local_cluster:
         cluster = running_cluster(os.environ)
-        if precedence.local_cluster_precedes(parsed, cluster, home):
+        if precedence.local_cluster_precedes(parsed, cluster):
             note_passed_over("it takes precedence")
             return None
         for_cluster = f"DATA_DIR={shlex.quote(str(cluster.data_dir if cluster else DEFAULT_DATA_DIR))}"
