@@ -62,7 +62,7 @@ def test_a_variant_gives_its_finding(tmp_path, seed, fault, language):
 
 
 def test_a_bad_project_spoils_only_its_own_row(tmp_path):
-    two = "services:\n  leader: {%s}\n  follower: {image: 'python:3.12-slim'}\n"
+    two = "services:\n  leader: {%s}\n  follower: {image: 'python:3.12-slim', command: sleep 600}\n"
     projects = {
         "invalid": {"compose.yaml": "services: ["},
         "unsafe": {"compose.yaml": two % "image: 'python:3.12-slim', privileged: true"},
