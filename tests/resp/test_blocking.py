@@ -335,3 +335,18 @@ def test_a_planned_stop_gives_nothing_back_and_pops_nothing_more(host, lone, con
     assert not has_receipts(served)
     assert conn("BLPOP", "q", 0.01) == b"*-1"
     assert elements(served) == [b"b"]
+
+
+def test_a_pop_that_is_paused_does_not_run_for_each_push_of_a_pipeline(three, connect):
+    """That work would delay a planned transfer until it deposes the leader, with writes in flight."""
+    leader, executor, pusher = three.leader, three.leader.node.executor, connect(three.leader)
+    waiting = [block(connect(leader), leader, "BLPOP", "q", 0) for _ in range(10)]
+    wait_until(lambda: not executor.pending)
+    executor.pop_receipts.is_stopping, version = True, leader.last_version
+    with three.holding_back():
+        pusher.send(encoded("RPUSH", "q", "a") * 20)
+        wait_until(lambda: leader.last_version > version)
+        assert executor.pending <= 20 + len(waiting)
+    assert [pusher.line() for _ in range(20)][-1] == b":20"
+    executor.pop_receipts.is_stopping = False
+    assert [conn.reply() for conn in waiting] == [pair("q", "a")] * 10

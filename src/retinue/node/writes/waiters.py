@@ -61,6 +61,8 @@ class Waiter:
         self.type = type_
         self.attempt: _Attempt | None = None
         """Set while it is about to run, or has found something; else it waits."""
+        self.is_held_back = False
+        """Its last attempt would have popped, but the receipts were being drained."""
         self.has_given_up = self._has_ended = False
 
     def wake(self) -> _Attempt:
@@ -97,7 +99,7 @@ class _Attempt:
         waiter, receipts = self._waiter, self._waiter.waiters.receipts
         found, self._receipt = None if waiter.command.is_abandoned else waiter.command.attempt(state), b""
         if found is None or (found.popped is not None and receipts.is_draining):
-            waiter.attempt = None
+            waiter.attempt, waiter.is_held_back = None, found is not None
             waiter.waiters.join(waiter)  # Now, so that no later push of this step is missed.
             return ()
         keys, writes = found.keys, found.writes
@@ -175,10 +177,12 @@ class Waiters(dict[str, dict[Waiter, None]]):
 
     def turns(self, state: State, deadline: float) -> Iterator[Lane]:
         """Wake the waiters of the ready keys, one at a time. The caller runs or defers each lane before the next."""
+        is_draining = self.receipts.is_draining
+        self._was_draining |= is_draining  # Then `tick` wakes those that are skipped here.
         while self.ready:
             key = next(iter(self.ready))
             for waiter in self[key]:
-                if waiter.attempt is not None:
+                if waiter.attempt is not None or (is_draining and waiter.is_held_back):
                     continue
                 if (row := state.get(key)) is None:
                     break
