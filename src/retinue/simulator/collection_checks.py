@@ -86,6 +86,7 @@ class CollectionLedger:
         self.numbers = itertools.count(1)
         self._shown: list[_Shown] = []
         self._acknowledged = dict.fromkeys(COLLECTION_KEYS, 0)
+        self._trusted: dict[int, Entry] = {}
         self._proposed: dict[int, dict[int, Entry]] = defaultdict(dict)  # by version and epoch
         self._requested_ms: dict[tuple[int, str], float] = {}
         self._drained: dict[int, int] = {}  # by epoch, the last version before a transfer that had time to drain
@@ -96,6 +97,7 @@ class CollectionLedger:
         """Note the entries, restarts, snapshots and transfers of a step."""
         if type(event) is Started:
             self.note_trusted(f"{replica.name} after a restart", replica.log)
+            replica.log.on_trusted = lambda entry: self._trusted.update({entry.version: entry})
         elif type(event) is Received and type(event.message) is TransferRequest:
             self._requested_ms.setdefault((replica.epoch, event.sender), replica.now)
         for effect in effects:
@@ -148,8 +150,9 @@ class CollectionLedger:
             assert node.replica is not None
             self.note_trusted(f"{node.name} in the end", node.replica.log)
             self.note_trusted(f"the disk of {node.name}", type(node.replica.log)(node.disk.load()))
-        # No later leader proposes anything else for a version that is committed.
-        log = [max(self._proposed[version + 1].items())[1] for version in range(leader.log.trusted)]
+        # The highest epoch may be that of a node that took over alone, and crashed before any of it was durable.
+        versions = range(1, leader.log.trusted + 1)
+        log = [self._trusted.get(version) or max(self._proposed[version].items())[1] for version in versions]
         writes = writes_by_key(log)
         histories = {key: KeyHistory(rows) for key, rows in writes.items()}
         self._check_flag(log, [row.version for rows in writes.values() for row in rows if row.encoding >= HASH])
