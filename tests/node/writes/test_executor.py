@@ -5,16 +5,19 @@ from types import SimpleNamespace
 
 import pytest
 
+from retinue.core.collection import LIST, Collection, Patch
 from retinue.core.entries import Change, Kind, RichValue
 from retinue.core.events import Condition, DiskLow, Outcome, Proposed, Reason, Received
 from retinue.core.messages import Confirm, Rejected, TransferRequest
 from retinue.core.replica import Limits
 from retinue.node.requests import Requests
 from retinue.node.ttl import alive, read_time
-from retinue.node.writes.batch import FULL_BYTES, PIPELINE_BYTES
+from retinue.node.writes.batch import FULL_BYTES, PIPELINE_BYTES, patch_content
 from retinue.node.writes.commands import Flush, Lane, SoloWrite
 from retinue.node.writes.executor import STEP_KEYS, Executor
+from retinue.node.writes.host import flag_request
 from retinue.node.writes.linger import REFILL_MAX_S
+from retinue.node.writes.waiters import Found
 from retinue.node.writes.watched_keys import WatchedKeys
 from tests.core.cluster import Cluster, recovering, silent
 from tests.core.parts import F1, F2, F3, FOLLOWERS, L
@@ -210,6 +213,33 @@ def test_commands_that_change_nothing_share_a_confirmation_and_its_outcome(reaso
     outcome = Outcome.COMMITTED if reason is Reason.OK else Outcome.NOT_WRITTEN
     assert {(command.result.outcome, command.result.reason) for command in commands} == {(outcome, reason)}
     assert harness.executor.pending == 0
+
+
+def test_a_busy_key_of_the_waiters_does_not_cost_a_pipeline_an_entry_for_each_push():
+    def one_element():
+        patch = Patch(Collection(LIST), is_fresh=True)
+        patch.push(b"a", is_left=False)
+        return patch_content(patch, 0)
+
+    def move(state):
+        return state.get("q") and Found(["q", "busy"], [("q", None), ("busy", "0")])
+
+    harness, served = Harness(cluster := Cluster()), []
+    harness.separates_writes, executor = True, harness.executor
+    cluster.step(L, flag_request(cluster[L], 1, cluster.now + TIMEOUT_MS))
+    for client in range(10):
+        waiter = SimpleNamespace(is_abandoned=False, attempt=move, end=served.append)
+        executor.waiters.begin(Lane(), waiter, client, ["q"], LIST)
+    harness.step()
+    harness.submit(incr("busy"))
+    harness.submit(*[Command([], ["q"], one_element) for _ in range(10)])
+    for _ in range(2):
+        for _ in range(2):  # As in the driver, a deferred waiter runs before the pipeline has its result.
+            cluster.step(L, Proposed(executor.take()[0]))
+            cluster.run()
+        harness.submit(incr("busy"))
+        harness.deliver()
+    assert [result.outcome for result in served] == [Outcome.COMMITTED] * 10
 
 
 def test_with_delays_only_commands_that_depend_on_each_other_share_an_entry():

@@ -351,7 +351,7 @@ class Executor:
         batch = self._open
         if is_separate:
             first = lane.commands[0]
-            owners = (self._owners.get(key) for key in first.keys if first.reads)
+            owners = map(self._owners.get, (*first.keys, *lane.waiter_keys) if first.reads else lane.waiter_keys)
             batch = next((owner for owner in owners if owner is not None), None)
         if batch is not None and batch.free_bytes > 0 and not lane.needs_own_batch:
             return batch
@@ -366,6 +366,8 @@ class Executor:
         while commands and batch.free_bytes > min_free_bytes and self._step_keys > 0:
             command = commands[0]
             if isinstance(command, SoloWrite) or self.must_wait(command.keys, command.reads, state, leadership):
+                break
+            if lane.waiter_keys and self.must_wait(lane.waiter_keys, True, state, leadership):
                 break
             known_keys = len(command.keys)
             try:
@@ -396,26 +398,33 @@ class Executor:
                 command = FailedCommand(command, Reason.NO_COLLECTIONS if needs_flag else Reason.DATA_LIMIT)
             commands.popleft()
             ran.append(command)
+            lane.waiter_keys = ()
             if waiters.deferred:
                 waiters.resume(lane, command.keys)
-            if waiters.ready and not is_woken and not self._serve_waiters(state, leadership, min_free_bytes):
+            if waiters.ready and not is_woken and (keys := self._serve_waiters(state, leadership, min_free_bytes)):
+                lane.waiter_keys = keys if commands else ()  # Else each further push might defer another waiter.
                 break
+        self._end_turn(lane, ran, state, leadership)
+
+    def _end_turn(self, lane: Lane, ran: Sequence[Command], state: State, leadership: Leadership) -> None:
+        """Decide what a lane waits for: a later step, the entry of the commands that have run, or only their reply."""
         if not ran:
             self.hold(lane)
         elif self.needs_entry(state):
-            self._join(batch, state, lane, ran)
+            self._join(state.batch, state, lane, ran)
         else:
             confirm = any(each.needs_confirmation for each in ran) and self.may_be_replaced(leadership)
             self._reply(lane, ran, Result(Outcome.COMMITTED, Reason.OK, state.version), confirm=confirm)
 
-    def _serve_waiters(self, state: State, leadership: Leadership, min_free_bytes: int) -> bool:
-        """Run the waiters that a command has woken into its batch. False if one of them is deferred."""
-        have_run = True
+    def _serve_waiters(self, state: State, leadership: Leadership, min_free_bytes: int) -> Sequence[str]:
+        """Run the waiters that a command has woken into its batch. Returns the keys of the last that is deferred."""
+        keys: Sequence[str] = ()
         for lane in self.waiters.turns(state, self.host.now_ms + self.timeout_ms):
             self.pending += 1
             self._run_lane(lane, State(self.replica, state.batch, state.now_ms), leadership, min_free_bytes, True)
-            have_run &= not lane.commands
-        return have_run
+            if lane.commands:
+                keys = lane.commands[0].keys
+        return keys
 
     def may_be_replaced(self, leadership: Leadership) -> bool:
         """Rule 11. If a write needs no follower, a take-over needs every node, and thus this one."""
@@ -530,7 +539,7 @@ class Executor:
     def hold(self, lane: Lane) -> None:
         """Rule 4: defer a lane to the next step, and hold its keys."""
         self._lanes.append(lane)
-        self._held.update(lane.commands[0].keys)
+        self._held.update(lane.commands[0].keys, lane.waiter_keys)
 
     def needs_entry(self, state: State) -> bool:
         """Rule 5: whether the replies of a lane's commands must wait for their batch."""
