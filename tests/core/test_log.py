@@ -371,3 +371,10 @@ def test_slices_are_cut_by_their_size() -> None:
 def test_chunks_of_one_key_never_share_a_slice() -> None:
     chunks = [Row(1, 1, patch, HASH) for patch in (b"first", b"second")]
     assert [*cut_slices([("k", row) for row in chunks], {}, 1000)] == [Slice({"k": row}) for row in chunks]
+
+
+def test_a_listener_gets_an_entry_once_it_is_trusted() -> None:
+    log, seen = Log(member_image("f2.1", put(1, 1), put(2, 1))), []
+    log.on_trusted = lambda entry: seen.append((entry, log.trusted))
+    log.trust_next()
+    assert seen == [(put(1, 1), 1)]
