@@ -18,7 +18,7 @@ from retinue.cluster.lookup import addresses
 from retinue.cluster.ports import free_ports
 from retinue.cluster.processes import started_s
 from retinue.cluster.state import STATE_FILE
-from retinue.errors import EXIT_DONE, EXIT_FAILED, EXIT_USAGE, ClusterError, SettingsError
+from retinue.errors import EXIT_DONE, EXIT_FAILED, EXIT_USAGE, ClusterError, SettingsError, Unreachable
 from tests.cluster.verification import put, status
 from tests.waiting import wait_until
 
@@ -99,7 +99,8 @@ def test_a_foreign_state_file_supplies_no_address(tmp_path: Path) -> None:
     settings = {"host": "192.0.2.1", "insecure": "true"}
     node = {"name": "leader", "port": 8000, "pid": own.pid, "started_s": started_s(own)}
     (tmp_path / STATE_FILE).write_text(json.dumps({"settings": settings, "nodes": [node]}))
-    assert not any("192.0.2.1" in url for url in addresses(None, {"DATA_DIR": str(tmp_path)}))
+    with pytest.raises(Unreachable, match="is stopped"):
+        addresses(None, {"DATA_DIR": str(tmp_path)})
 
 
 def test_a_file_that_blocks_a_node_directory_is_reported(tmp_path: Path) -> None:
