@@ -95,5 +95,5 @@ def test_a_restore_has_the_followers_asked_for_and_they_keep_their_role_when_sto
         run(f"restore file {option} --port {ports_in_a_row(6)}")
     finally:
         run("stop")
-    roles = [(each["role"], each["live_role"]) for each in json.loads(run("nodes --json"))["nodes"]]
-    assert roles == [("none", "none"), *[("follower", "none")] * followers]
+    roles = [(each["role"], each["pid"]) for each in json.loads(run("nodes --json"))["nodes"]]
+    assert roles == [("none", None), *[("follower", None)] * followers]

@@ -344,13 +344,13 @@ def _dashboard_fields(page: dashboard.DashboardRecord | None) -> dict[str, objec
 
 
 def _listed(nodes: list[NodeStatus]) -> list[dict[str, object]]:
-    return [_node_fields(node) | role_fields(node) for node in nodes]
+    return [_node_fields(node) | {"role": json_role(node)} for node in nodes]
 
 
-def role_fields(node: NodeStatus) -> dict[str, object]:
-    """The roles in JSON output. A follower that is stopped or silent keeps its `role`, but no such node is a leader."""
+def json_role(node: NodeStatus) -> str:
+    """The role in JSON output. A follower that is stopped or silent keeps its role, but no such node is a leader."""
     is_absent_follower = node.role in ("none", "unknown") and node.name != "leader"
-    return {"role": "follower" if is_absent_follower else node.role, "live_role": node.role}
+    return "follower" if is_absent_follower else node.role
 
 
 def _node_fields(node: NodeStatus) -> dict[str, object]:

@@ -31,8 +31,8 @@ With `DATA_DIR`, the default is only what runs in that directory: a local cluste
 home's node. If nothing does, the subcommand fails. Only for a directory without a store does `RETINUE_HOME` apply, or
 the default home if that directory exists.
 
-In the JSON of `nodes`, `start` and `up`, `live_role` is `none` for a stopped node and `unknown` for a silent one. So is
-`role` for the node named `leader`; for the others it is then `follower`.
+In the JSON of `nodes`, `start` and `up`, a stopped node has the `pid` null. The node named `leader` has the `role`
+`none` while it is stopped, and `unknown` while it does not respond. The other nodes then have the role `follower`.
 """
 
 

@@ -15,7 +15,7 @@ from types import FrameType
 import msgspec
 
 from retinue.cli import output
-from retinue.cli.local import add_cluster_options, new_cluster, read_options, role_fields
+from retinue.cli.local import add_cluster_options, json_role, new_cluster, read_options
 from retinue.cli.options import Subparsers, add_subcommand
 from retinue.cluster import processes
 from retinue.cluster.health import NodeStatus
@@ -104,7 +104,7 @@ def _watch_lines(cluster: Cluster, stop: threading.Event, *, as_json: bool) -> N
             if last_states.get(node.name) != state:
                 last_states[node.name] = state
                 text = f"{node.name}: {node.state}, {node.role}, {node.url}, pid {output.format_value(node.pid)}"
-                encoded = output.safe_json(msgspec.structs.asdict(node) | role_fields(node), indent=None)
+                encoded = output.safe_json(msgspec.structs.asdict(node) | {"role": json_role(node)}, indent=None)
                 print(encoded if as_json else output.safe(text), flush=True)
         stop.wait(REFRESH_S)
 
