@@ -124,6 +124,8 @@ class _TransfersUndrained(LeadershipTransfer):
 
 @mutant("a waiter that takes nothing passes the wake on", draw_waiting)
 class _WakeNotPassedOn(Waiters):
+    """Both methods pass the wake on, and on a healthy cluster either makes up for the other."""
+
     def turns(self, state: State, deadline: float) -> Iterator[Lane]:
         for lane in super().turns(state, deadline):
             free_bytes = state.batch.free_bytes

@@ -53,6 +53,12 @@ def put(key, content="v"):
     return Command([], [key], lambda: content)
 
 
+def one_element():
+    patch = Patch(Collection(LIST), is_fresh=True)
+    patch.push(b"a", is_left=False)
+    return patch_content(patch, 0)
+
+
 class Harness:
     """An executor on one node of a cluster, and its host."""
 
@@ -126,7 +132,7 @@ class Harness:
             self.requests.complete(reply.call_id, reply.result)
         self.deliver()
         return [
-            [(key, None if row.deleted else row.value.decode()) for key, row in write.change.at(1, 1).writes()]
+            [(key, None if row.deleted else row.value.decode("latin-1")) for key, row in write.change.at(1, 1).writes()]
             for write in writes
         ]
 
@@ -216,11 +222,6 @@ def test_commands_that_change_nothing_share_a_confirmation_and_its_outcome(reaso
 
 
 def test_a_busy_key_of_the_waiters_does_not_cost_a_pipeline_an_entry_for_each_push():
-    def one_element():
-        patch = Patch(Collection(LIST), is_fresh=True)
-        patch.push(b"a", is_left=False)
-        return patch_content(patch, 0)
-
     def move(state):
         return state.get("q") and Found(["q", "busy"], [("q", None), ("busy", "0")])
 
@@ -240,6 +241,26 @@ def test_a_busy_key_of_the_waiters_does_not_cost_a_pipeline_an_entry_for_each_pu
         harness.submit(incr("busy"))
         harness.deliver()
     assert [result.outcome for result in served] == [Outcome.COMMITTED] * 10
+
+
+def test_a_deferred_waiter_that_is_refused_passes_the_wake_on():
+    def move(state):
+        return state.get("q") and Found(["q", "busy"], [("q", None), ("busy", "0")])
+
+    harness, served = Harness(cluster := Cluster()), []
+    harness.separates_writes, executor = True, harness.executor
+    cluster.step(L, flag_request(cluster[L], 1, cluster.now + TIMEOUT_MS))
+    for client in range(2):
+        waiter = SimpleNamespace(is_abandoned=False, attempt=move, end=served.append)
+        executor.waiters.begin(Lane(), waiter, client, ["q"], LIST)
+    harness.step()
+    harness.submit(incr("busy"))
+    harness.submit(Command([], ["q"], one_element))
+    harness.step()
+    assert executor.waiters.is_deferred(["q"])
+    executor.refuse(Reason.EXPIRED, cluster.now + TIMEOUT_MS)
+    harness.step()
+    assert [result.outcome for result in served] == [Outcome.NOT_WRITTEN, Outcome.COMMITTED]
 
 
 def test_with_delays_only_commands_that_depend_on_each_other_share_an_entry():
