@@ -149,6 +149,11 @@ def test_the_ids_of_a_stream_sort_as_numbers_and_after_its_last_id():
     assert list(map(streams.id_text, fields[2:])) == [b"0-256", b"1-0", b"%d-%d" % (2**64 - 1, 2**64 - 1)]
 
 
+def test_the_last_id_of_a_stream_outlives_its_entry():
+    assert streams.last_id([]) == 0
+    assert streams.last_id([(streams.LAST_ID, streams.id_field(7)), (streams.id_field(5), b"")]) == 7
+
+
 def test_only_the_flag_allows_collections():
     before = Configuration(1, metadata={"token/x": "hash"})
     assert not before.allows_collections

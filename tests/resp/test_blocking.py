@@ -350,3 +350,17 @@ def test_a_pop_that_is_paused_does_not_run_for_each_push_of_a_pipeline(three, co
     assert [pusher.line() for _ in range(20)][-1] == b":20"
     executor.pop_receipts.is_stopping = False
     assert [conn.reply() for conn in waiting] == [pair("q", "a")] * 10
+
+
+def test_readers_of_a_later_id_do_not_run_for_each_entry_before_it(three, connect):
+    leader, executor, writer = three.leader, three.leader.node.executor, connect(three.leader)
+    readers = [block(connect(leader), leader, "XREAD", "BLOCK", 0, "STREAMS", "s", "20-0") for _ in range(3)]
+    wait_until(lambda: not executor.pending)
+    version = leader.last_version
+    with three.holding_back():
+        writer.send(b"".join(encoded("XADD", "s", number, "field", "early") for number in range(1, 21)))
+        wait_until(lambda: leader.last_version > version)
+        assert executor.pending <= 20
+    writer.send(encoded("XADD", "s", "20-1", "field", "wanted"))
+    for reader in readers:
+        assert reader.reply() == b"*1\r\n*2\r\n$1\r\ns\r\n*1\r\n*2\r\n$4\r\n20-1\r\n" + encoded("field", "wanted")

@@ -14,7 +14,9 @@ from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from retinue.core.collection import POP_RECEIPTS_KEY, STREAM
+from retinue.core.entries import CollectionRow, Row
 from retinue.core.events import Outcome, Reason, Result
+from retinue.core.streams import last_id
 from retinue.node.writes.batch import State
 from retinue.node.writes.commands import Lane, Writes
 from retinue.node.writes.pop_receipts import Popped
@@ -59,11 +61,19 @@ class Waiter:
         self.client = client
         self.keys = keys
         self.type = type_
+        self.after_id = 0
+        """If set, a stream has nothing for this waiter until it has a higher id."""
         self.attempt: _Attempt | None = None
         """Set while it is about to run, or has found something; else it waits."""
         self.is_held_back = False
         """Its last attempt would have popped, but the receipts were being drained."""
         self.has_given_up = self._has_ended = False
+
+    def may_find(self, row: Row) -> bool:
+        """Whether the row of one of its keys is worth an attempt."""
+        if not isinstance(row, CollectionRow) or row.encoding != self.type:
+            return False
+        return not self.after_id or last_id(row.collection.open().order) > self.after_id
 
     def wake(self) -> _Attempt:
         """The next attempt, for the executor."""
@@ -186,7 +196,7 @@ class Waiters(dict[str, dict[Waiter, None]]):
                     continue
                 if (row := state.get(key)) is None:
                     break
-                if waiter.type == row.encoding:
+                if waiter.may_find(row):
                     yield (lane := Lane.active(waiter.wake(), deadline))
                     if lane.commands:
                         self.deferred[key] = deferred = _Deferred(lane, not self._wakes_all(waiter.type))

@@ -154,4 +154,6 @@ def xread(client: ClientState, arguments: list[bytes]) -> bytes | Blocking | Non
             return read_streams(client.view, client.protocol, wanted) or b""
         return b""
 
-    return msgspec.structs.replace(blocking, read=partial(read_later, client.view, read))
+    # A reader of several streams runs for each entry, as in Valkey: it fails if another key has changed its type.
+    after_id = wanted.after[0][1] if len(wanted.after) == 1 else 0
+    return msgspec.structs.replace(blocking, read=partial(read_later, client.view, read), after_id=after_id)

@@ -17,6 +17,7 @@ from retinue.core.streams import (
     encode_words,
     id_field,
     id_text,
+    last_id,
 )
 from retinue.resp.commands.arguments import INTEGER_MAX, SYNTAX_ERROR, each_option, integer_of, word_of
 from retinue.resp.commands.elements import EMPTY, array_head, editing, listing, reading, slice_of, wrong_arity
@@ -59,10 +60,6 @@ def _bound_of(raw: bytes, *, is_start: bool) -> int:
     if not 0 <= number <= MAX_ID:
         raise CommandError(f"ERR invalid {'start' if is_start else 'end'} ID for the interval")
     return number
-
-
-def _last_id(order: Any) -> int:
-    return int.from_bytes(order[0][1]) if order else 0
 
 
 def _rank_of(order: Any, number: int) -> int:
@@ -150,7 +147,7 @@ def xadd(edits: Edits, arguments: list[bytes]) -> bytes:
     edit = edits.of(arguments[1], STREAM)
     if not (edit.count or trim.creates):
         return NULLS[edits.protocol]
-    if (last := _last_id(edit.open().order)) == MAX_ID:
+    if (last := last_id(edit.open().order)) == MAX_ID:
         raise CommandError("ERR The stream has exhausted the last possible ID, unable to add more items")
     if last >= high:
         raise CommandError("ERR The ID specified in XADD is equal or smaller than the target stream top item")
@@ -261,7 +258,7 @@ def _after(view: View, raw_key: bytes, raw_id: bytes) -> int:
         )
     if raw_id == b"+" and len(order) > 1:
         return int.from_bytes(order[-1][0]) - 1
-    return _last_id(order) if raw_id in (b"$", b"+") else _id_of(raw_id)
+    return last_id(order) if raw_id in (b"$", b"+") else _id_of(raw_id)
 
 
 def read_streams(view: View, protocol: int, wanted: StreamRead) -> Job | None:
