@@ -22,6 +22,11 @@ def runs_of(release: str) -> list[tuple[str, str]]:
 
 RUNS = [run for release in RELEASES for run in runs_of(release)]
 DRAWN = [(FORMAT_3, "faults"), (FORMAT_3, "throughput")]
+ADDED_SETTINGS = {
+    "quorum-naive": {"other_server": True},
+    "faults-naive": {"other_server": True, "delay_known": False, "delivery": "unknown"},
+}
+"""What the migration adds to runs on another server, where the first releases did not save it."""
 
 
 @pytest.mark.parametrize(("release", "name"), RUNS)
@@ -45,7 +50,8 @@ def test_a_report_is_made_again_and_keeps_the_samples(release: str, name: str, t
     before = json.loads(file.read_text())
     assert cli.main(["lab", "report", str(file.parent)]) == (7 if before["summary"]["violations"] else 0)
     after = json.loads(file.read_text())
-    assert (after["samples"], after["settings"]) == (before["samples"], before["settings"])
+    assert after["samples"] == before["samples"]
+    assert after["settings"] == ADDED_SETTINGS.get(name, {}) | before["settings"]
     assert after.keys() >= before.keys()
     assert after["summary"].keys() >= before["summary"].keys()
     assert after["summary"]["key_figures"]
