@@ -271,7 +271,7 @@ def test_a_cluster_that_dies_half_way_leaves_partial_results(cluster: Cluster, t
     cluster.start()
     document = json.loads(out)
     assert process.returncode in (1, 4)
-    assert err.count("\n") == 1
+    assert [line.partition(":")[0] for line in err.splitlines()] == ["Not restored", "retinue"]
     assert "stopped responding" in document["detail"]
     folder = only_folder(tmp_path / "out")
     record = saved(folder)

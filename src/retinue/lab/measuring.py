@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import signal
 import sys
-from collections.abc import Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -25,7 +23,7 @@ from retinue.lab.reports.folder import RunRecord, describe_host, describe_versio
 from retinue.lab.reports.page import write_report
 from retinue.lab.targets.contract import Target
 from retinue.lab.targets.opening import Where, open_target
-from retinue.lab.tasks import run_here
+from retinue.lab.tasks import ignoring_sigint, run_here
 from retinue.simulator.virtual_time import run_virtually
 
 
@@ -89,7 +87,7 @@ def measure(plan: Plan) -> Measured:
             folder.rmdir()
     if stopped_by is not None and not progress.run.samples:
         raise stopped_by
-    with _ignoring_sigint():
+    with ignoring_sigint():  # A second Ctrl-C must not discard the samples.
         record = _record(plan, progress, begun, stopped_by)
         write_record(folder, record, progress.run.attachments)
         try:
@@ -117,16 +115,6 @@ def report(
     record.summary = msgspec.structs.replace(summary, key_figures=key_figures(experiment.name, settings, samples))
     write_record(folder, record)
     write_report(folder, record, plots)
-
-
-@contextmanager
-def _ignoring_sigint() -> Iterator[None]:
-    """Ignore Ctrl-C during the seconds it takes to write results: a second one must not discard the samples."""
-    before = signal.signal(signal.SIGINT, signal.SIG_IGN)
-    try:
-        yield
-    finally:
-        signal.signal(signal.SIGINT, before)
 
 
 def _run(plan: Plan, progress: _RunState) -> None:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import signal
-from collections.abc import AsyncIterator, Coroutine
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from typing import Any, TypeVar
 
 from retinue.cluster import processes
@@ -23,6 +23,26 @@ def run_here(experiment: Coroutine[Any, Any, T]) -> T:
             signal.signal(number, lambda *_: signal.raise_signal(signal.SIGINT))
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         return runner.run(experiment)
+
+
+@contextmanager
+def ignoring_sigint() -> Iterator[None]:
+    """Ignore Ctrl-C, and the signals that `run_here` treats alike, during a block that takes seconds at most."""
+    before = signal.signal(signal.SIGINT, signal.SIG_IGN)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGINT, before)
+
+
+async def uninterrupted(clean_up: Callable[[], Awaitable[None]]) -> None:
+    """Finish a short cleanup in spite of signals. It runs again if one that came just before it cancels it."""
+    with ignoring_sigint():
+        try:
+            await clean_up()
+        except asyncio.CancelledError:
+            await clean_up()
+            raise
 
 
 @asynccontextmanager

@@ -19,6 +19,7 @@ from retinue.lab.targets.foreign.target import ForeignServer, Restarter, api_of
 from retinue.lab.targets.http import HttpTarget, fetch, is_follower
 from retinue.lab.targets.retinue import RunningCluster, find_cluster, is_retinue, local_cluster
 from retinue.lab.targets.simulated import SimulatedTarget
+from retinue.lab.tasks import uninterrupted
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -70,7 +71,7 @@ async def open_target(where: Where, settings: ExperimentSettings) -> AsyncIterat
                 yield target
             finally:
                 if isinstance(target, RunningCluster):
-                    await target.restore()
+                    await uninterrupted(target.restore)
 
 
 def _check(where: Where) -> None:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import shlex
+import sys
 import tempfile
 from collections.abc import AsyncIterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -41,6 +43,11 @@ RESPONSE_MARGIN_MS = 1000.0
 
 DEADLINE_MS = 4000.0
 """The deadline of a write to a started cluster, beyond the largest simulated delay."""
+
+RESTORE_TIMEOUT_S = 10.0
+"""How long to try to restore a cluster's settings: enough for an election, or for a change that is in flight."""
+
+RESTORE_POLL_S = 0.2
 
 _NAME_THEM = "give the followers' addresses as they are reached from here with --followers URL,URL,..."
 _REFUSED = (401, 403)
@@ -255,6 +262,7 @@ class RunningCluster(HttpTarget):
         self._quorum = found.write_quorum
         self.conditions = conditions_in(found.networks[self._leading], self.nodes[1:])
         self._simulated = False
+        self._has_other_quorum = False
 
     async def leader(self) -> str | None:
         """The leader with the newest epoch among the nodes that respond in time; later writes go there."""
@@ -274,7 +282,10 @@ class RunningCluster(HttpTarget):
 
     async def set_quorum(self, quorum: int) -> None:
         """Change the cluster's write quorum."""
+        # A change may take effect although its request fails or is cancelled.
+        self._has_other_quorum |= quorum != self._found.write_quorum
         await self._patch({"write_quorum": quorum})
+        self._has_other_quorum = quorum != self._found.write_quorum
         self._quorum = quorum
 
     async def simulate(self, conditions: NetworkConditions) -> None:
@@ -285,13 +296,39 @@ class RunningCluster(HttpTarget):
         self.conditions = conditions
 
     async def restore(self) -> None:
-        """Restore the original write quorum and each node's original network."""
+        """Restore the original write quorum and each node's original network, or print how to do that later."""
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self._keep_restoring(), RESTORE_TIMEOUT_S)
         found = self._found
-        with suppress(RetinueError):  # the cluster may have gone
-            if self._simulated:
-                await self._configure(found.networks)
-            if self._quorum != found.write_quorum:
-                await self.set_quorum(found.write_quorum)
+        network = found.networks[self.nodes[0]]
+        left = {**network, "links": network["links"] or None} if self._simulated else {}
+        if self._has_other_quorum:
+            left["write_quorum"] = found.write_quorum
+        if left:
+            words = [
+                f"{name}={value if isinstance(value, str) else msgspec.json.encode(value).decode()}"
+                for name, value in left.items()
+            ]
+            print(
+                "Not restored: the cluster may still have the settings of this run. When all its nodes are up, run "
+                f"`retinue config {shlex.join(words)}` with its --url.",
+                file=sys.stderr,
+            )
+
+    async def _keep_restoring(self) -> None:
+        """The network comes first: changing it needs no followers."""
+        networks = self._found.networks
+        while self._simulated or self._has_other_quorum:
+            await self.leader()
+            try:
+                if self._simulated:
+                    # A node that was down at the start may lead now.
+                    await self._configure({self._leading: networks[self.nodes[0]], **networks})
+                    self._simulated = False
+                if self._has_other_quorum:
+                    await self.set_quorum(self._found.write_quorum)
+            except RetinueError:
+                await asyncio.sleep(RESTORE_POLL_S)
 
     async def _configure(self, networks: Mapping[str, Mapping[str, object]]) -> None:
         """Apply each node's network. The leader must accept it; other nodes are skipped if they do not respond."""
