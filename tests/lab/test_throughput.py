@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from retinue import LocalCluster
 from retinue.errors import ClusterError
 from retinue.lab.experiments.contract import Run
 from retinue.lab.experiments.throughput import KEYS, MAX_VIRTUAL_REQUESTS, LoadSample, Throughput, ThroughputSettings
@@ -198,3 +199,14 @@ def test_plots_of_complete_and_partial_runs() -> None:
     for samples in (SAMPLES[:1], SAMPLES[-1:]):
         for plot in Throughput().report(SETTINGS, samples).plots:
             assert png(plot.figure).startswith(b"\x89PNG")
+
+
+def test_the_redis_port_of_a_cluster_with_tls(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def write(where: Where) -> object:
+        async with open_target(where, SETTINGS) as target:
+            with closing(await target.redis()) as connection:
+                return await connection.execute("SET", "a", "1")
+
+    with LocalCluster(tls=True, require_token=True) as cluster:
+        monkeypatch.setenv("RETINUE_CA", str(cluster.ca_file))
+        assert asyncio.run(write(Where(url=cluster.urls[0], token=cluster.token))) == b"OK"

@@ -402,7 +402,7 @@ class Pools:
 
     def __init__(self, token: str = "", named: Sequence[str] = (), trust: Trust | None = None) -> None:
         self.closed = False
-        self._trust = trust or Trust()
+        self.trust = trust or Trust()
         self._headers = {"Authorization": f"Bearer {checked(token)}"} if token else {}
         self._named = {parse_address(url) for url in named}
         self._pools: dict[Address, Pool] = {}
@@ -411,7 +411,7 @@ class Pools:
         """The pool for this address. Raises `SettingsError` if the address is invalid."""
         address = parse_address(url) if isinstance(url, str) else url
         if address not in self._pools:
-            self._pools[address] = Pool(address, self._headers, self._trust)
+            self._pools[address] = Pool(address, self._headers, self.trust)
             if self.closed:
                 self._pools[address].close()
         return self._pools[address]
@@ -425,7 +425,7 @@ class Pools:
         if not self._headers:
             return True
         address = parse_address(url)
-        return address in self._named or (address.tls and self._trust.is_cluster_ca)
+        return address in self._named or (address.tls and self.trust.is_cluster_ca)
 
     def close(self) -> None:
         """Close all pools."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import ssl
 from collections import deque
 from typing import Self, cast
 
@@ -22,11 +23,17 @@ class RedisConnection(asyncio.Protocol):
         self._fault = "The connection closed before the reply arrived."
 
     @classmethod
-    async def dial(cls, host: str, port: int, token: str = "", *, tls: bool = False) -> Self:
-        """Connect, and authenticate with `token` unless it is empty. Raises `ClusterError`."""
-        context = tls_context() if tls else None
+    async def dial(
+        cls, host: str, port: int, token: str = "", *, tls: bool | ssl.SSLContext = False, name: str | None = None
+    ) -> Self:
+        """Connect, and authenticate with `token` unless it is empty. Raises `ClusterError`.
+
+        `name`: the one that the server's certificate must have, if not `host`.
+        """
+        context = tls_context() if tls is True else tls or None
+        loop = asyncio.get_running_loop()
         try:
-            _, connection = await asyncio.get_running_loop().create_connection(cls, host, port, ssl=context)
+            _, connection = await loop.create_connection(cls, host, port, ssl=context, server_hostname=name)
         except OSError as error:
             raise ClusterError(
                 f"No server speaks the Redis protocol at {host}:{port} ({reason_of(error)}): start it, or give another "

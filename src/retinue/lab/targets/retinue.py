@@ -9,7 +9,7 @@ import tempfile
 from collections.abc import AsyncIterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, closing, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
@@ -19,7 +19,7 @@ import msgspec
 from retinue.checking.replicas import Cell
 from retinue.client.exchange import NotSent, Response, ResponseLost, parse_address
 from retinue.client.pool import Pool, Pools
-from retinue.client.trust import Trust
+from retinue.client.trust import Trust, dialed_host
 from retinue.cluster.local import Cluster
 from retinue.cluster.owned import OwnedCluster
 from retinue.cluster.ports import free_ports
@@ -100,6 +100,7 @@ class DiscoveredCluster:
     changes_quorum: bool
     changes_network: bool
     memory: bool = False
+    trust: Trust = field(default_factory=Trust)
 
 
 async def find_cluster(servers: Pools, url: str, followers: Sequence[str] = ()) -> DiscoveredCluster:
@@ -149,6 +150,7 @@ async def find_cluster(servers: Pools, url: str, followers: Sequence[str] = ()) 
         write_timeout_ms=msgspec.convert(config["write_timeout_ms"], float),
         networks=networks,
         memory=config.get("memory") is True,
+        trust=servers.trust,
         changes_quorum=may_change,
         changes_network=may_change and await _may_patch(pools[leader], {"max_delay_ms": config["max_delay_ms"]}),
     )
@@ -276,7 +278,12 @@ class RunningCluster(HttpTarget):
 
         pool = self._pools[self._leading]
         config = await _get_json(pool, "/config")
-        return await RedisConnection.dial(pool.address.host, msgspec.convert(config["resp_port"], int), self._token)
+        address, trust = pool.address, self._found.trust
+        host, port = dialed_host(address), msgspec.convert(config["resp_port"], int)
+        if not config.get("tls"):
+            return await RedisConnection.dial(host, port, self._token)
+        context = trust.context(address, RESPONSE_TIMEOUT_S)
+        return await RedisConnection.dial(host, port, self._token, tls=context, name=trust.server_name(address))
 
     # --- changes ---
 
