@@ -101,8 +101,8 @@ def test_perf_names_the_command_that_gives_its_plot(project, ports, tmp_path, ca
     project.up(*SERVICES)
     project.put("kept", "x").checked()
     for options in ([], ["--max-delay-ms=50", "--distribution=exponential", "--delivery=in-order"]):
-        assert main([*perf, *options]) == EXIT_USAGE
-        [variables] = re.findall(r"`(.*) docker compose up -d --wait`", json.loads(capsys.readouterr().out)["detail"])
+        assert main([*perf, *options]) == (EXIT_USAGE if options else 0)
+        [variables] = re.findall(r"`(.*) docker compose up -d --wait`", capsys.readouterr().err)
         Project(project.name, project.image, ports, **dict(each.split("=") for each in variables.split())).up(*SERVICES)
         assert main([*perf, *options]) == 0
         run = json.loads(capsys.readouterr().out)

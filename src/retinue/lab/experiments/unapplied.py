@@ -34,16 +34,14 @@ def unapplied(
     return reasons
 
 
-def require_delays(
+def fixed_delays(
     requested: Mapping[str, Any], typed: Collection[str], wanted: ExperimentSettings, settings: ExperimentSettings
-) -> None:
-    """Raise `Unsuitable` if a cluster whose network nobody may change lacks the `wanted` delays.
+) -> dict[str, str]:
+    """The reasons, with the remedy, if a cluster whose network nobody may change lacks the `wanted` delays.
 
-    Its own delays may stand in for those of a preset, but not for the options in `typed`.
+    Its own may stand in for those of a preset. Raises `Unsuitable` if they differ from the options in `typed`.
     """
     differing = _other_network(requested, settings)
-    if not differing or (settings.conditions.delayed and not {*differing} & {*typed}):
-        return
     variables = [f"MIN_DELAY={wanted.min_delay_ms:.10g}", f"MAX_DELAY={wanted.max_delay_ms:.10g}"]
     if wanted.distances_ms or settings.distances_ms:
         variables.append(f"DISTANCES={','.join(f'{ms:.10g}' for ms in wanted.distances_ms)}")
@@ -51,11 +49,14 @@ def require_delays(
         variables.append(f"RETINUE_DELAY_DISTRIBUTION={wanted.distribution}")
     if Delivery.IN_ORDER in (wanted.delivery, settings.delivery):
         variables.append(f"RETINUE_IN_ORDER_DELIVERY={str(wanted.conditions.in_order_delivery).lower()}")
-    raise Unsuitable(
-        f"This run needs {wanted.delays}, but the cluster has {settings.delays}. Its nodes listen beyond loopback "
-        "without tokens, so they take delays only at their start. Restart them with these variables, and repeat the "
-        f"run. With retinue's compose file, this keeps the data: `{' '.join(variables)} docker compose up -d --wait`."
+    why = (
+        f"the cluster has {settings.delays}. Its nodes listen beyond loopback without tokens, so they take delays only "
+        "at their start. Restart them with these variables, and repeat the run. With retinue's compose file, this "
+        f"keeps the data: `{' '.join(variables)} docker compose up -d --wait`"
     )
+    if {*differing} & {*typed}:
+        raise Unsuitable(f"This run needs {wanted.delays}, but {why}.")
+    return dict.fromkeys(differing, why)
 
 
 def _other_network(requested: Mapping[str, Any], settings: ExperimentSettings) -> list[str]:
