@@ -3,8 +3,13 @@
 from dataclasses import replace
 
 import pytest
+import uvloop
 
-from tests.exercise.processes import check_all, findings_of, found
+from retinue.exercise.probes.queues import single_write
+from retinue.exercise.probes.starting import discover_with_retries
+from retinue.exercise.probes.subject import Subject, pools_at
+from retinue.lab.targets.foreign.discovery import DiscoveryOptions
+from tests.exercise.processes import check_all, findings_of, found, processes_of
 from tests.exercise.variants import FAULTS, HOSTILE, PERL_FAULTS, QUIRKS, draw
 
 ONLY_IN_DOCKER = "followers share a container"
@@ -48,6 +53,25 @@ def test_a_check_that_runs_out_of_time_blames_nobody():
     findings = findings_of(draw(1), limit_s=0.001)
     assert {each.label for each in findings} == {"undecided"}
     assert all("no fault of the solution" in each.evidence and each.advice for each in findings)
+
+
+def test_copies_that_arrive_with_a_late_response_are_seen():
+    """The five delays add up, so the copies are overdue by the time that the leader sends them and responds."""
+    variant = draw(1).with_fault("sends one by one", "sleeps block the event loop")
+
+    async def start(nodes, delay_s):
+        values = dict.fromkeys(variant.delay_variables, f"{delay_s * variant.units_per_second:g}")
+        return await nodes.start(values, values)
+
+    async def track(nodes):
+        subject = Subject(lambda _: None)
+        search = DiscoveryOptions(None, nodes.source_paths, False, 6)
+        await discover_with_retries(subject, await start(nodes, 0), search)
+        subject.connect(pools_at(await start(nodes, 1)), subject.target.api)
+        return [copy for _ in range(2) for copy in (await single_write(subject, 1000)).copies]
+
+    with processes_of(variant) as nodes:
+        assert [copy.has_arrived for copy in uvloop.run(track(nodes))] == [True] * 10
 
 
 @pytest.mark.long

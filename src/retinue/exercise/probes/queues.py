@@ -84,15 +84,17 @@ def _waves(tracker: Tracker, delay_ms: float) -> Waves | None:
 
 async def single_write(subject: Subject, delay_ms: float) -> Tracker:
     """One write under a fixed delay, tracked until nothing of it is on its way any more."""
-    now_ms = subject.target.now_ms
     async with tracking(subject) as tracker:
         write = tracker.write()
         tracker.poll([write])
 
         def is_over() -> bool:
+            if write.put is None:
+                return False
             last_ms = max([write.begun_ms, *(copy.present_ms for copy in write.copies if copy.has_arrived)])
-            is_overdue = now_ms() > last_ms + SECOND_WAVE * delay_ms + OVERTIME_MS
-            return write.is_complete or (is_overdue and write.put is not None)
+            # A leader that was blocked sends its copies together with its response, however late that is.
+            due_ms = max(last_ms + SECOND_WAVE * delay_ms, write.put.written.ended_ms) + OVERTIME_MS
+            return all(copy.has_arrived or copy.absent_ms > due_ms for copy in write.copies)
 
         await tracker.wait(is_over, write.begun_ms + (len(write.copies) + 1) * delay_ms + OVERTIME_MS)
     return tracker
