@@ -55,9 +55,11 @@ def test_a_check_that_runs_out_of_time_blames_nobody():
     assert all("no fault of the solution" in each.evidence and each.advice for each in findings)
 
 
-def test_copies_that_arrive_with_a_late_response_are_seen():
-    """The five delays add up, so the copies are overdue by the time that the leader sends them and responds."""
-    variant = draw(1).with_fault("sends one by one", "sleeps block the event loop")
+@pytest.mark.long(unless=["responds last"])
+@pytest.mark.parametrize("faults", [(), ("success without quorum",)], ids=["responds last", "responds first"])
+def test_the_copies_of_a_blocked_leader_are_seen(faults):
+    """The five delays add up, so the copies are overdue by the time that the leader sends them."""
+    variant = with_faults(draw(1).with_fault("sends one by one", "sleeps block the event loop"), *faults)
 
     async def start(nodes, delay_s):
         values = dict.fromkeys(variant.delay_variables, f"{delay_s * variant.units_per_second:g}")

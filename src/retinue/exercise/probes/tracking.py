@@ -25,6 +25,8 @@ LONGEST_POLL_S = 0.2
 LEADER_POLL_S = 0.07
 STALL_MS = 120.0
 """A read at the leader that takes longer has found it blocked, or the machine busy."""
+LAST_READ_MS = 2000.0
+"""The longest wait for one more read, since the follower may be dead."""
 WRITE_TIMEOUT_S = 60.0
 IDLE_READS = 6
 
@@ -137,6 +139,14 @@ class Tracker:
         while not condition() and self.subject.target.now_ms() < until_ms:  # noqa: ASYNC110 - it depends on the time too
             await asyncio.sleep(POLL_S)
         return condition()
+
+    async def wait_for_copies(self, write: Tracked, grace_ms: float) -> None:
+        """Give the missing copies `grace_ms` to arrive, and on a busy machine the time for one more read of each."""
+        begun_ms = self.subject.target.now_ms()
+        await self.wait(lambda: write.is_complete, begun_ms + grace_ms)
+        await self.wait(
+            lambda: all(copy.has_arrived or copy.absent_ms > begun_ms for copy in write.copies), begun_ms + LAST_READ_MS
+        )
 
     async def _poll(self, index: int) -> None:
         async def read(write: Tracked) -> None:

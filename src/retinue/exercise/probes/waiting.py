@@ -61,7 +61,7 @@ async def watch(subject: Subject, running: Sequence[str], pace: Pace) -> Watched
         await tracker.wait(lambda: write.put is not None or is_overdue(), write.begun_ms + pace.slowest_ms + 20_000)
         put, ended_ms = write.put, now_ms()
         if put is not None and not put.is_acknowledged:
-            await tracker.wait(lambda: write.is_complete, now_ms() + PROMPT_MS)
+            await tracker.wait_for_copies(write, PROMPT_MS)
     copied_ms = write.begun_ms + max(write.delayed_ms, pace.max_delay_ms)
     return Watched(
         put=put,
