@@ -7,6 +7,9 @@ them against their schemas. Each of two probes is excluded where it returns 503 
 A read waits for the version in its session token, so the token is one that the node has issued. In a cluster, timeouts
 and lag limits are fixed at generous values, because limits that the nodes cannot meet are a 503 or 504 by design. A
 single leader waits for no other node, so there they are generated freely.
+
+The document is loaded once, and its bounds of the quorum hold for the members of that moment. So at the leader of a
+cluster, the removal of a member has a run of its own.
 """
 
 from __future__ import annotations
@@ -40,6 +43,15 @@ hooks = "{hooks}"
 "query.min_version" = "{session}"
 "query.max_lag_ms" = 60000
 """
+REMOVAL = "DELETE /members/{name}"
+OF_A_FOLLOWER = """
+[parameters]
+"path.name" = "follower1"
+
+# Whether the remaining followers can meet a quorum depends on the cluster, not on the schema. If not, that is a 422.
+[checks.positive_data_acceptance]
+expected-statuses = [200, 404, 409, 422]
+"""
 HOOKS = Path(__file__).with_name("schemathesis_hooks.py")
 SHORT = ("--phases=fuzzing", "--max-examples=6", "--seed=1")
 LONG = [
@@ -71,8 +83,12 @@ def fuzz_cluster(cluster: Cluster, served: Served, probe: str, directory: Path, 
     """Run schemathesis against a cluster member, then check that a write still reaches all nodes."""
     session = cluster.leader("PUT", "/kv/first?w=all", {"value": 1}).json()["session"]
     config = IN_A_CLUSTER.format(hooks=HOOKS, session=session) + WITHOUT.format(operation=probe)
+    if served is cluster.leader:
+        config += WITHOUT.format(operation=REMOVAL)
     fuzz(served, config, directory, effort, cluster.leader.http.url)
-    last = cluster.leader("PUT", "/kv/last?w=all", {"value": 2}).json()["session"]
+    written = cluster.leader("PUT", "/kv/last?w=all", {"value": 2})
+    assert written.status == 200, written.json()
+    last = written.json()["session"]
     shown = [node("GET", f"/kv/last?min_version={last}").json() for node in (cluster.leader, *cluster.followers)]
     assert [found["value"] for found in shown] == [2, 2, 2]
 
@@ -89,6 +105,15 @@ def test_nothing_is_found_at_the_leader_of_a_cluster(
     own_cluster: Cluster, tmp_path: Path, effort: tuple[str, ...]
 ) -> None:
     fuzz_cluster(own_cluster, own_cluster.leader, "GET /replica", tmp_path, effort)
+
+
+@only_long
+def test_nothing_is_found_in_the_removal_of_a_follower(own_cluster, tmp_path, effort):
+    fuzz(
+        own_cluster.leader, OF_A_FOLLOWER, tmp_path, (*effort, "--phases=coverage,fuzzing", f"--include-name={REMOVAL}")
+    )
+    assert "follower1" not in own_cluster.leader("GET", "/config").json()["members"]
+    assert own_cluster.leader("PUT", "/kv/last?w=all", {"value": 1}).status == 200
 
 
 @only_long
