@@ -39,7 +39,7 @@ def heal_network(url: str) -> None:
     """Remove all simulated faults from a node's links."""
     config = request(url, "GET", "/config")
     peers = [name for name in config["members"] if name != config["node"]]
-    no_faults = {"min_delay_ms": 0, "max_delay_ms": 0, "loss": 0, "in_order_delivery": False}
+    no_faults = {"min_delay_ms": 0, "max_delay_ms": 0, "loss": 0, "in_order_delivery": False, "held_back": False}
     request(url, "PATCH", "/config", no_faults | {"links": dict.fromkeys(peers), "cut": []})
 
 
