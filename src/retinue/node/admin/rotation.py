@@ -33,6 +33,9 @@ from retinue.node.view import ClusterView
 from retinue.tls.secret_files import Rotation
 
 STEP_TIMEOUT_S = 5.0
+LINK_WAIT_S = 2.0
+"""Longer than the pause between two attempts to dial a member."""
+LINK_POLL_S = 0.05
 
 _REPEAT = "Then repeat the command."
 
@@ -141,7 +144,7 @@ class Rotator:
     async def _report(self) -> RotationReport:
         if self._driver.settings.peer_secret_file is None:
             raise _refusal("This cluster has no secret to rotate: give all nodes the same peer_secret_file.")
-        self._links()
+        await self._wait_for_links()
         await self._reads.confirm_leadership()
         states = await self._ask_all(lambda _: RotationRequest(RotationStep.REPORT))
         urls = frozenset(member.http_url for member in self._cluster.members)
@@ -187,6 +190,17 @@ class Rotator:
                 return RotationReply(problem="It did not prove that it has the new secret.")
             link.secret = proves
         return reply
+
+    async def _wait_for_links(self) -> None:
+        """Give a member that has just started the time to be dialed, before `_links` reports it as down."""
+        for _ in range(round(LINK_WAIT_S / LINK_POLL_S)):
+            try:
+                self._links()
+            except Conflict:
+                await asyncio.sleep(LINK_POLL_S)
+            else:
+                return
+        self._links()
 
     def _links(self) -> list[Link]:
         """The link to each follower. Raises unless this node leads all of them."""
