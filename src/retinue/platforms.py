@@ -46,7 +46,7 @@ def sync_path(path: Path) -> None:
             import fcntl
 
             with suppress(OSError, AttributeError):  # Not every file system can flush the drive's cache.
-                fcntl.fcntl(handle, fcntl.F_FULLFSYNC)  # type: ignore[attr-defined]
+                fcntl.fcntl(handle, fcntl.F_FULLFSYNC)  # type: ignore[attr-defined, unused-ignore]
     finally:
         os.close(handle)
 
