@@ -91,7 +91,7 @@ def test_an_init_that_was_killed_before_its_ticket_advises_an_invitation(machine
     identity = addresses.new_identity("a", "127.0.0.1", str(machines.ports["a"]))
     founding.create_home(machines.home("a"), identity, founding.bootstrap, lambda _: "")
     assert main(["init", "--home", str(machines.home("a").path), *machines.options("a")]) == 0
-    assert "`retinue invite` prints a ticket" in machines.capsys.readouterr().err
+    assert f"`retinue invite --home {machines.home('a').path}` prints a ticket" in machines.capsys.readouterr().err
     assert "b has joined" in machines.create("b", "join", machines.invite("a"))
 
 
