@@ -16,6 +16,7 @@ from retinue.core.progress import Progress
 from retinue.errors import NOT_WRITTEN, Conflict, InvalidValue, NoQuorum, NotFound, NotServing, QuorumTimeout
 from retinue.links.handshake import ROSTER_PROTOCOL
 from retinue.node.admin.change_errors import change_error, conflict, lacks_followers, replace_command
+from retinue.node.admin.polling import wait_until
 from retinue.node.driver.driver import Driver
 from retinue.node.refusals import ACCEPT_LOSS, not_leader
 from retinue.node.view import ClusterView
@@ -71,7 +72,7 @@ class MemberRequests:
             return self._member_at(url) is not None
 
         if is_done():
-            if not await self._wait_until(self._is_roster_final, wait_s):
+            if not await wait_until(self._driver, self._is_roster_final, wait_s):
                 return None
             self._changes.pop(("", location), None)
             return self._member_at(url)
@@ -110,7 +111,7 @@ class MemberRequests:
     async def remove(self, member: str, write_quorum: Quorum = None) -> str:
         """Remove a follower, and return its name. Its machine may then be switched off."""
         self.refuse_unless_possible(member)
-        if self._find(member) is None and not await self._wait_until(self._is_roster_final, TIMEOUT_MS / 5000):
+        if self._find(member) is None and not await wait_until(self._driver, self._is_roster_final, TIMEOUT_MS / 5000):
             raise QuorumTimeout(
                 f"No member is called {member[:64]!r}, but too few followers know the present members. If it was just "
                 "removed, keep its machine running, and repeat this."
@@ -144,12 +145,6 @@ class MemberRequests:
                 del self._changes[key]
             task.result()
         return task.done()
-
-    async def _wait_until(self, condition: Callable[[], bool], wait_s: float) -> bool:
-        deadline = self._driver.now_ms + wait_s * 1000
-        while not condition() and self._driver.now_ms < deadline:  # noqa: ASYNC110 - no event exists
-            await asyncio.sleep(RETRY_S)
-        return condition()
 
     async def _request(
         self, name: str, location: Location | None, write_quorum: Callable[[], int], is_done: Callable[[], bool]
@@ -257,7 +252,7 @@ class MemberRequests:
     async def recovered(self) -> None:
         """Wait until this leader has the metadata of its predecessors. Raises `NotLeader` and `NotServing`."""
         replica = self._driver.replica
-        await self._wait_until(lambda: replica.serving or replica.leadership is None, TIMEOUT_MS / 5000)
+        await wait_until(self._driver, lambda: replica.serving or replica.leadership is None, TIMEOUT_MS / 5000)
         leadership = self._leadership()
         if not leadership.recovered:
             is_stuck = leadership.reachable < leadership.quorum

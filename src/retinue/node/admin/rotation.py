@@ -22,9 +22,11 @@ from retinue.errors import NOT_WRITTEN, Conflict, SettingsError
 from retinue.links.frames import RotationReply, RotationRequest, RotationStep
 from retinue.links.handshake import ROTATION_PROTOCOL, printable
 from retinue.links.link import Link
+from retinue.links.peers import MAX_BACKOFF_S
 from retinue.node.admin.former_secrets import FormerSecrets
 from retinue.node.admin.keyring import Keyring, fingerprint
 from retinue.node.admin.members import MemberRequests
+from retinue.node.admin.polling import wait_until
 from retinue.node.driver.driver import Driver
 from retinue.node.reads import Reads
 from retinue.node.refusals import not_leader
@@ -33,9 +35,8 @@ from retinue.node.view import ClusterView
 from retinue.tls.secret_files import Rotation
 
 STEP_TIMEOUT_S = 5.0
-LINK_WAIT_S = 2.0
-"""Longer than the pause between two attempts to dial a member."""
-LINK_POLL_S = 0.05
+LINK_WAIT_S = 2 * MAX_BACKOFF_S
+"""A member that has just started looks down until the leader dials it again."""
 
 _REPEAT = "Then repeat the command."
 
@@ -144,7 +145,8 @@ class Rotator:
     async def _report(self) -> RotationReport:
         if self._driver.settings.peer_secret_file is None:
             raise _refusal("This cluster has no secret to rotate: give all nodes the same peer_secret_file.")
-        await self._wait_for_links()
+        await wait_until(self._driver, self._has_all_links, LINK_WAIT_S)
+        self._links()
         await self._reads.confirm_leadership()
         states = await self._ask_all(lambda _: RotationRequest(RotationStep.REPORT))
         urls = frozenset(member.http_url for member in self._cluster.members)
@@ -191,16 +193,12 @@ class Rotator:
             link.secret = proves
         return reply
 
-    async def _wait_for_links(self) -> None:
-        """Give a member that has just started the time to be dialed, before `_links` reports it as down."""
-        for _ in range(round(LINK_WAIT_S / LINK_POLL_S)):
-            try:
-                self._links()
-            except Conflict:
-                await asyncio.sleep(LINK_POLL_S)
-            else:
-                return
-        self._links()
+    def _has_all_links(self) -> bool:
+        try:
+            self._links()
+        except Conflict:
+            return False
+        return True
 
     def _links(self) -> list[Link]:
         """The link to each follower. Raises unless this node leads all of them."""
