@@ -179,6 +179,18 @@ def test_a_machine_that_joins_while_the_members_sign_differently_links_to_all(ma
 
 
 @pytest.mark.long
+def test_a_rotation_succeeds_right_after_the_start_that_its_refusal_advises(machines):
+    cluster(machines, "b", "c")
+    for stage in ((), ("--finish",)):
+        machines.kill("c")
+        assert "start, replace or remove it" in machines.run("a", "rotate", *stage, code=1)
+        machines.run("c", "start")
+        machines.run("a", "rotate", *stage)
+    assert [status(machines, name)["rotation"] for name in "abc"] == [None] * 3
+    assert_whole(machines, "a", "a", "b", "c")
+
+
+@pytest.mark.long
 def test_a_machine_that_got_the_new_secret_and_never_joined_is_not_forgotten(machines):
     cluster(machines)
     machines.run("a", "rotate")
