@@ -32,8 +32,8 @@ SECOND_WAVE = 1.65
 SILENCE_SHARE = 0.2
 """Of the delay."""
 OVERTIME_MS = 2500.0
-SEND_MS = 1000.0
-"""The time that a send without a delay gets to arrive."""
+ARRIVAL_GRACE_MS = 1000.0
+"""A leader that was blocked may have sent its copies just before they count as overdue."""
 EXERCISE_CONCURRENCY = 10
 FEWEST_LATE = 8
 
@@ -92,12 +92,12 @@ async def single_write(subject: Subject, delay_ms: float) -> Tracker:
 
         def is_over() -> bool:
             last_ms = max([write.begun_ms, *(copy.present_ms for copy in write.copies if copy.has_arrived)])
-            # A blocked leader sends its copies only when it runs again, so its reads are the clock here.
+            # A blocked leader sends its copies only when it runs again, so measure up to the last read it served.
             is_overdue = max(tracker.leader_reads_ms, default=0.0) > last_ms + SECOND_WAVE * delay_ms + OVERTIME_MS
             return write.is_complete or (is_overdue and write.put is not None)
 
         await tracker.wait(is_over, write.begun_ms + (len(write.copies) + 1) * delay_ms + OVERTIME_MS)
-        await tracker.wait_for_copies(write, SEND_MS)
+        await tracker.wait_for_copies(write, ARRIVAL_GRACE_MS)
     return tracker
 
 
