@@ -8,8 +8,8 @@ A read waits for the version in its session token, so the token is one that the 
 and lag limits are fixed at generous values, because limits that the nodes cannot meet are a 503 or 504 by design. A
 single leader waits for no other node, so there they are generated freely.
 
-The document is loaded once, and its bounds of the quorum hold for the members of that moment. So at the leader of a
-cluster, the removal of a member has a run of its own.
+Schemathesis loads the OpenAPI document once. Removing a member lowers the largest quorum, which makes that document
+outdated. So at the leader of a cluster, the removal of a member has a run of its own.
 """
 
 from __future__ import annotations
