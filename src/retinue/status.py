@@ -76,6 +76,22 @@ class Lag(Struct, frozen=True):
     ms: Annotated[float, _about("Time since the leader's last message")] = 0.0
 
 
+class Damage(Struct, frozen=True, kw_only=True):
+    """The last damage that a node has found in its files."""
+
+    state: Annotated[
+        str, _about("`rewriting` (it serves from memory), `waiting` (it serves no data), `catching_up` or `healed`")
+    ]
+    message: Annotated[str, _about("What was found, what the node does about it, and the cure if it needs one")] = ""
+    obstacle: Annotated[
+        str | None, _about("Why it does not heal now: `no_source`, `last_copy`, `failing_disk` or `no_space`")
+    ] = None
+    last_version: Annotated[int | None, _about("While it waits: the highest version that it had, if known")] = None
+    data_dir: Annotated[str, _about("Its data directory")] = ""
+    copy: Annotated[str | None, _about("The directory in which it keeps the damaged files")] = None
+    found: Annotated[int, _about("How often it has found damage since its start")] = 1
+
+
 class Status(Struct, frozen=True, kw_only=True):
     """The cluster as one node sees it."""
 
@@ -102,6 +118,8 @@ class Status(Struct, frozen=True, kw_only=True):
         str | None, _about("`removed`, `replaced`, `clone`, `superseded` or `second_cluster`, if it is no member")
     ] = None
     healed: Annotated[str | None, _about("What it has repaired by itself since its start")] = None
+    damage: Annotated[Damage | None, _about("Null unless it has found damage in its files since its start")] = None
+    scrubs: Annotated[int, _about("Complete checks of its store in the background since its start")] = 0
     trusted: Annotated[int, _about("Highest version up to which everything on this node is committed")]
     last_version: Annotated[int, _about("Highest version on this node")] = 0
     commit: Annotated[int, _about("Highest committed version that this node knows of")] = 0
