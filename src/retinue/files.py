@@ -1,81 +1,211 @@
-"""The atomic write: a file has its old content or all of its new one, also after a kill or a power cut."""
+"""Changes to files and directories that survive a power cut once the call has returned. All raise `OSError`.
+
+`replacing` is the atomic write: a file has its old content or all of its new one, also after a kill or a power cut.
+"""
 
 from __future__ import annotations
 
 import errno
+import io
 import os
+import stat
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import BinaryIO
+from typing import IO, Any, BinaryIO
 
-from retinue.platforms import sync_path
+from retinue.platforms import IS_WINDOWS, sync_descriptor, sync_path
 
 PRIVATE = 0o600
-_SUFFIX = ".new"
+PRIVATE_DIRECTORY = 0o700
+_DISK_ERRNOS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO)
+
+
+@contextmanager
+def replacing(file: Path, mode: int | None = PRIVATE, temporary: Path | None = None) -> Iterator[BinaryIO]:
+    """Replace a file or symbolic link with what the block writes, unless that raises.
+
+    Without `mode`, the umask decides. Writers of one file take turns, unless each names its own `temporary` beside it.
+    """
+    temporary = temporary or _beside(file)
+    with _created(temporary, 0o666 if mode is None else PRIVATE) as opened:
+        yield opened
+        opened.flush()
+        if mode not in (None, PRIVATE):
+            os.fchmod(opened.fileno(), mode)
+        sync_descriptor(opened.fileno())
+        if IS_WINDOWS:  # It cannot rename an open file. Elsewhere the lock must outlast the name.
+            opened.close()
+        move(temporary, file)
 
 
 def replace_file(file: Path, content: bytes, mode: int | None = PRIVATE) -> None:
-    """Replace a file or symbolic link durably. Without `mode`, the umask decides. Raises `OSError`."""
-    new = _beside(file)
-    with _temporary(new, 0o666 if mode is None else PRIVATE) as opened:
+    """Replace a file or symbolic link. Without `mode`, the umask decides."""
+    with replacing(file, mode) as opened:
         opened.write(content)
-        opened.flush()
-        sync_path(new)
-        new.replace(file)
-        if mode not in (None, PRIVATE):  # Only now: the next writer could not open a read-only leftover.
-            os.fchmod(opened.fileno(), mode)
-    _sync_directory(file.parent)
+
+
+def write_output(file: Path, content: bytes) -> None:
+    """Write to a path that belongs to the user, and change nothing about it but its content.
+
+    That is atomic where a new file can take its place. A link, pipe, device or mount point is written in place.
+    """
+    try:
+        if not os.path.lexists(file):
+            replace_file(file, content, mode=None)
+            return
+        if _is_replaceable(file):
+            replace_file(file, content, stat.S_IMODE(file.stat().st_mode))
+            return
+    except OSError as error:
+        if error.errno in _DISK_ERRNOS:  # A write in place would fail too, and destroy the old content.
+            raise
+    is_new = not file.exists()
+    with file.open("wb") as opened:
+        opened.write(content)
+        sync_stream(opened)
+    if is_new:
+        sync_directory(file.resolve().parent)
+
+
+def _is_replaceable(file: Path) -> bool:
+    """Whether a new file with the same mode would have the same names, owner and permissions."""
+    found = file.lstat()
+    if IS_WINDOWS or not stat.S_ISREG(found.st_mode) or found.st_nlink > 1 or not os.access(file, os.W_OK):
+        return False
+    has_acl = hasattr(os, "listxattr") and "system.posix_acl_access" in os.listxattr(file)
+    return not has_acl and (found.st_uid, found.st_gid) == (os.geteuid(), os.getegid())
+
+
+def make_directory(directory: Path, mode: int | None = PRIVATE_DIRECTORY, *, exist_ok: bool = True) -> None:
+    """Create a directory and its parents. For those, and without `mode`, the umask decides."""
+    missing = [each for each in (directory, *directory.parents) if not each.exists()]
+    directory.mkdir(0o777 if mode is None else mode, parents=True, exist_ok=exist_ok)
+    for each in missing:
+        sync_directory(each.parent)
+
+
+def move(source: Path, target: Path) -> Path:
+    """Rename a file or directory whose content is durable, and return `target`. A file there is replaced."""
+    source.replace(target)
+    sync_directory(target.parent)
+    if source.parent != target.parent:
+        sync_directory(source.parent)
+    return target
 
 
 def delete_file(file: Path) -> None:
-    """Delete a file durably, with what a killed `replace_file` has left of it. Raises `OSError`."""
+    """Delete a file, if it exists, with what a killed write has left of it."""
     file.unlink(missing_ok=True)
     remove_leftover(file)
-    _sync_directory(file.parent)
+    sync_directory(file.parent)
+
+
+def sync_stream(opened: IO[Any]) -> None:
+    """Flush a stream, and sync it if it leads to a file that has a name."""
+    opened.flush()
+    with suppress(io.UnsupportedOperation), _where_supported():
+        found = os.fstat(opened.fileno())
+        if stat.S_ISREG(found.st_mode) and found.st_nlink:
+            sync_descriptor(opened.fileno())
+
+
+def sync_directory(directory: Path) -> None:
+    """Sync the entries of a directory."""
+    try:
+        with _where_supported():
+            sync_path(directory)
+    except PermissionError:  # A directory that may only be written cannot be opened.
+        os.sync()
+
+
+def sync_tree(directory: Path) -> None:
+    """Sync all that another program has written below a directory."""
+    for parent, _, names in os.walk(directory):
+        for file in (Path(parent, name) for name in names):
+            if not file.is_symlink():
+                sync_path(file)
+        sync_directory(Path(parent))
+
+
+@contextmanager
+def _where_supported() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        if error.errno != errno.EINVAL:  # Some network file systems cannot sync.
+            raise
 
 
 def remove_leftover(file: Path) -> None:
-    """Delete what a killed `replace_file` has left of a file. A running one is awaited. Raises `OSError`."""
-    if (new := _beside(file)).exists():
-        with _temporary(new, PRIVATE):
-            pass
+    """Delete what a killed write has left of a file. A running one is awaited."""
+    if (temporary := _beside(file)).exists():
+        remove_temporary(temporary, wait=True)
+
+
+def remove_temporary(temporary: Path, *, wait: bool) -> None:
+    """Delete a temporary file of `replacing`. Without `wait`, this raises unless its writer is known to have ended."""
+    with suppress(FileNotFoundError):
+        if IS_WINDOWS:  # It refuses while the file is open.
+            temporary.unlink()
+            return
+        access = os.O_RDWR if os.access(temporary, os.W_OK) else os.O_RDONLY  # NFS locks only for writers.
+        try:
+            descriptor = os.open(temporary, access | os.O_NOFOLLOW | os.O_NONBLOCK)
+        except PermissionError:
+            if not wait:
+                raise
+            temporary.unlink()  # Another user's process has left it.
+            return
+        try:
+            _lock(descriptor, wait=wait)
+            if _has_name(os.fstat(descriptor), temporary):
+                temporary.unlink()
+        finally:
+            os.close(descriptor)
 
 
 def _beside(file: Path) -> Path:
     """The temporary file. Its name is fixed, so that a repeat removes what a killed attempt has left."""
-    return file.with_name(f".{file.name}{_SUFFIX}")
-
-
-def _sync_directory(directory: Path) -> None:
-    try:
-        sync_path(directory)
-    except OSError as error:
-        if error.errno != errno.EINVAL:  # Some network file systems cannot.
-            raise
+    return file.parent / f".{file.name}.new"
 
 
 @contextmanager
-def _temporary(new: Path, mode: int) -> Iterator[BinaryIO]:
-    """Open this file empty and locked, and delete it afterwards unless it was renamed."""
+def _created(temporary: Path, mode: int) -> Iterator[BinaryIO]:
+    """Create and lock this file, and delete it afterwards unless it was renamed."""
+    while True:
+        try:
+            opened = open(temporary, "xb", opener=lambda name, flags: os.open(name, flags, mode))  # noqa: SIM115
+        except FileExistsError:
+            remove_temporary(temporary, wait=True)
+            continue
+        with opened:
+            if not IS_WINDOWS:
+                _lock(opened.fileno(), wait=True)
+            if not _has_name(own := os.fstat(opened.fileno()), temporary):
+                continue  # Another writer has just taken it for a leftover.
+            try:
+                yield opened
+                return
+            finally:
+                if IS_WINDOWS:
+                    with suppress(OSError):
+                        opened.close()
+                if _has_name(own, temporary):
+                    temporary.unlink()
+
+
+def _lock(descriptor: int, *, wait: bool) -> None:
     import fcntl  # not at the top: Windows lacks it
 
-    def is_named(descriptor: int) -> bool:
-        with suppress(FileNotFoundError):
-            return os.path.samestat(os.fstat(descriptor), new.stat())
-        return False
+    if wait:
+        with suppress(OSError):  # Some network file systems have no locks.
+            fcntl.flock(descriptor, fcntl.LOCK_EX)
+    else:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
-    if new.exists() and not os.access(new, os.W_OK):  # Another user's process has left it.
-        new.unlink(missing_ok=True)
-    while True:
-        with os.fdopen(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW, mode), "wb") as opened:
-            with suppress(OSError):  # Some network file systems have no locks.
-                fcntl.flock(opened, fcntl.LOCK_EX)
-            if is_named(opened.fileno()):  # Else another writer has just renamed it.
-                try:
-                    opened.truncate()
-                    yield opened
-                    return
-                finally:
-                    if is_named(opened.fileno()):
-                        new.unlink()
+
+def _has_name(file: os.stat_result, name: Path) -> bool:
+    with suppress(FileNotFoundError):
+        return os.path.samestat(file, name.stat())
+    return False

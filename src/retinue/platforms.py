@@ -41,14 +41,19 @@ def sync_path(path: Path) -> None:
         return  # A directory cannot be opened there.
     handle = os.open(path, os.O_RDWR if IS_WINDOWS else os.O_RDONLY)
     try:
-        os.fsync(handle)
-        if IS_MACOS:
-            import fcntl
-
-            with suppress(OSError, AttributeError):  # Not every file system can flush the drive's cache.
-                fcntl.fcntl(handle, fcntl.F_FULLFSYNC)  # type: ignore[attr-defined, unused-ignore]
+        sync_descriptor(handle)
     finally:
         os.close(handle)
+
+
+def sync_descriptor(descriptor: int) -> None:
+    """Make an open file durable. Raises `OSError`."""
+    os.fsync(descriptor)
+    if IS_MACOS:
+        import fcntl
+
+        with suppress(OSError, AttributeError):  # Not every file system can flush the drive's cache.
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)  # type: ignore[attr-defined, unused-ignore]
 
 
 def boot_id() -> str:

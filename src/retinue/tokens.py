@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from retinue.errors import SettingsError
-from retinue.files import replace_file
+from retinue.files import replace_file, sync_directory, sync_stream
 from retinue.parsing import unquoted
 from retinue.platforms import file_system_type
 from retinue.text_files import encoding_of, read_at_most
@@ -80,6 +80,7 @@ class TokenHash:
 def create(file: Path, role: str) -> str:
     """Create a token, append its hash to `file` (created with mode 0600), and return the token.
 
+    The file is not replaced, because a container that has it mounted would go on reading the old one.
     Raises `SettingsError` if the file cannot be written, is malformed, or other users can access it.
     """
     token = secrets.token_urlsafe(TOKEN_BYTES)
@@ -94,6 +95,9 @@ def create(file: Path, role: str) -> str:
             if (written := lines.write(added)) < len(added):  # Half a line would make the whole file unusable.
                 lines.truncate(lines.tell() - written)
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+            sync_stream(lines)
+        if not content:
+            sync_directory(file.resolve().parent)
     except OSError as error:
         raise SettingsError(f"The token file {file} cannot be written: {error.strerror}.") from None
     finally:

@@ -6,7 +6,7 @@ import gzip
 import io
 import itertools
 import os
-import tempfile
+import secrets
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager, nullcontext, suppress
 from datetime import UTC, datetime
@@ -17,11 +17,10 @@ from retinue.backup.format import BackupError, Header
 from retinue.backup.reading import STDIN, OnProgress, Reader, Summary, check, open_backup
 from retinue.client.blocking import Client, download
 from retinue.errors import NotFound
-from retinue.platforms import IS_WINDOWS, sync_path
+from retinue.files import move, remove_temporary, replacing, sync_stream
 
 GZIP_LEVEL = 3
-_PARTIAL = (".retinue-backup.", ".partial")
-"""How the name of an unfinished file begins and ends."""
+_PARTIAL = ".retinue-backup.{}.partial"
 
 
 def save(
@@ -40,15 +39,14 @@ def save(
     """
     try:
         target = _target(file)
-        with _partial_file(target.parent) as partial:
-            with partial.open("wb") as opened, _download(client, stale=stale) as chunks:
+        partial = _partial_name(target.parent)
+        with replacing(target, temporary=partial) as opened:
+            with _download(client, stale=stale) as chunks:
                 _write(chunks, opened, on_received, compress=file.suffix.lower() == ".gz")
-            sync_path(partial)
+            sync_stream(opened)  # A full disk must show before an earlier file is renamed.
             summary = _verified(partial, file, on_verified)
             if (kept := _keep_foreign(target, summary.header)) is not None and on_kept is not None:
                 on_kept(kept)
-            partial.replace(target)
-            sync_path(target.parent)
     except OSError as error:
         raise BackupError(f"{file} cannot be written ({error.strerror}): choose another place.") from None
     return summary
@@ -83,6 +81,8 @@ class _Tee(io.RawIOBase):
             try:
                 self._sink.write(self._rest)
                 self._sink.flush()
+                if not self._rest:
+                    sync_stream(self._sink)
             except OSError as error:
                 self.failure = error
                 raise
@@ -110,39 +110,12 @@ def _target(file: Path) -> Path:
     return Path(os.path.realpath(file))
 
 
-@contextmanager
-def _partial_file(directory: Path) -> Iterator[Path]:
-    """A new private file for the block. It is locked, which tells it from those that killed backups have left."""
-    prefix, suffix = _PARTIAL
-    for stray in () if IS_WINDOWS else directory.glob(f"{prefix}*{suffix}"):
-        with suppress(OSError), _locked(stray, wait=False):
-            stray.unlink()
-    while True:
-        handle, name = tempfile.mkstemp(suffix, prefix, directory)
-        partial = Path(name)
-        try:
-            os.close(handle)
-            with nullcontext() if IS_WINDOWS else _locked(partial, wait=True):
-                if partial.exists():  # Else another backup has just taken it for a stray one.
-                    yield partial
-                    return
-        finally:
-            with suppress(OSError):
-                partial.unlink()
-
-
-@contextmanager
-def _locked(file: Path, *, wait: bool) -> Iterator[None]:
-    import fcntl  # not at the top: Windows lacks it
-
-    descriptor = os.open(file, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
-    try:
-        # Where the file system has no locks, the backup goes on and no stray file is deleted.
-        with suppress(OSError) if wait else nullcontext():
-            fcntl.flock(descriptor, fcntl.LOCK_EX | (0 if wait else fcntl.LOCK_NB))
-        yield
-    finally:
-        os.close(descriptor)
+def _partial_name(directory: Path) -> Path:
+    """A new name for an unfinished file. Those that killed backups have left are deleted."""
+    for stray in directory.glob(_PARTIAL.format("*")):
+        with suppress(OSError):
+            remove_temporary(stray, wait=False)
+    return directory / _PARTIAL.format(secrets.token_hex(8))
 
 
 def _keep_foreign(target: Path, new: Header) -> Path | None:
@@ -158,7 +131,7 @@ def _keep_foreign(target: Path, new: Header) -> Path | None:
     stem, dot, suffixes = target.name.partition(".")
     marks = itertools.chain([taken], (f"{taken}-{number}" for number in itertools.count(2)))
     names = (target.with_name(f"{stem}.{mark}{dot}{suffixes}") for mark in marks)
-    return target.rename(next(name for name in names if not name.exists()))
+    return move(target, next(name for name in names if not name.exists()))
 
 
 def _write(chunks: Iterable[bytes], opened: IO[bytes], progress: OnProgress | None, *, compress: bool) -> None:

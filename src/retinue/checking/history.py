@@ -16,6 +16,8 @@ from pathlib import Path
 
 import msgspec
 
+from retinue.files import write_output
+
 PRESENT = -1
 """Value of `Operation.expected`: the key must exist, with any version."""
 
@@ -132,7 +134,7 @@ def encode_history(history: Iterable[Operation]) -> bytes:
 
 def save_history(path: Path, history: Iterable[Operation]) -> None:
     """Write a history as JSON lines; replaces the file. Raises OSError."""
-    path.write_bytes(encode_history(history))
+    write_output(path, encode_history(history))
 
 
 def load_history(path: Path) -> list[Operation]:

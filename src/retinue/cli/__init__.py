@@ -35,6 +35,7 @@ from retinue.cli import (
 from retinue.cli.options import Parser, Subparsers
 from retinue.cluster.processes import restore_signals
 from retinue.errors import EXIT_DONE, EXIT_FAILED, RetinueError
+from retinue.files import sync_stream
 from retinue.platforms import IS_WINDOWS, require_posix
 
 EXIT_INTERRUPTED = 130
@@ -126,7 +127,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     argv = list(sys.argv[1:] if arguments is None else arguments)
     try:
         code = _run(argv)
-        sys.stdout.flush()
+        sync_stream(sys.stdout)  # as in `retinue ca > ca.pem`
     except BrokenPipeError:
         output.discard_stdout()
         return EXIT_FAILED

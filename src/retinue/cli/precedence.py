@@ -10,6 +10,7 @@ from retinue.backup.reading import open_backup
 from retinue.cluster.local import Cluster
 from retinue.cluster.lookup import DEFAULT_DATA_DIR
 from retinue.errors import RetinueError
+from retinue.files import delete_file, replace_file
 
 _MARKER = "precedes-home"
 """An empty file in a local cluster that a plain `stop` has stopped, so that a plain `start` starts it again."""
@@ -32,9 +33,9 @@ def record_stop(cluster: Cluster, *, has_preceded: bool) -> None:
     """Record whether `stop` has chosen this cluster by its precedence."""
     with suppress(OSError):
         if has_preceded:
-            (cluster.data_dir / _MARKER).touch()
+            replace_file(cluster.data_dir / _MARKER, b"", mode=None)
         else:
-            (cluster.data_dir / _MARKER).unlink()
+            delete_file(cluster.data_dir / _MARKER)
 
 
 def _cluster_id(cluster: Cluster) -> str:

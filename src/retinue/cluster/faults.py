@@ -12,6 +12,7 @@ from retinue.cluster import processes
 from retinue.cluster.health import Health
 from retinue.cluster.supervisor import STOP_TIMEOUT_S
 from retinue.errors import ClusterError
+from retinue.files import move
 
 
 class FaultInjection(Health):
@@ -48,7 +49,7 @@ class FaultInjection(Health):
             place = self.node_dir(name)
             aside = place.with_name(f"{name}.aside-{time.time_ns()}")
             try:
-                place.rename(aside)
+                move(place, aside)
             except OSError as error:
                 raise ClusterError(f"{place} cannot be moved aside: {error.strerror}.") from None
             self._launch([name])

@@ -19,6 +19,7 @@ from retinue.cluster.faults import FaultInjection
 from retinue.cluster.health import START_TIMEOUT_S, NodeGone
 from retinue.cluster.members import Members
 from retinue.errors import SettingsError
+from retinue.files import delete_file
 
 if TYPE_CHECKING:
     from retinue.backup.reading import OnProgress, Reader
@@ -99,7 +100,7 @@ class Cluster(FaultInjection, Members):
                     shutil.rmtree(place, ignore_errors=True)
                 if not has_data(place):
                     if earlier is None:
-                        (self.data_dir / cluster_state.STATE_FILE).unlink(missing_ok=True)
+                        delete_file(self.data_dir / cluster_state.STATE_FILE)
                     else:
                         cluster_state.write(self.data_dir, earlier)
                 raise

@@ -10,11 +10,10 @@ from pathlib import Path
 import msgspec
 
 from retinue.errors import ClusterError, SettingsError
-from retinue.files import replace_file
+from retinue.files import PRIVATE, make_directory, replace_file
 
 STATE_FILE = "cluster.json"
 LOCK_FILE = "cluster.lock"
-_DIRECTORY_MODE, _FILE_MODE = 0o700, 0o600
 
 
 class NodeRecord(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -82,8 +81,8 @@ def locked(data_dir: Path) -> Iterator[None]:
     import fcntl  # not at the top, because the command imports this module on Windows too
 
     try:
-        data_dir.mkdir(_DIRECTORY_MODE, parents=True, exist_ok=True)
-        (data_dir / LOCK_FILE).touch(_FILE_MODE)
+        make_directory(data_dir)
+        (data_dir / LOCK_FILE).touch(PRIVATE)
         lock = (data_dir / LOCK_FILE).open("a", encoding="ascii")
     except OSError as error:
         message = f"DATA_DIR={data_dir} cannot be used ({error.strerror})"

@@ -18,13 +18,12 @@ from retinue.cluster.logs import read_end
 from retinue.cluster.ports import taken_port
 from retinue.cluster.state import ClusterState, NodeRecord
 from retinue.errors import ClusterError, SettingsError
-from retinue.files import replace_file
+from retinue.files import make_directory, replace_file
 from retinue.settings import DEFINITIONS, PEER_PORT_OFFSET, PREFIX
 from retinue.tls.credentials import Credentials
 from retinue.tls.secret_files import read_rotation, trusted_secrets
 
 STOP_TIMEOUT_S = 10.0
-_NODE_DIR_MODE = 0o700
 _NOT_FOR_NODES = {name for definition in DEFINITIONS for name in definition.environment}
 
 
@@ -123,7 +122,7 @@ class Supervisor(ClusterLayout):
 
     def _spawn(self, name: str) -> psutil.Process:
         try:
-            self.node_dir(name).mkdir(_NODE_DIR_MODE, parents=True, exist_ok=True)
+            make_directory(self.node_dir(name))
             process = processes.spawn(self._command(), self._environment(name), self.log_file(name))
         except OSError as error:
             message = f"{name} cannot be started ({error.strerror})"

@@ -16,6 +16,7 @@ from retinue.exercise.grading import Grading
 from retinue.exercise.result import Checked
 from retinue.exercise.running import check_folder
 from retinue.exercise.screen import progress_of
+from retinue.files import make_directory, move
 from retinue.lab.reports.folder import not_writable, write_file
 from retinue.lab.targets.dialects import Dialect
 
@@ -116,8 +117,8 @@ class ClassCheck:
         part, folder = self.folder / f".{name}.part", self.folder / PROJECTS / name
         handout.write_handout(part, checked, name)
         try:
-            folder.parent.mkdir(exist_ok=True)
-            part.rename(folder)
+            make_directory(folder.parent, mode=None)
+            move(part, folder)
         except OSError as error:
             raise not_writable(self.folder, error) from None
         checked.folder, checked.logs = str(folder), {}

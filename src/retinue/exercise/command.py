@@ -20,6 +20,7 @@ from msgspec import Meta
 
 from retinue import tokens
 from retinue.errors import EXIT_DONE, EXIT_FAILED, EXIT_UNDECIDED, EXIT_VIOLATION, SettingsError
+from retinue.files import sync_directory, write_output
 from retinue.lab.experiments import packages_missing
 from retinue.lab.options import Count, parse
 from retinue.lab.reports import folder as folders
@@ -202,7 +203,9 @@ def _report_folder(arguments: argparse.Namespace) -> Path:
         except SettingsError:
             if arguments.out is not None:
                 raise
-    return Path(tempfile.mkdtemp(prefix="retinue-report-"))
+    folder = Path(tempfile.mkdtemp(prefix="retinue-report-"))
+    sync_directory(folder.parent)
+    return folder
 
 
 def _finish(arguments: argparse.Namespace, batch: ClassCheck) -> None:
@@ -230,7 +233,7 @@ def _show(arguments: argparse.Namespace, results: Sequence[Checked]) -> None:
             sys.stdout.write(text)
         elif name is not None:
             try:
-                Path(name).write_bytes(text.encode())
+                write_output(Path(name), text.encode())
             except OSError as error:
                 raise SettingsError(
                     f"{option}={name} cannot be written ({error.strerror}): name another file."

@@ -14,6 +14,7 @@ import retinue
 from retinue.exercise import graders, page
 from retinue.exercise.compose import scratch
 from retinue.exercise.result import Checked
+from retinue.files import make_directory
 from retinue.lab.reports.folder import not_writable, write_file
 from retinue.lab.reports.text import safe
 
@@ -62,7 +63,7 @@ def write_handout(folder: Path, checked: Checked, name: str) -> None:
     """Write the report, as a page and as JSON, and the logs, with `name` for the project. Raises `SettingsError`."""
     own = [msgspec.structs.replace(checked, name=name, report="", folder="", is_reused=False)]
     try:
-        (folder / LOGS if checked.logs else folder).mkdir(parents=True, exist_ok=True)
+        make_directory(folder / LOGS if checked.logs else folder, mode=None)
     except OSError as error:
         raise not_writable(folder, error) from None
     for service, text in checked.logs.items():

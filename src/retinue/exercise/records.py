@@ -17,6 +17,7 @@ import msgspec
 from retinue import lab
 from retinue.exercise.handout import absolute
 from retinue.exercise.result import Checked
+from retinue.files import make_directory
 from retinue.lab.reports.folder import not_writable, write_file
 
 FINISHED = ".finished"
@@ -96,7 +97,7 @@ def with_texts(checked: Checked, change: Callable[[str], str]) -> Checked:
 def save(run: Path, key: str, checked: Checked) -> None:
     """Keep a measurement under its fingerprint. Raises `SettingsError`."""
     try:
-        (run / FINISHED).mkdir(exist_ok=True)
+        make_directory(run / FINISHED, mode=None)
     except OSError as error:
         raise not_writable(run, error) from None
     write_file(run / FINISHED, f"{key}.json", json.dumps(_as_fields(checked)).encode())

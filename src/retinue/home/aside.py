@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import itertools
 import os
-from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
 from retinue.errors import DataDirError
-from retinue.platforms import sync_path
+from retinue.files import make_directory, move
 
 _INSIDE = "retinue.aside-"
 _UNFINISHED = ".retinue-aside"
@@ -36,13 +35,15 @@ def set_aside(directory: Path, first: str) -> Path | None:
         if not (directory.is_dir() and contents(directory)):
             return None
         if not (directory.is_symlink() or is_interrupted(directory)):
-            with suppress(OSError):
+            try:
                 return _renamed(directory, f"{directory.name}.aside-")
+            except OSError:
+                if not directory.exists():  # It was the sync that failed.
+                    raise
         unfinished = directory / _UNFINISHED
-        unfinished.mkdir(0o700, exist_ok=True)
+        make_directory(unfinished)
         for entry in sorted({*contents(directory)} - {unfinished}, key=lambda entry: entry.name != first):
-            entry.rename(unfinished / entry.name)
-        sync_path(unfinished)
+            move(entry, unfinished / entry.name)
         return _renamed(unfinished, _INSIDE)
     except OSError as error:
         raise DataDirError(
@@ -53,7 +54,4 @@ def set_aside(directory: Path, first: str) -> Path | None:
 def _renamed(directory: Path, prefix: str) -> Path:
     name = f"{prefix}{datetime.now(UTC):%Y%m%dT%H%M%SZ}"
     names = itertools.chain([name], (f"{name}-{number}" for number in itertools.count(2)))
-    target = directory.rename(next(each for each in map(directory.with_name, names) if not each.exists()))
-    with suppress(OSError):  # The parent may not be readable.
-        sync_path(target.parent)
-    return target
+    return move(directory, next(each for each in map(directory.with_name, names) if not each.exists()))

@@ -15,7 +15,7 @@ import msgspec
 from retinue import tokens
 from retinue.cluster.processes import interruptible
 from retinue.errors import DataDirError, SettingsError
-from retinue.files import remove_leftover, replace_file
+from retinue.files import delete_file, make_directory, remove_leftover, replace_file, sync_directory
 from retinue.home import aside
 from retinue.parsing import cleaned, join_address, path
 from retinue.platforms import IS_WINDOWS
@@ -205,7 +205,7 @@ class Home:
         """Provide the empty directory to a block that ends with `write_identity`. If that raises, nothing is left."""
         made = [each for each in (self.path, *self.path.parents) if not os.path.exists(each)]  # noqa: PTH110
         try:
-            self.path.mkdir(0o700, parents=True, exist_ok=True)
+            make_directory(self.path)
             descriptor = os.open(self.path, os.O_RDONLY)
         except OSError as error:
             raise DataDirError(f"{self.path} cannot be created ({error.strerror}): choose another --home.") from None
@@ -219,7 +219,7 @@ class Home:
                     for directory in made:
                         directory.rmdir()
                 raise
-            (self.path / _UNFINISHED).unlink(missing_ok=True)
+            delete_file(self.path / _UNFINISHED)
 
     def _claim(self) -> None:
         marker = self.path / _UNFINISHED
@@ -230,12 +230,13 @@ class Home:
                 raise DataDirError(f"{self.path} is not empty: move it away, or choose another --home.")
             self._empty()
             self.path.chmod(0o700)
-            marker.touch(0o600)
+            marker.touch(0o600)  # A temporary file would pass for the user's if this were killed.
+            sync_directory(self.path)
         except OSError as error:
             raise DataDirError(f"{self.path} cannot be written ({error.strerror}): choose another --home.") from None
 
     def _empty(self) -> None:
-        self.identity_file.unlink(missing_ok=True)  # first, so that no part of a home passes for a whole one
+        delete_file(self.identity_file)  # first, so that no part of a home passes for a whole one
         for entry in sorted(aside.contents(self.path), key=lambda entry: entry.name == _UNFINISHED):
             if entry.is_dir():
                 shutil.rmtree(entry)

@@ -22,6 +22,7 @@ from retinue.client.blocking import Client, call
 from retinue.client.exchange import NotSent, parse_address
 from retinue.client.trust import download_cas
 from retinue.errors import NoLeader, NotLeader, RetinueError, SettingsError, Unauthorized, Unreachable
+from retinue.files import delete_file, move
 from retinue.home import process
 from retinue.home.addresses import check_ports, listen
 from retinue.home.files import Home, Identity
@@ -135,8 +136,8 @@ def resume(home: Home, ticket: Ticket) -> str:
     if "name" not in granted:  # A leader of an earlier release has not compared the clusters.
         check_same_cluster(home, ticket)
     elif stored.name not in ("", granted["name"]):  # It never was that member, and a name is for good.
-        home.member_name_file.unlink(missing_ok=True)
-        shutil.rmtree(home.data_dir.rename(dropped))
+        delete_file(home.member_name_file)
+        shutil.rmtree(move(home.data_dir, dropped))
     _save(home, identity, granted)
     return ""
 

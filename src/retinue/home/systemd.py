@@ -14,6 +14,7 @@ from pathlib import Path
 
 from retinue.cluster.processes import OPEN_FILES, RETINUE
 from retinue.errors import ClusterError, SettingsError
+from retinue.files import delete_file, make_directory, sync_directory, write_output
 from retinue.home.files import Home, default_home
 
 _CONFINEMENT = (
@@ -165,9 +166,9 @@ def start(home: Home, timeout_s: float | None = None) -> str:
     file, name = _unit_file(home), unit_name(home)
     is_new, text = not file.exists(), unit(home, system=_is_system())
     try:
-        file.parent.mkdir(parents=True, exist_ok=True)
-        if is_new or file.read_bytes() != os.fsencode(text):  # A full disk must not cost the node its unit.
-            file.write_bytes(os.fsencode(text))
+        make_directory(file.parent, mode=None)
+        if is_new or file.read_bytes() != os.fsencode(text):  # A full disk must not prevent a start.
+            write_output(file, os.fsencode(text))
     except OSError as error:
         raise ClusterError(f"{file} cannot be written ({error.strerror}): use --background.") from None
     for action in (["daemon-reload"], ["enable", name], ["start", name]):
@@ -183,16 +184,30 @@ def start(home: Home, timeout_s: float | None = None) -> str:
             own = [line for line in errors.stdout.splitlines() if line.startswith("retinue: ")]
             reason = own[-1].removeprefix("retinue: ") if own else " ".join(done.stderr.split())
             raise ClusterError(f"The node did not start; see `{see}`. {reason}")
+    _sync_links(file)
     if not (_is_system() or _lingers()):
         return f"It runs as {name} until you log out: run `sudo loginctl enable-linger $USER` to keep it running."
     return f"It runs as {name}, also after a reboot.{_warning_of_foreign_program() if _is_system() else ''}"
+
+
+def _sync_links(file: Path) -> None:
+    """Make it durable whether a unit is enabled, which systemctl does not."""
+    try:
+        for directory in (*file.parent.glob("*.target.wants/"), file.parent):
+            sync_directory(directory)
+    except OSError as error:
+        raise ClusterError(f"{file.parent} cannot be synced ({error.strerror}): check its disk.") from None
 
 
 def _lingers() -> bool:
     """Whether this user's units run without a login. Turns that on, if the user may."""
     if _run("loginctl", "show-user", str(os.geteuid()), "--property=Linger", "--value").stdout.strip() == "yes":
         return True
-    return _run("loginctl", "--no-ask-password", "enable-linger").returncode == 0
+    if _run("loginctl", "--no-ask-password", "enable-linger").returncode:
+        return False
+    with suppress(OSError):  # The place is logind's own choice.
+        sync_directory(Path("/var/lib/systemd/linger"))
+    return True
 
 
 def _warning_of_foreign_program() -> str:
@@ -215,9 +230,10 @@ def uninstall(home: Home) -> None:
         _systemctl("disable", "--now", file.name)
     try:
         for each in (*file.parent.glob(f"*.wants/{file.name}"), file):
-            each.unlink()
+            delete_file(each)
     except OSError as error:
         raise ClusterError(f"{error.filename} cannot be deleted ({error.strerror}): correct that.") from None
+    _sync_links(file)
     if _runs_machine():
         _systemctl("daemon-reload")
         _systemctl("reset-failed", file.name)

@@ -21,7 +21,7 @@ import psutil
 
 from retinue import __version__
 from retinue.errors import SettingsError
-from retinue.files import replace_file
+from retinue.files import make_directory, replace_file
 from retinue.lab.options import UNKNOWN_DELAYS, ExperimentSettings
 from retinue.lab.results import Attachment, QuorumProbe, Summary
 from retinue.platforms import cpu_model, usable_cores
@@ -97,7 +97,7 @@ def create(parent: Path, name: str) -> Path:
     for attempt in range(1, 1000):
         folder = parent / (f"{stamp}-{name}" if attempt == 1 else f"{stamp}-{name}-{attempt}")
         try:
-            folder.mkdir(parents=True)
+            make_directory(folder, mode=None, exist_ok=False)
         except FileExistsError:
             if parent.is_dir():
                 continue

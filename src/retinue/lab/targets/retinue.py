@@ -24,6 +24,7 @@ from retinue.cluster.local import Cluster
 from retinue.cluster.owned import OwnedCluster
 from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError, NoLeader, NotLeader, RetinueError, SettingsError, Unauthorized
+from retinue.files import make_directory
 from retinue.lab.options import ExperimentSettings, NetworkConditions
 from retinue.lab.targets.contract import Action, Seen, Written
 from retinue.lab.targets.dialects import DIALECTS, MS, Dialect, Route, error_message
@@ -492,7 +493,7 @@ def _new_cluster(followers: int, parent: Path, shared: Mapping[str, str]) -> Own
     """Create a cluster in a new folder, without starting it."""
     ports = free_ports(followers + 1)
     try:
-        parent.mkdir(parents=True, exist_ok=True)
+        make_directory(parent, mode=None)
         folder = Path(tempfile.mkdtemp(prefix="retinue-lab-", dir=parent))
     except OSError as error:
         raise SettingsError(

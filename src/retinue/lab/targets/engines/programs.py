@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from retinue.errors import EXIT_USAGE, RetinueError
+from retinue.files import make_directory, replace_file, sync_tree
 
 PACKAGES: Final = {
     "valkey-server": "valkey-server 9.1.*",
@@ -68,7 +69,7 @@ def _version(path: Path) -> list[int]:
 async def _fetched(name: str, home: Path) -> Path:
     """The program's path in the folder `home`; download it first if it is missing."""
     try:
-        home.parent.mkdir(exist_ok=True)
+        make_directory(home.parent, mode=None)
         lock = os.open(home.with_suffix(".lock"), os.O_RDWR | os.O_CREAT)
     except OSError as error:
         raise ProgramMissing(
@@ -80,7 +81,8 @@ async def _fetched(name: str, home: Path) -> Path:
         if not complete.exists():
             shutil.rmtree(home, ignore_errors=True)
             await _fetch(name, home)
-            complete.touch()
+            sync_tree(home)
+            replace_file(complete, b"", mode=None)
     finally:
         os.close(lock)
     return home / "bin" / name
