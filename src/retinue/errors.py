@@ -370,6 +370,12 @@ class DataDirError(StorageError):
     exit_code = EXIT_USAGE
 
 
+class StoreDamaged(DataDirError):
+    """The files of a data directory are damaged."""
+
+    title = "Store damaged"
+
+
 class DiskFull(StorageError):
     """A commit ran out of disk space and was rolled back. It may be retried."""
 

@@ -8,6 +8,7 @@ import platform
 import re
 from contextlib import suppress
 from pathlib import Path
+from typing import BinaryIO
 
 import psutil
 
@@ -54,6 +55,13 @@ def sync_descriptor(descriptor: int) -> None:
 
         with suppress(OSError, AttributeError):  # Not every file system can flush the drive's cache.
             fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)  # type: ignore[attr-defined, unused-ignore]
+
+
+def forget_cached(file: BinaryIO) -> None:
+    """Have the kernel read a file from the disk again, where it can be asked to."""
+    if hasattr(os, "posix_fadvise"):
+        with suppress(OSError):
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 def boot_id() -> str:

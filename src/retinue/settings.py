@@ -351,6 +351,9 @@ class Settings:
     min_free_bytes: int = _setting(
         size(0, BYTES_MAX), "writes are refused while the disk has less free space than this", 64 * MIB, unit="bytes"
     )
+    scrub_interval_s: float = _setting(
+        seconds(0, 30 * 86_400), "pause between two background checks of the store; 0 for no checks", 30.0, unit="s"
+    )
     max_connections: int = _setting(integer(1, 1_000_000), "maximum open client connections", 1000)
     header_timeout_s: float = _setting(_SECONDS, "time a client may take to send headers", 5.0, unit="s")
     idle_timeout_s: float = _setting(_SECONDS, "time after which an idle connection is closed", 120.0, unit="s")

@@ -32,7 +32,7 @@ def test_a_file_keeps_everything_over_a_restart(tmp_path: Path) -> None:
         assert store.load() == Image(HardState("me", name="leader", trusted=51), {3: 1}, entries)
         assert (store.opened.fresh, store.opened.clean, store.opened.rows_checked) == (False, True, 51)
         assert "closed cleanly" in store.opened.summary
-    assert {file.name for file in tmp_path.iterdir()} == {"retinue.db", "lock"}
+    assert {file.name for file in tmp_path.iterdir()} == {"retinue.db", "lock", "watermark"}
 
 
 def test_after_an_unclean_shutdown_the_report_lists_the_checks(tmp_path: Path) -> None:
@@ -51,6 +51,7 @@ def test_after_an_unclean_shutdown_the_report_lists_the_checks(tmp_path: Path) -
 
 def test_a_store_that_was_not_read_is_not_marked_clean(tmp_path: Path) -> None:
     write(tmp_path, SaveEntries(numbers(1)))
+    tamper(tmp_path, "DELETE FROM meta WHERE name = 'clean'")
     Store(tmp_path).close()
     with closing(Store(tmp_path)) as store:
         store.load()
@@ -183,7 +184,7 @@ def test_a_read_only_file_is_reported(tmp_path: Path) -> None:
 
     load(tmp_path)
     with pytest.raises(DataDirError, match="check its owner and permissions"):
-        Store(tmp_path, connect=read_only)
+        Store(tmp_path, connect=read_only).load()
 
 
 @pytest.mark.parametrize("obstacle", ["data", "data/lock/x", "data/retinue.db/x"])

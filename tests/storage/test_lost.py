@@ -123,7 +123,7 @@ def test_a_database_with_partly_checkpointed_lost_commits_is_refused(tmp_path: P
         store.commit([SaveEntries([put(21, "large", bytes(CHECKPOINT_BYTES))])])
         copy = Path(shutil.copytree(tmp_path / "running", tmp_path / "copy"))
     log = bytearray((copy / LOG).read_bytes())
-    log[2 * 4096] ^= 1
+    log[100] ^= 1
     (copy / LOG).write_bytes(log)
     for _ in range(2):
         with pytest.raises(DataDirError, match="its write-ahead log lacks partly checkpointed commits"):
@@ -131,7 +131,8 @@ def test_a_database_with_partly_checkpointed_lost_commits_is_refused(tmp_path: P
 
 
 def after_power_cut(directory: Path) -> Path:
-    """The same directory after a reboot, without the WAL index."""
+    """The same directory after a reboot, without the WAL index and the watermark, so that only the log can tell."""
+    (directory / "watermark").unlink()
     (directory / "lock").unlink()
     (directory / INDEX).unlink()
     return directory

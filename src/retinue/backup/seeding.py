@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 import msgspec
@@ -19,9 +19,11 @@ from retinue.core.events import SaveSlice, SaveState
 from retinue.core.origin import base_version
 from retinue.core.quorum import next_epoch
 from retinue.errors import DataDirError, DiskFull
+from retinue.files import delete_file
 from retinue.platforms import sync_path
 from retinue.storage.directory import DATABASE_NAME
 from retinue.storage.store import Store
+from retinue.storage.watermark import WATERMARK_NAME
 
 STAGING_NAME = "restoring"
 SLICE_BYTES = 128 << 10
@@ -87,7 +89,11 @@ def _move_database(staging: Path, data_dir: Path) -> None:
     try:
         database.chmod(0o600)
         sync_path(database)
+        delete_file(data_dir / WATERMARK_NAME)  # It describes the database that is replaced.
         database.rename(data_dir / DATABASE_NAME)
+        sync_path(data_dir)
+        with suppress(FileNotFoundError):
+            (staging / WATERMARK_NAME).rename(data_dir / WATERMARK_NAME)
         sync_path(data_dir)
     except OSError as error:
         raise DataDirError(f"{data_dir} cannot be written ({error.strerror}): check its disk.") from None

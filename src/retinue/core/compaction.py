@@ -54,6 +54,8 @@ class Compaction:
     def __init__(self, log: Log, retention: int, log_bytes: int, slice_bytes: int) -> None:
         self.store_is_behind = False
         """Set by the driver while the store has not returned the space that was freed; shrinking then slows down."""
+        self.is_paused = False
+        """Set by the driver while it writes a fresh store: nothing is saved or dropped."""
         self._log = log
         self._retention = retention
         self._log_bytes = log_bytes
@@ -75,11 +77,19 @@ class Compaction:
         """
         log = self._log
         log.forget_requests(log.trusted - self._retention, self._retention)
+        if self.is_paused:
+            return []
         fresh_bytes = log.written_bytes - self._seen_bytes
         self._seen_bytes = log.written_bytes
         self._peak_bytes = max(self._peak_bytes, log.rows.size_bytes)
         budget = max(self._slice_bytes, fresh_bytes)
         return [*(() if disk_low else self._save(budget)), *self._drop(2 * budget, snapshot_version)]
+
+    def restart_at(self, version: int) -> None:
+        """Go on with a fresh store, which has a checkpoint at `version` and only the log after it."""
+        self._raise_floor(version)
+        self._log.covered, self._begun_bytes = version, self._floor_bytes
+        self._slices, self._is_shrinking = None, False
 
     def _paced(self, budget: int) -> int:
         return max(budget, SHRINK_SLICES * self._slice_bytes) if self._is_shrinking else budget
@@ -148,9 +158,13 @@ class Compaction:
             self._is_shrinking = False
         # The end of shrinking is reported even with no log to drop: the old checkpoint may have held the space.
         if floor > log.floor or shrink != self._is_shrinking:
-            self._floor_bytes, log.floor = self._interpolate(_VERSION, floor), floor
-            del log.marks[: bisect_right(log.marks, floor, key=itemgetter(_VERSION))]
+            self._raise_floor(floor)
             yield DropLog(floor, shrink)
+
+    def _raise_floor(self, floor: int) -> None:
+        log = self._log
+        self._floor_bytes, log.floor = self._interpolate(_VERSION, floor), floor
+        del log.marks[: bisect_right(log.marks, floor, key=itemgetter(_VERSION))]
 
     def _interpolate(self, field: int, value: float) -> float:
         """Convert a version to `log.written_bytes` after it, or back, within the stored log. `field` is the given."""

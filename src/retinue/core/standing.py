@@ -29,6 +29,8 @@ class Verdict(enum.StrEnum):
     CLONE = "clone"
     SUPERSEDED = "superseded"
     SECOND_CLUSTER = "second_cluster"
+    DAMAGED = "damaged"
+    """It is still the member, but its store cannot be used. This verdict is never stored, nor shown as `shut_out`."""
 
     @property
     def ends_cluster(self) -> bool:
@@ -60,6 +62,10 @@ class Standing(msgspec.Struct, frozen=True):
     """Random, and new at each start."""
     original: str = ""
     """In a response: the caller's address, if that has just led this node to another process with the caller's id."""
+    is_voter: bool = False
+    leads: bool = False
+    wants_snapshot: bool = False
+    """In an inquiry: the caller's store is damaged, and a snapshot is to follow the response."""
 
     @property
     def authority(self) -> str:
@@ -82,6 +88,8 @@ def standing_of(replica: Replica, addresses: dict[str, str], verdict: Verdict | 
         configured=replica.log.configuration_version,
         configuration=replica.trusted_configuration.changed(metadata={}),
         addresses=addresses,
+        is_voter=replica.may_vote and verdict is None,
+        leads=replica.leadership is not None,
     )
 
 

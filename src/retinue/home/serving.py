@@ -37,6 +37,8 @@ def serve(home: Home, flags: Mapping[str, object], on_listening: Callable[[], No
         _write(home, home.ca_file, node.credentials.ca_pem)
         written: dict[Path, str] = {}
         systemd.notify_ready()
+        if node.driver.store.opened.damage:
+            return  # It may have forgotten its members, and this runs again when it has healed.
         on_listening()
         try:
             while True:

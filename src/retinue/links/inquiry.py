@@ -9,6 +9,8 @@ Both standings are authenticated like a handshake. An inquiry displaces no link,
 An acceptor that has a link to the caller's member first asks at that member's address. On a cloned machine, the
 member's host name may resolve to the clone itself, so only another node can find the original.
 
+A member whose store is damaged (`node/rescue.py`) may ask for a snapshot, whose frames then follow the report.
+
 A caller with a former secret (`node/admin/former_secrets.py`) is not believed. If its cluster is superseded, it gets
 the id of the successor, and nothing else.
 """
@@ -17,16 +19,27 @@ from __future__ import annotations
 
 import asyncio
 import hmac
+import logging
 import secrets
 from collections.abc import Callable
-from contextlib import suppress
-from typing import TYPE_CHECKING, cast
+from contextlib import closing, suppress
+from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 
+from retinue.core.events import SendSnapshot
+from retinue.core.messages import Snapshot
 from retinue.core.origin import supersedes
 from retinue.core.standing import Standing
-from retinue.links.frames import FrameError, FrameReader, encode_frame
+from retinue.links.frames import (
+    FRAME_LIMIT_BYTES,
+    FrameError,
+    FrameReader,
+    SnapshotFrame,
+    decode_frame,
+    encode_frame,
+    snapshot_frames,
+)
 from retinue.links.handshake import (
     HANDSHAKE_LIMIT_BYTES,
     HANDSHAKE_TIMEOUT_S,
@@ -42,11 +55,18 @@ from retinue.links.handshake import (
     inquiry_proof,
     split_address,
 )
+from retinue.links.link import Link
+from retinue.links.snapshots import SnapshotAssembly
 
 if TYPE_CHECKING:
     from retinue.links.peers import Peers
 
 PROBE_TIMEOUT_S = 0.5
+SNAPSHOT_STALL_S = 10.0
+
+_FAILURES = (OSError, ValueError, FrameError, msgspec.MsgspecError)
+
+_logger = logging.getLogger("retinue.links.peers")
 
 
 class Inquiries:
@@ -55,6 +75,9 @@ class Inquiries:
     `standing` returns this node's, or `None` if it cannot tell now. `on_inquiry(standing, called)` gets that of a
     caller, and the name by which it has called this node.
     """
+
+    snapshot_for: Callable[[Standing], SendSnapshot | None] | None = None
+    """Gives the snapshot for a caller that wants one, if it may have it."""
 
     def __init__(
         self, peers: Peers, standing: Callable[[], Standing | None], on_inquiry: Callable[[Standing, str], None]
@@ -72,21 +95,35 @@ class Inquiries:
             return None, False
         found, self._came_back[nonce] = None, False
         try:
-            with suppress(OSError, ValueError, FrameError, msgspec.MsgspecError):
-                async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
-                    found = await self._exchange(address, Inquiry(name, self._encode(own), nonce, is_probe))
+            with suppress(*_FAILURES), closing(_Connection()) as connection:
+                found = await self._exchange(connection, address, Inquiry(name, self._encode(own), nonce, is_probe))
         finally:
             is_own = self._came_back.pop(nonce)
         return found, is_own
 
+    async def fetch_snapshot(self, donor: Standing, address: str) -> Snapshot | None:
+        """A snapshot from the process that has reported this standing; `None` if it does not arrive whole."""
+        own = self._standing()
+        assert own is not None
+        wish = self._encode(msgspec.structs.replace(own, wants_snapshot=True))
+        inquiry = Inquiry(donor.name, wish, secrets.token_bytes(NONCE_BYTES), is_probe=True)
+        with suppress(*_FAILURES), closing(_Connection(SnapshotAssembly(self._peers.spool_dir))) as connection:
+            found = await self._exchange(connection, address, inquiry)
+            if found is not None and found.process == donor.process:
+                await _while_moving(connection.snapshot, lambda: connection.received_bytes)
+                return connection.snapshot.result() if connection.snapshot.done() else None
+        return None
+
     def _encode(self, own: Standing, original: str = "") -> bytes:
         return msgspec.msgpack.encode(msgspec.structs.replace(own, process=self._process, original=original))
 
-    async def _exchange(self, address: str, inquiry: Inquiry) -> Standing | None:
-        peers, connection = self._peers, _Connection()
+    async def _exchange(self, connection: _Connection, address: str, inquiry: Inquiry) -> Standing | None:
+        peers = self._peers
         secret, loop = peers.credentials.secret, asyncio.get_running_loop()
-        transport, _ = await loop.create_connection(lambda: peers.encryption.dial(connection), *split_address(address))
-        try:
+        async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
+            connection.socket, _ = await loop.create_connection(
+                lambda: peers.encryption.dial(connection), *split_address(address)
+            )
             challenge = await connection.frames.get()
             if not isinstance(challenge, Challenge):
                 return None
@@ -95,15 +132,33 @@ class Inquiries:
             proof = inquiry_proof(secret, challenge, inquiry.nonce, inquiry)
             connection.send(msgspec.structs.replace(inquiry, proof=proof))
             report = await connection.frames.get()
-        finally:
-            transport.abort()
         if not isinstance(report, InquiryResponse):
             return None
         is_genuine = hmac.compare_digest(report.proof, inquiry_proof(secret, challenge, inquiry.nonce, report))
         return msgspec.msgpack.decode(report.standing, type=Standing) if is_genuine else None
 
-    async def respond(self, challenge: Challenge, inquiry: Inquiry, host: str) -> InquiryResponse | None:
-        """The report for a caller at `host`; `None` if it knows no peer secret, or gets none for another reason."""
+    async def respond(self, link: Link, challenge: Challenge, inquiry: Inquiry) -> None:
+        """Send the report, and a snapshot if that is wanted. Then close the connection."""
+        reported = await self._report(challenge, inquiry, link.remote)
+        if reported is None:
+            link.abort()
+            return
+        report, snapshot = reported
+        if snapshot is None:
+            link.close_with(report)
+            return
+        self._peers.end_handshake(link)
+        link.send_now(encode_frame(report))
+        link.stream(snapshot_frames(0, snapshot.head, snapshot.state), lambda _is_whole: None)
+        try:
+            await _while_moving(link.lost, lambda: link.sent_bytes - link.queued_bytes)
+        finally:
+            link.abort()
+
+    async def _report(
+        self, challenge: Challenge, inquiry: Inquiry, host: str
+    ) -> tuple[InquiryResponse, SendSnapshot | None] | None:
+        """What a caller at `host` gets; `None` if it knows no peer secret, or gets nothing for another reason."""
         peers = self._peers
         for secret in (*peers.credentials.trusted, *peers.credentials.former()):
             if hmac.compare_digest(inquiry.proof, inquiry_proof(secret, challenge, inquiry.nonce, inquiry)):
@@ -122,6 +177,7 @@ class Inquiries:
             return None
         is_trusted, cluster_id = secret in peers.credentials.trusted, peers.identity().cluster_id
         standing = await self._exchange_with(caller, inquiry) if is_trusted else None
+        snapshot = self.snapshot_for(caller) if standing and caller.wants_snapshot and self.snapshot_for else None
         if supersedes(cluster_id, caller.cluster_id):
             peers.refused.add(host, SUPERSEDED)
             standing = standing or msgspec.msgpack.encode(Standing("", "", cluster_id))
@@ -129,7 +185,8 @@ class Inquiries:
             peers.refused.add(host, SECRETS_DIFFER)
         if standing is None:
             return None
-        return InquiryResponse(standing, inquiry_proof(secret, challenge, inquiry.nonce, InquiryResponse(standing)))
+        proof = inquiry_proof(secret, challenge, inquiry.nonce, InquiryResponse(standing))
+        return InquiryResponse(standing, proof), snapshot
 
     async def _exchange_with(self, caller: Standing, inquiry: Inquiry) -> bytes | None:
         """Consider the standing of a trusted caller, and return this node's, if it can tell now."""
@@ -151,10 +208,26 @@ class Inquiries:
         return ""
 
 
-class _Connection(asyncio.Protocol):
-    """The dialer's end. `frames` gets `None` when the connection ends, or sends anything but handshake frames."""
+async def _while_moving(end: asyncio.Future[Any], moved_bytes: Callable[[], int]) -> None:
+    """Wait for the end of a transfer, or until it stalls."""
+    before = None
+    while not end.done() and before != moved_bytes():
+        before = moved_bytes()
+        await asyncio.wait([end], timeout=SNAPSHOT_STALL_S)
 
-    def __init__(self) -> None:
+
+class _Connection(asyncio.Protocol):
+    """The dialer's end. `frames` gets `None` when the connection ends, or sends anything but handshake frames.
+
+    With `assembly`, the frames after the report are those of a snapshot.
+    """
+
+    def __init__(self, assembly: SnapshotAssembly | None = None) -> None:
+        self.socket: asyncio.Transport | None = None
+        self.received_bytes = 0
+        self.snapshot: asyncio.Future[Snapshot | None] = asyncio.get_running_loop().create_future()
+        self._assembly = assembly
+        self._has_report = False
         self.frames: asyncio.Queue[HandshakeFrame | None] = asyncio.Queue()
         self._reader = FrameReader(HANDSHAKE_LIMIT_BYTES)
 
@@ -166,11 +239,30 @@ class _Connection(asyncio.Protocol):
         self._transport = cast(asyncio.Transport, transport)
 
     def data_received(self, data: bytes) -> None:
+        self.received_bytes += len(data)
         try:
             for payload in self._reader.feed(data):
-                self.frames.put_nowait(decode_handshake(payload))
-        except FrameError:
+                self._receive(payload)
+        except FrameError as error:
+            if self._has_report:
+                _logger.warning("A snapshot was dropped: %s.", error)
             self._transport.abort()
+
+    def _receive(self, payload: bytes | memoryview) -> None:
+        if self._assembly is None or not self._has_report:
+            self.frames.put_nowait(handshake := decode_handshake(payload))
+            if self._assembly is not None and isinstance(handshake, InquiryResponse):
+                self._has_report, self._reader.limit_bytes = True, FRAME_LIMIT_BYTES
+        elif isinstance(frame := decode_frame(payload), SnapshotFrame) and not self.snapshot.done():
+            snapshot = self._assembly.feed(frame)
+            if snapshot is not None:
+                self.snapshot.set_result(snapshot)
 
     def connection_lost(self, error: Exception | None) -> None:
         self.frames.put_nowait(None)
+        if not self.snapshot.done():
+            self.snapshot.set_result(None)
+
+    def close(self) -> None:
+        if self.socket is not None:
+            self.socket.abort()

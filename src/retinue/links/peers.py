@@ -238,6 +238,8 @@ class Peers:
         self._heartbeat_handle.cancel()
         server.close()
         self.close_links()
+        for task in self._tasks:
+            task.cancel()
         # Dialers first: uvloop never notifies a link that is aborted while its dialer is still connecting.
         await asyncio.gather(*self._tasks, return_exceptions=True)
         lost = [link.lost for link in self._links]
@@ -458,6 +460,10 @@ class Peers:
         elif (dialer := self._peer(link.peer).dialer) is not None:
             dialer.handle_handshake(link, frame)
 
+    def end_handshake(self, link: Link) -> None:
+        """Exempt an inbound connection that has authenticated from the limits of the handshake."""
+        self._unauthenticated.pop(link, None)
+
     def refused_by_tls(self, link: Link, reason: str) -> None:
         """Report and close a link whose two ends disagree on TLS."""
         if not link.dialed:
@@ -529,15 +535,7 @@ class Peers:
         if challenge is None or inquiries is None:
             link.abort()
             return
-
-        async def respond() -> None:
-            report = await inquiries.respond(challenge, inquiry, link.remote)
-            if report is None:
-                link.abort()
-            else:
-                link.close_with(report)
-
-        task = self._loop.create_task(respond(), name="responding to an inquiry")
+        task = self._loop.create_task(inquiries.respond(link, challenge, inquiry), name="responding to an inquiry")
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
@@ -568,7 +566,7 @@ class Peers:
                 self._refuse_inbound(link, "" if is_former else frame.name, reason)
             return
         self.refused.forget(link.remote)
-        del self._unauthenticated[link]
+        self.end_handshake(link)
         link.secret = secret
         link.open(frame.name)
         self._note_protocol(link)

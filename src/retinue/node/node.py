@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 import uuid
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
 from itertools import islice
 from typing import Any, Literal
@@ -32,6 +33,7 @@ from retinue.errors import (
     KeyNotFound,
     NotFound,
     RetinueError,
+    StoreDamaged,
 )
 from retinue.links.handshake import Member
 from retinue.node.admin import tickets
@@ -336,7 +338,8 @@ class Node:
         holders = [] if leadership is None else [name for name, _ in leadership.holders(version)]
         entry = replica.log.above.get(version)
         if entry is None:
-            entry = next(iter(self.driver.store.read_range(version - 1, version, 1)), None)
+            with suppress(StoreDamaged):  # The node heals, and that part of the log is then compacted.
+                entry = next(iter(self.driver.store.read_range(version - 1, version, 1)), None)
         request_ids = [] if entry is None else entry.request_ids()
         return {
             "version": version,

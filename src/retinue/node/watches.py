@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from retinue.core.collection import HASH, POP_RECEIPTS_KEY
 from retinue.core.entries import ROW_BYTES, Entry, Row
-from retinue.errors import Compacted, NotServing, StorageError
+from retinue.errors import Compacted, NotServing, StorageError, StoreDamaged
 from retinue.node.driver.driver import Driver
 from retinue.node.turns import Turns
 from retinue.node.versions import wait_until_trusted
@@ -114,6 +114,8 @@ class Watches:
         if since is not None:
             self._refuse_compacted(since)
             self._refuse_flushed(since)
+            if since < durable and since + 1 not in self._recent:
+                self._read(since, durable)  # Damage is refused before the response begins.
         return durable if since is None else since
 
     @contextmanager
@@ -184,12 +186,14 @@ class Watches:
                     await asyncio.sleep(0 if self._durable < upto else PACE_S + self.count * PACE_EACH_S)
 
     def _read_recent(self, upto: int) -> None:
-        if self._durable < self._driver.replica.log.floor:
-            # This node has installed a snapshot in place of these entries.
+        try:
+            self._refuse_compacted(self._durable)
+            chunk = self._read(self._durable, upto)
+        except Compacted:  # A snapshot has replaced these entries, or they are damaged.
             self._forget_recent()
             self._durable = upto
             return
-        for written in self._read(self._durable, upto):
+        for written in chunk:
             self._recent[written.version] = written
             self._recent_bytes += written.size_bytes
             self._durable = written.version
@@ -213,7 +217,14 @@ class Watches:
         try:
             entries = self._driver.store.read_range(after, upto, CHUNK_BYTES)
             if not entries:
-                raise StorageError(f"The node stops, its log lacks version {after + 1}. Keep its data and report it.")
+                self._driver.store.report_missing(after + 1)
+        except StoreDamaged as error:
+            self._driver.fail(error)
+            raise Compacted(
+                f"This node cannot read the changes after version {after}, because its log is damaged: list the keys "
+                "again, then watch from the version of the list.",
+                floor=self._driver.replica.log.trusted,
+            ) from None
         except StorageError as error:
             self._driver.fail(error)
             raise

@@ -1,4 +1,4 @@
-"""Data directory: creation, locking, database identification, detection of lost commits, SQLite error mapping.
+"""Data directory: creation, locking, database identification, replacement, SQLite error mapping.
 
 A file is identified before it is modified, so a database of another application is never written to.
 """
@@ -8,27 +8,35 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
+import shlex
 import shutil
 import sqlite3
-import struct
 import tempfile
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any, BinaryIO, Protocol
 
 import msgspec
 import psutil
 
-from retinue.errors import DataDirError, DiskFull, StorageError, SyncFailed
-from retinue.platforms import boot_id, file_system_type
+from retinue.errors import DataDirError, DiskFull, StorageError, StoreDamaged, SyncFailed
+from retinue.platforms import boot_id, file_system_type, sync_path
 from retinue.storage import format3
 from retinue.storage.formats import COLLECTIONS_FORMAT
-from retinue.storage.rows import APPLICATION_ID, FORMAT
+from retinue.storage.rows import APPLICATION_ID, FORMAT, DamagedRow
+from retinue.storage.wal import WalIndex, read_index
+from retinue.storage.watermark import WATERMARK_NAME
 
 DATABASE_NAME = "retinue.db"
 LOCK_NAME = "lock"
+STORE_FILES = (DATABASE_NAME, f"{DATABASE_NAME}-wal", f"{DATABASE_NAME}-shm", WATERMARK_NAME)
+COPY_NAME = "damaged"
+"""The subdirectory with the files that were last found damaged."""
+STAGING_NAME = "healing"
+"""The subdirectory in which their replacement is written."""
+_REPLACEMENT_NAME = f"{DATABASE_NAME}-healed"
 
 SYNCHRONOUS = {"OFF": 0, "NORMAL": 1, "FULL": 2}
 """The modes of `PRAGMA synchronous`. FULL loses nothing; NORMAL loses the last commits at a power cut; OFF may also
@@ -47,6 +55,7 @@ _NETWORK_FILE_SYSTEMS = frozenset(
     | {"afpfs", "webdav"}  # of macOS
 )
 _NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
+_UNREADABLE = (sqlite3.SQLITE_IOERR_READ, sqlite3.SQLITE_IOERR_SHORT_READ, sqlite3.SQLITE_IOERR | 33 << 8)  # CORRUPTFS
 
 
 @dataclass(frozen=True)
@@ -65,14 +74,18 @@ class OpenReport:
     duration_ms: float = 0.0
     migrated_from: int | None = None
     """The previous format, if the file was migrated."""
+    damage: str = ""
+    """Why the store could not be opened, if a `DamagedStore` stands in for it."""
 
     @property
     def summary(self) -> str:
         """The report as one line, for the log and `GET /status`."""
+        if self.damage:
+            return f"{self.where} is damaged ({self.damage})."
         if self.lost_commits:
             return (
-                f"The newest commits are missing in {self.where}, because its write-ahead log is damaged: this node has"
-                " no vote until it has caught up with a leader."
+                f"The newest commits are missing in {self.where}, because it or its write-ahead log is damaged: this"
+                " node has no vote until it has caught up with a leader."
             )
         if self.fresh:
             return f"{self.where} is new."
@@ -138,17 +151,6 @@ def connect_sqlite(path: str) -> Database:
     return sqlite3.connect(path, isolation_level=None, check_same_thread=False, timeout=BUSY_TIMEOUT_S)
 
 
-class WalIndex(msgspec.Struct, frozen=True):
-    """The state of the write-ahead log according to SQLite's WAL index (the `-shm` file)."""
-
-    salts: str
-    """Identifies the generation of the log."""
-    frames: int
-    """The number of committed and synced frames."""
-    copied: int
-    """How many of these a checkpoint had begun to copy into the database file."""
-
-
 class _LockInfo(msgspec.Struct, frozen=True):
     """The contents of the lock file."""
 
@@ -185,9 +187,10 @@ class DataDirectory:
     def __init__(self, path: Path) -> None:
         self.path = path
         self.database = path / DATABASE_NAME
-        self._write_ahead_log = path / f"{DATABASE_NAME}-wal"
+        self._database_file: BinaryIO | None = None
         try:
             _mkdir_durably(path.absolute())
+            self._identity = path.stat()
             self._lock_file = os.open(path / LOCK_NAME, os.O_RDWR | os.O_CREAT, 0o600)
         except OSError as error:
             raise _unusable(path, error) from error
@@ -204,8 +207,11 @@ class DataDirectory:
             before = self._read_lock_info()
             boot = boot_id()
             same_boot = before is not None and before.boot == boot != ""
-            self._previous_index = (before.unchecked or _read_index(self.database)) if before and same_boot else None
-            self._write_lock_info(_LockInfo(os.getpid(), boot, self._previous_index))
+            self.previous_index = (before.unchecked or read_index(self.database)) if before and same_boot else None
+            self._write_lock_info(_LockInfo(os.getpid(), boot, self.previous_index))
+            if (self.path / _REPLACEMENT_NAME).exists():
+                self._finish_replacement()
+            shutil.rmtree(self.path / STAGING_NAME, ignore_errors=True)
         except BlockingIOError:
             holder = self._read_lock_info()
             raise DataDirError(
@@ -224,84 +230,62 @@ class DataDirectory:
         # A single fixed-length write, so that the file is readable whenever the process is killed.
         os.pwrite(self._lock_file, msgspec.json.encode(holder).ljust(_LOCK_BYTES), 0)
 
-    def has_lost_commits(self, frames: int, page_bytes: int) -> bool:
-        """Whether durable commits are missing, given that SQLite recovered `frames` frames of the write-ahead log.
-
-        SQLite silently drops everything after a damaged frame. There are two ways to detect that. Until a reboot, the
-        log must contain all frames recorded in the WAL index. After a power cut the index may be stale, but only one
-        transaction can be torn, so two commits beyond the recovered end mean damage. Raises `DataDirError` if the
-        database file contains parts of the missing commits.
-        """
-        known = self._previous_index
-        try:
-            with self._write_ahead_log.open("rb") as log:
-                salts = _salts(log.read(_HEADER_BYTES), log.read(_FRAME_HEADER_BYTES))
-                later_commits = _commits_after(log.fileno(), salts, frames, page_bytes)
-        except FileNotFoundError:
-            salts, later_commits = b"", 0
-        except OSError as error:
-            raise _unusable(self.path, error) from error
-        if known is None or not known.frames or (known.salts == salts.hex() and known.frames <= frames):
-            return later_commits > 1
-        if known.copied > frames:
-            raise damaged(str(self.database), "its write-ahead log lacks partly checkpointed commits")
-        return True
-
     def forget_last_process(self) -> None:
-        """Discard the previous WAL index. Call this once the result of `has_lost_commits` is durable."""
-        self._previous_index = None
+        """Discard the previous WAL index. Call this once the outcome of the check for lost commits is durable."""
+        self.previous_index = None
         try:
             self._write_lock_info(_LockInfo(os.getpid(), boot_id()))
         except OSError as error:
             raise _unusable(self.path, error) from error
 
+    def check_lock(self) -> None:
+        """Raise `StorageError` if the path no longer leads to the locked directory."""
+        with suppress(OSError):
+            if os.path.samestat(self._identity, self.path.stat()) and any(self.path.iterdir()):
+                return
+        raise _out_of_reach(self.path, "the directory was moved or emptied")
+
+    def database_file(self) -> BinaryIO:
+        """The database as a file. It stays open, because closing it would release SQLite's locks. Raises `OSError`."""
+        if self._database_file is None:
+            self._database_file = self.database.open("rb", buffering=0)
+        return self._database_file
+
+    def _close_database_file(self) -> None:
+        if self._database_file is not None:
+            self._database_file.close()
+            self._database_file = None
+
+    def replace_database(self) -> None:
+        """Put the finished database of `STAGING_NAME` in place, and move the damaged files to `COPY_NAME`.
+
+        The first rename decides. After a crash, the next process does the rest.
+        """
+        self._close_database_file()
+        with mapped_errors(str(self.database)):
+            (self.path / STAGING_NAME / DATABASE_NAME).rename(self.path / _REPLACEMENT_NAME)
+            sync_path(self.path)
+            self._finish_replacement()
+
+    def _finish_replacement(self) -> None:
+        copy = self.path / COPY_NAME
+        copy.mkdir(0o700, exist_ok=True)
+        for name in STORE_FILES:
+            with suppress(FileNotFoundError):
+                (self.path / name).rename(copy / name)
+        self.forget_last_process()
+        os.fsync(self._lock_file)
+        sync_path(copy)
+        sync_path(self.path)  # SQLite must never apply the old write-ahead log to the new database.
+        (self.path / _REPLACEMENT_NAME).rename(self.database)
+        sync_path(self.path)
+
     def release(self) -> None:
-        """Release the lock."""
-        os.close(self._lock_file)
-
-
-# Sizes in the `-wal` and `-shm` files; see "WAL-mode File Format" on sqlite.org.
-_HEADER_BYTES = 32
-_FRAME_HEADER_BYTES = 24
-_INDEX_BYTES = 136
-
-
-def _read_index(database: Path) -> WalIndex | None:
-    """Read the WAL index.
-
-    Never call this while SQLite has the database open: closing the file here would release SQLite's locks on it.
-    """
-    try:
-        with database.with_name(f"{database.name}-shm").open("rb") as file:
-            index = file.read(_INDEX_BYTES)
-    except FileNotFoundError:
-        return None
-    if len(index) < _INDEX_BYTES:
-        return None
-    (frames,), (copied,) = struct.unpack_from("=I", index, 16), struct.unpack_from("=I", index, 128)
-    return WalIndex(index[32:40].hex(), frames, copied)
-
-
-def _salts(header: bytes, first_frame: bytes) -> bytes:
-    """The salts of the current generation: from the header, or from the first frame if the header is damaged."""
-    if len(header) < _HEADER_BYTES:
-        return b""
-    *words, one, two = struct.unpack(">8I", header)
-    if header[3] % 2 == 0:  # The magic number gives the byte order of the checksum.
-        words = list(struct.unpack("<6I", header[:24]))
-    first = second = 0
-    for even, odd in zip(words[::2], words[1::2], strict=True):
-        first = (first + even + second) & 0xFFFFFFFF
-        second = (second + odd + first) & 0xFFFFFFFF
-    return header[16:24] if (first, second) == (one, two) else first_frame[8:16]
-
-
-def _commits_after(log: int, salts: bytes, frames: int, page_bytes: int) -> int:
-    """Count the commits of this generation after the first `frames` frames."""
-    frame_bytes = _FRAME_HEADER_BYTES + page_bytes
-    ends = range(_HEADER_BYTES + frames * frame_bytes, os.fstat(log).st_size, frame_bytes)
-    heads = (os.pread(log, _FRAME_HEADER_BYTES, start) for start in ends)
-    return sum(head[8:16] == salts and head[4:8] != bytes(4) for head in heads)
+        """Release the lock, unless that was done."""
+        self._close_database_file()
+        if self._lock_file >= 0:
+            os.close(self._lock_file)
+            self._lock_file = -1
 
 
 def _mkdir_durably(path: Path) -> None:
@@ -334,6 +318,8 @@ def is_blank(db: Database, where: str) -> bool:
     if identity == 0 and tables == 0 and query_value(db, "PRAGMA user_version") == 0:
         return True
     if identity != APPLICATION_ID:
+        if _was_ours(where):
+            raise damaged(where, "its header is that of another application")
         raise DataDirError(
             f"{where} is a database of another application, and was left unchanged: choose another directory with the"
             " setting data_dir."
@@ -344,9 +330,11 @@ def is_blank(db: Database, where: str) -> bool:
 def read_format(db: Database, where: str) -> int:
     """Read the store format. Raises `DataDirError` if this release does not support it."""
     row = db.execute("SELECT value FROM meta WHERE name = 'format'").fetchone()
-    if row is None or row[0] not in map(str, range(format3.FORMAT, COLLECTIONS_FORMAT + 1)):
+    if row is None or not (isinstance(row[0], str) and row[0].isdigit()):
+        raise damaged(where, "its format cannot be read")
+    if row[0] not in map(str, range(format3.FORMAT, COLLECTIONS_FORMAT + 1)):
         raise DataDirError(
-            f"{where} has format {row[0] if row else 'unknown'} and this release reads formats {format3.FORMAT} to"
+            f"{where} has format {row[0]} and this release reads formats {format3.FORMAT} to"
             f" {COLLECTIONS_FORMAT}: start the release that wrote it, or choose another directory with the setting"
             " data_dir."
         )
@@ -404,26 +392,29 @@ def is_out_of_space(error: sqlite3.Error, where: str) -> bool:
     return False
 
 
-def storage_error(error: sqlite3.Error, where: str, place: str = "") -> StorageError | None:
-    """Map an SQLite error to a `StorageError`; `None` if it indicates a bug in this code.
-
-    `place` is the position that reading had reached.
-    """
+def storage_error(error: sqlite3.Error, where: str) -> StorageError | None:
+    """Map an SQLite error to a `StorageError`; `None` if it indicates a bug in this code."""
     code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_MISUSE)
     if is_out_of_space(error, where):
         return DiskFull(
             f"There is no space left for {where}, on the disk or in its quota: free some, and writes resume without a"
             " restart."
         )
+    if code in _UNREADABLE:
+        return damaged(where, "a part of it cannot be read")
+    if isinstance(error, sqlite3.OperationalError) and not hasattr(error, "sqlite_errorcode"):
+        return damaged(where, "a column in it is not UTF-8 text")  # The binding raises this, not SQLite.
     match code & 0xFF:
+        case sqlite3.SQLITE_NOTADB if _was_ours(where):
+            return damaged(where, "its header is not that of a database")
         case sqlite3.SQLITE_IOERR:
             return SyncFailed(
                 f"The disk failed under {where} ({error}): the node stops, because its durable state is unknown; check"
                 " the disk and its quota, and start the node again."
             )
-        case sqlite3.SQLITE_CORRUPT | sqlite3.SQLITE_ERROR:
+        case sqlite3.SQLITE_CORRUPT | sqlite3.SQLITE_ERROR | sqlite3.SQLITE_CONSTRAINT | sqlite3.SQLITE_MISMATCH:
             # The statements are tested, so one that does not match the tables indicates a damaged schema.
-            return damaged(where, f"{place}: {error}" if place else str(error))
+            return damaged(where, str(error))
         case primary:
             return _not_usable(primary, error, where)
 
@@ -433,7 +424,8 @@ def _not_usable(code: int, error: sqlite3.Error, where: str) -> DataDirError | N
         case sqlite3.SQLITE_NOTADB:
             return DataDirError(
                 f"{where} is not a database, or its header is damaged, and was left unchanged: choose another"
-                " directory with the setting data_dir, or move this one away so that the node starts empty."
+                " directory with the setting data_dir, or move this one away so that the node starts empty. If it is"
+                f" the last copy of a node's data, {salvage_advice(Path(where).parent)}."
             )
         case sqlite3.SQLITE_READONLY | sqlite3.SQLITE_PERM | sqlite3.SQLITE_CANTOPEN:
             return DataDirError(f"{where} cannot be opened for writing ({error}): check its owner and permissions.")
@@ -445,12 +437,38 @@ def _not_usable(code: int, error: sqlite3.Error, where: str) -> DataDirError | N
     return None
 
 
-def damaged(where: str, what: str) -> DataDirError:
+def damaged(where: str, what: str) -> StoreDamaged:
     """Build the error for a corrupt database."""
-    return DataDirError(
-        f"{where} is damaged ({what}): move the data directory away and start the node again, so that it starts"
-        " empty and replicates everything from the other nodes; nothing was repaired or skipped."
+    return StoreDamaged(
+        f"{where} is damaged ({what}): start its node, which heals itself if other members have the data. If this is"
+        f" the last copy, {salvage_advice(Path(where).parent)}.",
+        damage=what,
     )
+
+
+def salvage_advice(data_dir: Path) -> str:
+    """How to save what is left in a directory."""
+    return f"save what can be read with `retinue salvage FILE --data-dir {shlex.quote(str(data_dir.absolute()))}`"
+
+
+def _was_ours(where: str) -> bool:
+    """Whether a node has used this database, whatever its header says now."""
+    return Path(where).with_name(WATERMARK_NAME).exists()
+
+
+@contextmanager
+def mapped_errors(where: str) -> Iterator[None]:
+    """Raise a `StorageError` for whatever goes wrong with the database `where`, or with the files beside it."""
+    try:
+        yield
+    except sqlite3.Error as error:
+        raise storage_error(error, where) or error from error
+    except DamagedRow as damage:
+        raise damaged(where, f"{damage.what}: {damage.problem}") from damage
+    except UnicodeDecodeError as error:  # SQLite's error message quotes text from the file.
+        raise damaged(where, "a name in it is not UTF-8 text") from error
+    except OSError as error:
+        raise _unusable(Path(where).parent, error) from error
 
 
 def network_file_system(data_dir: Path) -> str | None:
@@ -460,10 +478,15 @@ def network_file_system(data_dir: Path) -> str | None:
 
 
 def free_bytes(data_dir: Path) -> int:
-    """The free space on the database's disk. Raises `StorageError` if the database is inaccessible."""
+    """The free space on the database's disk. Raises `StorageError` if the directory is inaccessible."""
     try:
-        return shutil.disk_usage(data_dir / DATABASE_NAME).free
+        return shutil.disk_usage(data_dir).free
     except OSError as error:
-        lost = f"The data in {data_dir} is out of reach ({error.strerror})"
-        stops = "the node stops, because a restart would lose the writes that it acknowledges now."
-        raise StorageError(f"{lost}: {stops}") from error
+        raise _out_of_reach(data_dir, error.strerror) from error
+
+
+def _out_of_reach(data_dir: Path, why: str | None) -> StorageError:
+    return StorageError(
+        f"The data in {data_dir} is out of reach ({why}): the node stops, because a restart would lose the writes that"
+        " it acknowledges now."
+    )

@@ -2,38 +2,46 @@
 
 from __future__ import annotations
 
-import sqlite3
 from contextlib import closing
 from pathlib import Path
 
-import msgspec
-
 from retinue.core.entries import HardState
-from retinue.errors import DataDirError
-from retinue.storage.directory import DATABASE_NAME, DataDirectory, damaged, is_blank, query_value, storage_error
+from retinue.errors import DataDirError, StoreDamaged
+from retinue.storage.directory import STORE_FILES, DataDirectory, is_blank, mapped_errors
+from retinue.storage.reading import read_head
+from retinue.storage.wal import connect_read_only, size_of
+from retinue.storage.watermark import read_watermark
 
 
 def stored_state(data_dir: Path) -> HardState | None:
     """The state in a data directory; `None` if it has none, or cannot be locked. Raises `StorageError`.
 
     The lock saves the WAL index, and a read-only connection keeps the log, so the store still detects lost commits.
+    Of a damaged store, the watermark has the name and the cluster.
     """
     try:
-        if not (data_dir / DATABASE_NAME).exists():
+        if not any((data_dir / name).exists() for name in STORE_FILES):
             return None
         directory = DataDirectory(data_dir)
     except (OSError, DataDirError):
         return None
-    where = str(directory.database)
+    hard, mark = None, read_watermark(data_dir)
     try:
-        with closing(sqlite3.connect(f"{directory.database.absolute().as_uri()}?mode=ro", uri=True)) as db:
-            if is_blank(db, where):
-                return None
-            state = query_value(db, "SELECT CAST(value AS BLOB) FROM meta WHERE name = 'state'")
-        return msgspec.json.decode(state or b"", type=HardState)
-    except sqlite3.Error as error:
-        raise storage_error(error, where) or error from None
-    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise damaged(where, f"the state of the node cannot be read: {error}") from None
+        hard = _read_state(directory.database)
+    except StoreDamaged:
+        if mark is None:
+            raise
     finally:
         directory.release()
+    if mark is None or (hard is not None and hard.cluster_id):
+        return hard
+    return HardState("", mark.name, mark.members, mark.cluster_id)
+
+
+def _read_state(database: Path) -> HardState | None:
+    where = str(database)
+    with mapped_errors(where):
+        if not size_of(database):  # SQLite would delete the write-ahead log.
+            return None
+        with closing(connect_read_only(database)) as db:
+            return None if is_blank(db, where) else read_head(db, where).hard

@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Sequence
+from typing import NoReturn
 
 from retinue.core.entries import Entry, HardState, Image
 from retinue.core.events import DropLog, Install, Save, SaveEntries, SaveEpoch, SaveSlice, SaveState
+from retinue.errors import StorageError
 from retinue.storage.directory import OpenReport
 from retinue.storage.store import Store
 
@@ -88,6 +90,13 @@ class MemoryStore:
     def set_meta(self, key: str, value: str) -> None:
         """See `Store.set_meta`."""
         self._meta[key] = value
+
+    def check_files(self) -> None:
+        """Do nothing."""
+
+    def report_missing(self, version: int) -> NoReturn:
+        """Raise `StorageError` for a version that the log must have."""
+        raise StorageError(f"The node stops, its log lacks version {version}. Report that.")
 
     def close(self) -> None:
         """Do nothing."""

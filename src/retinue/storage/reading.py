@@ -5,9 +5,13 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+
+import msgspec
 
 from retinue.core.entries import Entry, HardState, Slice
-from retinue.storage.directory import Cursor, Database, damaged, query_value
+from retinue.storage.directory import Cursor, Database, damaged, is_blank, query_value, read_format
+from retinue.storage.manifest import RESERVED_META, Manifest, decode_state_row, weigh
 from retinue.storage.rows import (
     ANY_VERSION,
     SELECT_ENTRIES,
@@ -20,6 +24,52 @@ from retinue.storage.rows import (
     slices_of,
     text_checksum,
 )
+
+
+@dataclass(frozen=True)
+class Head:
+    """The small tables of a store."""
+
+    format: int
+    hard: HardState
+    manifest: Manifest | None
+    """`None` if an earlier release has saved the hard state."""
+    epochs: dict[int, int]
+    meta: dict[str, str]
+    """The driver's metadata."""
+    clean: str | None
+    """The marker of a clean shutdown."""
+
+    def is_behind(self, db: Database, position: tuple[int, int]) -> bool:
+        """Whether the store lacks commits up to this position, or something that its own manifest lists."""
+        manifest = self.manifest
+        if manifest is None or len(self.epochs) + len(self.meta) < manifest.records:
+            return True
+        weight = manifest.trusted_weight + weigh(db, self.hard.trusted + 1)
+        return weight < manifest.weight or (manifest.serial, weight) < position
+
+    def check_trusted_weight(self, weight: int) -> None:
+        """Compare the weight of the stored log up to the trusted prefix with the manifest."""
+        if self.manifest is not None and weight != self.manifest.trusted_weight:
+            raise DamagedRow(f"the log up to version {self.hard.trusted}", "an entry of it is stale")
+
+
+def read_head(db: Database, where: str) -> Head:
+    """Read and verify the small tables. Raises `DataDirError`."""
+    if is_blank(db, where):
+        raise damaged(where, "it is empty")
+    stored_format, meta = read_format(db, where), {}
+    for *texts, checksum in list(db.execute("SELECT CAST(name AS BLOB), CAST(value AS BLOB), checksum FROM meta")):
+        name, value = ((text or b"").decode(errors="replace") for text in texts)
+        if text_checksum(name, value) != checksum:
+            raise damaged(where, f"{name[:40]} in the table meta has a wrong checksum")
+        meta[name] = value
+    try:
+        hard, manifest = decode_state_row(meta.get("state", ""))
+    except msgspec.MsgspecError as error:
+        raise damaged(where, f"the state of the node cannot be read: {error}") from error
+    of_driver = {name: value for name, value in meta.items() if name not in RESERVED_META}
+    return Head(stored_format, hard, manifest, read_epochs(db, where), of_driver, meta.get("clean"))
 
 
 class StoredRows:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from typing import Any
 
 import msgspec
@@ -118,7 +119,9 @@ SELECT_ENTRIES = (
 ANY_VERSION = (-1 << 63, (1 << 63) - 1)
 """The bounds for all rows, also those whose version is damaged."""
 
-SELECT_SLICES = "SELECT number, version, place, is_last, CAST(state AS BLOB), checksum FROM slices ORDER BY number"
+_SLICES = "SELECT number, version, place, is_last, CAST(state AS BLOB), checksum FROM slices"
+SELECT_SLICES = f"{_SLICES} ORDER BY number"
+SELECT_SLICES_FROM = f"{_SLICES} WHERE number >= ? ORDER BY number"
 SELECT_SLICE_HEADS = "SELECT number, version, place, is_last FROM slices ORDER BY number"
 
 StoredEntry = tuple[int, int, int, str, str | bytes, int, int, str, int]
@@ -223,15 +226,24 @@ def last_checkpoint(heads: Iterable[Any]) -> tuple[int, int, int]:
     return covered, first, end
 
 
+def check_slice(row: Any) -> tuple[int, int]:
+    """Verify a row of `SELECT_SLICES`, and return its number and size. Raises `DamagedRow`."""
+    number, version, place, is_last, state, checksum = row
+    with suppress(TypeError, struct.error):
+        if slice_checksum(state, number, version, place, is_last) == checksum:
+            return number, len(state)
+    raise DamagedRow(f"slice {number} of the state", "its checksum is wrong")
+
+
 def slices_of(rows: Iterable[Any], first: int) -> Iterator[Slice]:
     """Verify all rows of `SELECT_SLICES`, and decode those from number `first` on. Raises `DamagedRow`."""
-    for number, version, place, is_last, state, checksum in rows:
+    for row in rows:
+        check_slice(row)
+        number, *_, state, _checksum = row
+        if number < first:
+            continue
         try:
-            if slice_checksum(state, number, version, place, is_last) != checksum:
-                raise ValueError
-            if number < first:
-                continue
             contents, requests = _decode_state(state)
-        except (TypeError, ValueError, struct.error):
+        except ValueError:
             raise DamagedRow(f"slice {number} of the state", "its checksum is wrong") from None
         yield Slice({key: make_row(at, 0, content) for key, (at, content) in contents.items()}, requests)

@@ -9,20 +9,19 @@ ms on the development machine, where 16 times as much took 40 ms. So the WAL sta
 shell holds a read transaction open. The store runs the checkpoint itself because SQLite's automatic one ignores errors:
 a failed sync would go unnoticed, and the only good copy would be overwritten next.
 
-SQLite treats a WAL that was damaged after its sync as ending at the damage. The store detects the lost commits and
-gives the node a new id, with no vote until it has caught up.
+A start writes nothing before it has verified everything, so damaged files stay as they were found. If only the newest
+commits are missing (`losses.py`), the node gets a new id, with no vote until it has caught up.
 """
 
 from __future__ import annotations
 
 import ctypes
 import logging
-import sqlite3
 import threading
 import time
 import uuid
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import NoReturn
 
@@ -31,8 +30,10 @@ import msgspec
 from retinue.core.collection import HASH
 from retinue.core.entries import Entry, HardState, Image, Kind, Slice
 from retinue.core.events import DropLog, Install, Save, SaveEntries, SaveEpoch, SaveSlice, SaveState
-from retinue.errors import DataDirError, DiskFull, StorageError, SyncFailed
+from retinue.errors import DataDirError, DiskFull, StorageError, StoreDamaged, SyncFailed
+from retinue.platforms import forget_cached
 from retinue.storage import format3
+from retinue.storage.copies import copy_files
 from retinue.storage.directory import (
     SYNCHRONOUS,
     Connect,
@@ -43,11 +44,8 @@ from retinue.storage.directory import (
     connect_sqlite,
     damaged,
     is_blank,
-    is_out_of_space,
+    mapped_errors,
     network_file_system,
-    query_value,
-    read_format,
-    storage_error,
 )
 from retinue.storage.formats import (
     COLLECTIONS_FORMAT,
@@ -55,8 +53,10 @@ from retinue.storage.formats import (
     format_of_configuration,
     format_of_entries,
 )
+from retinue.storage.losses import LOST_COMMITS, Evidence
+from retinue.storage.manifest import LOWEST, RESERVED_META, Position, encode_state_row, weigh
 from retinue.storage.migration import migrate_format3, update_views
-from retinue.storage.reading import StoredRows, check_structure, clean_marker, read_epochs
+from retinue.storage.reading import Head, StoredRows, check_structure, clean_marker, read_epochs, read_head
 from retinue.storage.rows import (
     APPLICATION_ID,
     FORMAT,
@@ -64,7 +64,6 @@ from retinue.storage.rows import (
     INSERT_SLICE,
     SELECT_ENTRIES,
     TABLES,
-    DamagedRow,
     encode_state,
     entries_of,
     row_of,
@@ -72,6 +71,8 @@ from retinue.storage.rows import (
     text_checksum,
 )
 from retinue.storage.space import STEP_BYTES, Space, enable_vacuum
+from retinue.storage.wal import connect_read_only, kept_wal, wal_of
+from retinue.storage.watermark import WatermarkWriter
 
 log = logging.getLogger("retinue.storage")
 
@@ -87,10 +88,6 @@ _ROW_BYTES = 64  # A row without key and value, roughly.
 
 _PUT_META = "INSERT OR REPLACE INTO meta VALUES (?, ?, ?)"
 _BATCH = int(Kind.BATCH)
-_RESERVED = ("clean", "format", "state")
-
-_state_encoder = msgspec.json.Encoder()
-_state_decoder = msgspec.json.Decoder(HardState)
 
 
 class Store:
@@ -98,9 +95,9 @@ class Store:
 
     `synchronous` is FULL, NORMAL or OFF; the last two lose commits at a power cut. `member` is the node's name, if it
     is known at start: the directory of another member is refused. `connect` opens the database; tests pass one that
-    limits its size or loses power.
+    limits its size or loses power. `min_format` is the format of a new database.
 
-    Methods are thread-safe. They raise a `StorageError`: `DataDirError` (unusable, locked, foreign, damaged),
+    Methods are thread-safe. They raise a `StorageError`: `DataDirError` (unusable, locked, foreign), `StoreDamaged`,
     `DiskFull` (rolled back, may be retried) or `SyncFailed` (the node must stop; the store refuses all further writes).
     """
 
@@ -108,6 +105,14 @@ class Store:
     """Set once everything is loaded."""
     format: int
     """The store format. It rises in the transaction that first saves what needs it (`formats.py`), and never falls."""
+    hard: HardState
+    position: Position
+    meta: dict[str, str]
+    """These three are as of the last commit."""
+    is_broken = False
+    """Whether a sync has failed."""
+    damage = ""
+    """The first damage that any method has found."""
     can_reclaim = False
     """Whether a commit without saves may find old slices to delete or free space to return."""
     is_behind = False
@@ -120,12 +125,13 @@ class Store:
         synchronous: str = "FULL",
         member: str = "",
         connect: Connect = connect_sqlite,
+        min_format: int = FORMAT,
     ) -> None:
         if synchronous not in SYNCHRONOUS:
             raise ValueError(f"synchronous is one of {', '.join(SYNCHRONOUS)}, not {synchronous!r}")
         self._lock = threading.Lock()
-        self._directory = DataDirectory(data_dir)
-        self._where = str(self._directory.database)
+        self.directory = DataDirectory(data_dir)
+        self.where = str(self.directory.database)
         if file_system := network_file_system(data_dir):
             log.warning(
                 "%s is on a network file system (%s), where SQLite's write-ahead log is not safe: move it to a"
@@ -133,111 +139,105 @@ class Store:
                 data_dir,
                 file_system,
             )
-        self._connect = connect
+        self._connect, self._synchronous = connect, synchronous
         self._reader: Database | None = None
-        self._closed = self._broken = self._loaded = self._is_shrinking = False
+        self._closed = self._loaded = self._is_shrinking = self._is_writing = False
+        self._watermark = WatermarkWriter(data_dir, is_synced=synchronous == "FULL")
+        self._inodes: list[int] = []
         self._log_bytes = 0
         # The next slice's number, its position in its checkpoint, and the first slice that is not obsolete.
         self._slice = self._place = self._first_slice = 0
-        try:
-            with self._reading():
-                self._db = connect(self._where)
-                self._control = self._db.cursor()  # Reused by every commit, which is cheaper than a new one.
-            try:
-                self._open(synchronous, member)
-            except BaseException:
-                self._close_connections()
-                raise
-        except BaseException:
-            self._directory.release()
-            raise
+        with ExitStack() as on_error, self.reading():
+            on_error.callback(self.directory.release)
+            evidence = Evidence(self.directory)
+            self._db = connect(self.where)
+            on_error.callback(self._close_connections)
+            self._open(evidence, member, min_format)
+            on_error.pop_all()
 
-    def _open(self, synchronous: str, member: str) -> None:
-        with self._reading():
-            self._fresh = is_blank(self._db, self._where)
-            if synchronous == "OFF":  # Creating the database would sync it several times.
-                self._db.execute("PRAGMA synchronous=OFF").close()
-            # Not if it only seems blank because its write-ahead log is damaged: a write would hide the loss.
-            if query_value(self._db, "PRAGMA page_count") == 0:
-                enable_vacuum(self._db)
-            configure(self._db, self._where, synchronous)
-            # Check this first: a refused start closes the database, and SQLite then removes the write-ahead log.
-            self._lost_commits = self._has_lost_commits()
-            stored_format = FORMAT if self._fresh else read_format(self._db, self._where)
-            self._space = Space(self._db)
+    def _open(self, evidence: Evidence, member: str, min_format: int) -> None:
+        self._fresh = is_blank(self._db, self.where)
         if self._fresh:
-            self._transact(self._initialize)
-        state = self._get("state")
-        try:
-            self._hard = _state_decoder.decode(state or "")
-        except msgspec.MsgspecError as error:
-            raise damaged(self._where, f"the state of the node cannot be read: {error}") from error
-        if self._lost_commits:
-            self._hard = self._hard.after_lost_commits(uuid.uuid4().hex)
-            self._transact(self._put_state, self._hard)
-            self._directory.forget_last_process()
-        if member and self._hard.name not in ("", member):
+            evidence.check_blank()
+            if self._synchronous == "OFF":  # Creating the database would sync it several times.
+                self._execute("PRAGMA synchronous=OFF")
+            enable_vacuum(self._db)
+            head = Head(min_format, HardState(node_id=uuid.uuid4().hex), None, {}, {}, None)
+        else:
+            head = read_head(self._db, self.where)
+        if member and head.hard.name not in ("", member):
             raise DataDirError(
-                f"{self._where} belongs to the member {self._hard.name}, and this node is {member}: choose the"
+                f"{self.where} belongs to the member {head.hard.name}, and this node is {member}: choose the"
                 " directory of this node with the setting data_dir."
             )
-        self._clean = self._get("clean")
-        self.format = max(stored_format, FORMAT)
-        self._migrated_from = None if stored_format >= FORMAT else stored_format
-        if self._migrated_from is not None:
+        self._lost_commits = not self._fresh and evidence.has_lost_commits(self._db, head)
+        self._head, self._clean, self.meta = head, head.clean, dict(head.meta)
+        self.hard = head.hard.after_lost_commits(uuid.uuid4().hex) if self._lost_commits else head.hard
+        self.position = Position(max((each.serial for each in (evidence.mark, head.manifest) if each), default=0))
+        self.format = max(head.format, FORMAT)
+        self._migrated_from = None if head.format >= FORMAT else head.format
+        self._configure()
+        if self._fresh:
+            self._begin_writing(self._create_tables)
+        elif self._migrated_from is not None:
             self._migrate()
-        self._transact(self._mark_in_use)
 
-    def _mark_in_use(self) -> None:
-        self._execute("DELETE FROM meta WHERE name = 'clean'")
-        update_views(self._db)
+    def _configure(self) -> None:
+        configure(self._db, self.where, self._synchronous)
+        self._control = self._db.cursor()  # Reused by every commit, which is cheaper than a new one.
+        self._space = Space(self._db)
+
+    def _begin_writing(self, prepare: Callable[[], None] = lambda: None) -> None:
+        """Make the first commit of this process. It saves the new id of a node that has lost commits."""
+
+        def mark_in_use() -> None:
+            prepare()
+            self._execute("DELETE FROM meta WHERE name = 'clean'")
+            update_views(self._db)
+            self.position = Position.after(self._db, self.position.serial)
+            self._put_state()
+
+        if self._lost_commits and not self._head.hard.lost_commits:  # Else the earlier copy has more.
+            try:
+                copy_files(self.directory, LOST_COMMITS)
+            except OSError as error:
+                log.warning("No whole copy of the damaged %s could be kept: %s.", self.where, error.strerror)
+        # The next commit then restarts the write-ahead log, so that no frames of a torn transaction remain after it.
+        with self.reading():
+            while self._db.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()[1] < 0:
+                time.sleep(_CHECKPOINT_WAIT_S)  # Another program is checkpointing.
+        self._transact(mark_in_use)
+        self._is_writing = True
+        self.directory.forget_last_process()
+        if self._lost_commits or self._head.manifest is None:
+            self._checkpoint(truncate=True)  # The new id and the first manifest must not depend on the log.
+        self._inodes = self._read_inodes()
 
     def _migrate(self) -> None:
         """Convert a format 3 database atomically. A damaged one is left unchanged."""
-        with self._reading():
-            check_structure(self._db, self._where)
-            read_epochs(self._db, self._where)
-            (marker,) = self._db.execute(format3.SELECT_MARK).fetchone()
+        check_structure(self._db, self.where)
+        (marker,) = self._db.execute(format3.SELECT_MARK).fetchone()
         if self._clean not in (None, marker):
-            raise damaged(self._where, f"it has {marker}, and was closed with {self._clean}")
-        log.info("Migrating %s from format %d to format %d.", self._where, format3.FORMAT, FORMAT)
+            raise damaged(self.where, f"it has {marker}, and was closed with {self._clean}")
+        log.info("Migrating %s from format %d to format %d.", self.where, format3.FORMAT, FORMAT)
         try:
-            self._transact(self._convert)
+            self._begin_writing(self._convert)
         except DiskFull as error:
             raise DiskFull(
-                f"There is not enough space to migrate {self._where} to format {FORMAT}; it was left unchanged: free"
+                f"There is not enough space to migrate {self.where} to format {FORMAT}; it was left unchanged: free"
                 " three times its size, and start the node again."
             ) from error
         self._clean = None
-        self._checkpoint()
 
     def _convert(self) -> None:
-        migrate_format3(self._db, self._hard)
+        migrate_format3(self._db, self.hard)
         self._put("format", str(FORMAT))
-        self._mark_in_use()
 
-    def _has_lost_commits(self) -> bool:
-        """Whether durable commits are missing.
-
-        The checkpoint also makes the next commit restart the write-ahead log, so that no frames of an earlier torn
-        transaction remain after it.
-        """
-        checkpoint = "PRAGMA wal_checkpoint(PASSIVE)"
-        while (frames := self._db.execute(checkpoint).fetchone()[1]) < 0:
-            time.sleep(_CHECKPOINT_WAIT_S)  # Another program is checkpointing, so SQLite reports no length.
-        (page_bytes,) = self._db.execute("PRAGMA page_size").fetchone()
-        lost = self._directory.has_lost_commits(frames, page_bytes)
-        if not lost:
-            self._directory.forget_last_process()
-        return lost
-
-    def _initialize(self) -> None:
-        """Create the tables and this node's id."""
+    def _create_tables(self) -> None:
         self._execute(f"PRAGMA application_id={APPLICATION_ID}")
         for statement in TABLES:
             self._execute(statement)
-        self._put("format", str(FORMAT))
-        self._put_state(HardState(node_id=uuid.uuid4().hex))
+        self._put("format", str(self.format))
 
     # --- reading ---
 
@@ -255,33 +255,36 @@ class Store:
         structure is checked first.
         """
         began_s = time.perf_counter()
-        with self._reading():
-            if self._clean is None and not (self._fresh or self._loaded):
-                check_structure(self._db, self._where)
-            epochs = read_epochs(self._db, self._where)
+        with self.reading():
+            if (self._clean is None or self._lost_commits) and not (self._fresh or self._loaded):
+                check_structure(self._db, self.where)
+            epochs = read_epochs(self._db, self.where)
             if self._clean is not None and not self._loaded and (marker := clean_marker(self._db)) != self._clean:
-                raise damaged(self._where, f"it has {marker}, and was closed with {self._clean}")
-            rows = StoredRows(self._db, self._hard)
-        return Image(self._hard, epochs, self._stream_entries(rows, began_s), self._stream_slices(rows), rows.covered)
+                raise damaged(self.where, f"it has {marker}, and was closed with {self._clean}")
+            rows = StoredRows(self._db, self.hard)
+        return Image(self.hard, epochs, self._stream_entries(rows, began_s), self._stream_slices(rows), rows.covered)
 
     def _stream_slices(self, rows: StoredRows) -> Iterator[Slice]:
-        with self._reading():
+        with self.reading():
             yield from rows.slices()
 
     def _stream_entries(self, rows: StoredRows, began_s: float) -> Iterator[Entry]:
         """Yield the log. After its last entry everything is verified, and the store is ready."""
-        with self._reading():
+        with self.reading():
             yield from rows.entries()
+            if not self._is_writing:
+                self._head.check_trusted_weight(weigh(self._db, last=self.hard.trusted))
+                self._begin_writing()
             self._first_slice, self._slice, self._place = rows.first_slice, rows.next_slice, 0
             if not self._loaded:
-                if self._space.rebuild(self._where):
+                if self._space.rebuild(self.where):
                     self._checkpoint(truncate=True)
                 self.can_reclaim = self._space.is_mostly_free or self._space.has_slices(self._first_slice)
                 self._is_shrinking = self.can_reclaim
         self._loaded = True
         duration_ms = (time.perf_counter() - began_s) * 1000
         clean, lost = self._clean is not None, self._lost_commits
-        self.opened = OpenReport(self._where, self._fresh, clean, lost, rows.count, duration_ms, self._migrated_from)
+        self.opened = OpenReport(self.where, self._fresh, clean, lost, rows.count, duration_ms, self._migrated_from)
 
     def read_range(self, after: int, upto: int, max_bytes: int) -> list[Entry]:
         """Read the entries from version `after + 1` to `upto`, stopping at the first gap or at about `max_bytes`.
@@ -290,16 +293,20 @@ class Store:
         not wait for a commit in flight and sees only what was durable before.
         """
         found: list[Entry] = []
+        trusted = self.hard.trusted if not self._lock.locked() else 0  # A commit in flight may be dropping the log.
         size = 0
-        with self._reading():
+        with self.reading():
             if self._reader is None:
-                self._reader = self._connect(self._where)
+                self.check_files()
+                self._reader = self._connect(self.where)
             with closing(self._reader.execute(SELECT_ENTRIES, (after + 1, upto))) as rows:
                 for entry in entries_of(rows):
                     size += len(entry.value) + len(entry.key) + _ROW_BYTES
                     if entry.version != after + len(found) + 1 or (found and size > max_bytes):
                         break
                     found.append(entry)
+        if not found and self.hard.floor <= after < min(upto, trusted):
+            self.report_missing(after + 1)
         return found
 
     # --- writing ---
@@ -313,13 +320,10 @@ class Store:
             if not saves:
                 self._reclaim()
                 return
-            before = self._slice, self._place, self._first_slice, self.format
-            try:
-                if not self._commit_one(saves):
-                    self._transact(self._apply, saves)
-            except BaseException:
-                self._slice, self._place, self._first_slice, self.format = before
-                raise
+            if not self._is_writing:
+                self._begin_writing()
+            if not self._commit_one(saves):
+                self._transact(self._apply, saves)
             for save in saves:
                 if type(save) is not SaveEntries:
                     self._after(save)
@@ -329,8 +333,6 @@ class Store:
     def _after(self, save: Save) -> None:
         """Follow up a save that is durable."""
         match save:
-            case SaveState(hard=hard):
-                self._hard = hard
             case SaveSlice(is_last=True):
                 self.can_reclaim = True
             case DropLog(shrink=True):
@@ -338,8 +340,8 @@ class Store:
                 self._reclaim(is_dropping=True)
             case Install():
                 self._checkpoint(truncate=True)
-                with self._reading():
-                    if self._space.is_mostly_free and self._space.rebuild(self._where):
+                with self.reading():
+                    if self._space.is_mostly_free and self._space.rebuild(self.where):
                         self._checkpoint(truncate=True)
                     self._is_shrinking = self.can_reclaim = self._space.is_mostly_free
                     self.is_behind = self.is_behind and self.can_reclaim
@@ -349,50 +351,72 @@ class Store:
         save = saves[0]
         if len(saves) > 1 or type(save) is not SaveEntries or len(save.entries) != 1 or save.removed:
             return False
-        entry = save.entries[0]
+        entry, position = save.entries[0], self.position
+        if entry.version <= position.last or self.is_broken:
+            return False
         if entry.kind > _BATCH or (
             self.format < COLLECTIONS_FORMAT
             and (entry.encoding >= HASH or (entry.kind == _BATCH and ENCODING_FIELD in entry.value))
         ):
             return False  # It may raise the format.
-        self._raise_if_broken()
         try:
             self._control.execute(INSERT_ENTRY, row_of(entry))
         except BaseException as error:
             self._abort(error)
+        position.weight += entry.epoch + 1
+        position.last = entry.version
+        self._watermark.write(position.weight, position.last)
         self._log_bytes += _COMMIT_BYTES + _ROW_BYTES + len(entry.value)
         return True
 
     def _apply(self, saves: Sequence[Save]) -> None:
         self._log_bytes += _COMMIT_BYTES
+        needs_manifest = False
         for save in saves:
-            match save:
-                case SaveEntries(entries=entries, removed=removed):
-                    if removed:
-                        self._db.executemany("DELETE FROM entries WHERE version = ?", [(each,) for each in removed])
-                    self._db.executemany(INSERT_ENTRY, map(row_of, entries))
-                    if self.format < COLLECTIONS_FORMAT:
-                        self._raise_format(format_of_entries(entries))
-                    self._log_bytes += sum([_ROW_BYTES + len(entry.value) for entry in entries])
-                case SaveState(hard=hard):
-                    self._put_state(hard)
-                    if hard.configuration is not None:
-                        self._raise_format(format_of_configuration(hard.configuration))
-                case SaveEpoch(epoch=epoch, start=start):
-                    row = (epoch, start, text_checksum(epoch, start))
-                    self._execute("INSERT OR IGNORE INTO epochs VALUES (?, ?, ?)", row)
-                case SaveSlice(version=version, slice=part, is_last=is_last):
-                    self._save_slice(version, part, is_last=is_last)
-                    self._space.delete_slices(self._first_slice, OLD_SLICES // 4)
-                case DropLog(floor=floor):
-                    self._execute("DELETE FROM entries WHERE version <= ?", (floor,))
-                    self._space.delete_slices(self._first_slice, OLD_SLICES)
-                case Install(trusted=trusted, slices=slices):
-                    self._execute("DELETE FROM entries WHERE version <= ?", (trusted,))
-                    self._execute("DELETE FROM slices")
-                    self._place = 0
-                    for number, part in enumerate(slices, 1):
-                        self._save_slice(trusted, part, is_last=number == len(slices))
+            if type(save) is SaveEntries:
+                needs_manifest |= self._save_entries(save)
+            else:
+                self._apply_other(save)
+                needs_manifest = True
+        if needs_manifest:
+            self._put_state()
+
+    def _save_entries(self, save: SaveEntries) -> bool:
+        """Returns whether that needs a manifest."""
+        for version in save.removed:
+            self._delete_entries(version, version)
+        needs_manifest = self.position.add(self._db, save.entries, self.hard.trusted)
+        self._db.executemany(INSERT_ENTRY, map(row_of, save.entries))
+        if self.format < COLLECTIONS_FORMAT:
+            self._raise_format(format_of_entries(save.entries))
+        self._log_bytes += sum([_ROW_BYTES + len(entry.value) for entry in save.entries])
+        return needs_manifest or bool(save.removed)
+
+    def _apply_other(self, save: Save) -> None:
+        match save:
+            case SaveState(hard=hard):
+                self.hard = hard
+                if hard.configuration is not None:
+                    self._raise_format(format_of_configuration(hard.configuration))
+            case SaveEpoch(epoch=epoch, start=start):
+                row = (epoch, start, text_checksum(epoch, start))
+                self._execute("INSERT OR IGNORE INTO epochs VALUES (?, ?, ?)", row)
+            case SaveSlice(version=version, slice=part, is_last=is_last):
+                self._save_slice(version, part, is_last=is_last)
+                self._space.delete_slices(self._first_slice, OLD_SLICES // 4)
+            case DropLog(floor=floor):
+                self._delete_entries(LOWEST, floor)
+                self._space.delete_slices(self._first_slice, OLD_SLICES)
+            case Install(trusted=trusted, slices=slices):
+                self._delete_entries(LOWEST, trusted)
+                self._execute("DELETE FROM slices")
+                self._place = 0
+                for number, part in enumerate(slices, 1):
+                    self._save_slice(trusted, part, is_last=number == len(slices))
+
+    def _delete_entries(self, first: int, last: int) -> None:
+        self.position.remove(self._db, first, last)
+        self._execute("DELETE FROM entries WHERE version BETWEEN ? AND ?", (first, last))
 
     def _raise_format(self, needed: int) -> None:
         if needed > self.format:
@@ -409,8 +433,8 @@ class Store:
         self._slice += 1
         self._place += 1
 
-    def _put_state(self, hard: HardState) -> None:
-        self._put("state", _state_encoder.encode(hard).decode())
+    def _put_state(self) -> None:
+        self._put("state", encode_state_row(self.hard, self.position.next_manifest(self._db, self.hard.trusted)))
 
     def _reclaim(self, *, is_dropping: bool = False) -> None:
         """Take one step of deleting old slices and, while the store is shrinking, of returning free space.
@@ -420,7 +444,7 @@ class Store:
         space, is_done = self._space, False
         with suppress(DiskFull):  # The step needs room in the write-ahead log; a later one tries again.
             self._transact(space.reclaim, self._first_slice, self._is_shrinking)
-            with self._reading():
+            with self.reading():
                 surplus_bytes = space.surplus_bytes if self._is_shrinking else 0
                 is_done = not (surplus_bytes or space.has_slices(self._first_slice))
                 self.is_behind = surplus_bytes > STEP_BYTES
@@ -431,37 +455,30 @@ class Store:
     def _checkpoint(self, *, truncate: bool = False) -> None:
         """Run a WAL checkpoint, as far as open readers allow. `truncate` also empties the file."""
         self._log_bytes = 0
-        try:
+        # The preceding commit is durable in the WAL, so ignore a full disk here: the next commit reports it.
+        with suppress(DiskFull), self.reading():
             if truncate:
                 self._space.truncate_wal()
             else:
                 self._execute("PRAGMA wal_checkpoint(PASSIVE)")
-        except sqlite3.OperationalError as error:
-            # The preceding commit is durable in the WAL, so ignore a full disk here: the next commit reports it.
-            if not is_out_of_space(error, self._where):
-                self._raise_mapped(error)
 
     def get_meta(self, key: str) -> str | None:
         """Read a metadata value of the driver; `None` if it was never set."""
-        assert key not in _RESERVED
-        with self._lock:
-            return self._get(key)
+        assert key not in RESERVED_META
+        return self.meta.get(key)
 
     def set_meta(self, key: str, value: str) -> None:
         """Write a metadata value of the driver, durable on return."""
-        assert key not in _RESERVED
+        assert key not in RESERVED_META
         with self._lock:
-            self._transact(self._put, key, value)
+            if not self._is_writing:
+                self._begin_writing()
+            self._transact(self._put_meta, key, value)
+            self.meta[key] = value
 
-    def _get(self, name: str) -> str | None:
-        with self._reading():
-            row = self._db.execute("SELECT CAST(value AS BLOB), checksum FROM meta WHERE name = ?", (name,)).fetchone()
-        if row is None:
-            return None
-        value = (row[0] or b"").decode(errors="replace")
-        if text_checksum(name, value) != row[1]:
-            raise damaged(self._where, f"{name} in the table meta has a wrong checksum")
-        return value
+    def _put_meta(self, key: str, value: str) -> None:
+        self._put(key, value)
+        self._put_state()
 
     def _put(self, name: str, value: str) -> None:
         self._execute(_PUT_META, (name, value, text_checksum(name, value)))
@@ -473,56 +490,91 @@ class Store:
 
     def _transact(self, work: Callable[..., None], *arguments: object) -> None:
         """Run `work` in one transaction: durable on return, rolled back on any error."""
-        self._raise_if_broken()
+        if self.is_broken:
+            raise SyncFailed(f"The disk failed under {self.where} before: start the node again.")
+        position = self.position
+        self.position = Position(position.serial, position.weight, position.last)
+        before = self._slice, self._place, self._first_slice, self.format, self.hard, position
         try:
             self._control.execute("BEGIN IMMEDIATE")
             work(*arguments)
             self._control.execute("COMMIT")
         except BaseException as error:
+            self._slice, self._place, self._first_slice, self.format, self.hard, self.position = before
             self._abort(error)
-
-    def _raise_if_broken(self) -> None:
-        if self._broken:
-            raise SyncFailed(f"The disk failed under {self._where} before: start the node again.")
+        if self.position.serial != position.serial:
+            self._watermark.describe(self.position.serial, self.hard)
+        self._watermark.write(self.position.weight, self.position.last)
 
     def _abort(self, error: BaseException) -> NoReturn:
         """Roll back the failed transaction, and raise the mapped error."""
-        self._roll_back()
-        if isinstance(error, sqlite3.Error):
-            self._raise_mapped(error)
-        if isinstance(error, DamagedRow):
-            raise self._damaged(error) from error
-        raise error
-
-    def _roll_back(self) -> None:
-        if not self._db.in_transaction:
-            return  # SQLite has already rolled back, as it may when the disk is full.
-        try:
-            self._execute("ROLLBACK")
-        except sqlite3.Error as error:
-            self._raise_mapped(error)
+        with self.reading():
+            if self._db.in_transaction:  # SQLite may have rolled back already, as when the disk is full.
+                self._execute("ROLLBACK")
+            raise error
 
     @contextmanager
-    def _reading(self) -> Iterator[None]:
+    def reading(self) -> Iterator[None]:
+        """Raise a `StorageError` for whatever goes wrong, and remember damage and a failed sync."""
         try:
-            yield
-        except sqlite3.Error as error:
-            self._raise_mapped(error)
-        except DamagedRow as damage:
-            raise self._damaged(damage) from damage
-        except UnicodeDecodeError as error:
-            # SQLite's error message quotes text from the file.
-            raise damaged(self._where, "a name in it is not UTF-8 text") from error
+            with mapped_errors(self.where):
+                yield
+        except StoreDamaged as error:
+            self.damage = self.damage or str(error.fields["damage"])
+            raise
+        except SyncFailed:
+            self.is_broken = True
+            raise
 
-    def _raise_mapped(self, error: sqlite3.Error, place: str = "") -> NoReturn:
-        """Raise the `StorageError` for an SQLite error."""
-        mapped = storage_error(error, self._where, place)
-        if isinstance(mapped, SyncFailed):
-            self._broken = True
-        raise mapped or error from error
+    # --- finding and healing damage ---
 
-    def _damaged(self, damage: DamagedRow) -> DataDirError:
-        return damaged(self._where, f"{damage.what}: {damage.problem}")
+    @property
+    def slices(self) -> range:
+        """The numbers of the slices that a start needs."""
+        return range(self._first_slice, self._slice)
+
+    def connect_uncached(self) -> Database:
+        """A further connection, which reads the database from the disk and not from the kernel's cache."""
+        self.check_files()
+        forget_cached(self.directory.database_file())
+        return connect_read_only(self.directory.database)
+
+    def _read_inodes(self) -> list[int]:
+        files = (self.directory.database, wal_of(self.directory.database))
+        return [file.stat().st_ino if file.exists() else 0 for file in files]
+
+    def check_files(self) -> None:
+        """Check that a start would find the files that are being written."""
+        with self.reading():
+            if self._inodes and self._read_inodes() != self._inodes:
+                self.directory.check_lock()
+                raise damaged(self.where, "it or its write-ahead log was deleted or replaced")
+
+    def report_missing(self, version: int) -> NoReturn:
+        """Raise `StoreDamaged` for a version that the log must have."""
+        with self.reading():
+            raise damaged(self.where, f"version {version}: it is missing")
+
+    def repair_watermark(self) -> None:
+        """Write the watermark again if it is damaged."""
+        with self._lock:
+            if self._watermark.repair():
+                log.warning("The watermark beside %s was damaged, and is written again. Nothing is lost.", self.where)
+
+    def continue_as(self, fresh: Store) -> None:
+        """Set the damaged files aside, and go on with the database of a finished `Replacement`."""
+        with self._lock, self.reading():
+            self._close_connections()
+            self.is_broken = True  # Until the new database is open.
+            self.directory.replace_database()
+            self._db = self._connect(self.where)
+            self._configure()
+            self.hard, self.position, self.format = fresh.hard, fresh.position, fresh.format
+            self._first_slice, self._slice, self._place = fresh.slices.start, fresh.slices.stop, 0
+            self.is_broken = self.can_reclaim = self.is_behind = self._is_shrinking = False
+            self.damage = ""
+            self._transact(self._put_state)
+            self._inodes = self._read_inodes()
 
     # --- shutdown ---
 
@@ -532,21 +584,26 @@ class Store:
             if self._closed:
                 return
             self._closed = True
-            if self._loaded and not self._broken:
+            if self._loaded and not (self.is_broken or self.damage):
                 # Without the marker the next start checks more, which is appropriate after an error here.
                 with suppress(StorageError):
-                    with self._reading():
-                        marker = clean_marker(self._db, self._hard.trusted)
+                    with self.reading():
+                        marker = clean_marker(self._db, self.hard.trusted)
                     self._transact(self._put, "clean", marker)
             self._close_connections()
-            self._directory.release()
+            self.directory.release()
 
     def _close_connections(self) -> None:
+        """The last connection to close would run a WAL checkpoint and delete the WAL, which is not always safe."""
+        self._watermark.close()
         if self._reader is not None:
             self._reader.close()
-        if self._broken:
-            # Closing would checkpoint the WAL, which after a failed sync may destroy the only good copy. So leak this
-            # connection until the process exits.
+            self._reader = None
+        if self.is_broken:
+            # After a failed sync, the WAL may be the only good copy. So leak this connection until the process exits.
             ctypes.pythonapi.Py_IncRef(ctypes.py_object(self._db))
-        else:
+        elif self._is_writing and not self.damage:
             self._db.close()
+        else:
+            with kept_wal(self.directory.database):
+                self._db.close()

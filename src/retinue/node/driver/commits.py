@@ -3,7 +3,7 @@
 Fast commits run in the event loop, because dispatching one to a thread takes longer than its fsync. If recent commits
 were slow, they run in a thread and the loop continues; so does installing a snapshot, which is large. A transaction
 that hits a full disk is retried until there is space: the core has already stepped, so nothing can be dropped or
-reordered.
+reordered. One that meets damage is *stalled* until a fresh store has its saves (`rewriting.py`).
 
 While the store has space to reclaim, it gets a bounded step between two transactions, with a pause after each.
 """
@@ -13,11 +13,12 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
+from contextlib import asynccontextmanager
 
 from retinue.core.events import Install, Save
-from retinue.errors import DiskFull, NotServing, RetinueError, StorageError
+from retinue.errors import DiskFull, NotServing, RetinueError, StorageError, StoreDamaged
 from retinue.storage.memory import AnyStore
 
 log = logging.getLogger("retinue.node.driver")
@@ -37,13 +38,22 @@ STOP_TIMEOUT_S = 5.0
 
 
 class GroupCommit:
-    """Commits saves to the store. `on_failure` is called once, on a fatal storage error."""
+    """Commits saves to the store. `on_failure` is called on a fatal storage error, and on damage."""
 
-    def __init__(self, store: AnyStore, on_failure: Callable[[RetinueError], None]) -> None:
+    def __init__(
+        self, store: AnyStore, on_failure: Callable[[RetinueError], None], on_resume: Callable[[], None] = lambda: None
+    ) -> None:
         self.disk_full = False
         """Whether the transaction in flight waits for disk space."""
         self.busy = False
         """Whether a transaction is in flight; no other may begin."""
+        self.pauses = 0
+        """While this is not 0, no transaction may begin."""
+        self.is_stalled = False
+        """Whether the transaction in flight has met damage."""
+        self._waiting: tuple[Sequence[Save], Callable[[], None]] | None = None  # for space, or for a fresh store
+        self._in_thread: asyncio.Future[Exception | None] | None = None
+        self._on_resume = on_resume
         self._store = store
         self._on_failure = on_failure
         self._in_flight: asyncio.Future[None] | None = None
@@ -64,7 +74,7 @@ class GroupCommit:
     async def stop(self) -> None:
         """Finish the transaction in flight, if the disk allows."""
         self._stopped = True
-        if self._in_flight is not None:
+        if self._in_flight is not None and not self.is_stalled:
             await asyncio.wait([self._in_flight], timeout=STOP_TIMEOUT_S)
         self._executor.shutdown()
 
@@ -74,6 +84,26 @@ class GroupCommit:
             raise NotServing("The disk is full, so the last writes are not durable yet: free some space.")
         if self._in_flight is not None:
             await asyncio.shield(self._in_flight)
+
+    @asynccontextmanager
+    async def paused(self) -> AsyncIterator[None]:
+        """Enter when no thread uses the store. The block must not await anything."""
+        self.pauses += 1
+        try:
+            while self._in_thread is not None:
+                await asyncio.wait([self._in_thread])
+            yield
+        finally:
+            self.pauses -= 1
+            self._on_resume()
+
+    def complete_stalled(self) -> None:
+        """Go on after a fresh store has made all saves durable, also those that met damage or a full disk."""
+        if self._waiting is not None:
+            (_, then), self._waiting = self._waiting, None
+            self.is_stalled = self.disk_full = False
+            self._finish()
+            then()
 
     def commit(self, saves: Sequence[Save], then: Callable[[], None]) -> None:
         """Make `saves` durable in one transaction, then call `then`: synchronously, or when the thread is done."""
@@ -96,7 +126,7 @@ class GroupCommit:
             self.reclaim(then)
             then()
 
-        if self._stopped or self.busy:
+        if self._stopped or self.busy or self.pauses:
             self._is_reclaiming = False
         else:
             self._commit_in_thread((), stepped)
@@ -104,7 +134,7 @@ class GroupCommit:
     def _commit_in_thread(self, saves: Sequence[Save], then: Callable[[], None]) -> None:
         self._in_flight, self.busy = self._loop.create_future(), True
         work = self._executor.submit(self._save, saves)
-        ended = asyncio.wrap_future(work, loop=self._loop)
+        ended = self._in_thread = asyncio.wrap_future(work, loop=self._loop)
         ended.add_done_callback(lambda done: self._on_done(done.result(), saves, then))
         self._share_gil(work, time.thread_time())
 
@@ -132,11 +162,14 @@ class GroupCommit:
         return None
 
     def _on_done(self, error: Exception | None, saves: Sequence[Save], then: Callable[[], None]) -> None:
-        if isinstance(error, DiskFull):
-            self._wait_for_space(error, saves, then)
-            return
+        self._in_thread = None
         self._finish()
-        if error is None:
+        if isinstance(error, DiskFull | StoreDamaged):
+            self._in_flight, self.busy, self._waiting = self._loop.create_future(), True, (saves, then)
+            self.is_stalled = isinstance(error, StoreDamaged)
+        if isinstance(error, DiskFull):
+            self._wait_for_space(error)
+        elif error is None:
             self.disk_full = False
             then()
         else:
@@ -144,15 +177,16 @@ class GroupCommit:
                 error if isinstance(error, RetinueError) else StorageError(f"The store failed: {error!r}.")
             )
 
-    def _wait_for_space(self, error: DiskFull, saves: Sequence[Save], then: Callable[[], None]) -> None:
+    def _wait_for_space(self, error: DiskFull) -> None:
         if not self.disk_full:
             log.error("%s", error.detail)
         self.disk_full = True
-        self._finish()
-        self._in_flight, self.busy = self._loop.create_future(), True
-        self._loop.call_later(DISK_RETRY_S, self._retry, saves, then)
+        self._loop.call_later(DISK_RETRY_S, self._retry)
 
-    def _retry(self, saves: Sequence[Save], then: Callable[[], None]) -> None:
+    def _retry(self) -> None:
+        if self._waiting is None or self.is_stalled:
+            return
+        (saves, then), self._waiting = self._waiting, None
         self._finish()
         if not self._stopped:
             self.commit(saves, then)

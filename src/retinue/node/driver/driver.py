@@ -57,7 +57,7 @@ from retinue.core.events import (
 )
 from retinue.core.messages import Ack, Append, Fetched, Heartbeat
 from retinue.core.replica import Limits, Replica
-from retinue.errors import DiskFull, RetinueError, SettingsError, StorageError
+from retinue.errors import DiskFull, RetinueError, SettingsError, StorageError, StoreDamaged
 from retinue.links.delays import DrawnDelays
 from retinue.links.network import LinkConditions, Network, NetworkPatch, fixed_delays
 from retinue.links.peers import Peers
@@ -67,6 +67,7 @@ from retinue.node.driver.conflicts import ClusterConflicts
 from retinue.node.driver.directory import Directory
 from retinue.node.driver.exclusion import Exclusion
 from retinue.node.driver.features import Features
+from retinue.node.driver.healing import Healing
 from retinue.node.driver.leaders import Leaders
 from retinue.node.driver.loading import load_snapshot
 from retinue.node.driver.observer import WriteObserver
@@ -133,7 +134,8 @@ class Driver:
         self._freeing: asyncio.Future[None] | None = None
         self._inbox: list[Event] = []
         self._scheduled = self._has_blocked_reads = False
-        self._commits = GroupCommit(store, self.fail)
+        self._commits = GroupCommit(store, self.fail, self.schedule)
+        self.healing: Healing = Healing(self, self._commits)
         self._disk_checked_s = 0.0
         self._stopped = False
         self._received_delays: tuple[str, NetworkPatch] | None = None
@@ -185,6 +187,7 @@ class Driver:
 
     async def stop(self) -> None:
         """Stop stepping, finish the transaction in flight, and close links and store."""
+        await self.healing.stop()
         self._stopped = True
         self.ticker.stop()
         self.jobs.stop()
@@ -196,9 +199,13 @@ class Driver:
         self.store.close()
 
     def fail(self, error: RetinueError) -> None:
-        """Stop permanently after a fatal error: continuing could break a guarantee."""
+        """Stop permanently after a fatal error: continuing could break a guarantee. Damage is healed instead."""
+        if isinstance(error, StoreDamaged):
+            self.healing.poll()
+            return
         log.critical("%s", error.detail)
         self._stopped = True
+        self.healing.abandon()
         self._on_failure(error)
 
     def observe(self, observer: WriteObserver | None) -> None:
@@ -297,7 +304,8 @@ class Driver:
     def _run(self) -> None:
         """Step the core through all queued events, commit its saves, then perform the other effects."""
         self._scheduled = False
-        if self._commits.busy or self.is_loading or self._stopped or not (self._inbox or self.executor.has_work):
+        is_blocked = self._commits.busy or self._commits.pauses or self.is_loading or self._stopped
+        if is_blocked or not (self._inbox or self.executor.has_work):
             return
         self.started = True
         saves: list[Save] = []
@@ -337,6 +345,8 @@ class Driver:
             self.ticker.quiet_ticks = 0
             if self.ticker.is_idle:
                 self.ticker.wake()
+            if self.healing.rewrite is not None:
+                self.healing.rewrite.backlog += saves
             self._commits.commit(saves, partial(self._committed, others))
         elif others:
             self._perform(others)
@@ -494,6 +504,7 @@ class Driver:
         self.leaders.poll()
         self.conflicts.poll()
         self.exclusion.poll()
+        self.healing.poll()
         now_s = time.monotonic()
         if now_s >= self._disk_checked_s + DISK_CHECK_S:
             self._disk_checked_s = now_s
@@ -534,6 +545,7 @@ class Driver:
         if self.settings.memory or self._stopped:
             return
         try:
+            self.store.check_files()
             low = free_bytes(self.settings.data_dir) < self.settings.min_free_bytes
         except StorageError as error:
             self.fail(error)

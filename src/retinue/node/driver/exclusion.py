@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from retinue.core.events import Renounced, ShutOut
+from retinue.core.events import Renounced, SendSnapshot, ShutOut
 from retinue.core.standing import Standing, Verdict, judge, judge_address, standing_of, was_rolled_back
 from retinue.errors import DiskFull, NotServing, StorageError
 from retinue.links.handshake import Hello, printable
@@ -80,11 +80,16 @@ class Exclusion:
         self._renounced = ""  # the node id that was last given up
         self._logged: str | None = None
         self._inquiries = driver.peers.inquiries = Inquiries(driver.peers, self._standing, self._consider)
+        self._inquiries.snapshot_for = self._snapshot_for
         driver.peers.on_hello = self._on_hello
 
     async def start(self) -> None:
         """Apply the stored verdict, or ask the members. Call this before the core starts and the node listens."""
         stored, replica = self._stored, self._replica
+        if self._driver.store.opened.damage:
+            self.verdict = Verdict.DAMAGED
+            self._driver.post(ShutOut(is_out=True))
+            return
         if stored is not None and stored.own_cluster_id == replica.cluster_id:
             if stored.verdict is Verdict.SECOND_CLUSTER:  # It may be the caller that is wrong, and has been stopped.
                 self._spawn("", stored.address, self._ask("", stored.address, called=replica.name))
@@ -130,6 +135,8 @@ class Exclusion:
     def message(self) -> str | None:
         """Why this node is shut out, and the cure; `None` if it is not."""
         record = self._record
+        if self.verdict is Verdict.DAMAGED and (damage := self._driver.healing.damage) is not None:
+            return damage.message
         if record is None:
             return None
         cause = _CAUSES[record.verdict].format(address=record.address, cluster_id=record.cluster_id)
@@ -153,9 +160,14 @@ class Exclusion:
         state = "has them again, and votes" if replica.voter else "has no vote until it has fetched them again"
         return _HEALED[replica.healed].format(name=self._name, state=state)
 
+    @property
+    def membership_verdict(self) -> Verdict | None:
+        """The verdict, if it says that this node is not the member."""
+        return None if self.verdict is Verdict.DAMAGED else self.verdict
+
     def refusal(self) -> NotServing:
         """The error for any request for data while `verdict` is set."""
-        return NotServing(self.message or "", shut_out=self.verdict)
+        return NotServing(self.message or "", shut_out=self.membership_verdict)
 
     # --- asking ---
 
@@ -164,6 +176,13 @@ class Exclusion:
             return None
         record, addresses = self._record, {each.name: each.peer_address for each in self._driver.members}
         return standing_of(self._replica, addresses, self.verdict, "" if record is None else record.cluster_id)
+
+    def _snapshot_for(self, caller: Standing) -> SendSnapshot | None:
+        replica = self._replica
+        is_member = caller.cluster_id == replica.cluster_id and not replica.membership.is_removed(caller.name)
+        if not (is_member and replica.may_vote) or self.verdict or self._driver.is_loading:
+            return None
+        return replica.send_snapshot(caller.name, replica.promised, 0)
 
     def _has_leader(self) -> bool:
         """Whether another node leads and is linked to this one, which is therefore the member at its address."""

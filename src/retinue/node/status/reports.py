@@ -208,8 +208,10 @@ def _standing(node: Node) -> dict[str, Any]:
         "quarantined": replica.quarantined,
         "lost_commits": replica.lost_commits,
         "removed": exclusion.verdict is Verdict.REMOVED,
-        "shut_out": exclusion.verdict,
+        "shut_out": exclusion.membership_verdict,
         "healed": exclusion.healed,
+        "damage": node.driver.healing.damage,
+        "scrubs": node.driver.healing.scrubs,
     }
 
 

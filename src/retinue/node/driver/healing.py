@@ -1,0 +1,188 @@
+"""The damage that a node knows of: looking for it, healing it from memory, and reporting both."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from retinue.core.table import TableReplaced
+from retinue.errors import DiskFull, StorageError
+from retinue.node.driver.commits import GroupCommit
+from retinue.node.driver.rewriting import Rewrite
+from retinue.node.driver.scrubbing import scrub
+from retinue.node.refusals import ACCEPT_LOSS
+from retinue.status import Damage
+from retinue.storage.copies import MAX_HEALINGS, is_failing
+from retinue.storage.damaged import DamagedStore
+from retinue.storage.directory import COPY_NAME, salvage_advice
+from retinue.storage.losses import LOST_COMMITS
+from retinue.storage.store import Store
+
+if TYPE_CHECKING:
+    from retinue.node.driver.driver import Driver
+
+log = logging.getLogger("retinue.storage")
+
+MIN_RETRY_S, MAX_RETRY_S = 0.5, 30.0
+
+_STATES = {
+    "rewriting": "It serves from memory, and writes a fresh store from there.",
+    "waiting": "It serves no data until it has healed, and has left the files unchanged.",
+    "catching_up": "It has no vote until a leader has given it what it lacks, and has admitted it.",
+    "healed": "It has healed.",
+}
+_OBSTACLES = {
+    "no_source": (
+        "No member that responds is known to have all that it had: start the others. If they run, `retinue doctor` "
+        "names the cure. If no copy is intact, {salvage}."
+    ),
+    "last_copy": "No other member has its data: {salvage}, and restore that or a backup.",
+    "failing_disk": (
+        f"Its disk fails, or was damaged {MAX_HEALINGS} times within an hour, so it does not heal now: replace the "
+        "disk. To let it heal once more, delete {copy}."
+    ),
+    "no_space": "Its disk has no space for a second copy of the data: free some, and it heals without a restart.",
+}
+
+
+class Healing:
+    """Scrubs the store until it is damaged, rewrites it, and scrubs again."""
+
+    def __init__(self, driver: Driver, commits: GroupCommit) -> None:
+        self.scrubs = 0
+        self.rewrite: Rewrite | None = None
+        """The attempt in progress."""
+        self.obstacle: str | None = None
+        self._driver, self._commits = driver, commits
+        self._what, self._found = "", 0
+        self._logged = ""
+        self._scrubbing: asyncio.Task[None] | None = None
+        self._rewriting: asyncio.Task[None] | None = None
+        self._stopping = asyncio.Event()
+        if (opened := driver.store.opened).lost_commits:
+            self.note(opened.damage or LOST_COMMITS)
+
+    def note(self, what: str) -> None:
+        """Count damage that was found."""
+        self._what = what
+        self._found += 1
+
+    def poll(self) -> None:
+        """Begin what is due, and log what has changed. Called at each tick, and when damage is found."""
+        store = self._driver.store
+        if isinstance(store, Store) and self._rewriting is None and not self._stopping.is_set():
+            if store.damage:
+                self.note(store.damage)
+                self._rewriting = asyncio.create_task(self._heal(store), name="rewriting the store")
+            elif self._scrubbing is None and self._driver.settings.scrub_interval_s:
+                self._scrubbing = asyncio.create_task(self._scrub(store), name="scrubbing the store")
+        if self._found and (damage := self.damage) is not None and damage.message != self._logged:
+            self._logged = damage.message
+            log.log(logging.ERROR if damage.obstacle else logging.WARNING, "%s", damage.message)
+
+    async def stop(self) -> None:
+        """End the scrub. A rewrite gets one last attempt, because memory may be the only whole copy."""
+        self.poll()
+        self._stopping.set()
+        await self._end_scrub()
+        if self._rewriting is not None:
+            await asyncio.wait([self._rewriting])
+
+    def abandon(self) -> None:
+        """Write no fresh store, because the node has failed and its memory may be wrong."""
+        self._stopping.set()
+        if self._rewriting is not None:
+            self._rewriting.cancel()
+
+    async def _scrub(self, store: Store) -> None:
+        while not store.damage:
+            await asyncio.sleep(self._driver.settings.scrub_interval_s)
+            if await scrub(store, self._commits):
+                self.scrubs += 1
+        self.poll()
+
+    async def _end_scrub(self) -> None:
+        task, self._scrubbing = self._scrubbing, None
+        if task is not None:
+            task.cancel()
+            await asyncio.wait([task])
+
+    async def _heal(self, store: Store) -> None:
+        await self._end_scrub()
+        retry_s = MIN_RETRY_S
+        while True:
+            try:
+                self.obstacle = await self._attempt(store)
+            except StorageError as error:
+                log.error("%s", error.detail)
+                self.obstacle = "failing_disk"
+            if self.obstacle == "failing_disk" and (self._commits.is_stalled or store.is_broken):
+                self._driver.fail(StorageError(f"The node stops, as {store.where} takes no writes: replace its disk."))
+                return
+            if not store.damage or self._stopping.is_set():
+                break
+            self._commits.disk_full |= self._commits.is_stalled and self.obstacle == "no_space"
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._stopping.wait(), retry_s)
+            retry_s = min(2 * retry_s, MAX_RETRY_S)
+        self._rewriting = None
+        self.poll()
+
+    async def _attempt(self, store: Store) -> str | None:
+        """Try to rewrite the store, and return the obstacle, if any. Raises `StorageError`."""
+        is_last_chance = self._is_alone and (self._stopping.is_set() or self._commits.is_stalled)
+        if is_failing(store.directory.path) and not is_last_chance:
+            return "failing_disk"
+        if self._driver.is_loading:
+            return None
+        self.rewrite = Rewrite(self._driver, store, self._commits)
+        try:
+            with suppress(TableReplaced):
+                await self.rewrite.run()
+        except DiskFull:
+            return "no_space"
+        finally:
+            self.rewrite = None
+        return None
+
+    # --- for operators ---
+
+    @property
+    def _is_alone(self) -> bool:
+        return bool(self._driver.replica.cluster_id) and len(self._driver.members) == 1
+
+    @property
+    def damage(self) -> Damage | None:
+        """The last damage that was found since the start, and what became of it."""
+        if not self._found:
+            return None
+        driver, store, obstacle = self._driver, self._driver.store, self.obstacle
+        data_dir = driver.settings.data_dir.absolute()
+        copy = data_dir / COPY_NAME
+        if isinstance(store, DamagedStore):
+            state = "waiting"
+        elif self._rewriting is not None:
+            state = "rewriting"
+        else:
+            state = "catching_up" if driver.replica.lost_commits else "healed"
+        is_set_aside = state in ("catching_up", "healed")
+        outlook = _STATES[state]
+        if state == "catching_up" and self._is_alone:
+            obstacle = "last_copy"
+            outlook = f"No other member has them: {salvage_advice(copy)}. To go on without them, run {ACCEPT_LOSS}."
+        elif obstacle is not None:
+            outlook += " " + _OBSTACLES[obstacle].format(salvage=salvage_advice(data_dir), copy=copy)
+        elif is_set_aside:
+            outlook += f" The damaged files were kept in {copy}."
+        name = driver.directory.naming.name(driver.replica.name)
+        return Damage(
+            state=state,
+            message=f"Node {name} has found its store in {data_dir} damaged ({self._what}). {outlook}",
+            obstacle=obstacle,
+            last_version=store.last_version if isinstance(store, DamagedStore) else None,
+            data_dir=str(data_dir),
+            copy=str(copy) if is_set_aside else None,
+            found=self._found,
+        )

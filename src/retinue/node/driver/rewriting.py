@@ -1,0 +1,85 @@
+"""Writing a fresh store from memory, while the node goes on serving with the damaged one.
+
+The fresh store gets a snapshot of the state, then the entries that were saved meanwhile. It has no history before the
+snapshot, so the floor rises to there.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Generator
+from contextlib import closing
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from retinue.core.entries import Slice, cut_slices
+from retinue.core.events import Save, SaveEntries, SaveSlice
+from retinue.core.table import TableReplaced
+from retinue.errors import DiskFull
+from retinue.node.driver.commits import GroupCommit
+from retinue.storage.copies import delete_copy
+from retinue.storage.directory import free_bytes, mapped_errors
+from retinue.storage.rewriting import Replacement
+from retinue.storage.store import Store
+
+if TYPE_CHECKING:
+    from retinue.node.driver.driver import Driver
+
+_SAVES_PER_STEP = 64
+
+
+class Rewrite:
+    """One attempt. It begins with the state of this moment, and the driver adds all later saves to `backlog`."""
+
+    def __init__(self, driver: Driver, store: Store, commits: GroupCommit) -> None:
+        self._driver, self._store, self._commits = driver, store, commits
+        log = driver.replica.log
+        self._base, self._rows, self._requests = log.trusted, log.rows.snapshot(), dict(log.requests)
+        self._compaction = driver.replica.compaction
+        self.backlog: deque[Save] = deque(SaveEntries([log.above[version]], []) for version in sorted(log.above))
+
+    async def run(self) -> None:
+        """Raises `StorageError`, and `TableReplaced` if the node installs a snapshot meanwhile."""
+        store, jobs = self._store, self._driver.jobs
+        self._compaction.is_paused = True
+        try:
+            with mapped_errors(store.where):
+                await asyncio.to_thread(delete_copy, store.directory.path)
+            if free_bytes(store.directory.path) < self._driver.replica.log.rows.size_bytes:
+                raise DiskFull("The disk has no space for a second copy of the data.")
+            with closing(Replacement(store.directory, store.format)) as fresh:
+                await jobs.run(self._save_state(fresh.store))
+                await jobs.run(self._save_backlog(fresh.store))
+                await asyncio.to_thread(fresh.sync)
+                async with self._commits.paused():
+                    self._finish(fresh)
+        finally:
+            self._compaction.is_paused = False
+
+    def _save_state(self, fresh: Store) -> Generator[None, None, None]:
+        for part in cut_slices(self._rows.drain(), self._requests, self._driver.replica.limits.slice_bytes):
+            fresh.commit([SaveSlice(self._base, part, is_last=False)])
+            yield
+        fresh.commit([SaveSlice(self._base, Slice(), is_last=True)])
+
+    def _save_backlog(self, fresh: Store) -> Generator[None, None, None]:
+        while self.backlog:
+            saves = [self.backlog.popleft() for _ in range(min(len(self.backlog), _SAVES_PER_STEP))]
+            if entries := [save for save in saves if isinstance(save, SaveEntries)]:
+                fresh.commit(entries)
+            if self.backlog:
+                yield
+
+    def _finish(self, fresh: Replacement) -> None:
+        replica, store = self._driver.replica, self._store
+        if self._driver.is_loading or replica.compaction is not self._compaction:
+            raise TableReplaced("the node installed a snapshot while its store was being rewritten")
+        for _ in self._save_backlog(fresh.store):
+            pass
+        hard = msgspec.structs.replace(replica.hard_state(), floor=self._base)
+        fresh.finish(hard, replica.epochs, dict(store.meta), store.damage)
+        store.continue_as(fresh.store)
+        self._compaction.restart_at(self._base)
+        self._commits.complete_stalled()

@@ -1,0 +1,36 @@
+"""The background scrub: reading the store slowly, so that damage is found while memory still has all keys."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from contextlib import closing
+
+from retinue.errors import StorageError
+from retinue.node.driver.commits import GroupCommit
+from retinue.storage.scrub import Scrub
+from retinue.storage.store import Store
+
+log = logging.getLogger("retinue.storage")
+
+CPU_SHARE = 0.005
+BYTES_PER_S = 4 << 20
+"""The pause after each step keeps the scrub within these two."""
+
+
+async def scrub(store: Store, commits: GroupCommit) -> bool:
+    """Make one pass, and return whether it was complete. Damage is left in `store.damage`."""
+    with closing(Scrub(store).steps()) as steps:
+        while True:
+            async with commits.paused():
+                began_s = time.thread_time()
+                try:
+                    read_bytes = next(steps, None)
+                except StorageError as error:
+                    log.debug("The scrub ends early: %s", error.detail)
+                    return False
+                if read_bytes is None:
+                    store.repair_watermark()
+                    return True
+            await asyncio.sleep(max((time.thread_time() - began_s) / CPU_SHARE, read_bytes / BYTES_PER_S))

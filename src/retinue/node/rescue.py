@@ -1,0 +1,137 @@
+"""Healing a store that was found damaged at a start, from its own checkpoint or from the other members.
+
+Meanwhile the node accepts no link, so it counts as absent. It asks the members for their standings, at the addresses
+that it still knows or that callers bring, and takes the first of the ways of `storage/damaged.py` that is safe.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable
+from functools import partial
+
+from retinue.core.quorum import number_of, owner_of, promises_needed
+from retinue.core.standing import Standing
+from retinue.errors import DiskFull, StorageError
+from retinue.links.handshake import Hello
+from retinue.links.inquiry import Inquiries
+from retinue.node.driver.driver import Driver
+from retinue.node.driver.healing import MAX_RETRY_S
+from retinue.storage.copies import is_failing
+from retinue.storage.damaged import DamagedStore
+
+log = logging.getLogger("retinue.storage")
+
+ASK_EVERY_S = 0.3
+CALLERS_WAIT_S = 2.0
+"""The other members call at least this often, so no source counts as missing before."""
+
+
+class Rescue:
+    """The attempts of one node. Create it before the node starts."""
+
+    def __init__(self, driver: Driver, store: DamagedStore) -> None:
+        self._driver, self._store = driver, store
+        self._addresses = {member.name: member.peer_address for member in driver.members}
+        self._has_tried_alone = False
+        self._differing: set[str] = set()  # the ids of the nodes whose history is not this node's
+        self._began_s = time.monotonic()
+        own = Standing(driver.name, store.hard.node_id, store.cluster_id)
+        self._inquiries = driver.peers.inquiries = Inquiries(driver.peers, lambda: own, self._on_inquiry)
+        driver.peers.on_hello = self._on_hello
+
+    def _is_ours(self, cluster_id: str) -> bool:
+        return bool(cluster_id) and self._store.cluster_id in ("", cluster_id)
+
+    def _on_inquiry(self, caller: Standing, _called: str) -> None:
+        if self._is_ours(caller.cluster_id):
+            self._addresses |= caller.addresses
+
+    def _on_hello(self, hello: Hello) -> str:
+        if self._is_ours(hello.cluster_id):
+            self._addresses |= {member.name: member.peer_address for member in hello.members}
+        return f"{hello.your_name} has a damaged store, and takes no part until it has healed: see `retinue doctor`."
+
+    async def run(self) -> None:
+        """Return when the directory has a whole store again."""
+        healing, retry_s = self._driver.healing, ASK_EVERY_S
+        while True:
+            try:
+                if is_failing(self._store.directory.path):
+                    healing.obstacle = "failing_disk"
+                elif await self._attempt():
+                    return
+                else:
+                    healing.obstacle, retry_s = self._missing_source(), ASK_EVERY_S
+            except StorageError as error:
+                log.error("%s", error.detail)
+                healing.obstacle = "no_space" if isinstance(error, DiskFull) else "failing_disk"
+                retry_s = min(4 * retry_s, MAX_RETRY_S)
+            await asyncio.sleep(retry_s)
+
+    def _missing_source(self) -> str | None:
+        if self._store.members <= 1 and len(self._addresses) == 1:
+            return "last_copy"
+        return "no_source" if time.monotonic() > self._began_s + CALLERS_WAIT_S else None
+
+    async def _attempt(self) -> bool:
+        """Replace the store if that is safe now. Raises `StorageError`."""
+        store = self._store
+        if not self._has_tried_alone and await self._replace(store.rebuild_alone):
+            return True
+        self._has_tried_alone = True
+        members = await self._ask_members()
+        donors = sorted(filter(self._is_donor, members), key=lambda each: each.trusted, reverse=True)
+        for donor in donors:
+            snapshot = await self._inquiries.fetch_snapshot(donor, self._addresses[donor.name])
+            if snapshot is not None:
+                if await self._replace(partial(store.rebuild, snapshot)):
+                    return True
+                self._differing.add(donor.node_id)
+        return not donors and self._have_everything(members) and await self._replace(store.start_over)
+
+    async def _replace(self, work: Callable[[], bool]) -> bool:
+        """Run a method of the store in a thread. A stop waits for it, because it writes to the locked directory."""
+        self._driver.healing.obstacle = None
+        working = asyncio.ensure_future(asyncio.to_thread(work))
+        try:
+            return await asyncio.shield(working)
+        finally:
+            await asyncio.wait([working])
+
+    async def _ask_members(self) -> list[Standing]:
+        """The standings of the nodes that have this cluster's data, and count this node as a member."""
+        own_name, names = self._store.hard.name, list(self._addresses)
+        asked = (self._inquiries.ask(name, self._addresses[name], is_probe=True) for name in names)
+        found = [
+            other
+            for name, (other, _) in zip(names, await asyncio.gather(*asked), strict=True)
+            if other is not None and other.name == name != own_name and other.addresses
+            if self._is_ours(other.authority) and (not own_name or own_name in other.addresses)
+        ]
+        for other in found:
+            self._addresses = other.addresses | self._addresses
+        return found
+
+    def _is_donor(self, other: Standing) -> bool:
+        """Whether that member's snapshot lets this node keep its vote."""
+        head, needed = self._store.head, self._store.needed
+        if head is None or needed is None or not other.is_voter or other.node_id in self._differing:
+            return False
+        hard = head.hard
+        if other.trusted <= hard.trusted:
+            return other.trusted >= needed
+        # A node that has led further than it remembers was set back, which a snapshot would hide.
+        is_further = other.promised > hard.promised or other.trusted > (self._store.last_version or 0)
+        is_own_epoch = owner_of(other.promised, hard.nodes) == number_of(hard.name)
+        return other.promised >= max(head.epochs, default=0) and not (is_own_epoch and is_further)
+
+    def _have_everything(self, members: list[Standing]) -> bool:
+        """Whether these members have every committed write that this node had."""
+        last, voters = self._store.last_version, [each for each in members if each.is_voter]
+        if any(each.leads or (last is not None and each.trusted >= last) for each in members):
+            return True
+        needed = [promises_needed(len(each.addresses), each.configuration.write_quorum) for each in voters]
+        return bool(voters) and len(voters) >= max(needed)

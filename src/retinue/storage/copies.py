@@ -1,0 +1,70 @@
+"""The one copy of damaged files that a data directory keeps, and how often it was made. Functions raise `OSError`."""
+
+from __future__ import annotations
+
+import shutil
+import time
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from retinue.files import replace_file
+from retinue.platforms import sync_path
+from retinue.storage.directory import COPY_NAME, DATABASE_NAME, STORE_FILES, DataDirectory
+from retinue.storage.wal import size_of, wal_of
+from retinue.storage.watermark import WATERMARK_NAME
+
+MAX_HEALINGS, WITHIN_S = 3, 3600
+"""A disk that has needed so many healings in this time counts as failing."""
+
+_RECORD_NAME = "damage.json"
+
+
+class _Record(msgspec.Struct):
+    what: str
+    times_s: list[float]
+
+
+def _recent_times(data_dir: Path) -> list[float]:
+    with suppress(OSError, ValueError, msgspec.MsgspecError):
+        record = msgspec.json.decode((data_dir / COPY_NAME / _RECORD_NAME).read_bytes(), type=_Record)
+        return [each for each in record.times_s if abs(time.time() - each) < WITHIN_S]
+    return []
+
+
+def is_failing(data_dir: Path) -> bool:
+    """Whether the disk has been damaged too often for another healing now."""
+    return len(_recent_times(data_dir)) >= MAX_HEALINGS
+
+
+def delete_copy(data_dir: Path) -> None:
+    """Delete the earlier copy, to make way for the next."""
+    for name in STORE_FILES:
+        (data_dir / COPY_NAME / name).unlink(missing_ok=True)
+
+
+def begin_copy(data_dir: Path, what: str) -> Path:
+    """Count a healing, and return the directory for the damaged files."""
+    copy = data_dir / COPY_NAME
+    copy.mkdir(0o700, exist_ok=True)
+    delete_copy(data_dir)
+    record = _Record(what, [*_recent_times(data_dir), time.time()])
+    replace_file(copy / _RECORD_NAME, msgspec.json.encode(record) + b"\n")
+    sync_path(data_dir)
+    return copy
+
+
+def copy_files(directory: DataDirectory, what: str) -> None:
+    """Copy a store that stays in use. The database is left out if it would take most of the free space."""
+    copy = begin_copy(directory.path, what)
+    for file in (wal_of(directory.database), directory.path / WATERMARK_NAME):
+        if file.exists():
+            sync_path(shutil.copyfile(file, copy / file.name))
+    if 2 * size_of(directory.database) < shutil.disk_usage(copy).free:
+        source = directory.database_file()
+        source.seek(0)
+        with (copy / DATABASE_NAME).open("wb") as target:
+            shutil.copyfileobj(source, target)
+        sync_path(copy / DATABASE_NAME)
+    sync_path(copy)

@@ -1,0 +1,178 @@
+"""A store that was found damaged at a start: what is left of it, and the two ways to replace it.
+
+If its promise and its entries above the trusted prefix are whole, the node has forgotten nothing that its vote stands
+for. It only lacks committed state, which any replica can give, so it is *rebuilt* and keeps its vote. Otherwise it must
+*start over* as another node, without a vote.
+"""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Iterable, Iterator
+from contextlib import closing, contextmanager, suppress
+from itertools import islice
+from pathlib import Path
+
+import msgspec
+
+from retinue.core.entries import HardState, Slice
+from retinue.core.events import SaveEntries, SaveSlice
+from retinue.core.messages import Snapshot
+from retinue.errors import StoreDamaged
+from retinue.storage.directory import Database, DataDirectory, OpenReport, mapped_errors
+from retinue.storage.losses import Evidence
+from retinue.storage.manifest import HIGHEST, LOWEST, weigh
+from retinue.storage.memory import MemoryStore
+from retinue.storage.reading import Head, read_head
+from retinue.storage.rewriting import Replacement
+from retinue.storage.rows import (
+    FORMAT,
+    SELECT_ENTRIES,
+    SELECT_SLICE_HEADS,
+    SELECT_SLICES_FROM,
+    DamagedRow,
+    check_order,
+    entries_of,
+    last_checkpoint,
+    slices_of,
+)
+from retinue.storage.wal import connect_read_only, size_of
+from retinue.storage.watermark import member_count, read_watermark
+
+_ENTRIES_PER_COMMIT = 64
+
+
+class DamagedStore(MemoryStore):
+    """Stands in for the store while the node serves no data. It holds the directory, and has no key and no vote."""
+
+    head: Head | None = None
+    """`None` if the small tables are damaged too."""
+    needed: int | None = None
+    """A state of this version or a later one rebuilds the store; `None` if nothing does."""
+
+    def __init__(self, data_dir: Path, what: str) -> None:
+        super().__init__()
+        self.what = what
+        self.directory = DataDirectory(data_dir)
+        self.where = str(self.directory.database)
+        self.opened = OpenReport(self.where, fresh=False, clean=False, lost_commits=True, rows_checked=0, damage=what)
+        with suppress(StoreDamaged):
+            self._examine()
+        mark, hard = read_watermark(data_dir), self.hard if self.head is None else self.head.hard
+        self.cluster_id = hard.cluster_id if mark is None else mark.cluster_id
+        self.members = member_count(hard) if mark is None else mark.members
+        self.last_version = None if mark is None else max(mark.last, hard.trusted)
+        hard = hard.after_lost_commits(self.hard.node_id)
+        name = hard.name if mark is None else mark.name
+        self.hard = msgspec.structs.replace(hard, name=name, trusted=0, floor=0, chain=0, quarantined=False)
+        if self.head is not None:
+            self._meta = dict(self.head.meta)
+
+    @contextmanager
+    def _reading(self) -> Iterator[Database]:
+        with mapped_errors(self.where), closing(connect_read_only(self.directory.database)) as db:
+            yield db
+
+    def _examine(self) -> None:
+        with mapped_errors(self.where):
+            if not size_of(self.directory.database):
+                return
+            evidence = Evidence(self.directory)
+        with self._reading() as db:
+            head = self.head = read_head(db, self.where)
+            if head.manifest is None or head.hard.quarantined or evidence.has_lost_commits(db, head):
+                return
+            trusted = head.hard.trusted
+            for _ in entries_of(db.execute(SELECT_ENTRIES, (trusted + 1, HIGHEST))):
+                pass
+            self.needed = trusted
+            with suppress(StoreDamaged), mapped_errors(self.where):
+                if weigh(db, last=trusted) != head.manifest.trusted_weight:
+                    return  # Any entry may be a stale one.
+            for entry in entries_of(db.execute(f"{SELECT_ENTRIES} DESC", (LOWEST, trusted))):
+                if entry.version != self.needed:
+                    return
+                self.needed -= 1
+
+    # --- replacing it; these methods return whether they have, and raise `StorageError` ---
+
+    def rebuild_alone(self) -> bool:
+        """Rebuild the store from its own checkpoint, if the damage is only in what that has made obsolete."""
+        if self.head is None or self.needed is None:
+            return False
+        with suppress(StoreDamaged), self._reading() as db:
+            covered, first, _ = last_checkpoint(db.execute(SELECT_SLICE_HEADS))
+            if self.needed <= covered <= self.head.hard.trusted:
+                slices = slices_of(_checkpoint_rows(db, first), first) if covered else ()
+                self._rebuild(db, self.head.hard, covered, None if covered else 0, slices)
+                return True
+        return False
+
+    def rebuild(self, snapshot: Snapshot) -> bool:
+        """Rebuild the store from another member's snapshot, unless the two histories differ."""
+        assert self.head is not None
+        hard = _with_snapshot(self.head.hard, snapshot)
+        with suppress(StoreDamaged), self._reading() as db:
+            self._rebuild(db, hard, snapshot.trusted, snapshot.chain, snapshot.slices)
+            return True
+        return False
+
+    def _rebuild(self, db: Database, hard: HardState, base: int, chain: int | None, slices: Iterable[Slice]) -> None:
+        """Write the state at version `base`, whose checksum chain may be known, and this node's entries above it."""
+        assert self.head is not None
+        with closing(Replacement(self.directory, self.head.format)) as fresh:
+            for part in slices:
+                fresh.store.commit([SaveSlice(base, part, is_last=False)])
+            fresh.store.commit([SaveSlice(base, Slice(), is_last=True)])
+            entries = check_order(entries_of(db.execute(SELECT_ENTRIES, (base + 1, HIGHEST))), base, hard.trusted)
+            while chunk := list(islice(entries, _ENTRIES_PER_COMMIT)):
+                fresh.store.commit([SaveEntries(chunk)])
+                for entry in chunk:
+                    if chain is not None and entry.version <= hard.trusted:
+                        chain = entry.checksum(chain)
+            if chain not in (None, hard.chain):
+                raise DamagedRow(f"the history up to version {hard.trusted}", "its checksum is wrong")
+            fresh.finish(msgspec.structs.replace(hard, floor=base), self.head.epochs, self.head.meta, self.what)
+            self.directory.replace_database()
+
+    def start_over(self) -> bool:
+        """Replace the store by an empty one that never bootstraps a cluster."""
+        with closing(Replacement(self.directory, FORMAT)) as fresh:
+            fresh.finish(HardState(uuid.uuid4().hex, lost_commits=True), {}, {}, self.what)
+            self.directory.replace_database()
+        return True
+
+    def close(self) -> None:
+        """Release the directory."""
+        self.directory.release()
+
+
+def _checkpoint_rows(db: Database, first: int) -> Iterator[tuple[object, ...]]:
+    """The rows of the checkpoint that begins with slice number `first`."""
+    for row in db.execute(SELECT_SLICES_FROM, (first,)):
+        yield row
+        _number, _version, _place, is_last, *_ = row
+        if is_last:
+            return
+    raise DamagedRow("the checkpoint", "its end is missing")
+
+
+def _with_snapshot(hard: HardState, snapshot: Snapshot) -> HardState:
+    """The hard state after a snapshot is installed.
+
+    The node also promises the sender's epoch: an earlier leader would take its trust for that of its own entries.
+    """
+    if snapshot.trusted <= hard.trusted:
+        return hard
+    voting = snapshot.configuration.members.get(hard.name)
+    is_voter = hard.voter if voting is None else voting == hard.node_id
+    return msgspec.structs.replace(
+        hard,
+        promised=max(hard.promised, snapshot.epoch),
+        trusted=snapshot.trusted,
+        chain=snapshot.chain,
+        configuration=snapshot.configuration,
+        configuration_version=snapshot.configuration_version,
+        voter=is_voter,
+        lost_commits=hard.lost_commits and not is_voter,
+    )

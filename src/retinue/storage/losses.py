@@ -1,0 +1,68 @@
+"""Whether a store has forgotten something, by the evidence of all files in its directory. Nothing here writes."""
+
+from __future__ import annotations
+
+import os
+
+from retinue.errors import StoreDamaged
+from retinue.platforms import boot_id
+from retinue.storage.directory import COPY_NAME, Database, DataDirectory, damaged
+from retinue.storage.reading import Head
+from retinue.storage.wal import HEADER_BYTES, RecoveredWal, size_of, wal_of
+from retinue.storage.watermark import WATERMARK_NAME, read_watermark
+
+LOST_COMMITS = "its newest commits are missing"
+
+_FILE_VERSIONS_OFFSET, _WAL_FILE_VERSION = 18, 2
+
+
+class Evidence:
+    """What the files beside a database show. Gather it before the database is opened, and within `mapped_errors`."""
+
+    def __init__(self, directory: DataDirectory) -> None:
+        self._directory = directory
+        self._where = str(directory.database)
+        self._index = directory.previous_index
+        mark = read_watermark(directory.path)
+        self._may_lose_commits = mark is not None and mark.boot not in ("", boot_id())
+        self.mark = None if self._may_lose_commits else mark
+        has_frames = size_of(wal_of(directory.database)) > HEADER_BYTES or (self._index and self._index.frames)
+        if has_frames and not size_of(directory.database):
+            raise self._emptied()  # SQLite would delete the write-ahead log.
+        if mark is not None and size_of(directory.database):
+            versions = os.pread(directory.database_file().fileno(), 2, _FILE_VERSIONS_OFFSET)
+            if max(versions, default=0) > _WAL_FILE_VERSION:  # SQLite would report the file as read-only.
+                raise damaged(self._where, "its header is not that of a database")
+        self._wal = RecoveredWal(directory.database)
+
+    def check_blank(self) -> None:
+        """Raise `StoreDamaged` unless a blank database may be that of a new node."""
+        has_traces = any((self._directory.path / name).exists() for name in (WATERMARK_NAME, COPY_NAME))
+        if (has_traces and not self._may_lose_commits) or self._wal_lacks_commits(has_watermark=False):
+            raise self._emptied()
+
+    def _emptied(self) -> StoreDamaged:
+        return damaged(self._where, "it is empty or missing, but the files beside it show that it had data")
+
+    def has_lost_commits(self, db: Database, head: Head) -> bool:
+        """Whether durable commits are missing. Raises `StoreDamaged` if the rest cannot be used."""
+        mark, hard, manifest = self.mark, head.hard, head.manifest
+        if mark is not None and mark.cluster_id and not hard.cluster_id:
+            raise damaged(self._where, "it has lost everything since it joined its cluster")
+        if self._wal_lacks_commits(has_watermark=mark is not None and manifest is not None):
+            return True
+        if manifest is not None:
+            return head.is_behind(db, (0, 0) if mark is None else (mark.serial, mark.weight))
+        # An earlier release has written the database: after a downgrade, or before the watermark.
+        if mark is None or mark.cluster_id != hard.cluster_id:
+            return False
+        return hard.promised < mark.promised or hard.trusted < mark.trusted
+
+    def _wal_lacks_commits(self, *, has_watermark: bool) -> bool:
+        """A stale index may describe a log that has rightly been emptied since, so a watermark is the better judge."""
+        wal, index = self._wal, self._index
+        if index is None or not (wal.is_shorter_than(index) or (not has_watermark and wal.is_older_than(index))):
+            return wal.has_later_commits
+        if index.copied > wal.frames:
+            raise damaged(self._where, "its write-ahead log lacks partly checkpointed commits")
+        return True

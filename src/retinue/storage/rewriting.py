@@ -1,0 +1,50 @@
+"""Writing a fresh store beside a damaged one, and putting it in that one's place."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Mapping
+
+from retinue.core.entries import HardState
+from retinue.core.events import SaveEpoch, SaveState
+from retinue.errors import DiskFull
+from retinue.platforms import sync_path
+from retinue.storage.copies import begin_copy
+from retinue.storage.directory import STAGING_NAME, DataDirectory, mapped_errors
+from retinue.storage.store import Store
+from retinue.storage.wal import wal_of
+
+
+class Replacement:
+    """A fresh store in a subdirectory, which `close` deletes. Methods raise `StorageError`."""
+
+    def __init__(self, directory: DataDirectory, store_format: int) -> None:
+        self._directory = directory
+        self._staging = directory.path / STAGING_NAME
+        directory.check_lock()
+        shutil.rmtree(self._staging, ignore_errors=True)
+        self.store = Store(self._staging, synchronous="OFF", min_format=store_format)
+        """It is synced as a whole."""
+
+    def sync(self) -> None:
+        """Sync most of what was saved so far, so that `finish` is quick."""
+        with mapped_errors(self.store.where):
+            sync_path(self.store.directory.database)
+
+    def finish(self, hard: HardState, epochs: Mapping[int, int], meta: Mapping[str, str], what: str) -> None:
+        """Save the rest, and make the database durable for `DataDirectory.replace_database`. `what` was the damage."""
+        store = self.store
+        store.commit([*(SaveEpoch(epoch, start) for epoch, start in epochs.items()), SaveState(hard)])
+        for key, value in meta.items():
+            store.set_meta(key, value)
+        store.close()
+        if wal_of(store.directory.database).exists():
+            raise DiskFull(f"There is no space left for {store.where}: free some.")
+        self.sync()
+        with mapped_errors(store.where):
+            begin_copy(self._directory.path, what)
+
+    def close(self) -> None:
+        """Delete what is left in the subdirectory."""
+        self.store.close()
+        shutil.rmtree(self._staging, ignore_errors=True)

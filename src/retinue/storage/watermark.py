@@ -1,0 +1,135 @@
+"""The watermark: a small file beside the database that records how far its commits have come.
+
+It is written after a commit is durable, so it never claims too much, however stale it is. A database that is behind its
+watermark has lost commits. A thread syncs the file, so that no commit waits for that.
+
+The first line describes the last manifest (`manifest.py`), and the second the entries that were added since. Both fit
+into one sector, and each has a checksum.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+from zlib_ng.zlib_ng import crc32
+
+from retinue.core.entries import HardState
+from retinue.platforms import boot_id, sync_path
+
+WATERMARK_NAME = "watermark"
+SYNC_DELAY_S = 0.1
+
+_FIRST_LINE_BYTES = 420
+_SECOND_LINE = b"%40d %20d %10d\n"
+_PRIME = (1 << 31) - 1
+
+
+class Watermark(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The position of a commit, and whose data it is."""
+
+    serial: int
+    cluster_id: str
+    name: str
+    members: int
+    promised: int
+    trusted: int
+    boot: str = ""
+    """If commits are not synced: the boot id. After another boot, missing commits are then no damage."""
+    weight: int = 0
+    last: int = 0
+    """The highest version."""
+
+
+def member_count(hard: HardState) -> int:
+    """The number of members according to a hard state; 0 on a blank node."""
+    return len(hard.configuration.roster if hard.configuration else ()) or hard.nodes
+
+
+def read_watermark(data_dir: Path) -> Watermark | None:
+    """The watermark of a data directory; `None` if it is missing or damaged."""
+    with suppress(OSError, ValueError, msgspec.MsgspecError), (data_dir / WATERMARK_NAME).open("rb") as file:
+        text, checksum = file.read(_FIRST_LINE_BYTES).rsplit(maxsplit=1)
+        weight, last, check = map(int, file.readline(100).split())
+        if crc32(text) == int(checksum) and check == (int(checksum) + weight + last) % _PRIME:
+            return msgspec.structs.replace(msgspec.json.decode(text, type=Watermark), weight=weight, last=last)
+    return None
+
+
+class WatermarkWriter:
+    """Keeps the watermark current. Failures are ignored: a stale watermark causes no false alarm."""
+
+    def __init__(self, data_dir: Path, *, is_synced: bool) -> None:
+        self._path = data_dir / WATERMARK_NAME
+        self._boot = "" if is_synced else boot_id() or "unknown"
+        self._file: int | None = None
+        self._first_line = self._content = b""
+        self._checksum = 0
+        self._may_skip_sync = not is_synced  # Also set while a sync is scheduled.
+        self._syncer: ThreadPoolExecutor | None = None
+        self._closing = threading.Event()
+
+    def describe(self, serial: int, hard: HardState) -> None:
+        """Take note of a durable manifest, for the next `write`."""
+        mark = Watermark(
+            serial, hard.cluster_id, hard.name, member_count(hard), hard.promised, hard.trusted, self._boot
+        )
+        text = msgspec.json.encode(mark)
+        self._checksum = crc32(text)
+        self._first_line = (b"%s %d" % (text, self._checksum)).ljust(_FIRST_LINE_BYTES - 1) + b"\n"
+
+    def write(self, weight: int, last: int) -> None:
+        """Record a durable commit."""
+        self._content = self._first_line + _SECOND_LINE % (weight, last, (self._checksum + weight + last) % _PRIME)
+        try:
+            if self._file is None:
+                self._create()
+                return
+            os.pwrite(self._file, self._content, 0)
+        except OSError:
+            return
+        if not self._may_skip_sync:
+            self._may_skip_sync = True
+            self._syncer = self._syncer or ThreadPoolExecutor(1, "watermark")
+            self._syncer.submit(self._sync_soon)
+
+    def _create(self) -> None:
+        self._file = os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o600)
+        os.pwrite(self._file, self._content, 0)
+        os.ftruncate(self._file, len(self._content))
+        if not self._boot:
+            sync_path(self._path)
+            sync_path(self._path.parent)
+
+    def _sync_soon(self) -> None:
+        self._closing.wait(SYNC_DELAY_S)
+        self._may_skip_sync = False
+        with suppress(OSError):
+            sync_path(self._path)
+
+    def repair(self) -> bool:
+        """Write the file again if it differs from what was written. Returns whether that was needed and has worked."""
+        with suppress(OSError):
+            is_ours = self._file is not None and os.path.samestat(os.fstat(self._file), self._path.stat())
+            if is_ours and self._path.read_bytes() == self._content:
+                return False
+        self.close()
+        with suppress(OSError):
+            self._create()
+            return True
+        return False
+
+    def close(self) -> None:
+        """Sync and close the file. The next `write` opens it again."""
+        if self._syncer is not None:
+            self._closing.set()
+            self._syncer.shutdown()
+            self._syncer = None
+            self._closing.clear()
+        if self._file is not None:
+            os.close(self._file)
+            self._file = None
