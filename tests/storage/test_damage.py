@@ -62,7 +62,7 @@ def test_a_flipped_bit_in_a_number_is_noticed(
 ) -> None:
     flipped = f"({column} | ?1) - ({column} & ?1)"
     tamper(copy, f"UPDATE OR REPLACE {table} SET {column} = {flipped} WHERE {name} = ?2", 1 << bit, row)
-    with pytest.raises(DataDirError, match=r"retinue\.db is damaged \(.*: .* retinue salvage"):
+    with pytest.raises(DataDirError, match=r"retinue\.db is damaged \(.*: .*retinue salvage"):
         load(copy)
 
 
