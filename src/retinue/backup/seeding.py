@@ -19,7 +19,7 @@ from retinue.core.events import SaveSlice, SaveState
 from retinue.core.origin import base_version
 from retinue.core.quorum import next_epoch
 from retinue.errors import DataDirError, DiskFull
-from retinue.files import delete_file
+from retinue.files import delete_file, move
 from retinue.platforms import sync_path
 from retinue.storage.directory import DATABASE_NAME
 from retinue.storage.store import Store
@@ -90,10 +90,8 @@ def _move_database(staging: Path, data_dir: Path) -> None:
         database.chmod(0o600)
         sync_path(database)
         delete_file(data_dir / WATERMARK_NAME)  # It describes the database that is replaced.
-        database.rename(data_dir / DATABASE_NAME)
-        sync_path(data_dir)
+        move(database, data_dir / DATABASE_NAME)
         with suppress(FileNotFoundError):
-            (staging / WATERMARK_NAME).rename(data_dir / WATERMARK_NAME)
-        sync_path(data_dir)
+            move(staging / WATERMARK_NAME, data_dir / WATERMARK_NAME)
     except OSError as error:
         raise DataDirError(f"{data_dir} cannot be written ({error.strerror}): check its disk.") from None

@@ -85,6 +85,7 @@ class Rescue:
         members = await self._ask_members()
         donors = sorted(filter(self._is_donor, members), key=lambda each: each.trusted, reverse=True)
         for donor in donors:
+            self._driver.healing.obstacle = None
             snapshot = await self._inquiries.fetch_snapshot(donor, self._addresses[donor.name])
             if snapshot is not None:
                 if await self._replace(partial(store.rebuild, snapshot)):

@@ -9,8 +9,7 @@ from pathlib import Path
 
 import msgspec
 
-from retinue.files import replace_file
-from retinue.platforms import sync_path
+from retinue.files import make_directory, replace_file, replacing
 from retinue.storage.directory import COPY_NAME, DATABASE_NAME, STORE_FILES, DataDirectory
 from retinue.storage.wal import size_of, wal_of
 from retinue.storage.watermark import WATERMARK_NAME
@@ -47,11 +46,10 @@ def delete_copy(data_dir: Path) -> None:
 def begin_copy(data_dir: Path, what: str) -> Path:
     """Count a healing, and return the directory for the damaged files."""
     copy = data_dir / COPY_NAME
-    copy.mkdir(0o700, exist_ok=True)
+    make_directory(copy)
     delete_copy(data_dir)
     record = _Record(what, [*_recent_times(data_dir), time.time()])
     replace_file(copy / _RECORD_NAME, msgspec.json.encode(record) + b"\n")
-    sync_path(data_dir)
     return copy
 
 
@@ -60,11 +58,9 @@ def copy_files(directory: DataDirectory, what: str) -> None:
     copy = begin_copy(directory.path, what)
     for file in (wal_of(directory.database), directory.path / WATERMARK_NAME):
         if file.exists():
-            sync_path(shutil.copyfile(file, copy / file.name))
+            with file.open("rb") as source, replacing(copy / file.name) as target:
+                shutil.copyfileobj(source, target)
     if 2 * size_of(directory.database) < shutil.disk_usage(copy).free:
-        source = directory.database_file()
-        source.seek(0)
-        with (copy / DATABASE_NAME).open("wb") as target:
-            shutil.copyfileobj(source, target)
-        sync_path(copy / DATABASE_NAME)
-    sync_path(copy)
+        directory.database_file().seek(0)
+        with replacing(copy / DATABASE_NAME) as target:
+            shutil.copyfileobj(directory.database_file(), target)

@@ -22,7 +22,8 @@ import msgspec
 import psutil
 
 from retinue.errors import DataDirError, DiskFull, StorageError, StoreDamaged, SyncFailed
-from retinue.platforms import boot_id, file_system_type, sync_path
+from retinue.files import make_directory, move
+from retinue.platforms import boot_id, file_system_type
 from retinue.storage import format3
 from retinue.storage.formats import COLLECTIONS_FORMAT
 from retinue.storage.rows import APPLICATION_ID, FORMAT, DamagedRow
@@ -189,7 +190,7 @@ class DataDirectory:
         self.database = path / DATABASE_NAME
         self._database_file: BinaryIO | None = None
         try:
-            _mkdir_durably(path.absolute())
+            make_directory(path.absolute())
             self._identity = path.stat()
             self._lock_file = os.open(path / LOCK_NAME, os.O_RDWR | os.O_CREAT, 0o600)
         except OSError as error:
@@ -263,22 +264,18 @@ class DataDirectory:
         """
         self._close_database_file()
         with mapped_errors(str(self.database)):
-            (self.path / STAGING_NAME / DATABASE_NAME).rename(self.path / _REPLACEMENT_NAME)
-            sync_path(self.path)
+            move(self.path / STAGING_NAME / DATABASE_NAME, self.path / _REPLACEMENT_NAME)
             self._finish_replacement()
 
     def _finish_replacement(self) -> None:
         copy = self.path / COPY_NAME
-        copy.mkdir(0o700, exist_ok=True)
+        make_directory(copy)
         for name in STORE_FILES:
             with suppress(FileNotFoundError):
-                (self.path / name).rename(copy / name)
+                move(self.path / name, copy / name)
         self.forget_last_process()
         os.fsync(self._lock_file)
-        sync_path(copy)
-        sync_path(self.path)  # SQLite must never apply the old write-ahead log to the new database.
-        (self.path / _REPLACEMENT_NAME).rename(self.database)
-        sync_path(self.path)
+        move(self.path / _REPLACEMENT_NAME, self.database)
 
     def release(self) -> None:
         """Release the lock, unless that was done."""
@@ -286,20 +283,6 @@ class DataDirectory:
         if self._lock_file >= 0:
             os.close(self._lock_file)
             self._lock_file = -1
-
-
-def _mkdir_durably(path: Path) -> None:
-    """Create a directory and its parents, synced so that they survive a power cut."""
-    if path.is_dir():
-        return
-    if not path.parent.is_dir():
-        _mkdir_durably(path.parent)
-    path.mkdir(mode=0o700, exist_ok=True)
-    parent = os.open(path.parent, os.O_RDONLY)
-    try:
-        os.fsync(parent)
-    finally:
-        os.close(parent)
 
 
 def _unusable(path: Path, error: OSError) -> StorageError:
