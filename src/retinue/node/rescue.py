@@ -21,6 +21,8 @@ from retinue.node.driver.driver import Driver
 from retinue.node.driver.healing import MAX_RETRY_S
 from retinue.storage.copies import is_failing
 from retinue.storage.damaged import DamagedStore
+from retinue.storage.directory import free_bytes
+from retinue.storage.wal import size_of
 
 log = logging.getLogger("retinue.storage")
 
@@ -91,6 +93,8 @@ class Rescue:
                 if await self._replace(partial(store.rebuild, snapshot)):
                     return True
                 self._differing.add(donor.node_id)
+            elif free_bytes(store.directory.path) < size_of(store.directory.database):
+                raise DiskFull(f"A snapshot has not arrived whole, and {store.directory.path} has little space for it.")
         return not donors and self._have_everything(members) and await self._replace(store.start_over)
 
     async def _replace(self, work: Callable[[], bool]) -> bool:

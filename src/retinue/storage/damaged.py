@@ -7,6 +7,7 @@ for. It only lacks committed state, which any replica can give, so it is *rebuil
 
 from __future__ import annotations
 
+import dataclasses
 import uuid
 from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
@@ -104,23 +105,23 @@ class DamagedStore(MemoryStore):
             covered, first, _ = last_checkpoint(db.execute(SELECT_SLICE_HEADS))
             if self.needed <= covered <= self.head.hard.trusted:
                 slices = slices_of(_checkpoint_rows(db, first), first) if covered else ()
-                self._rebuild(db, self.head.hard, covered, None if covered else 0, slices)
+                self._rebuild(db, self.head, covered, None if covered else 0, slices)
                 return True
         return False
 
     def rebuild(self, snapshot: Snapshot) -> bool:
         """Rebuild the store from another member's snapshot, unless the two histories differ."""
         assert self.head is not None
-        hard = _with_snapshot(self.head.hard, snapshot)
+        head = _with_snapshot(self.head, snapshot)
         with suppress(StoreDamaged), self._reading() as db:
-            self._rebuild(db, hard, snapshot.trusted, snapshot.chain, snapshot.slices)
+            self._rebuild(db, head, snapshot.trusted, snapshot.chain, snapshot.slices)
             return True
         return False
 
-    def _rebuild(self, db: Database, hard: HardState, base: int, chain: int | None, slices: Iterable[Slice]) -> None:
+    def _rebuild(self, db: Database, head: Head, base: int, chain: int | None, slices: Iterable[Slice]) -> None:
         """Write the state at version `base`, whose checksum chain may be known, and this node's entries above it."""
-        assert self.head is not None
-        with closing(Replacement(self.directory, self.head.format)) as fresh:
+        hard = head.hard
+        with closing(Replacement(self.directory, head.format)) as fresh:
             for part in slices:
                 fresh.store.commit([SaveSlice(base, part, is_last=False)])
             fresh.store.commit([SaveSlice(base, Slice(), is_last=True)])
@@ -132,7 +133,7 @@ class DamagedStore(MemoryStore):
                         chain = entry.checksum(chain)
             if chain not in (None, hard.chain):
                 raise DamagedRow(f"the history up to version {hard.trusted}", "its checksum is wrong")
-            fresh.finish(msgspec.structs.replace(hard, floor=base), self.head.epochs, self.head.meta, self.what)
+            fresh.finish(msgspec.structs.replace(hard, floor=base), head.epochs, head.meta, self.what)
             self.directory.replace_database()
 
     def start_over(self) -> bool:
@@ -157,16 +158,17 @@ def _checkpoint_rows(db: Database, first: int) -> Iterator[tuple[object, ...]]:
     raise DamagedRow("the checkpoint", "its end is missing")
 
 
-def _with_snapshot(hard: HardState, snapshot: Snapshot) -> HardState:
-    """The hard state after a snapshot is installed.
+def _with_snapshot(head: Head, snapshot: Snapshot) -> Head:
+    """The hard state and the epochs after a snapshot is installed.
 
     The node also promises the sender's epoch: an earlier leader would take its trust for that of its own entries.
     """
+    hard = head.hard
     if snapshot.trusted <= hard.trusted:
-        return hard
+        return head
     voting = snapshot.configuration.members.get(hard.name)
     is_voter = hard.voter if voting is None else voting == hard.node_id
-    return msgspec.structs.replace(
+    hard = msgspec.structs.replace(
         hard,
         promised=max(hard.promised, snapshot.epoch),
         trusted=snapshot.trusted,
@@ -176,3 +178,5 @@ def _with_snapshot(hard: HardState, snapshot: Snapshot) -> HardState:
         voter=is_voter,
         lost_commits=hard.lost_commits and not is_voter,
     )
+    begun = {snapshot.epoch: snapshot.start} if snapshot.start else {}
+    return dataclasses.replace(head, hard=hard, epochs=begun | head.epochs)

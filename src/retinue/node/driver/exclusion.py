@@ -182,7 +182,7 @@ class Exclusion:
         is_member = caller.cluster_id == replica.cluster_id and not replica.membership.is_removed(caller.name)
         if not (is_member and replica.may_vote) or self.verdict or self._driver.is_loading:
             return None
-        return replica.send_snapshot(caller.name, replica.promised, 0)
+        return replica.send_snapshot(caller.name, replica.promised, replica.epochs.get(replica.promised, 0))
 
     def _has_leader(self) -> bool:
         """Whether another node leads and is linked to this one, which is therefore the member at its address."""
