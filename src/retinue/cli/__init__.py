@@ -29,6 +29,7 @@ from retinue.cli import (
     move,
     output,
     recover,
+    salvage,
     tls,
     up,
 )
@@ -49,7 +50,7 @@ HEADINGS = {
     "Read and write keys": ("put", "get", "delete", "scan", "watch"),
     "Run it on several machines": ("init", "join", "invite", "leave", "serve", "member", "token", "rotate", "ca"),
     "Operate it": ("status", "doctor", "config", "promote", "verify", "settings", "version"),
-    "Back up and repair": ("backup", "restore", "resync", "move", "recover"),
+    "Back up and repair": ("backup", "restore", "salvage", "resync", "move", "recover"),
     "Learn and measure": ("check", "lab", "simulate", "bench"),
 }
 """Every subcommand under its heading, in the order of `retinue --help` and docs/subcommands.md."""
@@ -79,7 +80,7 @@ def build_parser(laboratory: Collection[str] = ()) -> argparse.ArgumentParser:
         group.register(subcommands)
     for subparser in subcommands.choices.values():
         subparser.set_defaults(needs_posix=True)
-    for group in (home, leaving, move, recover, keys, members, access, backup, doctor, tls, info):
+    for group in (home, leaving, move, recover, keys, members, access, backup, salvage, doctor, tls, info):
         group.register(subcommands)
     for subcommand, (module_name, help_text) in LABORATORY.items():
         subparser = subcommands.add_parser(subcommand, help=help_text, description=help_text)

@@ -13,12 +13,10 @@ from contextlib import closing
 import msgspec
 
 from retinue.backup.seeding import MAX_BASE_VERSION, seed, staged_store
+from retinue.backup.untrusted import taken_over
 from retinue.core.entries import Configuration, Image
 from retinue.core.log import Log
-from retinue.core.messages import Promise
 from retinue.core.origin import BASE_STEP, successor_id
-from retinue.core.replica import Limits
-from retinue.core.takeover import Merge
 from retinue.errors import ClusterError, DiskFull
 from retinue.home import founding, process
 from retinue.home.files import Home
@@ -67,10 +65,8 @@ def recover(home: Home, old_cluster_id: str) -> Recovered:
 
 def _whole_log(image: Image) -> Log:
     """Apply the entries above the trusted prefix too, as a take-over would: they may have been acknowledged."""
-    log, hard = Log(image), image.hard
-    above = [log.above[version] for version in sorted(log.above)]
-    own = Promise(hard.promised, hard.node_id, hard.voter, log.trusted, log.chain, 0, 0, image.epochs, None, above)
-    for entry in Merge(hard.promised, log.trusted, [own], log.requests, Limits().retention).entries():
+    log = Log(image)
+    for entry in taken_over(image.hard, image.epochs, log.above.values(), log.requests):
         log.accept(entry)
         log.trust_next()
     return log

@@ -1,0 +1,110 @@
+"""Writing the backup of a damaged store, and the report of what is in doubt."""
+
+from __future__ import annotations
+
+import gzip
+import os
+import time
+from collections.abc import Iterator
+from contextlib import nullcontext
+from itertools import islice
+from pathlib import Path
+
+import msgspec
+
+from retinue.backup.format import BackupError, Encoder
+from retinue.backup.reading import check
+from retinue.backup.salvage.history import History
+from retinue.backup.salvage.remains import Remains
+from retinue.backup.salvage.replay import Replay
+from retinue.backup.saving import GZIP_LEVEL
+from retinue.core.entries import CollectionRow, Row
+from retinue.core.origin import supersedes
+from retinue.errors import DataDirError
+from retinue.files import replacing
+from retinue.storage.formats import COLLECTIONS_FORMAT
+from retinue.storage.watermark import member_count
+
+_STEP_ROWS = 4096
+
+
+class Salvaged(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of a salvage; docs/backup.md explains the fields."""
+
+    keys: int
+    cluster_id: str
+    nodes: int
+    version: int
+    lost_versions: list[tuple[int, int]]
+    is_end_known: bool
+    guessed_rows: int
+    keys_in_doubt: list[str]
+    keys_in_doubt_at_version: list[str]
+    may_lack_keys: bool
+
+
+def salvage(data_dir: Path, file: Path, *, with_guesses: bool = False) -> Salvaged:
+    """Save what can be read in `data_dir` as the new backup `file`. Raises `DataDirError` and `BackupError`."""
+    if os.path.lexists(file):
+        raise BackupError(f"{file} exists, and may be a better backup than this one: choose another name.")
+    try:
+        with replacing(file) as opened:
+            history = History(_read(data_dir))
+            replay = Replay(history, with_guesses=with_guesses)
+            report = _report(history, replay)
+            is_compressed = file.suffix.lower() == ".gz"
+            with gzip.GzipFile("", "wb", GZIP_LEVEL, opened) if is_compressed else nullcontext(opened) as sink:
+                sink.writelines(_encoded(report, history.hard.name, replay.rows))
+            opened.flush()
+            check(Path(opened.name))
+    except OSError as error:
+        raise BackupError(f"{file} cannot be written ({error.strerror}): choose another place.") from None
+    return report
+
+
+def _read(data_dir: Path) -> Remains:
+    try:
+        remains = Remains(data_dir)
+    except OSError as error:
+        raise DataDirError(
+            f"{error.filename or data_dir} cannot be read ({error.strerror}): run this as its owner, or on a copy of "
+            "the files that can be read."
+        ) from None
+    if remains.format > COLLECTIONS_FORMAT:
+        raise DataDirError(f"{data_dir} has store format {remains.format}: use the release that wrote it.")
+    if not (remains.entries or remains.slices or remains.damaged_slices):
+        raise DataDirError(f"No row of a store is left in {data_dir}: check --data-dir, or restore an earlier backup.")
+    ids = {hard.cluster_id for hard in remains.states if hard.cluster_id}
+    if len([each for each in ids if not any(supersedes(other, each) for other in ids)]) > 1:
+        raise DataDirError(
+            f"The files in {data_dir} belong to different clusters: copy those of one to an empty directory, and "
+            "salvage that."
+        )
+    return remains
+
+
+def _report(history: History, replay: Replay) -> Salvaged:
+    may_lack_end = not history.is_end_known or any(last > history.version for _, last in history.lost)
+    return Salvaged(
+        keys=len(replay.rows),
+        cluster_id=history.hard.cluster_id,
+        nodes=member_count(history.hard),
+        version=history.version,
+        lost_versions=history.lost,
+        is_end_known=history.is_end_known,
+        guessed_rows=len(history.guessed) + sum(len(each.guessed) for each in history.checkpoints),
+        keys_in_doubt=sorted(replay.in_doubt.union(replay.rows if may_lack_end else ())),
+        keys_in_doubt_at_version=sorted(replay.in_doubt),
+        may_lack_keys=replay.may_lack_keys or may_lack_end,
+    )
+
+
+def _encoded(report: Salvaged, node: str, rows: dict[str, Row]) -> Iterator[bytes]:
+    encoder, items, now_ms = Encoder(), iter(rows.items()), time.time_ns() // 1_000_000
+    has_collections = any(isinstance(row, CollectionRow) for row in rows.values())
+    yield encoder.header(
+        report.cluster_id, report.version, now_ms, node, has_collections=has_collections, nodes=report.nodes
+    )
+    while step := list(islice(items, _STEP_ROWS)):
+        yield from encoder.parts(step)
+    yield encoder.trailer()

@@ -1,0 +1,165 @@
+"""Subcommand `salvage`: which store it means, its report, and the steps from its backup to a running node."""
+
+from __future__ import annotations
+
+import argparse
+import itertools
+import os
+import shlex
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from retinue.cli import destination, output
+from retinue.cli.options import Subparsers, add_home_option, add_subcommand, option_value
+from retinue.cli.progress import spinner
+from retinue.cluster.local import Cluster
+from retinue.cluster.lookup import data_dir_from
+from retinue.cluster.ports import free_ports
+from retinue.cluster.processes import interruptible
+from retinue.errors import BadRequest, DataDirError, RetinueError
+from retinue.home.files import Home
+from retinue.parsing import path
+
+if TYPE_CHECKING:
+    from retinue.backup.salvage.saving import Salvaged
+
+SHOWN_ITEMS = 20
+_STORE_FILES = "retinue.db*"
+
+
+def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
+    """Add this subcommand."""
+    parser = add_subcommand(subcommands, "salvage", _salvage, "save what can be read of a damaged store as a backup")
+    parser.set_defaults(needs_posix=True)
+    parser.add_argument("file", metavar="FILE", help="a new file; compressed if the name ends in .gz")
+    parser.add_argument(
+        "--data-dir",
+        metavar="DIR",
+        help="the directory with retinue.db (default: DATA_DIR, else that of this machine's node, else .retinue)",
+    )
+    parser.add_argument(
+        "--guess", action="store_true", help="also save rows that have one wrong byte, corrected by their checksums"
+    )
+    add_home_option(parser)
+
+
+def _salvage(parsed: argparse.Namespace) -> int:
+    from retinue.backup.salvage.saving import salvage  # not at the top: Windows has no store
+
+    if parsed.file in ("", "-"):
+        raise BadRequest("FILE must name a new file, such as salvaged.jsonl.gz.")
+    store, file = _store(parsed), Path(parsed.file).absolute()
+    owner, steps = _next_steps(store, file)
+    for directory in (store, owner):
+        if Path(os.path.realpath(file)).is_relative_to(os.path.realpath(directory)):
+            raise BadRequest(f"{file} is within {directory}, which must stay as it is: choose a place outside it.")
+    with spinner(f"reading {store}"), interruptible():
+        report = salvage(store, file, with_guesses=parsed.guess)
+    lines = [
+        f"Saved {report.keys} key{'' if report.keys == 1 else 's'} at version {report.version} in {file}.",
+        f"Nothing in {store} was changed.",
+        *_findings(report),
+        *_alternatives(report, store, has_guessed=parsed.guess),
+        "To go on with this backup, as a new cluster:",
+        *(f"  {number}. {step}" for number, step in enumerate(steps, 1)),
+    ]
+    document = {"file": str(file), "data_dir": str(store), **msgspec.structs.asdict(report), "next_steps": steps}
+    return output.result(parsed, document, lambda: output.print_line("\n".join(lines)))
+
+
+def _store(parsed: argparse.Namespace) -> Path:
+    """The directory that is meant, or its only subdirectory with a store."""
+    home = None if parsed.data_dir else destination.chosen_home(parsed, has_local_cluster=False)
+    given = str(home.data_dir if home else parsed.data_dir or data_dir_from(os.environ))
+    directory = Path(os.path.normpath(option_value("--data-dir", given, path).absolute()))
+    if not os.access(directory, os.R_OK | os.X_OK):
+        raise DataDirError(
+            f"{directory} is no directory that this user can read: give --data-dir, or run as its owner."
+        )
+    stores = [directory] if any(directory.glob(_STORE_FILES)) else _stores_below(directory)
+    if len(stores) > 1:
+        raise BadRequest(f"{directory} has several stores: give one of {_listed(stores)} as --data-dir.")
+    return stores[0] if stores else directory
+
+
+def _stores_below(directory: Path) -> list[Path]:
+    return sorted({file.parent for file in directory.glob(f"*/{_STORE_FILES}")})
+
+
+def _findings(report: Salvaged) -> Iterator[str]:
+    if report.lost_versions:
+        runs = [str(first) if first == last else f"{first} to {last}" for first, last in report.lost_versions]
+        yield f"These versions are lost, wholly or in part, and may have written any key: {_listed(runs)}."
+    if not report.is_end_known:
+        yield f"No file shows that version {report.version} was the last, and a later one may have written any key."
+    keys = _listed([repr(key) for key in report.keys_in_doubt_at_version])
+    if report.keys_in_doubt != report.keys_in_doubt_at_version:
+        exceptions = f", except perhaps {keys}" if keys else ""
+        yield f"So all keys are in doubt. They have the values that they had at version {report.version}{exceptions}."
+    elif keys:
+        yield f"These keys are in doubt, and may be outdated, incomplete or missing: {keys}."
+        yield "Any other key in the backup has its right value."
+    else:
+        yield "No key in the backup is in doubt."
+    if report.may_lack_keys:
+        yield "Keys whose names are lost may be missing."
+
+
+def _alternatives(report: Salvaged, store: Path, *, has_guessed: bool) -> Iterator[str]:
+    if report.keys_in_doubt and report.guessed_rows and not has_guessed:
+        yield "A row with one wrong byte was left out. With --guess it is corrected by its checksum, and saved too."
+    for other in _stores_below(store) if report.may_lack_keys else ():
+        yield f"The files that were set aside may have more: try --data-dir {shlex.quote(str(other))}."
+    if report.nodes > 1:
+        yield (
+            f"This is what one of {report.nodes} members had. If another one is intact, start it and run `retinue "
+            "doctor` instead. Otherwise stop them all."
+        )
+
+
+def _next_steps(store: Path, file: Path) -> tuple[Path, list[str]]:
+    """The directory of the home, local cluster or node that a store belongs to, and the steps that replace it."""
+    for directory in store.parents[:2]:  # The store may be a copy within a data directory.
+        with suppress(RetinueError):
+            identity = Home(directory).identity()
+            options = "--name", identity.name, "--address", identity.address, "--port", identity.port
+            return directory, [
+                f"Stop the node and set its home aside: {_command('leave', '--force', '--home', directory)}",
+                f"Start the new node: {_command('restore', file, '--home', directory, *options)}",
+                "Repeat your changes to retinue.toml, give the clients new tokens, and let other machines join anew.",
+            ]
+        with suppress(RetinueError):
+            if (cluster := Cluster.load(directory)) is not None:
+                size = "--follower-count", len(cluster.names) - 1, "--port", cluster.ports[0]
+                return directory, [
+                    f"Stop the cluster: {_command('stop', '--data-dir', directory)}",
+                    f"Set it aside: {_command(directory, _unused(directory, 'damaged'), program='mv')}",
+                    f"Start anew, adding your settings: {_command('restore', file, '--data-dir', directory, *size)}",
+                ]
+    data_dir = store.parent if any(store.parent.glob(_STORE_FILES)) else store
+    new = _unused(data_dir if os.access(data_dir.parent, os.W_OK) else file.parent / "data", "restored")
+    restore = _command("restore", file, "--data-dir", new, "--follower-count", 0, "--port", free_ports(1)[0])
+    return data_dir, [
+        "Stop the damaged node, if it runs.",
+        f"Restore the backup, on a spare port: {restore}",
+        f"Stop that node: {_command('stop', '--data-dir', new)}",
+        f"Start it as a single node, with your other settings: {_command('serve', '--data-dir', new / 'leader')}",
+    ]
+
+
+def _unused(directory: Path, suffix: str) -> Path:
+    numbers = itertools.chain([""], (f"-{number}" for number in itertools.count(2)))
+    return next(each for number in numbers if not os.path.lexists(each := Path(f"{directory}.{suffix}{number}")))
+
+
+def _command(*words: object, program: str = "retinue") -> str:
+    return f"`{shlex.join([program, *map(str, words)])}`"
+
+
+def _listed(items: Sequence[object]) -> str:
+    more = f" and {len(items) - SHOWN_ITEMS} more, which --json lists" if len(items) > SHOWN_ITEMS else ""
+    return ", ".join(map(str, items[:SHOWN_ITEMS])) + more
