@@ -30,6 +30,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is in quarantine: stop it, move its data directory away and start it."
 
+      - alert: RetinueDamaged
+        expr: retinue_damaged == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The files of {{ $labels.instance }} are damaged, and it has not healed: run retinue doctor."
+
+      # Not increase(), which misses damage that is found at a start. Like the doctor's warning, it ends with a restart.
+      - alert: RetinueDamageFound
+        expr: retinue_damage_found_total > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has found damage in its files: check its disk, and run retinue doctor."
+
       - alert: RetinueDiskLow
         expr: retinue_disk_low == 1 or retinue_disk_free_bytes < 1024 ^ 3
         for: 1m

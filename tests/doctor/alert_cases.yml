@@ -123,3 +123,24 @@ tests:
           - exp_labels: {job: retinue, severity: warning}
             exp_annotations:
               summary: "retinue has no backup from the last 26 hours: run retinue backup."
+
+  - interval: 1m
+    input_series:
+      - {series: 'retinue_damaged{job="retinue",instance="a"}', values: "0 1x6"}
+      - {series: 'retinue_damaged{job="retinue",instance="heals"}', values: "0 1 1 0x4"}
+      - {series: 'retinue_damage_found_total{job="retinue",instance="a"}', values: "1 1 0"}
+    alert_rule_test:
+      - {alertname: RetinueDamaged, eval_time: 5m}
+      - alertname: RetinueDamaged
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {job: retinue, instance: a, severity: critical}
+            exp_annotations:
+              summary: "The files of a are damaged, and it has not healed: run retinue doctor."
+      - alertname: RetinueDamageFound
+        eval_time: 0m
+        exp_alerts:
+          - exp_labels: {job: retinue, instance: a, severity: warning}
+            exp_annotations:
+              summary: "a has found damage in its files: check its disk, and run retinue doctor."
+      - {alertname: RetinueDamageFound, eval_time: 2m}

@@ -213,6 +213,9 @@ def _status_lines(status: Mapping[str, Any]) -> Iterator[str]:
     if status.get("shut_out"):  # What it knows of the cluster is out of date.
         yield text("why_not_serving")
         return
+    if (damage := status.get("damage")) and damage["state"] == "waiting":  # Its figures are not those of its data.
+        yield _damage_line(damage)
+        return
     node, leader = _display_name(status, status.get("node")), _display_name(status, status.get("leader"))
     if status.get("role") == "leader":
         waits = "" if status.get("serving") else ", and is not serving yet"
@@ -229,6 +232,8 @@ def _status_lines(status: Mapping[str, Any]) -> Iterator[str]:
     yield f"committed up to version {text('commit')}; keys: {text('keys')}; pending writes: {text('pending_writes')}"
     if "data_bytes" in status:
         yield _data_line(status["data_bytes"], status.get("max_data_bytes") or 0)
+    if "scrubs" in status and status.get("store_format"):
+        yield f"complete checks of the store since the start: {text('scrubs')}"
     members = len(status.get("members") or ())
     yield (
         f"write quorum {text('write_quorum')} of {members - 1} followers; "
@@ -250,6 +255,8 @@ def _status_lines(status: Mapping[str, Any]) -> Iterator[str]:
 def _problem_lines(status: Mapping[str, Any]) -> Iterator[str]:
     if learners := [_display_name(status, name) for name in status.get("without_vote") or ()]:
         yield f"new or damaged disks, catching up or waiting for a vote: {', '.join(learners)}"
+    if status.get("damage"):
+        yield _damage_line(status["damage"])
     if status.get("healed"):
         yield str(status["healed"])
     elif status.get("lost_commits"):
@@ -260,6 +267,10 @@ def _problem_lines(status: Mapping[str, Any]) -> Iterator[str]:
         yield str(status["why_not_serving"])
     if status.get("disk_low"):
         yield "low disk space: writes are refused"
+
+
+def _damage_line(damage: Mapping[str, Any]) -> str:
+    return f"damaged files ({damage['state'].replace('_', ' ')}): {damage['message']}"
 
 
 def _tolerance_lines(tolerance: Mapping[str, Any], *, has_stopped: bool) -> Iterator[str]:

@@ -85,6 +85,9 @@ def _checked(home: Home, *, force: bool) -> tuple[Survey, Report]:
     name, own = home.identity().name, survey.own
     if own is None:
         raise ClusterError(f"The node of {name} does not respond: run `retinue restart`, then this command again.")
+    if own.is_waiting:
+        doctor = process.command_for(home, "doctor")
+        raise Conflict(f"The files of {name} are damaged, so nothing was changed: `{doctor}` prints the cure.")
     if not own.status.cluster_id or not own.status.trusted:
         raise Conflict(f"{name} has no data: run `retinue doctor` on a machine that has, or restore a backup.")
     if not (force or _is_alone(own)) and (refusal := _refusal(survey, own)):
@@ -111,6 +114,8 @@ def _refusal(survey: Survey, own: Report) -> str:
     if survivors.has_safe_repair(survey):
         voters = " and ".join(map(survey.label, survivors.voters(survey)))
         return f"With {voters}, the cluster can be repaired without a loss: `retinue doctor` prints the commands."
+    if healing := survivors.healing(survey):
+        return f"{survey.label(healing[0])} can heal its damaged files, and may have newer data: run `retinue doctor`."
     if leader := _silent_leader(survey):
         return f"{leader} still leads, although this command cannot reach it: run `retinue doctor` there."
     if unverified := survivors.unverified(survey):

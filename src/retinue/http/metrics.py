@@ -77,6 +77,7 @@ class NodeGauges(Collector):
         yield state
         yield from self._leadership()
         yield from self._tolerance(status)
+        yield from _damage(status)
         build = GaugeMetricFamily("retinue_build_info", "The release, always 1", labels=["version", "peer_protocol"])
         build.add_metric([str(status.release), str(status.peer_protocol)], 1)
         yield build
@@ -107,6 +108,17 @@ class NodeGauges(Collector):
             for name in cluster.absent:
                 missing.add_metric([name], 1)
         yield missing
+
+
+def _damage(status: Status) -> Iterator[Metric]:
+    damage = status.damage
+    is_damaged = damage is not None and damage.state != "healed"
+    yield GaugeMetricFamily(
+        "retinue_damaged", "1 from when damage is found in the files until it is healed", is_damaged
+    )
+    found = 0 if damage is None else damage.found
+    yield CounterMetricFamily("retinue_damage_found", "How often this node has found damage in its files", found)
+    yield CounterMetricFamily("retinue_scrubs", "Complete checks of the store in the background", status.scrubs)
 
 
 def _follower_gauge(name: str, help_text: str, followers: list[FollowerStatus], field: str, divisor: int = 1) -> Metric:

@@ -89,13 +89,14 @@ def _survey(parsed: argparse.Namespace, to: destination.ChosenCluster) -> Survey
 
 
 def _document(survey: Survey, findings: list[Finding], passed: bool) -> dict[str, object]:
+    reports = survey.reports
     members = [
         {
             "name": member.name,
             "label": member.label,
             "url": member.url,
-            "responds": member.name in survey.nodes,
-            "release": survey.nodes[member.name].status.release if member.name in survey.nodes else None,
+            "responds": member.name in reports,
+            "release": reports[member.name].status.release if member.name in reports else None,
         }
         for member in survey.members
     ]

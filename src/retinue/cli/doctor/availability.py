@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 
 from retinue.cli.doctor import survivors
 from retinue.cli.doctor.cures import HERE, Cure, Finding, Step, Steps
+from retinue.cli.doctor.damage import check_damage, salvage_beyond
 from retinue.cli.doctor.gathering import Survey
 from retinue.cli.doctor.reports import Failure, Machine, Report
 from retinue.home import addresses
@@ -22,9 +23,10 @@ def check_availability(survey: Survey) -> list[Finding]:
     """The findings in the order in which to cure them."""
     own = list(_own_machine(survey))
     findings = [*own, *_moved_members(survey), *_absent_members(survey, bool(own)), *_non_members(survey, bool(own))]
+    findings += check_damage(survey)
     if survey.nodes:
         findings += [*_leadership(survey), *_links(survey), *_replicas(survey)]
-    elif survey.has_homes and survey.reference is not None:
+    elif survey.has_homes and survey.reference is not None and not survey.waiting:
         findings += _lost_data(survey)
     return findings
 
@@ -38,13 +40,8 @@ def _lost_data(survey: Survey) -> Iterator[Finding]:
         yield Finding("wrong", "node", None, problem, [Cure([restore], "always" if all_respond else "machine_lost")])
 
 
-def _leader(survey: Survey) -> Report | None:
-    reference = survey.reference
-    return reference if reference is not None and survey.nodes and reference.status.node_type == "leader" else None
-
-
 def _followers(survey: Survey) -> dict[str, FollowerStatus]:
-    leader = _leader(survey)
+    leader = survey.leader
     return {} if leader is None else {follower.name: follower for follower in leader.status.followers}
 
 
@@ -92,7 +89,10 @@ def _own_membership(survey: Survey, own: Machine, member: str | None) -> tuple[s
         return problem, [if_stale, Cure(_move(survey, member))]
     if not status:
         return None
-    if survey.nodes and member is None and status.node not in survey.nodes:
+    is_listed = member is not None or status.node in survey.nodes
+    if survey.own and survey.own.is_waiting:
+        is_listed = any(survey.waiting.get(each.name) is survey.own for each in survey.members)
+    if survey.nodes and not is_listed:
         return f"The node on this machine is no member of the cluster at {_reference_url(survey)}.", [Cure(leave)]
     if unverified := survivors.unverified(survey):
         label = survey.label(unverified[0])
@@ -132,7 +132,7 @@ def _moved_members(survey: Survey) -> Iterator[Finding]:
 def _absent_members(survey: Survey, is_own_reported: bool) -> Iterator[Finding]:
     own = survey.machine
     for member in survey.members:
-        if member.name in survey.nodes:
+        if member.name in survey.nodes or member.name in survey.waiting:
             continue
         found = survey.others.get(member.url) or Failure(member.url, "It was not asked.")
         if is_own_reported and own is not None and (member.label, member.url) == (own.label, own.listed_url):
@@ -172,22 +172,15 @@ def _if_lost(survey: Survey, name: str) -> list[Cure]:
     """The replacement of a member, if that can work. Otherwise the finding `majority` has the cure."""
     if not survivors.has_safe_repair(survey):
         return []
-    return [Cure([*_needed_promotion(survey), *Steps(survey).replace(name)], "machine_lost")]
+    steps = Steps(survey)
+    return [Cure([*steps.needed_promotion(), *steps.replace(name)], "machine_lost")]
 
 
 def _start_over(survey: Survey, name: str) -> list[Step]:
     steps = Steps(survey)
     if not survivors.has_safe_repair(survey):
         return [steps.leave(survey.label(name))] if survey.has_homes else steps.resync(name)
-    return [*_needed_promotion(survey), *steps.rejoin(name)]
-
-
-def _needed_promotion(survey: Survey) -> list[Step]:
-    """The promotion of a survivor, if they are too few for an election."""
-    voters = survivors.voters(survey)
-    if _leader(survey) is not None or len(voters) >= survivors.voters_needed(survey):
-        return []
-    return [Steps(survey).send(survivors.most_advanced(survey, voters), "promote")]
+    return [*steps.needed_promotion(), *steps.rejoin(name)]
 
 
 def _wrong_node(survey: Survey, member: MemberStatus, found: Report) -> tuple[str, list[Cure]]:
@@ -196,7 +189,7 @@ def _wrong_node(survey: Survey, member: MemberStatus, found: Report) -> tuple[st
     what = _misplaced(survey, status)
     if not status.cluster_id:
         can_wait = survivors.has_safe_repair(survey)
-        cure = [*_needed_promotion(survey), *steps.wait()] if can_wait else steps.wait()
+        cure = [*steps.needed_promotion(), *steps.wait()] if can_wait else steps.wait()
         return what, [Cure(cure), Cure(_start_over(survey, name), "still_wrong")]
     if status.is_shut_out:
         return what, [*_if_moved(survey, name), Cure(_start_over(survey, name))]
@@ -244,11 +237,11 @@ def _non_members(survey: Survey, is_own_reported: bool) -> Iterator[Finding]:
 
 
 def _leadership(survey: Survey) -> Iterator[Finding]:
-    steps, leader = Steps(survey), _leader(survey)
+    steps, leader = Steps(survey), survey.leader
     statuses = [report.status for report in survey.nodes.values()]
     followed = next((each.leader for each in statuses if each.leader and each.leader not in survey.nodes), None)
     can_go_on = survivors.has_safe_repair(survey)
-    if not can_go_on and (leader is not None or followed is None):
+    if not (can_go_on or survivors.healing(survey)) and (leader is not None or followed is None):
         yield _lost_majority(survey)
     wait = [Cure(steps.wait())]
     if leader is None:
@@ -273,15 +266,9 @@ def _leadership(survey: Survey) -> Iterator[Finding]:
         yield Finding("wrong", "leader", leader.status.node, problem, wait)
 
 
-def _is_running(survey: Survey, member: MemberStatus) -> bool:
-    """Whether a member responds, if only without its data. Another node at its address says nothing of it."""
-    found = survey.others.get(member.url)
-    return member.name in survey.nodes or (isinstance(found, Report) and not found.status.cluster_id)
-
-
 def _lost_majority(survey: Survey) -> Finding:
     steps, best = Steps(survey), survivors.most_advanced(survey)
-    absent = [survey.label(each.name) for each in survey.members if not _is_running(survey, each)]
+    absent = survivors.absent(survey)
     problem = (
         f"Only {len(survivors.voters(survey))} of the {len(survey.members)} members respond and have a vote, and the "
         f"cluster needs {survivors.voters_needed(survey)}."
@@ -289,17 +276,20 @@ def _lost_majority(survey: Survey) -> Finding:
     if absent:
         problem += f" Bring back {' or '.join(absent)} if you can."
     problem += f" Going on with {survey.label(best)} alone, which has the most data, may lose acknowledged writes."
-    step = steps.send(best, "recover --yes" if survey.has_homes else "promote --accept-loss")
-    return Finding("wrong", "majority", None, problem, [Cure([step], "machine_lost" if absent else "always")])
+    keeps_members = not survey.has_homes or (survey.waiting and not absent)  # A leader heals the waiting nodes.
+    if salvage := salvage_beyond(survey, best):
+        problem += " Damaged files may have some of those: keep the salvaged backup."
+    cure = [*salvage, steps.send(best, "promote --accept-loss" if keeps_members else "recover --yes")]
+    return Finding("wrong", "majority", None, problem, [Cure(cure, "machine_lost" if absent else "always")])
 
 
 def _links(survey: Survey) -> Iterator[Finding]:
     """Links between nodes that respond. Those to a node that is down follow from that."""
     steps = Steps(survey)
-    running = {each.name for each in survey.members if _is_running(survey, each)}
+    running = survivors.running(survey) - survey.waiting.keys()
     for name, report in survey.nodes.items():
         reasons = {probe.name: probe.problem for probe in report.probes if probe.problem}
-        if report is _leader(survey):
+        if report is survey.leader:
             for follower in report.status.followers:
                 if follower.state == "unreachable":
                     why = follower.link and (follower.link.refused or follower.link.unreachable)
@@ -325,7 +315,7 @@ def _is_too_old(report: Report | None, peer: Report) -> bool:
 
 def _replicas(survey: Survey) -> Iterator[Finding]:
     """The gravest problem of each node's copy of the data."""
-    steps, leader, followers = Steps(survey), _leader(survey), _followers(survey)
+    steps, leader, followers = Steps(survey), survey.leader, _followers(survey)
     for name, report in survey.nodes.items():
         status, label, follower = report.status, survey.label(name), followers.get(name)
         wait, resync = Cure(steps.wait()), steps.resync(name)
@@ -333,6 +323,8 @@ def _replicas(survey: Survey) -> Iterator[Finding]:
             yield Finding(
                 "wrong", "quarantine", name, f"{label} is in quarantine: its history differs.", [Cure(resync)]
             )
+        elif status.damage is not None and status.damage.state == "catching_up":
+            continue  # See `check_damage`.
         elif status.why_not_serving:
             cures = [wait, Cure(steps.restart(name), "still_wrong")]
             yield Finding("wrong", "health", name, f"{label} does not serve. {status.why_not_serving}", cures)

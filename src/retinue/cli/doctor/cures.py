@@ -8,6 +8,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from retinue.cli.doctor import survivors
 from retinue.cli.doctor.gathering import Survey
 from retinue.home.addresses import DEFAULT_PORT
 
@@ -120,6 +121,8 @@ class Steps:
 
     def wait(self) -> list[Step]:
         """Give the cluster time."""
+        if not (self._survey.nodes or self._survey.has_homes) and self._survey.reference is not None:
+            return [self.run(HERE, f"{_WAIT} --url {shlex.quote(self._survey.reference.url)}")]
         return [self.to_cluster(_WAIT) if self._survey.nodes else self.run(HERE, _WAIT)]
 
     def restart(self, name: str) -> list[Step]:
@@ -135,6 +138,13 @@ class Steps:
         if self._survey.has_homes:
             return [self.run(self._survey.label(name), "resync --yes")]
         return [self.do(name, "stop the node, move its data directory away and start it again")]
+
+    def needed_promotion(self) -> list[Step]:
+        """The promotion of a survivor, if they are too few for an election."""
+        survey, voters = self._survey, survivors.voters(self._survey)
+        if survey.leader is not None or len(voters) >= survivors.voters_needed(survey):
+            return []
+        return [self.send(survivors.most_advanced(survey, voters), "promote")]
 
     def add(self) -> list[Step]:
         """Add a member."""

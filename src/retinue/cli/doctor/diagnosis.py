@@ -18,7 +18,7 @@ def diagnose(survey: Survey) -> list[Finding]:
 def summary(survey: Survey) -> str:
     """The cluster in one line."""
     if not survey.nodes:
-        return "no member responds"
+        return "no member serves" if survey.waiting else "no member responds"
     releases = sorted({report.status.release_name for report in survey.nodes.values()})
     is_encrypted = all(report.settings.get("tls") for report in survey.nodes.values())
     spare = max(len(survey.nodes) - voters_needed(survey), 0)

@@ -10,6 +10,7 @@ from concurrent.futures import Future, wait
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
+from urllib.parse import urlsplit
 
 import msgspec
 
@@ -49,6 +50,9 @@ class Survey(msgspec.Struct, frozen=True):
 
     own: Report | None = None
     """The report of this machine's node, whether or not that is a member."""
+    waiting: dict[str, Report] = {}
+    """The nodes with damaged files that serve no data, which are in neither `nodes` nor `others`. By member name, or
+    else by the label of this machine or by address."""
 
     @property
     def has_homes(self) -> bool:
@@ -58,6 +62,17 @@ class Survey(msgspec.Struct, frozen=True):
         has_layout = Path(settings.get("peer_secret_file") or "") == home.secret_file
         is_like_home = has_layout and settings.get("tls") and settings.get("require_token")
         return self.machine is not None or bool(is_like_home and not self.local_dir)
+
+    @property
+    def reports(self) -> dict[str, Report]:
+        """Those of `waiting` and of `nodes`."""
+        return self.waiting | self.nodes
+
+    @property
+    def leader(self) -> Report | None:
+        """The leader's report, if it has given one."""
+        reference = self.reference
+        return reference if reference is not None and self.nodes and reference.status.node_type == "leader" else None
 
     def url(self, name: str) -> str:
         """The address at which the cluster lists a member."""
@@ -77,6 +92,11 @@ def survey_home(home: Home, hints: Sequence[str] = (), token: str = "", home_opt
     own_url = url if is_running and not lost else ""  # Otherwise another node may respond there.
     urls = [*filter(None, [own_url]), *home.member_urls(), *hints]
     survey = survey_cluster(urls, token or home.operator_token(), home.ca_file, own_url)
+    if survey.own is not None and survey.own.is_waiting:  # It may have forgotten its name, and its home has not.
+        own, listed = survey.own, (each.name for each in survey.members if each.label == identity.name)
+        waiting = {name: each for name, each in survey.waiting.items() if each.url not in (own_url, identity.url)}
+        name = next(listed, None) or _member_at(survey.members, identity.url) or identity.name
+        survey = msgspec.structs.replace(survey, waiting=waiting if name in survey.nodes else waiting | {name: own})
     return msgspec.structs.replace(survey, machine=machine)
 
 
@@ -100,6 +120,29 @@ def survey_cluster(urls: Sequence[str], token: str, ca: Ca = None, own_url: str 
 
 
 def _arrange(results: Mapping[str, Report | Failure]) -> Survey:
+    """Sort the results. What a waiting node remembers of the members counts only if no other node knows them."""
+    damaged = {url: each for url, each in results.items() if isinstance(each, Report) and each.is_waiting}
+    survey = _arrange_intact({url: each for url, each in results.items() if url not in damaged})
+    if damaged and not survey.nodes:
+        best = max(damaged.values(), key=lambda each: len(each.status.members))
+        members = best.status.members if len(best.status.members) > 1 else survey.members
+        survey = msgspec.structs.replace(survey, reference=best, members=members)
+    waiting = {_waiting_name(survey, each): each for each in damaged.values()}
+    return msgspec.structs.replace(survey, waiting=waiting)
+
+
+def _waiting_name(survey: Survey, report: Report) -> str:
+    """A waiting node may have forgotten its name, so its address tells which member it is."""
+    unmatched = [each for each in survey.members if each.name not in survey.nodes]
+    name = _member_at(unmatched, report.url) or _member_at(unmatched, report.settings.get("advertise_url"))
+    return name or urlsplit(report.url).netloc
+
+
+def _member_at(members: Sequence[MemberStatus], url: str | None) -> str | None:
+    return next((each.name for each in members if each.url == url), None)
+
+
+def _arrange_intact(results: Mapping[str, Report | Failure]) -> Survey:
     """Take the cluster to which most nodes belong, or its successor, and match its members with the reports."""
     reports = [each for each in results.values() if isinstance(each, Report)]
     if not reports:

@@ -21,6 +21,12 @@ class Report(Struct, frozen=True):
     """The node read its clock between `asked_ms` and this time, both by the local clock."""
     refused: list[RefusedPeer] = []
 
+    @property
+    def is_waiting(self) -> bool:
+        """Whether damage has left the node without data, so that its status says nothing of the data or the leader."""
+        damage = self.status.damage
+        return damage is not None and (damage.state == "waiting" or not self.status.cluster_id)
+
 
 class Failure(Struct, frozen=True):
     """An address that gave no report."""

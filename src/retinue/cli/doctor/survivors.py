@@ -4,12 +4,34 @@ from __future__ import annotations
 
 from retinue.cli.doctor.gathering import Survey
 from retinue.cli.doctor.reports import Failure, Report
+from retinue.cluster.healing import NO_SOURCE_S
 from retinue.core.quorum import replicas_needed
 
 
 def voters(survey: Survey) -> list[str]:
     """The members that respond and have a vote."""
     return [name for name, report in survey.nodes.items() if report.status.voter]
+
+
+def running(survey: Survey) -> set[str]:
+    """The members that respond, if only without data. Another node at a member's address says nothing of it."""
+    found = {member.name: survey.others.get(member.url) for member in survey.members}
+    empty = (name for name, each in found.items() if isinstance(each, Report) and not each.status.cluster_id)
+    return {*survey.nodes, *survey.waiting, *empty}
+
+
+def absent(survey: Survey) -> list[str]:
+    """The labels of the members that do not run, and may have data."""
+    return [survey.label(each.name) for each in survey.members if each.name not in running(survey)]
+
+
+def healing(survey: Survey) -> list[str]:
+    """The waiting nodes that may yet heal with their data. Until they have tried, no loss is to be accepted."""
+    uptimes = (report.status.uptime_s for report in survey.nodes.values())
+    has_new_source = any(uptime_s is not None and uptime_s < NO_SOURCE_S for uptime_s in uptimes)
+    final = () if has_new_source else ("no_source", "last_copy")
+    damages = {name: report.status.damage for name, report in survey.waiting.items()}
+    return [name for name, each in damages.items() if each and each.state == "waiting" and each.obstacle not in final]
 
 
 def voters_needed(survey: Survey) -> int:
@@ -44,5 +66,5 @@ def most_advanced(survey: Survey, names: list[str] | None = None) -> str:
 
 def unverified(survey: Survey) -> list[str]:
     """The members at whose address something responds that cannot be checked, such as a node with a later secret."""
-    absent = ((each.name, survey.others.get(each.url)) for each in survey.members if each.name not in survey.nodes)
-    return [name for name, found in absent if isinstance(found, Failure) and found.cure]
+    others = ((each.name, survey.others.get(each.url)) for each in survey.members if each.name not in survey.nodes)
+    return [name for name, found in others if isinstance(found, Failure) and found.cure]

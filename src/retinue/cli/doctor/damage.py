@@ -1,0 +1,89 @@
+"""The check of damaged files: whether a node heals by itself, and what removes the obstacle if it does not."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+
+from retinue.cli.doctor import survivors
+from retinue.cli.doctor.cures import HERE, Cure, Finding, Step, Steps
+from retinue.cli.doctor.gathering import Survey
+from retinue.cli.doctor.reports import Report
+from retinue.status import Damage
+
+
+def check_damage(survey: Survey) -> Iterator[Finding]:
+    """One finding for each node that has found damage since its start."""
+    steps, listed = Steps(survey), {member.name for member in survey.members}
+    for name, report in survey.reports.items():
+        if (damage := report.status.damage) is None:
+            continue
+        label, member = survey.label(name), name if name in listed else None
+        if damage.state == "healed":
+            check = steps.do(name, "check its disk" + (f", then delete {damage.copy}" if damage.copy else ""))
+            problem = f"{label} had damaged files. {damage.message} A restart ends this warning."
+            yield Finding("warning", "damage", member, problem, [Cure([check, *steps.restart(name), *steps.wait()])])
+        else:
+            problem = f"{label} has damaged files. {damage.message}"
+            yield Finding("wrong", "damage", member, problem, _cures(survey, name, damage))
+    if survey.waiting and not (survey.nodes or survivors.healing(survey)):
+        yield _no_intact_copy(survey)
+
+
+def _cures(survey: Survey, name: str, damage: Damage) -> list[Cure]:
+    """Only what loses nothing. If that is not enough, the finding `majority` or `last_copy` has the cure."""
+    steps = Steps(survey)
+    if damage.obstacle == "no_space":
+        return [Cure([steps.do(name, f"free some space for {damage.data_dir}"), *steps.wait()])]
+    if damage.obstacle == "failing_disk":
+        backup = [steps.send(name, "backup memory.jsonl.gz --stale")] if damage.state == "rewriting" else []
+        move = steps.do(name, f"stop the node, and move its files to a new disk, without {damage.data_dir}/damaged")
+        return [Cure([*backup, move, *steps.restart(name)])]
+    if name not in survey.waiting or not survivors.has_safe_repair(survey):
+        return [Cure(steps.wait())]
+    promotion, resync = steps.needed_promotion(), steps.resync(name)
+    network = Cure([steps.do(name, "open its peer port to all members, and theirs to it")], "network_blocked")
+    return [network, Cure([*promotion, *steps.wait()]), Cure([*promotion, *resync], "still_wrong")]
+
+
+def salvage_beyond(survey: Survey, survivor: str) -> list[Step]:
+    """Save what damaged files may have beyond a survivor's data, before the cluster goes on without it."""
+    last = survey.nodes[survivor].status.last_version
+    damages = {name: each.status.damage for name, each in survey.reports.items() if not each.status.voter}
+    versions = {name: damage.last_version for name, damage in damages.items() if damage is not None}
+    ahead = [name for name, version in versions.items() if version is None or version > last]
+    return [_salvage(survey, _fullest(survey, ahead))] if ahead else []
+
+
+def _no_intact_copy(survey: Survey) -> Finding:
+    name = _fullest(survey, list(survey.waiting))
+    absent, damage = survivors.absent(survey), _damage(survey, name)
+    all_respond = not absent and all(isinstance(each, Report) for each in survey.others.values())
+    is_last = all_respond and (bool(survey.members) or damage.obstacle == "last_copy")
+    problem = "No node that responds has intact data."
+    if not is_last:
+        problem += f" Bring back {' or '.join(absent) or 'any other member'} if you can."
+    problem += (
+        f" A new cluster with what can be read on {survey.label(name)} may lose acknowledged writes: the salvage names "
+        "what is in doubt, so compare that with your last backup."
+    )
+    salvage = _salvage(survey, name)
+    restore = Step(salvage.machine, action="restore that backup, by the steps that the salvage prints")
+    cure = Cure([salvage, restore], "always" if is_last else "machine_lost")
+    return Finding("wrong", "last_copy", None, problem, [cure])
+
+
+def _damage(survey: Survey, name: str) -> Damage:
+    damage = survey.reports[name].status.damage
+    assert damage is not None
+    return damage
+
+
+def _fullest(survey: Survey, names: list[str]) -> str:
+    return max(names, key=lambda name: _damage(survey, name).last_version or 0)
+
+
+def _salvage(survey: Survey, name: str) -> Step:
+    damage, file = _damage(survey, name), f"salvaged-{survey.reports[name].status.time_ms}.jsonl.gz"
+    command = ["retinue", "salvage", file, "--data-dir", damage.copy or damage.data_dir]
+    return Step(HERE if survey.local_dir else survey.label(name), shlex.join(command))
