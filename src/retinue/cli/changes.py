@@ -46,10 +46,12 @@ def waiting_for(what: str) -> Iterator[None]:
 
 
 def start_node(home: Home, *, background: bool = False, as_unit: bool = False) -> str:
-    """As `process.start`, but not in silence."""
+    """As `process.start` and `process.await_healing`, but not in silence."""
     limit, logs = f"at most {process.START_TIMEOUT_S:g} s unless it is busy", process.command_for(home, "logs")
     with waiting_for(f"{home.identity().name} to load its data and listen, {limit}; `{logs}` shows how far it is"):
-        return process.start(home, background=background, as_unit=as_unit)
+        how = process.start(home, background=background, as_unit=as_unit)
+        process.await_healing(home)
+    return how
 
 
 def stop_node(home: Home) -> bool:

@@ -13,11 +13,13 @@ from datetime import UTC, datetime
 from typing import Any
 
 import msgspec
+import psutil
 
 from retinue.cli import destination, output
 from retinue.cli.changes import ask_leader, await_change, start_node, waiting_for
 from retinue.cli.options import Subparsers, add_home_option, add_subcommand, add_url_option, option_value
 from retinue.client.blocking import Client, call
+from retinue.cluster.healing import blocking_damage
 from retinue.errors import EXIT_DONE, ClusterError, RetinueError, SettingsError
 from retinue.home import joining, process
 from retinue.home.addresses import DEFAULT_PORT, check_ports, new_identity, parsed_address, parsed_port
@@ -109,7 +111,7 @@ def _join(parsed: argparse.Namespace) -> int:
 def _joined(home: Home) -> Report:
     """As `started`, but the home of a former member is an error: it never joins again."""
     if not home.identity().is_joining:
-        status = call(process.own_url(home), "GET", "/status", token=home.operator_token(), ca=home.ca_file).json_object
+        status = process.own_status(home)
         if status.get("removed") or status.get("shut_out"):
             raise ClusterError(
                 f"The node in {home.path} is no member any more, and has not joined: run "
@@ -176,9 +178,14 @@ def started(home: Home) -> Report:
     if not identity.is_joining:
         with waiting_for(f"{identity.name} to report its health"):
             health = call(process.own_url(home), "GET", "/health", ca=home.ca_file)
+            damage = blocking_damage(process.own_status(home))
+        advice = f"It keeps running and trying: `{process.command_for(home, 'doctor')}` says what to do."
+        if damage is not None:
+            if process.running(home) == psutil.Process():  # An error would stop a node in the foreground.
+                return {}, [f"{damage['message']} {advice}"]
+            raise ClusterError(f"{damage['message']} {advice}")
         if health.status == 200:
             return {}, []
-        advice = f"It keeps running and trying: `{process.command_for(home, 'doctor')}` says what to do."
         return {}, [f"It is not healthy yet: {health.json_object.get('detail')} {advice}"]
     try:
         admitted = _admit(home)

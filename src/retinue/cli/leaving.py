@@ -10,6 +10,7 @@ from retinue.cli import destination, members, output
 from retinue.cli.changes import start_node, stop_node
 from retinue.cli.options import Subparsers, add_home_option, add_subcommand, given_quorum
 from retinue.client.blocking import call
+from retinue.cluster.healing import blocking_damage
 from retinue.errors import ClusterError, Conflict, NoLeader, NotFound, RetinueError, Unreachable
 from retinue.home import addresses, aside, process, systemd
 from retinue.home.files import Home, default_home, named_home
@@ -105,7 +106,8 @@ def _why_in_doubt(standing: MemberSurvey) -> str:
 
 def _check_may_leave(standing: MemberSurvey) -> None:
     name = standing.identity.name
-    if len((standing.leader or standing.own).get("members") or standing.urls) == 1:
+    own = {} if blocking_damage(standing.own) else standing.own  # It may have forgotten the members.
+    if len((standing.leader or own).get("members") or standing.urls) == 1:
         raise Conflict(
             f"{name} is the last member, so the cluster would end. Take a backup, then run `retinue leave --force`."
         )
@@ -154,6 +156,10 @@ def _check_may_resync(standing: MemberSurvey) -> None:
     if reason := standing.why_not_member:
         cure = "`retinue start`" if standing.identity.is_joining else "`retinue leave`, and join anew"
         raise Conflict(f"{name} {reason}, so it would get no data: run {cure}.")
+    if not standing.leader and blocking_damage(standing.own):
+        raise NoLeader(
+            "No other member leads, so the damaged files may be needed, and they stay: run `retinue doctor`."
+        )
     if not standing.leader or standing.leader["node"] == standing.member:
         state = f"{name} leads" if standing.leader else "No other member leads"
         raise NoLeader(

@@ -442,9 +442,8 @@ def show_started(
             output.print_line(f"Watch it in a browser: {page.address}")
         output.print_line(f"Started {', '.join(started)}." if started else "All nodes were already running.")
         for node in nodes:
-            output.print_line(
-                f"  {node.name:<10}  {node.role:<9}  {node.url}  {'healthy' if node.healthy else 'not running'}"
-            )
+            state = node.state if node.pid else "not running"
+            output.print_line(f"  {node.name:<10}  {node.role:<9}  {node.url}  {state}")
         if parsed.node is None and healthy:
             _show_examples(cluster, nodes)
 

@@ -12,6 +12,7 @@ from retinue import tokens
 from retinue.client.blocking import call
 from retinue.client.exchange import Response
 from retinue.clock import now_s
+from retinue.cluster.healing import HealingDeadline, blocking_damage
 from retinue.cluster.supervisor import Supervisor
 from retinue.errors import ClusterError, RetinueError
 
@@ -108,6 +109,18 @@ class Health(Supervisor):
 
     def _why_not_listening(self, name: str) -> str:
         return self._why_not_healthy(name, "/livez")
+
+    def _why_not_healed(self, names: Sequence[str], deadline: HealingDeadline) -> str:
+        """Why these nodes do not all listen with a whole store. Raises `ClusterError` if one needs an operator."""
+        try:
+            found = [blocking_damage(self.request(name, "GET", "/status").json_object) for name in names]
+        except RetinueError as error:
+            deadline.renew()
+            return error.detail
+        damages = list(filter(None, found))
+        if damages and all(map(deadline.has_passed, damages)):
+            raise ClusterError(damages[0]["message"])
+        return str(damages[0]["message"]) if damages else ""
 
     def _why_no_leader(self, name: str, new_quorum: str | None) -> str:
         """Why a node has no leader that accepts writes (with `new_quorum`, if given); empty if it has one."""

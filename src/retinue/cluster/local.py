@@ -16,9 +16,10 @@ from typing import TYPE_CHECKING, Self
 
 from retinue.cluster import state as cluster_state
 from retinue.cluster.faults import FaultInjection
+from retinue.cluster.healing import HealingDeadline
 from retinue.cluster.health import START_TIMEOUT_S, NodeGone
 from retinue.cluster.members import Members
-from retinue.errors import SettingsError
+from retinue.errors import ClusterError, SettingsError
 from retinue.files import delete_file
 
 if TYPE_CHECKING:
@@ -55,7 +56,7 @@ class Cluster(FaultInjection, Members):
             new_quorum = None if is_kept else str(self._leader_settings.write_quorum)
             started = self._launch(names)
             try:
-                now_and_then = self._drop_removed if names is None else None
+                now_and_then = partial(self._check_slow_start, names, HealingDeadline())
                 self._wait_until(self._why_not_healthy, self._chosen(names), timeout_s, now_and_then)
                 if names is None:
                     why_no_leader = partial(self._why_no_leader, new_quorum=new_quorum)
@@ -64,6 +65,15 @@ class Cluster(FaultInjection, Members):
                 self._terminate(started)
                 raise
         return list(started)
+
+    def _check_slow_start(self, names: Sequence[str] | None, deadline: HealingDeadline) -> None:
+        """Do not wait for a node that was removed, or whose damaged files need an operator."""
+        if names is None:
+            self._drop_removed()
+        try:
+            self._why_not_healed(self._chosen(names), deadline)
+        except ClusterError as error:
+            raise ClusterError(f"{error.detail} It keeps running: `retinue doctor` prints the commands.") from None
 
     def restore(self, file: Path | Reader, progress: OnProgress | None = None) -> Restored:
         """Give this cluster, which must have no data, that of a backup. `start` then starts it.

@@ -15,6 +15,7 @@ from typing import Any
 import msgspec
 
 from retinue.clock import now_s
+from retinue.cluster.healing import HealingDeadline
 from retinue.cluster.health import START_TIMEOUT_S
 from retinue.embedded.children import ChildCluster
 from retinue.embedded.options import ClusterArguments
@@ -211,9 +212,11 @@ class ControlledCluster(ChildCluster):
             raise self.exit_failure(gone)
 
     def _wait_for_ports(self, names: Sequence[str]) -> None:
+        deadline = HealingDeadline()
+
         def why_not() -> str:
             self._check_running(names)
-            return next(filter(None, map(self._why_not_listening, names)), "")
+            return next(filter(None, map(self._why_not_listening, names)), "") or self._why_not_healed(names, deadline)
 
         self._wait(why_not, names)
 

@@ -8,12 +8,13 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Literal
+from typing import Any, Literal
 
 import psutil
 
 from retinue.client.blocking import call
 from retinue.cluster import processes
+from retinue.cluster.healing import HealingDeadline, blocking_damage
 from retinue.cluster.logs import read_end
 from retinue.errors import ClusterError, DataDirError, SettingsError, Unreachable
 from retinue.home import addresses, systemd
@@ -24,6 +25,7 @@ START_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 30.0
 _BUSY_SHARE = 0.2  # of a core. Responding to the probes takes less.
 _POLL_S = 0.03
+_HEALING_POLL_S = 0.2
 _PROBE_TIMEOUT_S = 2.0
 _PID_FILE = "pid"
 
@@ -156,6 +158,22 @@ def start(home: Home, *, background: bool = False, as_unit: bool = False) -> str
             raise _not_listening(home)
         time.sleep(_POLL_S)
     return how
+
+
+def own_status(home: Home) -> dict[str, Any]:
+    """The status of the home's node. Raises `Unreachable`."""
+    return call(own_url(home), "GET", "/status", token=home.operator_token(), ca=home.ca_file).json_object
+
+
+def await_healing(home: Home) -> None:
+    """Wait while a node that has just started heals its damaged files. Its ports close for a moment at the end."""
+    deadline, healing = _StartDeadline(running(home)), HealingDeadline()
+    while (process := running(home)) is not None and not deadline.has_passed(process):
+        with suppress(Unreachable):
+            damage = blocking_damage(own_status(home))
+            if damage is None or healing.has_passed(damage):
+                return
+        time.sleep(_HEALING_POLL_S)
 
 
 class _StartDeadline:
