@@ -81,7 +81,9 @@ def run_schedule(seed: int, folder: Path, rounds: list[list[str]], source: str) 
         interruption = faults.interruption("home", "data", "staging", "members") if rng.random() < 0.3 else None
         operator = Operator(site, rng, interruption)
         operator.repair()
-        assert not operator.was_told_of_loss or re.search("lose|wipe", summary[-1]), "a recovery was not needed"
+        assert not operator.was_told_of_loss or re.search("lose|wipe|damage,bad_rows|bad_rows,damage", summary[-1]), (
+            "a recovery was not needed"
+        )
         application.wait_for_writes()
         if operator.was_told_to_rotate and not source:  # With a rotation, an earlier release lets old members serve.
             for command in ("retinue rotate", "retinue rotate --finish"):

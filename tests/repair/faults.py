@@ -7,6 +7,7 @@ while the others work.
 from __future__ import annotations
 
 import random
+import re
 import shutil
 import signal
 import time
@@ -14,6 +15,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
+from tests.disks import damages
 from tests.repair.machines import Interruption, Machine, Site, log
 
 
@@ -69,6 +71,29 @@ class Faults:
         shutil.rmtree(victim.home / "data", ignore_errors=True)
         if self.rng.random() < 0.7:
             victim.run("retinue start")
+
+    def damage(self) -> None:
+        victim = self._victim(loses_data=True)
+        is_running = self.rng.random() < 0.3
+        if not is_running:
+            victim.kill()
+        if (victim.home / "data/retinue.db").exists():
+            earlier = damages.read_files(self.snapshots[victim] / "data") if victim in self.snapshots else {}
+            log(f"  {damages.damage_a_file(victim.home / 'data', earlier, random.Random(self.rng.random()))}")
+        if is_running:  # Damage that stayed hidden until the next round could be in the only copy that is left then.
+            time.sleep(1)
+            victim.run("retinue restart")
+
+    def bad_rows(self) -> None:
+        """Each member but one has a flipped bit in another committed row."""
+        victims = [each for each in self._members if each.has_node and each is not self._keeper]
+        for victim in victims:
+            victim.run("retinue stop")
+        for number, victim in enumerate(victims):
+            with suppress(FileNotFoundError):
+                if keys := re.findall(rb"ledger/c\d-\d+", (victim.home / "data/retinue.db").read_bytes()):
+                    damages.flip_bit_in(victim.home / "data", keys[number % len(keys)])
+                    log(f"  strikes {victim}")
 
     def clone(self) -> None:
         original, clone = self._victim(), self.site.spare()
@@ -191,7 +216,7 @@ class Faults:
 
 
 OUTAGES = (
-    *("kill", "kill_all", "hang", "partition", "wipe", "clone"),
+    *("kill", "kill_all", "hang", "partition", "wipe", "clone", "damage", "bad_rows"),
     *("lose_machine", "lose_majority", "new_address", "new_addresses"),
 )
 COMMANDS = ("join", "join", "leave", "remove", "promote", "rotate", "finish_rotation")

@@ -123,7 +123,7 @@ class Machine:
         program, *words = shlex.split(line)
         assert program == "retinue", line
         variables = {"PATH": os.environ["PATH"], "HOME": str(self.home.parent), "RETINUE_HOME": str(self.home)}
-        variables |= {"PYTHONPATH": self.site.source} if self.site.source else {}
+        variables["PYTHONPATH"] = self.site.source or os.environ.get("PYTHONPATH", "")
         files = [self.site.folder / name for name in ("out", "err")]
         with files[0].open("w") as out, files[1].open("w") as err:
             command = [*self._enter, sys.executable, "-Pm", "retinue", *words]

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import random
+import re
+import shutil
 import time
 from collections import Counter
 from urllib.parse import urlsplit
@@ -91,7 +93,7 @@ class Operator:
             machine = machine() if machine else self.site.machines[name]
             interruption = None if "doctor" in step["command"] else self.interruption
             done = machine.run(step["command"].replace("TICKET", ticket), interruption)
-            self.was_told_of_loss |= "may be lost" in done.err
+            self.was_told_of_loss |= "may be lost" in done.err or "--accept-loss" in step["command"]
             self.was_told_to_rotate |= "change it with `retinue rotate`" in " ".join(done.err.split())
             if done.code < 0:
                 self.interruption = None
@@ -108,5 +110,7 @@ class Operator:
                 machine.cut_off(False)
         elif step["action"].startswith("stop the node that calls"):
             time.sleep(1)  # The doctor on that machine has the commands, and this finding outlasts them by seconds.
+        elif copy := re.fullmatch("check its disk, then delete (.+)", step["action"]):
+            shutil.rmtree(copy[1], ignore_errors=True)
         else:
             assert step["action"].startswith("give applications the CAs"), f"no command: {step}"

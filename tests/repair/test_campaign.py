@@ -27,6 +27,8 @@ def namespaces():
         (2, "new_addresses,wipe"),
         (3, "wipe"),
         (4, "lose_majority_for_a_while"),
+        (5, "bad_rows"),
+        (6, "damage,kill_all"),
         (3027, "finish_rotation,lose_majority"),
     ],
 )

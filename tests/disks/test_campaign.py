@@ -1,0 +1,33 @@
+"""Runs of the damage campaign: a few in every test run, and 500 with `--long`."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.releases.recorded import source_of
+
+
+def campaign(folder, *words):
+    command = [sys.executable, "-m", "tests.disks.campaign", *map(str, words)]
+    variables = os.environ | {"TMPDIR": str(folder)}
+    return subprocess.run(
+        command, cwd=Path(__file__).parents[2], env=variables, capture_output=True, text=True, check=False
+    )
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.long(unless=["0-4"])
+@pytest.mark.parametrize(("first", "count"), [(0, 4), *((first, 50) for first in range(1000, 1500, 50))])
+def test_damaged_files_lose_nothing_in_silence(tmp_path, first, count):
+    done = campaign(tmp_path, first, "--count", count)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [1, 44])
+def test_the_campaign_finds_the_losses_of_an_earlier_release(tmp_path, seed):
+    source_of("323a153", tmp_path)  # Skips the test in a shallow checkout.
+    assert "FAILED, lost" in campaign(tmp_path, seed, "--release", "323a153", "--strings-only").stdout
