@@ -63,6 +63,14 @@ def test_both_clients(windows: System) -> None:
     assert windows.python("-c", CLIENTS).stderr == ""
 
 
+def test_a_backup_replaces_its_file(windows: System, tmp_path: Path) -> None:
+    (tmp_path / ".retinue-backup.killed.partial").touch()
+    (tmp_path / "shop.jsonl").touch()
+    windows.python("-m", "retinue", "backup", "shop.jsonl")
+    assert (tmp_path / "shop.jsonl").stat().st_size
+    assert [file.name for file in tmp_path.glob("*.*l")] == ["shop.jsonl"]
+
+
 def test_the_subcommands_of_a_client(windows: System) -> None:
     # "lab" is a key here, not the subcommand that cannot be imported.
     lines = ("put lab blue", "scan", "get lab --json", "delete lab", "status", "config", "settings", "version", "")

@@ -1,0 +1,53 @@
+"""Real file systems in images on loop devices, which can lose their power."""
+
+import fcntl
+import os
+import struct
+import subprocess
+from pathlib import Path
+
+IMAGE_BYTES = 2 << 30
+FS_IOC_SHUTDOWN = 0x8004587D
+WITHOUT_LOG_FLUSH = 2
+MOUNT_OPTIONS = {
+    "ext4": "loop,noauto_da_alloc,commit=600",  # It does not make up for a missing sync.
+    "xfs": "loop",
+}
+
+
+class Disk:
+    """A new file system, mounted at `path`."""
+
+    def __init__(self, image: Path, path: Path, kind: str) -> None:
+        self.image, self.path, self.kind = image, path, kind
+        with image.open("xb") as opened:
+            opened.truncate(IMAGE_BYTES)
+        subprocess.run([f"mkfs.{kind}", "-q", image], check=True)
+        path.mkdir(parents=True)
+        self._mount()
+
+    def _mount(self) -> None:
+        subprocess.run(["mount", "-t", self.kind, "-o", MOUNT_OPTIONS[self.kind], self.image, self.path], check=True)
+
+    def sync(self) -> None:
+        subprocess.run(["sync", "--file-system", self.path], check=True)
+
+    def cut(self) -> None:
+        """Nothing more reaches the image, neither cached data nor the journal, and every access fails."""
+        descriptor = os.open(self.path, os.O_RDONLY)
+        try:
+            device = os.fstat(descriptor).st_dev
+            backing = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/loop/backing_file")
+            assert self.image.samefile(backing.read_text().strip()), "this would stop another file system"
+            fcntl.ioctl(descriptor, FS_IOC_SHUTDOWN, struct.pack("I", WITHOUT_LOG_FLUSH))
+        finally:
+            os.close(descriptor)
+
+    def bring_back(self) -> None:
+        """Mount what the image has. The processes that used it must have ended."""
+        subprocess.run(["umount", self.path], check=True)
+        self._mount()
+
+    def remove(self) -> None:
+        subprocess.run(["umount", "--lazy", self.path], check=True)
+        self.image.unlink()
