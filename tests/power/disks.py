@@ -11,7 +11,7 @@ FS_IOC_SHUTDOWN = 0x8004587D
 WITHOUT_LOG_FLUSH = 2
 MOUNT_OPTIONS = {
     "ext4": "loop,noauto_da_alloc,commit=600",  # It does not make up for a missing sync.
-    "xfs": "loop",
+    "xfs": "loop,nouuid",
 }
 
 
@@ -46,6 +46,11 @@ class Disk:
     def bring_back(self) -> None:
         """Mount what the image has. The processes that used it must have ended."""
         subprocess.run(["umount", self.path], check=True)
+        if subprocess.check_output(["losetup", "--associated", self.image]):
+            # Another mount namespace has inherited the stopped file system, which the same image would bring back.
+            copy = self.image.with_suffix(".copy")
+            subprocess.run(["cp", "--sparse=always", self.image, copy], check=True)
+            copy.replace(self.image)
         self._mount()
 
     def remove(self) -> None:
