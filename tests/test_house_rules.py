@@ -21,6 +21,30 @@ EMPTY_NAMES = {"utils", "util", "helpers", "helper", "common", "base", "manager"
 MAY_READ_THE_CORE = {"http/app.py", "http/expiry.py", "http/requests.py", "resp/keys.py", "resp/psync.py"}
 MAY_READ_THE_CORE |= {"resp/connection.py", "resp/sentinel.py:poll"}
 
+# Files and functions that change files without `files.py`, and why they may.
+MAY_WRITE_PLAINLY = {
+    "it syncs by itself": {
+        *("files.py", "platforms.py", "backup/seeding.py:_move_database", "home/files.py:_claim", "tokens.py:create"),
+        *("storage/directory.py:_finish_replacement", "storage/watermark.py"),
+    },
+    "a lock, a log or the null device": {
+        *("cli/output.py", "cluster/processes.py:spawn", "cluster/state.py:locked", "embedded/children.py"),
+        *("home/process.py:kept_stopped", "lab/targets/engines/programs.py:_fetched", "storage/directory.py:__init__"),
+    },
+    "it is deleted after the run": {
+        *("exercise/compose/mounts.py", "exercise/compose/scratch.py", "exercise/compose/stack.py"),
+        "lab/targets/engines/postgres.py",
+    },
+}
+PLAIN_WRITE = re.compile(
+    r"""\.(write_text|write_bytes|touch|mkdir|makedirs|rename|f?chmod|symlink_to|hardlink_to|mkstemp)\(
+    | \b(os\.(replace|link|symlink|fsync) | shutil\.(copy|copy2|copyfile|copytree|move))\(
+    | (?<!structs)(?<!credentials)(?<!self)(?<!steps)\.replace\([^,()=]+\)
+    | \bopen\((.*[ =])?"([wax]b?\+?|rb?\+)[bt]?"
+    | \bO_(CREAT|WRONLY)\b""",
+    re.VERBOSE,
+)
+
 
 def lines_of_code(function: ast.FunctionDef | ast.AsyncFunctionDef) -> int:
     """Lines of a function without its docstring and its decorators."""
@@ -76,6 +100,21 @@ def test_the_servers_ask_the_view_and_not_the_core() -> None:
             if ast.unparse(node) != "admin.replica"  # the handler of GET /replica
         ]
     assert found == [], "use node.cluster, and add to node/view.py what it lacks"
+
+
+def test_files_are_written_durably() -> None:
+    allowed, needed, found = set().union(*MAY_WRITE_PLAINLY.values()), set(), []
+    for file in SOURCES:
+        path, function = file.relative_to(ROOT / "src" / "retinue").as_posix(), ""
+        for line in file.read_text(encoding="utf-8").splitlines():
+            if defined := re.match(r"\s*(?:async )?def (\w+)", line):
+                function = defined[1]
+            elif PLAIN_WRITE.search(line):
+                needed |= (places := {path, f"{path}:{function}"})
+                if not places & allowed:
+                    found.append(f"{path}:{function}: {line.strip()}")
+    assert found == [], "use files.py, so that this survives a power cut"
+    assert allowed - needed == set(), "remove these from MAY_WRITE_PLAINLY"
 
 
 def test_the_page_of_settings_is_up_to_date() -> None:
