@@ -12,6 +12,7 @@ import pytest
 
 from retinue import Client
 from retinue.backup.format import Encoder
+from retinue.backup.restoring import restore_into
 from retinue.cluster import processes
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
@@ -101,6 +102,12 @@ def test_a_backup_and_the_one_that_it_keeps(disk, alone):
     run(disk, f"backup shop.jsonl --url {alone.http.url}")
     assert_survives(disk)
     assert len([*disk.path.glob("shop*")]) == 2
+
+
+def test_a_salvaged_backup(disk, tmp_path):
+    restore_into(tmp_path / "data", BACKUP, nodes=1, write_quorum=0)
+    run(disk, "salvage saved.jsonl --data-dir ../data")
+    assert_survives(disk)
 
 
 def test_the_reports_of_a_check(disk, tmp_path):
