@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from retinue.core.compaction import FALLING_TICKS, MAX_ROWS, MAX_SLICES, SHRINK_SLICES, Compaction
 from retinue.core.entries import HardState, encode_batch
-from retinue.core.events import DropLog, SaveEntries, SaveSlice, SaveState
+from retinue.core.events import DropLog, Install, SaveEntries, SaveSlice, SaveState
 from retinue.core.log import MARK_BYTES, Log
 from retinue.simulator.disk import SimulatedDisk
 from tests.core.parts import only
@@ -157,3 +157,22 @@ def test_a_checkpoint_in_progress_speeds_up_when_the_state_halves():
     assert len(only(node.tick() + node.tick(), SaveSlice)) < 15
     node.write(range(98, 120), None)
     assert len(node.rest()) < 30
+
+
+def test_compaction_pauses_for_a_fresh_store_and_goes_on_from_its_checkpoint():
+    node = Node()
+    node.fill(30)
+    base, slices = node.log.trusted, list(node.log.state().cut(SLICE_BYTES))
+    node.compaction.is_paused = True
+    assert node.fill(100) == []
+    node.disk.commit([Install(base, slices)])
+    node.compaction.restart_at(base)
+    node.compaction.is_paused = False
+    assert (node.log.floor, node.log.covered) == (base, base)
+    for _ in range(3):
+        node.fill(100)
+    node.rest()
+    assert node.log.floor > base
+    versions = {key: row.version for key, row in node.log.rows.items()}
+    node.restart()
+    assert {key: row.version for key, row in node.log.rows.items()} == versions

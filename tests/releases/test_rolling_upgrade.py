@@ -176,3 +176,26 @@ def test_an_earlier_release_reads_shared_request_ids_and_refuses_a_store_with_a_
             cluster.start()
     finally:
         cluster.stop()
+
+
+@pytest.mark.long(unless=["323a153"])
+@pytest.mark.parametrize("release", RELEASES)
+def test_no_release_takes_what_another_has_left_at_a_kill_for_damage(
+    release: str, old_source: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = Cluster(tmp_path / "cluster", free_ports(1), {"write_quorum": "0"})
+    keys = 0
+    try:
+        for is_old in (True, False) if release == FORMAT_3 else (True, False, True, False):
+            with monkeypatch.context() as patched:
+                if is_old:
+                    patched.setenv("PYTHONPATH", str(old_source))
+                cluster.start()
+            found = status(cluster, "leader")
+            assert (found["voter"], found["keys"], found.get("damage")) == (True, keys, None)
+            for _ in range(8):
+                keys += 1
+                put(cluster, f"key{keys}", "x" * 400_000)
+            cluster.kill("leader")
+    finally:
+        cluster.stop()

@@ -42,7 +42,8 @@ default 5, or the number that the existing data was created with.
 
 ## The data directory
 
-A node keeps its data in one SQLite file, `retinue.db`, with a write-ahead log beside it.
+A node keeps its data in one SQLite file, `retinue.db`, with a write-ahead log and a `watermark` beside it.
+Copy, move or delete only the whole directory: a node takes a missing or older file for [damage](disks.md).
 
 - **Use a local disk.** SQLite's write-ahead log does not work on a network file system (NFS, SMB, CephFS, sshfs), and a
   node warns when it starts on one. A network-attached block device is fine.

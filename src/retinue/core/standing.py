@@ -66,6 +66,10 @@ class Standing(msgspec.Struct, frozen=True):
     leads: bool = False
     wants_snapshot: bool = False
     """In an inquiry: the caller's store is damaged, and a snapshot is to follow the response."""
+    intact: Number | None = None
+    """Of a node whose store is damaged: the version up to which it offers a snapshot; 0 if it offers none yet."""
+    history: tuple[Number, Number] | None = None
+    """If only a node with the same trusted prefix may use that snapshot: its end and its checksum chain."""
 
     @property
     def authority(self) -> str:

@@ -2,6 +2,8 @@
 
 Meanwhile the node accepts no link, so it counts as absent. It asks the members for their standings, at the addresses
 that it still knows or that callers bring, and takes the first of the ways of `storage/damaged.py` that is safe.
+
+If no intact member can help, damaged ones offer each other the state before their first bad entry.
 """
 
 from __future__ import annotations
@@ -12,6 +14,11 @@ import time
 from collections.abc import Callable
 from functools import partial
 
+import msgspec
+
+from retinue.core.entries import Configuration
+from retinue.core.events import SendSnapshot
+from retinue.core.messages import Snapshot
 from retinue.core.quorum import number_of, owner_of, promises_needed
 from retinue.core.standing import Standing
 from retinue.errors import DiskFull, StorageError
@@ -40,8 +47,9 @@ class Rescue:
         self._has_tried_alone = False
         self._differing: set[str] = set()  # the ids of the nodes whose history is not this node's
         self._began_s = time.monotonic()
-        own = Standing(driver.name, store.hard.node_id, store.cluster_id)
-        self._inquiries = driver.peers.inquiries = Inquiries(driver.peers, lambda: own, self._on_inquiry)
+        self._standing = Standing(driver.name, store.hard.node_id, store.cluster_id, intact=0)
+        self._has_offered = False
+        self._inquiries = driver.peers.inquiries = Inquiries(driver.peers, lambda: self._standing, self._on_inquiry)
         driver.peers.on_hello = self._on_hello
 
     def _is_ours(self, cluster_id: str) -> bool:
@@ -90,12 +98,32 @@ class Rescue:
             self._driver.healing.obstacle = None
             snapshot = await self._inquiries.fetch_snapshot(donor, self._addresses[donor.name])
             if snapshot is not None:
-                if await self._replace(partial(store.rebuild, snapshot)):
+                if await self._replace(partial(store.rebuild, snapshot, has_chain=donor.history is None)):
                     return True
                 self._differing.add(donor.node_id)
             elif free_bytes(store.directory.path) < size_of(store.directory.database):
                 raise DiskFull(f"A snapshot has not arrived whole, and {store.directory.path} has little space for it.")
-        return not donors and self._have_everything(members) and await self._replace(store.start_over)
+        if donors:
+            return False
+        if self._have_everything([each for each in members if each.intact is None]):
+            return await self._replace(store.start_over)
+        if not self._has_offered and any(each.intact is not None for each in members):
+            self._has_offered = True
+            await self._offer_prefix()
+        return False
+
+    async def _offer_prefix(self) -> None:
+        self._driver.healing.obstacle = None
+        prefix, head = await asyncio.to_thread(self._store.intact_prefix), self._store.head
+        self._began_s = time.monotonic()
+        if prefix is None or head is None:
+            return
+        history = (head.hard.trusted, head.hard.chain) if prefix.covered else None
+        self._standing = msgspec.structs.replace(self._standing, intact=prefix.trusted, history=history)
+        snapshot = Snapshot(0, 0, prefix.trusted, prefix.chain, Configuration(0), 0)
+        self._inquiries.snapshot_for = lambda caller: (
+            SendSnapshot(caller.name, snapshot, prefix.state()) if self._is_ours(caller.cluster_id) else None
+        )
 
     async def _replace(self, work: Callable[[], bool]) -> bool:
         """Run a method of the store in a thread. A stop waits for it, because it writes to the locked directory."""
@@ -107,14 +135,14 @@ class Rescue:
             await asyncio.wait([working])
 
     async def _ask_members(self) -> list[Standing]:
-        """The standings of the nodes that have this cluster's data, and count this node as a member."""
+        """The standings of this cluster's nodes that are damaged too, or that count this node as a member."""
         own_name, names = self._store.hard.name, list(self._addresses)
         asked = (self._inquiries.ask(name, self._addresses[name], is_probe=True) for name in names)
         found = [
             other
             for name, (other, _) in zip(names, await asyncio.gather(*asked), strict=True)
-            if other is not None and other.name == name != own_name and other.addresses
-            if self._is_ours(other.authority) and (not own_name or own_name in other.addresses)
+            if other is not None and other.name == name != own_name and self._is_ours(other.authority)
+            if other.intact is not None or (own_name in other.addresses if own_name else other.addresses)
         ]
         for other in found:
             self._addresses = other.addresses | self._addresses
@@ -123,9 +151,13 @@ class Rescue:
     def _is_donor(self, other: Standing) -> bool:
         """Whether that member's snapshot lets this node keep its vote."""
         head, needed = self._store.head, self._store.needed
-        if head is None or needed is None or not other.is_voter or other.node_id in self._differing:
+        if head is None or needed is None or other.node_id in self._differing:
             return False
         hard = head.hard
+        if other.intact:
+            return needed <= other.intact <= hard.trusted and other.history in (None, (hard.trusted, hard.chain))
+        if not other.is_voter:
+            return False
         if other.trusted <= hard.trusted:
             return other.trusted >= needed
         # A node that has led further than it remembers was set back, which a snapshot would hide.

@@ -16,8 +16,9 @@ from pathlib import Path
 
 import msgspec
 
-from retinue.core.entries import HardState, Slice
+from retinue.core.entries import HardState, Image, Slice
 from retinue.core.events import SaveEntries, SaveSlice
+from retinue.core.log import Log
 from retinue.core.messages import Snapshot
 from retinue.errors import StoreDamaged
 from retinue.storage.directory import Database, DataDirectory, OpenReport, mapped_errors
@@ -50,6 +51,7 @@ class DamagedStore(MemoryStore):
     """`None` if the small tables are damaged too."""
     needed: int | None = None
     """A state of this version or a later one rebuilds the store; `None` if nothing does."""
+    _has_current_rows = False
 
     def __init__(self, data_dir: Path, what: str) -> None:
         super().__init__()
@@ -90,10 +92,31 @@ class DamagedStore(MemoryStore):
             with suppress(StoreDamaged), mapped_errors(self.where):
                 if weigh(db, last=trusted) != head.manifest.trusted_weight:
                     return  # Any entry may be a stale one.
+            self._has_current_rows = True
             for entry in entries_of(db.execute(f"{SELECT_ENTRIES} DESC", (LOWEST, trusted))):
                 if entry.version != self.needed:
                     return
                 self.needed -= 1
+
+    def intact_prefix(self) -> Log | None:
+        """The state before the first bad entry, for a member whose bad rows are all older. Raises `StorageError`.
+
+        If it begins with a checkpoint, which is fuzzy, its checksum chain is unknown, and it is right only after the
+        rest of this node's trusted prefix is applied.
+        """
+        if self.head is None or not self._has_current_rows:
+            return None
+        log = None
+        with suppress(StoreDamaged), self._reading() as db:
+            covered, slices = _last_checkpoint(db)
+            log = Log(Image(HardState("", trusted=covered), {}, (), slices, covered))
+            for entry in entries_of(db.execute(SELECT_ENTRIES, (covered + 1, self.head.hard.trusted))):
+                if entry.version != log.trusted + 1:
+                    break
+                log.accept(entry)
+                log.trust_next()
+                log.flushed.clear()
+        return log
 
     # --- replacing it; these methods return whether they have, and raise `StorageError` ---
 
@@ -102,19 +125,18 @@ class DamagedStore(MemoryStore):
         if self.head is None or self.needed is None:
             return False
         with suppress(StoreDamaged), self._reading() as db:
-            covered, first, _ = last_checkpoint(db.execute(SELECT_SLICE_HEADS))
+            covered, slices = _last_checkpoint(db)
             if self.needed <= covered <= self.head.hard.trusted:
-                slices = slices_of(_checkpoint_rows(db, first), first) if covered else ()
                 self._rebuild(db, self.head, covered, None if covered else 0, slices)
                 return True
         return False
 
-    def rebuild(self, snapshot: Snapshot) -> bool:
+    def rebuild(self, snapshot: Snapshot, *, has_chain: bool) -> bool:
         """Rebuild the store from another member's snapshot, unless the two histories differ."""
         assert self.head is not None
         head = _with_snapshot(self.head, snapshot)
         with suppress(StoreDamaged), self._reading() as db:
-            self._rebuild(db, head, snapshot.trusted, snapshot.chain, snapshot.slices)
+            self._rebuild(db, head, snapshot.trusted, snapshot.chain if has_chain else None, snapshot.slices)
             return True
         return False
 
@@ -146,6 +168,12 @@ class DamagedStore(MemoryStore):
     def close(self) -> None:
         """Release the directory."""
         self.directory.release()
+
+
+def _last_checkpoint(db: Database) -> tuple[int, Iterable[Slice]]:
+    """The version and the slices of the last complete checkpoint; without one, the empty state."""
+    covered, first, _ = last_checkpoint(db.execute(SELECT_SLICE_HEADS))
+    return covered, slices_of(_checkpoint_rows(db, first), first) if covered else ()
 
 
 def _checkpoint_rows(db: Database, first: int) -> Iterator[tuple[object, ...]]:

@@ -14,7 +14,7 @@ from retinue.storage.store import Store
 
 log = logging.getLogger("retinue.storage")
 
-CPU_SHARE = 0.005
+CPU_SHARE = 0.003
 BYTES_PER_S = 4 << 20
 """The pause after each step keeps the scrub within these two."""
 

@@ -1,0 +1,208 @@
+"""Real nodes with damaged files: each way of healing, and each obstacle with its advice."""
+
+import shutil
+import sqlite3
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+
+import pytest
+
+from retinue.errors import RetinueError
+from retinue.storage.copies import MAX_HEALINGS
+from retinue.storage.watermark import read_watermark
+from tests.cluster.verification import dump, led, put, status, wait_for_agreement
+from tests.releases.workload import connect
+from tests.storage.samples import tamper
+from tests.waiting import wait_until
+
+OLD = "overwritten long ago"
+
+
+def fill(cluster):
+    for value in (f"{OLD} 1", f"{OLD} 2", "current"):
+        put(cluster, "key", value)
+    for name in cluster.names:
+        wait_until_saved(cluster, name)
+
+
+def wait_until_saved(cluster, name):
+    """A node saves the end of its trusted prefix a moment after it has grown."""
+    trusted = status(cluster, "leader")["trusted"]
+    wait_until(lambda: (mark := read_watermark(cluster.node_dir(name))) and mark.trusted == trusted)
+
+
+def spoil_row(cluster, name, number=1):
+    tamper(cluster.node_dir(name), "UPDATE entries SET value = 'x' WHERE value = ?", f"{OLD} {number}")
+
+
+def spoil_state(cluster, name):
+    tamper(cluster.node_dir(name), "UPDATE meta SET checksum = checksum + 1 WHERE name = 'format'")
+
+
+def wait_for_damage(cluster, name, **expected):
+    def is_reported():
+        with suppress(RetinueError):
+            return expected.items() <= (status(cluster, name)["damage"] or {}).items()
+
+    wait_until(is_reported, f"{name} reports {expected}", 60, 0.05)
+    return status(cluster, name)["damage"]
+
+
+def check_restart(cluster):
+    """The fresh store has all that memory had."""
+    before = dump(cluster, "leader")
+    cluster.kill("leader")
+    cluster.start()
+    assert (dump(cluster, "leader"), status(cluster, "leader")["damage"]) == (before, None)
+    assert "Traceback" not in (cluster.data_dir / "leader.log").read_text()
+
+
+def test_a_watch_that_meets_a_bad_row_gets_410_and_the_node_heals_from_memory(start_cluster):
+    cluster = start_cluster(0, write_quorum=0, scrub_interval_s=0)
+    fill(cluster)
+    spoil_row(cluster, "leader")
+    assert cluster.request("leader", "GET", "/watch?since=0").status == 410
+    damage = wait_for_damage(cluster, "leader", state="healed")
+    with closing(sqlite3.connect(f"{damage['copy']}/retinue.db")) as kept:
+        assert kept.execute("SELECT count(*) FROM entries WHERE value = 'x'").fetchone() == (1,)
+    put(cluster, "later", "1")
+    check_restart(cluster)
+
+
+def test_the_scrub_heals_under_load_until_the_disk_counts_as_failing(start_cluster):
+    cluster = start_cluster(0, write_quorum=0, scrub_interval_s=0.05)
+    with connect(cluster.ports[0]) as client, ThreadPoolExecutor(1) as pool:
+        for first in range(0, 10_000, 500):
+            client.mset({f"key{each}": each for each in range(first, first + 500)})
+        stop = []
+
+        def push():
+            count = 0
+            while not stop:
+                count += 1
+                assert client.rpush("list", count) == count
+
+        pushing = pool.submit(push)
+        try:
+            for found, name in enumerate(["retinue.db", "retinue.db-wal"], 1):
+                (cluster.node_dir("leader") / name).unlink()
+                wait_for_damage(cluster, "leader", state="healed", found=found)
+        finally:
+            stop.append(True)
+        pushing.result()
+    spoil_state(cluster, "leader")
+    wait_for_damage(cluster, "leader", state="healed", found=MAX_HEALINGS)
+    spoil_state(cluster, "leader")
+    damage = wait_for_damage(cluster, "leader", state="rewriting", obstacle="failing_disk")
+    shutil.rmtree(damage["message"].rpartition("delete ")[2].removesuffix("."))
+    wait_for_damage(cluster, "leader", state="healed", obstacle=None)
+    check_restart(cluster)
+
+
+def test_a_commit_that_meets_damage_is_acknowledged_by_the_fresh_store(start_cluster):
+    cluster = start_cluster(0, write_quorum=0, scrub_interval_s=0)
+    fill(cluster)
+    tamper(cluster.node_dir("leader"), "DROP TABLE entries")
+    put(cluster, "later", "1")
+    wait_for_damage(cluster, "leader", state="healed")
+    check_restart(cluster)
+
+
+def test_bad_rows_on_two_nodes_lose_nothing_although_the_third_lags(start_cluster):
+    cluster = start_cluster(2, write_quorum=1, tls=True)
+    fill(cluster)
+    ids = [status(cluster, name)["node_id"] for name in cluster.names]
+    cluster.stop(["follower2"])
+    put(cluster, "only-on-two", "1")
+    before = dump(cluster, "leader")
+    cluster.stop()
+    spoil_row(cluster, "leader", 1)
+    spoil_row(cluster, "follower1", 2)
+    cluster.launch()
+    for name in ("leader", "follower1"):
+        wait_for_damage(cluster, name, state="healed")
+    leader = led(cluster)
+    wait_for_agreement(cluster)
+    assert dump(cluster, leader) == before
+    assert [status(cluster, name)["node_id"] for name in cluster.names] == ids, "all have kept their votes"
+
+
+@pytest.mark.parametrize("has_checkpoint", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_the_only_two_copies_heal_each_other_if_their_bad_rows_differ(start_cluster, has_checkpoint):
+    cluster = start_cluster(1, write_quorum=1)
+    with connect(cluster.ports[0]) as client:
+        for number in range(150 if has_checkpoint else 3):
+            client.pipeline().set("large", "x" * 500_000).rpush("list", number).execute()
+    wait_until(lambda: all(bool(status(cluster, name)["floor"]) == has_checkpoint for name in cluster.names))
+    fill(cluster)
+    before = dump(cluster, "leader")
+    cluster.stop()
+    spoil_row(cluster, "leader", 2)
+    spoil_row(cluster, "follower1", 1)
+    cluster.launch()
+    for name in cluster.names:
+        wait_for_damage(cluster, name, state="healed")
+    leader = led(cluster)
+    assert [dump(cluster, name) for name in cluster.names] == [before, before]
+    put(cluster, "later", "1", leader)
+
+
+def test_a_node_heals_from_a_later_epoch_and_without_its_database_only_when_the_others_respond(start_cluster):
+    cluster = start_cluster(2, write_quorum=1, leader_returns=False)
+    fill(cluster)
+    cluster.stop(["leader"])
+    put(cluster, "later-epoch", "1", led(cluster))
+    spoil_row(cluster, "leader")
+    cluster.launch()
+    wait_for_damage(cluster, "leader", state="healed")
+    put(cluster, "after-healing", "1", led(cluster))
+    wait_for_agreement(cluster)
+    before = dump(cluster, "leader")
+    cluster.stop()
+
+    (cluster.node_dir("leader") / "retinue.db").unlink()
+    cluster.launch(["leader"])
+    damage = wait_for_damage(cluster, "leader", state="waiting", obstacle="no_source")
+    assert "start the others" in damage["message"]
+    paths = ["/livez", "/health", "/kv/key?read=local", "/kv"]
+    assert [cluster.request("leader", "GET", path).status for path in paths] == [200, 503, 503, 503]
+    cluster.launch()
+    wait_for_damage(cluster, "leader", state="healed")
+    wait_for_agreement(cluster)
+    assert (dump(cluster, "leader"), status(cluster, "leader")["voter"]) == (before, True)
+    assert [each.name for each in cluster.node_dir("leader").iterdir() if each.is_dir()] == ["damaged"]
+
+
+def test_the_last_copy_is_left_unchanged_by_every_start(start_cluster):
+    cluster = start_cluster(0, write_quorum=0)
+    fill(cluster)
+    cluster.stop()
+    spoil_row(cluster, "leader")
+    before = (cluster.node_dir("leader") / "retinue.db").read_bytes()
+    for _ in range(2):
+        cluster.launch()
+        assert "retinue salvage" in wait_for_damage(cluster, "leader", state="waiting", obstacle="last_copy")["message"]
+        cluster.stop()
+        assert (cluster.node_dir("leader") / "retinue.db").read_bytes() == before
+
+
+@pytest.mark.long
+def test_a_node_without_space_serves_from_memory_and_heals_when_some_is_freed(start_cluster, tmp_path):
+    disk = tmp_path / "cluster0" / "leader"
+    disk.mkdir(parents=True)
+    if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=40m", "tmpfs", disk], check=False).returncode:
+        pytest.skip("mounting a file system needs root")
+    try:
+        cluster = start_cluster(0, write_quorum=0, scrub_interval_s=0.05, min_free_bytes=0)
+        for number in range(20):
+            put(cluster, f"key{number}", "x" * 400_000)
+        (disk / "ballast").write_bytes(bytes(shutil.disk_usage(disk).free - 2_000_000))
+        spoil_state(cluster, "leader")
+        wait_for_damage(cluster, "leader", state="rewriting", obstacle="no_space")
+        put(cluster, "meanwhile", "1")
+        (disk / "ballast").unlink()
+        wait_for_damage(cluster, "leader", state="healed")
+        check_restart(cluster)
+    finally:
+        subprocess.run(["umount", "--lazy", disk], check=True)

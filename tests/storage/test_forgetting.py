@@ -1,0 +1,146 @@
+"""Random histories and random damage: a store has everything, gives up its vote, or refuses and changes nothing."""
+
+import random
+import shutil
+from collections import Counter
+from contextlib import closing
+
+import msgspec
+import pytest
+
+from retinue.core.entries import HardState, Image, Slice
+from retinue.core.events import DropLog, SaveEntries, SaveEpoch, SaveSlice, SaveState
+from retinue.core.log import Log
+from retinue.errors import StoreDamaged
+from retinue.storage.damaged import DamagedStore
+from retinue.storage.scrub import Scrub
+from retinue.storage.store import Store
+from tests.disks.damages import damage_a_file, read_files, roll_back
+from tests.storage.samples import load, put
+
+HARD = HardState("me", name="follower1", nodes=3, cluster_id="c", promised=1, voter=True)
+NEVER_SYNCED = ("retinue.db-shm", "lock", "watermark")
+
+
+def commits(rng):
+    """The saves of a follower: entries with holes, new epochs that replace and drop them, and checkpoints."""
+    hard, log = HARD, Log(Image(HARD, {}, []))
+    yield [SaveState(hard)]
+    while True:
+        draw, saves = rng.random(), []
+        if draw < 0.7:
+            free = [each for each in range(log.trusted + 1, log.last + 4) if each not in log.above]
+            versions = free[rng.randrange(2) :][: rng.choice([1, 1, 2])]
+        elif draw < 0.8:
+            hard = msgspec.structs.replace(hard, promised=hard.promised + 3)
+            *versions, dropped = sorted(log.above) or [None]
+            saves = [SaveEpoch(hard.promised, log.last + 1), SaveState(hard)]
+            if dropped:
+                log.drop([dropped])
+                saves.append(SaveEntries([], [dropped]))
+        else:
+            versions, floor = [], hard.floor
+            while log.trusted + 1 in log.above:
+                log.trust_next()
+            if draw > 0.95:
+                floor = rng.randint(floor, log.trusted)
+                saves = [SaveSlice(log.trusted, part, False) for part in log.state().cut(20_000)]
+                saves += [SaveSlice(log.trusted, Slice(), True), DropLog(floor)]
+            hard = msgspec.structs.replace(hard, trusted=log.trusted, chain=log.chain, floor=floor)
+            saves.append(SaveState(hard))
+        sizes = rng.choices([10, 500, 5000, 300_000], [10, 10, 3, 0.5], k=len(versions))
+        entries = [
+            put(version, f"key{rng.randrange(20)}", rng.randbytes(size), epoch=hard.promised)
+            for version, size in zip(versions, sizes, strict=True)
+        ]
+        for entry in entries:
+            log.accept(entry)
+        yield [SaveEntries(entries), *saves]
+
+
+def history(directory, rng):
+    """The files at several moments of two processes, while a scrub finds no damage. The last moment is the end."""
+    moments, saves = [], commits(rng)
+    for _ in range(2):
+        with closing(Store(directory, synchronous="OFF")) as store:
+            store.load()
+            scrub = iter(())
+            for _ in range(3):
+                for _ in range(rng.choice([1, 3, 20, 70])):
+                    store.commit(next(saves))
+                    if next(scrub, None) is None:
+                        scrub = Scrub(store).steps()
+                moments.append(read_files(directory))
+            scrub.close()
+        if rng.random() < 0.3:
+            moments.append(read_files(directory))
+    return moments
+
+
+def content(image):
+    log = Log(image)
+    rows = {key: (row.version, row.value) for key, row in log.rows.items()}
+    return msgspec.structs.replace(image.hard, floor=0), image.epochs, rows, log.above
+
+
+def restore(directory, files):
+    shutil.rmtree(directory)
+    directory.mkdir()
+    roll_back(directory, files)
+
+
+def outcome(directory, whole):
+    found = {
+        name: data for name, data in read_files(directory).items() if data and name not in ("lock", "retinue.db-shm")
+    }
+    try:
+        image = load(directory, synchronous="OFF")
+    except StoreDamaged:
+        assert found.items() <= read_files(directory).items(), "the evidence was changed"
+        with closing(DamagedStore(directory, "a test")) as store:
+            if not store.rebuild_alone():
+                return "refused"
+        assert content(load(directory, synchronous="OFF")) == whole
+        return "rebuilt"
+    if image.hard.voter:
+        assert content(image) == whole
+        return "whole"
+    assert found.items() <= read_files(directory / "damaged").items(), "the evidence was not kept"
+    assert load(directory, synchronous="OFF").hard.node_id == image.hard.node_id != HARD.node_id
+    return "no vote"
+
+
+SEEDS = [range(3), *(pytest.param(range(first, first + 10), marks=pytest.mark.long) for first in range(3, 200, 10))]
+
+
+@pytest.mark.parametrize("seeds", SEEDS, ids=str)
+def test_a_store_that_has_forgotten_anything_does_not_vote(tmp_path, seeds):
+    outcomes = Counter()
+    for seed in seeds:
+        rng, directory = random.Random(seed), tmp_path / str(seed)
+        *earlier, end = history(directory, rng)
+        whole = content(load(directory, synchronous="OFF"))
+        for _ in range(30):
+            restore(directory, end)
+            damage = damage_a_file(directory, rng.choice(earlier), rng)
+            if rng.random() < 0.5:  # After a reboot, the WAL index is no evidence.
+                (directory / "lock").unlink(missing_ok=True)
+            try:
+                outcomes[outcome(directory, whole)] += 1
+            except Exception as error:
+                error.add_note(f"seed {seed}: {damage}")
+                raise
+        shutil.rmtree(directory)
+    assert min(outcomes[each] for each in ("whole", "no vote", "refused")) > 0, outcomes
+
+
+@pytest.mark.parametrize("seeds", SEEDS[:2], ids=str)
+def test_stale_files_that_no_commit_syncs_raise_no_alarm(tmp_path, seeds):
+    for seed in seeds:
+        rng, directory = random.Random(seed), tmp_path / str(seed)
+        moments = history(directory, rng)
+        whole = content(load(directory, synchronous="OFF"))
+        for _ in range(10):
+            restore(directory, moments[-1] | {name: rng.choice(moments).get(name, b"") for name in NEVER_SYNCED})
+            assert outcome(directory, whole) == "whole", seed
+        shutil.rmtree(directory)
