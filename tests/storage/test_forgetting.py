@@ -2,6 +2,8 @@
 
 import random
 import shutil
+import subprocess
+import sys
 from collections import Counter
 from contextlib import closing
 
@@ -16,7 +18,7 @@ from retinue.storage.damaged import DamagedStore
 from retinue.storage.scrub import Scrub
 from retinue.storage.store import Store
 from tests.disks.damages import damage_a_file, read_files, roll_back
-from tests.storage.samples import load, put
+from tests.storage.samples import load, put, state, tamper, write
 
 HARD = HardState("me", name="follower1", nodes=3, cluster_id="c", promised=1, voter=True)
 NEVER_SYNCED = ("retinue.db-shm", "lock", "watermark")
@@ -144,3 +146,26 @@ def test_stale_files_that_no_commit_syncs_raise_no_alarm(tmp_path, seeds):
             restore(directory, moments[-1] | {name: rng.choice(moments).get(name, b"") for name in NEVER_SYNCED})
             assert outcome(directory, whole) == "whole", seed
         shutil.rmtree(directory)
+
+
+KILLED_HEALING = """
+import itertools, os, pathlib, sys
+from retinue.storage.damaged import DamagedStore
+renames = itertools.count()
+sys.addaudithook(lambda event, _: event == "os.rename" and next(renames) == int(sys.argv[2]) and os._exit(9))
+assert DamagedStore(pathlib.Path(sys.argv[1]), "a test").rebuild_alone()
+"""
+
+
+def test_a_healing_that_is_killed_at_any_rename_loses_nothing(tmp_path):
+    hard = msgspec.structs.replace(HARD, trusted=2)
+    saves = [SaveEntries([put(1, "a", b"obsolete"), put(2, "a"), put(3, "b")]), SaveSlice(2, state(2, a=b"v"), True)]
+    write(tmp_path, *saves, SaveState(hard))
+    whole = content(load(tmp_path))
+    tamper(tmp_path, "UPDATE entries SET value = 'x' WHERE version = 1")
+    files, outcomes = read_files(tmp_path), []
+    while subprocess.call([sys.executable, "-c", KILLED_HEALING, tmp_path, str(len(outcomes))]) == 9:
+        outcomes.append(outcome(tmp_path, whole))
+        assert (tmp_path / "damaged" / "retinue.db").read_bytes() == files["retinue.db"]
+        restore(tmp_path, files)
+    assert set(outcomes) == {"rebuilt", "whole"}

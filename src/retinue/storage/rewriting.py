@@ -25,6 +25,7 @@ class Replacement:
         shutil.rmtree(self._staging, ignore_errors=True)
         self.store = Store(self._staging, synchronous="OFF", min_format=store_format)
         """It is synced as a whole."""
+        self.store.load()  # Only then does it close cleanly.
 
     def sync(self) -> None:
         """Sync most of what was saved so far, so that `finish` is quick."""

@@ -190,12 +190,11 @@ class Store:
     def _begin_writing(self, prepare: Callable[[], None] = lambda: None) -> None:
         """Make the first commit of this process. It saves the new id of a node that has lost commits."""
 
-        def mark_in_use() -> None:
+        def first_commit() -> None:
             prepare()
-            self._execute("DELETE FROM meta WHERE name = 'clean'")
             update_views(self._db)
             self.position = Position.after(self._db, self.position.serial)
-            self._put_state()
+            self._mark_in_use()
 
         if self._lost_commits and not self._head.hard.lost_commits:  # Else the earlier copy has more.
             try:
@@ -206,12 +205,16 @@ class Store:
         with self.reading():
             while self._db.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()[1] < 0:
                 time.sleep(_CHECKPOINT_WAIT_S)  # Another program is checkpointing.
-        self._transact(mark_in_use)
+        self._transact(first_commit)
         self._is_writing = True
         self.directory.forget_last_process()
         if self._lost_commits or self._head.manifest is None:
             self._checkpoint(truncate=True)  # The new id and the first manifest must not depend on the log.
         self._inodes = self._read_inodes()
+
+    def _mark_in_use(self) -> None:
+        self._execute("DELETE FROM meta WHERE name = 'clean'")
+        self._put_state()
 
     def _migrate(self) -> None:
         """Convert a format 3 database atomically. A damaged one is left unchanged."""
@@ -455,6 +458,7 @@ class Store:
     def _checkpoint(self, *, truncate: bool = False) -> None:
         """Run a WAL checkpoint, as far as open readers allow. `truncate` also empties the file."""
         self._log_bytes = 0
+        self._watermark.is_urgent = True  # Until it records a commit of the next WAL, the loss of that WAL is silent.
         # The preceding commit is durable in the WAL, so ignore a full disk here: the next commit reports it.
         with suppress(DiskFull), self.reading():
             if truncate:
@@ -573,7 +577,7 @@ class Store:
             self._first_slice, self._slice, self._place = fresh.slices.start, fresh.slices.stop, 0
             self.is_broken = self.can_reclaim = self.is_behind = self._is_shrinking = False
             self.damage = ""
-            self._transact(self._put_state)
+            self._transact(self._mark_in_use)
             self._inodes = self._read_inodes()
 
     # --- shutdown ---

@@ -64,6 +64,8 @@ class WatermarkWriter:
     """Keeps the watermark current. Failures are ignored: a stale watermark causes no false alarm."""
 
     def __init__(self, data_dir: Path, *, is_synced: bool) -> None:
+        self.is_urgent = False
+        """Whether the thread is to sync the next `write` without its delay."""
         self._path = data_dir / WATERMARK_NAME
         self._boot = "" if is_synced else boot_id() or "unknown"
         self._file: int | None = None
@@ -71,7 +73,7 @@ class WatermarkWriter:
         self._checksum = 0
         self._may_skip_sync = not is_synced  # Also set while a sync is scheduled.
         self._syncer: ThreadPoolExecutor | None = None
-        self._closing = threading.Event()
+        self._is_due = threading.Event()
 
     def describe(self, serial: int, hard: HardState) -> None:
         """Take note of a durable manifest, for the next `write`."""
@@ -96,6 +98,9 @@ class WatermarkWriter:
             self._may_skip_sync = True
             self._syncer = self._syncer or ThreadPoolExecutor(1, "watermark")
             self._syncer.submit(self._sync_soon)
+        if self.is_urgent:
+            self.is_urgent = False
+            self._is_due.set()
 
     def _create(self) -> None:
         self._file = os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o600)
@@ -106,7 +111,8 @@ class WatermarkWriter:
             sync_path(self._path.parent)
 
     def _sync_soon(self) -> None:
-        self._closing.wait(SYNC_DELAY_S)
+        self._is_due.wait(SYNC_DELAY_S)
+        self._is_due.clear()
         self._may_skip_sync = False
         with suppress(OSError):
             sync_path(self._path)
@@ -126,10 +132,9 @@ class WatermarkWriter:
     def close(self) -> None:
         """Sync and close the file. The next `write` opens it again."""
         if self._syncer is not None:
-            self._closing.set()
+            self._is_due.set()
             self._syncer.shutdown()
             self._syncer = None
-            self._closing.clear()
         if self._file is not None:
             os.close(self._file)
             self._file = None
