@@ -90,9 +90,10 @@ def fuzz_members(seed: int) -> Counter[str]:
         (fuzz_single_node, 3),
         (fuzz_members, 1),
         pytest.param(fuzz_single_node, 200, marks=pytest.mark.long),
-        pytest.param(fuzz_members, 50, marks=pytest.mark.long),
+        pytest.param(fuzz_members, 100, marks=pytest.mark.long),
     ],
 )
+@pytest.mark.timeout(1800)
 def test_the_doubt_is_sound_and_leaves_many_keys_certain(run, seeds: int) -> None:
     counts = sum(map(run, range(seeds)), Counter())
     print(dict(counts))
