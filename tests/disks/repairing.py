@@ -39,6 +39,8 @@ class Operator:
 
     def _take(self, step: dict, node: Node) -> None:
         command, action = step["command"], step["action"]
+        if command is None and action.startswith("try `"):
+            command = action.split("`")[1]
         if command is None and action.startswith("restore that backup"):
             self._restore(node)
         elif command is None:

@@ -32,11 +32,10 @@ def wreck(data_dir):
 
 
 def follow(machines, finding):
-    """Run the commands of a finding's unconditional cure, and return their subcommands and the last output."""
+    """Run the command of a finding's unconditional cure, and return its output."""
     steps = next(cure["steps"] for cure in finding["cures"] if cure["when"] == "always")
-    commands = [(step["machine"], *shlex.split(step["command"])[1:]) for step in steps if step["command"]]
-    outputs = [machines.run(*words) for words in commands]
-    return [words[1] for words in commands], outputs[-1]
+    [step] = [each for each in steps if each["command"]]
+    return machines.run(step["machine"], *shlex.split(step["command"])[1:])
 
 
 def test_a_waiting_node_is_its_member_and_heals_when_the_others_are_back(start_cluster, doctor, finds, capsys):
@@ -133,7 +132,9 @@ def test_two_wrecked_homes_heal_from_the_third_by_the_printed_advice(machines):
     for name in "abc":
         wait_until(lambda name=name: "majority" in findings(machines, name), poll_s=0.2)
         assert findings(machines, name).keys() <= {"damage", "majority", "leader", "health", "tolerance"}
-    assert follow(machines, findings(machines, "a")["majority"])[0] == ["salvage", "promote"]
+    majority = findings(machines, "a")["majority"]
+    assert re.search("try `retinue salvage .* then on c: retinue promote --accept-loss", majority["message"])
+    follow(machines, majority)
     assert "3 of 3 nodes" in machines.run("a", "doctor", "--wait", "30")
     assert machines.run("a", "get", "color").strip() == "blue"
 
@@ -154,6 +155,6 @@ def test_the_last_home_is_salvaged_by_the_printed_advice(machines):
     assert "retinue salvage" in machines.run("a", "start", code=1)
     found = findings(machines, "a")
     assert list(found) == ["last_copy", "damage"]
-    for words in map(shlex.split, re.findall("`retinue (.+?)`", follow(machines, found["last_copy"])[1])):
+    for words in map(shlex.split, re.findall("`retinue (.+?)`", follow(machines, found["last_copy"]))):
         machines.run("a", *words, "--yes" if words[0] == "leave" else "--background")
     assert machines.run("a", "get", "color").strip() == "blue"

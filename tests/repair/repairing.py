@@ -110,6 +110,8 @@ class Operator:
                 machine.cut_off(False)
         elif step["action"].startswith("stop the node that calls"):
             time.sleep(1)  # The doctor on that machine has the commands, and this finding outlasts them by seconds.
+        elif step["action"].startswith("try `"):
+            self.site.machines[step["machine"]].run(step["action"].split("`")[1])
         elif copy := re.fullmatch("check its disk, then delete (.+)", step["action"]):
             shutil.rmtree(copy[1], ignore_errors=True)
         else:

@@ -52,7 +52,10 @@ def salvage_beyond(survey: Survey, survivor: str) -> list[Step]:
     damages = {name: each.status.damage for name, each in survey.reports.items() if not each.status.voter}
     versions = {name: damage.last_version for name, damage in damages.items() if damage is not None}
     ahead = [name for name, version in versions.items() if version is None or version > last]
-    return [_salvage(survey, _fullest(survey, ahead))] if ahead else []
+    if not ahead:
+        return []
+    salvage = _salvage(survey, _fullest(survey, ahead))
+    return [Step(salvage.machine, action=f"try `{salvage.command}`, and go on even if nothing is readable")]
 
 
 def _no_intact_copy(survey: Survey) -> Finding:
