@@ -18,7 +18,7 @@ from tests.disks.damages import flip_bit_in
 from tests.doctor.test_doctor import doctor, finds, metrics  # noqa: F401
 from tests.home.test_homes import machines  # noqa: F401
 from tests.home.test_leaving import three
-from tests.home.test_repairs import findings
+from tests.home.test_repairs import findings, status
 from tests.waiting import wait_until
 
 # ruff: noqa: F811
@@ -32,10 +32,10 @@ def wreck(data_dir):
 
 
 def follow(machines, finding):
-    """Run the command of a finding's unconditional cure, and return its output."""
+    """Run the commands of a finding's unconditional cure, and return their output."""
     steps = next(cure["steps"] for cure in finding["cures"] if cure["when"] == "always")
-    [step] = [each for each in steps if each["command"]]
-    return machines.run(step["machine"], *shlex.split(step["command"])[1:])
+    commands = [(each["machine"], *shlex.split(each["command"])[1:]) for each in steps if each["command"]]
+    return "".join(machines.run(*words) for words in commands)
 
 
 def test_a_waiting_node_is_its_member_and_heals_when_the_others_are_back(start_cluster, doctor, finds, capsys):
@@ -135,6 +135,9 @@ def test_two_wrecked_homes_heal_from_the_third_by_the_printed_advice(machines):
     majority = findings(machines, "a")["majority"]
     assert re.search("try `retinue salvage .* then on c: retinue promote --accept-loss", majority["message"])
     follow(machines, majority)
+    assert "run the doctor again" in majority["message"]
+    wait_until(lambda: len(status(machines, "c")["without_vote"]) == 2, "a and b catch up", poll_s=0.2)
+    follow(machines, findings(machines, "a")["majority"])
     assert "3 of 3 nodes" in machines.run("a", "doctor", "--wait", "30")
     assert machines.run("a", "get", "color").strip() == "blue"
 

@@ -267,7 +267,7 @@ def _leadership(survey: Survey) -> Iterator[Finding]:
 
 
 def _lost_majority(survey: Survey) -> Finding:
-    steps, best = Steps(survey), survivors.most_advanced(survey)
+    best = survivors.most_advanced(survey)
     absent = survivors.absent(survey)
     problem = (
         f"Only {len(survivors.voters(survey))} of the {len(survey.members)} members respond and have a vote, and the "
@@ -276,11 +276,20 @@ def _lost_majority(survey: Survey) -> Finding:
     if absent:
         problem += f" Bring back {' or '.join(absent)} if you can."
     problem += f" Going on with {survey.label(best)} alone, which has the most data, may lose acknowledged writes."
-    keeps_members = not survey.has_homes or (survey.waiting and not absent)  # A leader heals the waiting nodes.
     if salvage := salvage_beyond(survey, best):
         problem += " Damaged files may have some of those: keep the salvaged backup."
-    cure = [*salvage, steps.send(best, "promote --accept-loss" if keeps_members else "recover --yes")]
+    cure = [*salvage, *_accept_loss(survey, best)]
     return Finding("wrong", "majority", None, problem, [Cure(cure, "machine_lost" if absent else "always")])
+
+
+def _accept_loss(survey: Survey, survivor: str) -> list[Step]:
+    """Homes become a new cluster, unless all of them run and damage has taken their votes."""
+    steps = Steps(survey)
+    is_damage = any(each.status.damage and not each.status.voter for each in survey.reports.values())
+    if survey.has_homes and (survivors.absent(survey) or not is_damage):
+        return [steps.send(survivor, "recover --yes")]
+    again = Step(HERE, action="run the doctor again: the waiting nodes need a second promotion to get their votes")
+    return [steps.send(survivor, "promote --accept-loss"), *([again] if survey.waiting else [])]
 
 
 def _links(survey: Survey) -> Iterator[Finding]:

@@ -60,8 +60,8 @@ def progress(report: Report) -> tuple[bool, int, int]:
 
 
 def most_advanced(survey: Survey, names: list[str] | None = None) -> str:
-    """The one with the most data among these members, or among all that respond."""
-    return max(names or survey.nodes, key=lambda name: progress(survey.nodes[name]))
+    """The one with the most data among these members, or among all that respond. Of equal ones, a voter."""
+    return max(names or survey.nodes, key=lambda name: (progress(survey.nodes[name]), survey.nodes[name].status.voter))
 
 
 def unverified(survey: Survey) -> list[str]:
