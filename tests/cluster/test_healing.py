@@ -8,6 +8,7 @@ from contextlib import closing, suppress
 
 import pytest
 
+from retinue import cli
 from retinue.errors import RetinueError
 from retinue.storage.copies import MAX_HEALINGS
 from retinue.storage.watermark import read_watermark
@@ -172,6 +173,24 @@ def test_a_node_heals_from_a_later_epoch_and_without_its_database_only_when_the_
     wait_for_agreement(cluster)
     assert (dump(cluster, "leader"), status(cluster, "leader")["voter"]) == (before, True)
     assert [each.name for each in cluster.node_dir("leader").iterdir() if each.is_dir()] == ["damaged"]
+
+
+@pytest.mark.long
+def test_one_accepted_loss_brings_back_two_nodes_that_have_lost_their_databases(start_cluster):
+    cluster = start_cluster(2, write_quorum=1)
+    fill(cluster)
+    before = dump(cluster, "leader")
+    cluster.stop()
+    for name in ("leader", "follower1"):
+        for file in ("retinue.db", "watermark"):
+            (cluster.node_dir(name) / file).write_bytes(b"")
+    cluster.launch()
+    for name in ("leader", "follower1"):
+        wait_for_damage(cluster, name, obstacle="no_source")
+    assert cli.main(["promote", "--accept-loss", "--url", cluster.url("follower2")]) == 0
+    for name in ("leader", "follower1"):
+        wait_for_damage(cluster, name, state="healed")
+        assert dump(cluster, name) == before
 
 
 def test_the_last_copy_is_left_unchanged_by_every_start(start_cluster):

@@ -114,6 +114,7 @@ def test_a_malformed_slice_with_a_valid_checksum_is_noticed(copy: Path) -> None:
         ("UPDATE epochs SET start = 4 WHERE epoch = 3", "epoch 3 has a wrong checksum"),
         ("UPDATE meta SET value = replace(value, 'leader', 'leaver') WHERE name = 'state'", "state in the table meta"),
         ("DELETE FROM meta WHERE name = 'state'", "the state of the node cannot be read"),
+        ("UPDATE meta SET value = '0' WHERE name = 'format'", "format in the table meta"),
         ("DROP TABLE epochs", "no such table: .*epochs"),
     ],
 )

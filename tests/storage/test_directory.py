@@ -20,6 +20,7 @@ from retinue.core.entries import Change, Encoding, Entry, HardState, Image, Kind
 from retinue.core.events import DropLog, SaveEntries, SaveEpoch, SaveState
 from retinue.errors import DataDirError, DiskFull
 from retinue.storage.directory import Database, connect_sqlite
+from retinue.storage.rows import text_checksum
 from retinue.storage.store import Store
 from tests.programs import fetched
 from tests.storage.samples import batch, load, numbers, parts, put, puts, tamper, write
@@ -156,7 +157,7 @@ def test_a_file_that_is_not_a_database_is_left_unchanged(tmp_path: Path) -> None
 @pytest.mark.parametrize("other", [1, 2, 7])
 def test_another_format_is_refused(tmp_path: Path, other: int) -> None:
     load(tmp_path)
-    tamper(tmp_path, f"UPDATE meta SET value = '{other}' WHERE name = 'format'")
+    tamper(tmp_path, "REPLACE INTO meta VALUES ('format', ?, ?)", other, text_checksum("format", other))
     with pytest.raises(DataDirError, match=f"has format {other} and this release reads formats 3 to 6: start"):
         Store(tmp_path)
 

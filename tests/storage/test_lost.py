@@ -15,8 +15,8 @@ import pytest
 
 from retinue.core.entries import HardState, Image
 from retinue.core.events import SaveEntries, SaveEpoch, SaveState
-from retinue.errors import DataDirError
-from retinue.storage.rows import FORMAT
+from retinue.errors import DataDirError, StoreDamaged
+from retinue.storage.rows import FORMAT, text_checksum
 from retinue.storage.store import CHECKPOINT_BYTES, Store
 from tests.storage.samples import load, put, puts
 
@@ -186,14 +186,14 @@ def test_a_start_that_was_refused_costs_no_vote(healthy: Path, tmp_path: Path) -
 
 def test_a_release_that_cannot_read_the_database_costs_no_vote(healthy: Path, tmp_path: Path) -> None:
     before, directory = Path(shutil.copytree(healthy, tmp_path / "before")), tmp_path / "copy"
-    set_format = "UPDATE meta SET value = ? WHERE name = 'format'"
+    set_format = "UPDATE meta SET value = ?, checksum = ? WHERE name = 'format'"
     with closing(sqlite3.connect(before / FILE, isolation_level=None)) as shell:
-        shell.execute(set_format, ("7",))
+        shell.execute(set_format, (7, text_checksum("format", 7)))
         shutil.copytree(before, directory)
     with pytest.raises(DataDirError, match="has format 7"):
         Store(directory)
     with closing(sqlite3.connect(directory / FILE, isolation_level=None)) as shell:
-        shell.execute(set_format, (str(FORMAT),))
+        shell.execute(set_format, (FORMAT, text_checksum("format", FORMAT)))
     assert load(directory).hard == HARD
 
 
@@ -217,3 +217,41 @@ def test_a_database_that_only_seems_blank_has_lost_its_commits(tmp_path: Path, p
     damaged[place] ^= 1
     (directory / LOG).write_bytes(damaged)
     assert load(directory).hard.lost_commits
+
+
+def test_an_empty_log_beside_an_empty_watermark_costs_the_vote(healthy: Path, tmp_path: Path) -> None:
+    directory = after_power_cut(Path(shutil.copytree(healthy, tmp_path / "copy")))
+    for name in (LOG, "watermark"):
+        (directory / name).write_bytes(b"")
+    assert load(directory).hard.lost_commits
+
+
+def test_after_a_scrub_a_quiet_store_does_not_depend_on_its_log_and_has_its_watermark(tmp_path: Path) -> None:
+    with closing(Store(tmp_path / "running")) as store:
+        store.load()
+        store.commit([SaveState(HARD), SaveEntries(puts(1, 5))])
+        (tmp_path / "running" / "watermark").unlink()
+        store.renew_side_files()
+        directory = Path(shutil.copytree(tmp_path / "running", tmp_path / "copy"))
+    (directory / LOG).unlink()
+    assert load(directory) == Image(HARD, {}, puts(1, 5))
+
+
+def test_without_syncs_a_hole_in_the_log_is_no_damage_but_an_empty_database_is(tmp_path: Path, monkeypatch) -> None:
+    with monkeypatch.context() as earlier_boot:
+        read_text = Path.read_text
+        earlier_boot.setattr(Path, "read_text", lambda path, **how: read_text(path, **how).replace("-", "+"))
+        store = Store(tmp_path / "running", synchronous="NORMAL")
+    with closing(store):
+        store.load()
+        for version in range(1, 11):
+            store.commit([SaveState(HARD), SaveEntries(puts(version, 1))])
+        holed, emptied = (Path(shutil.copytree(tmp_path / "running", tmp_path / name)) for name in "ab")
+    with (holed / LOG).open("r+b") as log:
+        log.seek(8 * 4096)
+        log.write(bytes(4096))
+    assert load(holed).hard == HARD
+    for name in (FILE, LOG):
+        (emptied / name).write_bytes(b"")
+    with pytest.raises(StoreDamaged, match="it had data"):
+        load(emptied)

@@ -19,7 +19,8 @@ from retinue.core.entries import Change, Configuration, Encoding, Entry, HardSta
 from retinue.core.events import DropLog, Install, Save, SaveEntries, SaveEpoch, SaveSlice, SaveState
 from retinue.simulator.disk import SimulatedDisk
 from retinue.storage.memory import AnyStore, MemoryStore
-from retinue.storage.store import OLD_SLICES, Store
+from retinue.storage.store import Store
+from retinue.storage.tables import OLD_SLICES
 from tests.storage.samples import batch, numbers, parts, put, state
 
 

@@ -62,8 +62,10 @@ class Standing(msgspec.Struct, frozen=True):
     """Random, and new at each start."""
     original: str = ""
     """In a response: the caller's address, if that has just led this node to another process with the caller's id."""
-    is_voter: bool = False
+    is_voter: bool | None = None
+    """`None` in releases up to 0.8.0, which also send no snapshot."""
     leads: bool = False
+    """It leads, or an operator has accepted a loss so that it can."""
     wants_snapshot: bool = False
     """In an inquiry: the caller's store is damaged, and a snapshot is to follow the response."""
     intact: Number | None = None
@@ -93,7 +95,7 @@ def standing_of(replica: Replica, addresses: dict[str, str], verdict: Verdict | 
         configuration=replica.trusted_configuration.changed(metadata={}),
         addresses=addresses,
         is_voter=replica.may_vote and verdict is None,
-        leads=replica.leadership is not None,
+        leads=replica.leadership is not None or (replica.takeover is not None and replica.takeover.accept_loss),
     )
 
 

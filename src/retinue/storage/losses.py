@@ -6,7 +6,7 @@ import os
 
 from retinue.errors import StoreDamaged
 from retinue.platforms import boot_id
-from retinue.storage.directory import COPY_NAME, Database, DataDirectory, damaged
+from retinue.storage.directory import COPY_NAME, DATABASE_NAME, Database, DataDirectory, damaged
 from retinue.storage.reading import Head
 from retinue.storage.wal import HEADER_BYTES, RecoveredWal, size_of, wal_of
 from retinue.storage.watermark import WATERMARK_NAME, read_watermark
@@ -26,6 +26,9 @@ class Evidence:
         mark = read_watermark(directory.path)
         self._may_lose_commits = mark is not None and mark.boot not in ("", boot_id())
         self.mark = None if self._may_lose_commits else mark
+        self._may_lack_tables = self._may_lose_commits and mark is not None and not mark.cluster_id
+        side_files = (WATERMARK_NAME, f"{DATABASE_NAME}-shm")  # A copy of the database alone has neither.
+        self._has_lost_mark = mark is None and any((directory.path / name).exists() for name in side_files)
         has_frames = size_of(wal_of(directory.database)) > HEADER_BYTES or (self._index and self._index.frames)
         if has_frames and not size_of(directory.database):
             raise self._emptied()  # SQLite would delete the write-ahead log.
@@ -38,7 +41,7 @@ class Evidence:
     def check_blank(self) -> None:
         """Raise `StoreDamaged` unless a blank database may be that of a new node."""
         has_traces = any((self._directory.path / name).exists() for name in (WATERMARK_NAME, COPY_NAME))
-        if (has_traces and not self._may_lose_commits) or self._wal_lacks_commits(has_watermark=False):
+        if (has_traces and not self._may_lack_tables) or self._wal_lacks_commits(has_watermark=False):
             raise self._emptied()
 
     def _emptied(self) -> StoreDamaged:
@@ -52,6 +55,8 @@ class Evidence:
         if self._wal_lacks_commits(has_watermark=mark is not None and manifest is not None):
             return True
         if manifest is not None:
+            if self._has_lost_mark and head.clean is None and not self._wal.frames:
+                return True  # Both files that a commit writes are gone, so nothing tells how far it had come.
             return head.is_behind(db, (0, 0) if mark is None else (mark.serial, mark.weight))
         # An earlier release has written the database: after a downgrade, or before the watermark.
         if mark is None or mark.cluster_id != hard.cluster_id:
@@ -62,7 +67,7 @@ class Evidence:
         """A stale index may describe a log that has rightly been emptied since, so a watermark is the better judge."""
         wal, index = self._wal, self._index
         if index is None or not (wal.is_shorter_than(index) or (not has_watermark and wal.is_older_than(index))):
-            return wal.has_later_commits
+            return wal.has_later_commits and not self._may_lose_commits
         if index.copied > wal.frames:
             raise damaged(self._where, "its write-ahead log lacks partly checkpointed commits")
         return True

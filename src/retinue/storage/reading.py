@@ -58,12 +58,13 @@ def read_head(db: Database, where: str) -> Head:
     """Read and verify the small tables. Raises `DataDirError`."""
     if is_blank(db, where):
         raise damaged(where, "it is empty")
-    stored_format, meta = read_format(db, where), {}
+    meta = {}
     for *texts, checksum in list(db.execute("SELECT CAST(name AS BLOB), CAST(value AS BLOB), checksum FROM meta")):
         name, value = ((text or b"").decode(errors="replace") for text in texts)
         if text_checksum(name, value) != checksum:
             raise damaged(where, f"{name[:40]} in the table meta has a wrong checksum")
         meta[name] = value
+    stored_format = read_format(db, where)
     try:
         hard, manifest = decode_state_row(meta.get("state", ""))
     except msgspec.MsgspecError as error:

@@ -28,13 +28,14 @@ class Scrub:
         """Yield the bytes that each step has read. Take none during a commit. Raises `StorageError`."""
         store = self._store
         with store.reading(), closing(store.connect_uncached()) as db:
+            tables = store.tables  # Before the head is read: a thread may commit metadata in between.
             head = read_head(db, store.where)
-            if head.is_behind(db, (store.position.serial, store.position.weight)):
+            if head.is_behind(db, (tables.position.serial, tables.position.weight)):
                 raise DamagedRow("its newest commits", "they are missing")
             # The pass ends at the rows of its beginning, however fast others are added.
-            last, next_slice = store.position.last, store.slices.stop
+            last, next_slice = tables.position.last, tables.next_slice
             yield from self._repeat(lambda: self._read_entries(db, head, last))
-            if store.hard.floor == head.hard.floor:
+            if store.tables.hard.floor == head.hard.floor:
                 head.check_trusted_weight(self._weight)
             yield from self._repeat(lambda: self._read_slices(db, next_slice))
 
@@ -47,7 +48,7 @@ class Scrub:
 
     def _read_entries(self, db: Database, head: Head, last: int) -> bool:
         """Check the next entries, and return whether they were the last."""
-        trusted, expected = head.hard.trusted, max(self._version, self._store.hard.floor + 1)
+        trusted, expected = head.hard.trusted, max(self._version, self._store.tables.hard.floor + 1)
         with closing(db.execute(SELECT_ENTRIES, (self._version, HIGHEST))) as rows:
             for entry in entries_of(rows):
                 if entry.version < expected:
@@ -66,7 +67,7 @@ class Scrub:
 
     def _read_slices(self, db: Database, end: int) -> bool:
         """Check the next slices, and return whether they were the last. Obsolete ones may be gone."""
-        expected = max(self._slice, self._store.slices.start)
+        expected = max(self._slice, self._store.tables.first_slice)
         with closing(db.execute(SELECT_SLICES_FROM, (self._slice,))) as rows:
             for row in rows:
                 number, size_bytes = check_slice(row)

@@ -16,6 +16,7 @@ commits are missing (`losses.py`), the node gets a new id, with no vote until it
 from __future__ import annotations
 
 import ctypes
+import dataclasses
 import logging
 import threading
 import time
@@ -29,7 +30,7 @@ import msgspec
 
 from retinue.core.collection import HASH
 from retinue.core.entries import Entry, HardState, Image, Kind, Slice
-from retinue.core.events import DropLog, Install, Save, SaveEntries, SaveEpoch, SaveSlice, SaveState
+from retinue.core.events import DropLog, Install, Save, SaveEntries, SaveSlice
 from retinue.errors import DataDirError, DiskFull, StorageError, StoreDamaged, SyncFailed
 from retinue.platforms import forget_cached
 from retinue.storage import format3
@@ -50,28 +51,21 @@ from retinue.storage.directory import (
 from retinue.storage.formats import (
     COLLECTIONS_FORMAT,
     ENCODING_FIELD,
-    format_of_configuration,
-    format_of_entries,
 )
 from retinue.storage.losses import LOST_COMMITS, Evidence
-from retinue.storage.manifest import LOWEST, RESERVED_META, Position, encode_state_row, weigh
-from retinue.storage.migration import migrate_format3, update_views
+from retinue.storage.manifest import RESERVED_META, Position, weigh
+from retinue.storage.migration import update_views
 from retinue.storage.reading import Head, StoredRows, check_structure, clean_marker, read_epochs, read_head
 from retinue.storage.rows import (
-    APPLICATION_ID,
     FORMAT,
     INSERT_ENTRY,
-    INSERT_SLICE,
     SELECT_ENTRIES,
-    TABLES,
-    encode_state,
     entries_of,
     row_of,
-    slice_checksum,
-    text_checksum,
 )
 from retinue.storage.space import STEP_BYTES, Space, enable_vacuum
-from retinue.storage.wal import connect_read_only, kept_wal, wal_of
+from retinue.storage.tables import COMMIT_BYTES, ROW_BYTES, Tables
+from retinue.storage.wal import connect_read_only, kept_wal, size_of, wal_of
 from retinue.storage.watermark import WatermarkWriter
 
 log = logging.getLogger("retinue.storage")
@@ -79,14 +73,7 @@ log = logging.getLogger("retinue.storage")
 CHECKPOINT_BYTES = 2 << 20
 """Bytes written to the write-ahead log between two WAL checkpoints, estimated from the saves."""
 
-OLD_SLICES = 8
-"""Obsolete slices deleted per log truncation. Each new slice deletes a quarter as many."""
-
 _CHECKPOINT_WAIT_S = 0.05
-_COMMIT_BYTES = 3 * 4096  # The pages that every commit rewrites: the tail of the table, its parent, the state.
-_ROW_BYTES = 64  # A row without key and value, roughly.
-
-_PUT_META = "INSERT OR REPLACE INTO meta VALUES (?, ?, ?)"
 _BATCH = int(Kind.BATCH)
 
 
@@ -103,12 +90,9 @@ class Store:
 
     opened: OpenReport
     """Set once everything is loaded."""
-    format: int
-    """The store format. It rises in the transaction that first saves what needs it (`formats.py`), and never falls."""
-    hard: HardState
-    position: Position
+    tables: Tables
     meta: dict[str, str]
-    """These three are as of the last commit."""
+    """These two are as of the last commit."""
     is_broken = False
     """Whether a sync has failed."""
     damage = ""
@@ -142,11 +126,9 @@ class Store:
         self._connect, self._synchronous = connect, synchronous
         self._reader: Database | None = None
         self._closed = self._loaded = self._is_shrinking = self._is_writing = False
-        self._watermark = WatermarkWriter(data_dir, is_synced=synchronous == "FULL")
+        self._watermark = WatermarkWriter(data_dir, synchronous)
+        self._has_filled_wal = False  # since the last pass of the scrub
         self._inodes: list[int] = []
-        self._log_bytes = 0
-        # The next slice's number, its position in its checkpoint, and the first slice that is not obsolete.
-        self._slice = self._place = self._first_slice = 0
         with ExitStack() as on_error, self.reading():
             on_error.callback(self.directory.release)
             evidence = Evidence(self.directory)
@@ -172,13 +154,13 @@ class Store:
             )
         self._lost_commits = not self._fresh and evidence.has_lost_commits(self._db, head)
         self._head, self._clean, self.meta = head, head.clean, dict(head.meta)
-        self.hard = head.hard.after_lost_commits(uuid.uuid4().hex) if self._lost_commits else head.hard
-        self.position = Position(max((each.serial for each in (evidence.mark, head.manifest) if each), default=0))
-        self.format = max(head.format, FORMAT)
+        hard = head.hard.after_lost_commits(uuid.uuid4().hex) if self._lost_commits else head.hard
+        position = Position(max((each.serial for each in (evidence.mark, head.manifest) if each), default=0))
         self._migrated_from = None if head.format >= FORMAT else head.format
         self._configure()
+        self.tables = Tables(self._db, self._space, max(head.format, FORMAT), hard, position)
         if self._fresh:
-            self._begin_writing(self._create_tables)
+            self._begin_writing(Tables.create)
         elif self._migrated_from is not None:
             self._migrate()
 
@@ -187,14 +169,14 @@ class Store:
         self._control = self._db.cursor()  # Reused by every commit, which is cheaper than a new one.
         self._space = Space(self._db)
 
-    def _begin_writing(self, prepare: Callable[[], None] = lambda: None) -> None:
+    def _begin_writing(self, prepare: Callable[[Tables], None] = lambda tables: None) -> None:
         """Make the first commit of this process. It saves the new id of a node that has lost commits."""
 
-        def first_commit() -> None:
-            prepare()
+        def first_commit(tables: Tables) -> None:
+            prepare(tables)
             update_views(self._db)
-            self.position = Position.after(self._db, self.position.serial)
-            self._mark_in_use()
+            tables.position = Position.after(self._db, tables.position.serial)
+            tables.mark_in_use()
 
         if self._lost_commits and not self._head.hard.lost_commits:  # Else the earlier copy has more.
             try:
@@ -212,10 +194,6 @@ class Store:
             self._checkpoint(truncate=True)  # The new id and the first manifest must not depend on the log.
         self._inodes = self._read_inodes()
 
-    def _mark_in_use(self) -> None:
-        self._execute("DELETE FROM meta WHERE name = 'clean'")
-        self._put_state()
-
     def _migrate(self) -> None:
         """Convert a format 3 database atomically. A damaged one is left unchanged."""
         check_structure(self._db, self.where)
@@ -224,7 +202,7 @@ class Store:
             raise damaged(self.where, f"it has {marker}, and was closed with {self._clean}")
         log.info("Migrating %s from format %d to format %d.", self.where, format3.FORMAT, FORMAT)
         try:
-            self._begin_writing(self._convert)
+            self._begin_writing(Tables.migrate)
         except DiskFull as error:
             raise DiskFull(
                 f"There is not enough space to migrate {self.where} to format {FORMAT}; it was left unchanged: free"
@@ -232,17 +210,12 @@ class Store:
             ) from error
         self._clean = None
 
-    def _convert(self) -> None:
-        migrate_format3(self._db, self.hard)
-        self._put("format", str(FORMAT))
-
-    def _create_tables(self) -> None:
-        self._execute(f"PRAGMA application_id={APPLICATION_ID}")
-        for statement in TABLES:
-            self._execute(statement)
-        self._put("format", str(self.format))
-
     # --- reading ---
+
+    @property
+    def format(self) -> int:
+        """The store format. It rises with the first commit that needs it (`formats.py`), and never falls."""
+        return self.tables.format
 
     def load(self) -> Image:
         """Load everything into lists; see `stream`."""
@@ -264,8 +237,10 @@ class Store:
             epochs = read_epochs(self._db, self.where)
             if self._clean is not None and not self._loaded and (marker := clean_marker(self._db)) != self._clean:
                 raise damaged(self.where, f"it has {marker}, and was closed with {self._clean}")
-            rows = StoredRows(self._db, self.hard)
-        return Image(self.hard, epochs, self._stream_entries(rows, began_s), self._stream_slices(rows), rows.covered)
+            rows = StoredRows(self._db, self.tables.hard)
+        return Image(
+            self.tables.hard, epochs, self._stream_entries(rows, began_s), self._stream_slices(rows), rows.covered
+        )
 
     def _stream_slices(self, rows: StoredRows) -> Iterator[Slice]:
         with self.reading():
@@ -276,13 +251,14 @@ class Store:
         with self.reading():
             yield from rows.entries()
             if not self._is_writing:
-                self._head.check_trusted_weight(weigh(self._db, last=self.hard.trusted))
+                self._head.check_trusted_weight(weigh(self._db, last=self.tables.hard.trusted))
                 self._begin_writing()
-            self._first_slice, self._slice, self._place = rows.first_slice, rows.next_slice, 0
+            tables = self.tables
+            tables.first_slice, tables.next_slice, tables.place = rows.first_slice, rows.next_slice, 0
             if not self._loaded:
                 if self._space.rebuild(self.where):
                     self._checkpoint(truncate=True)
-                self.can_reclaim = self._space.is_mostly_free or self._space.has_slices(self._first_slice)
+                self.can_reclaim = self._space.is_mostly_free or self._space.has_slices(self.tables.first_slice)
                 self._is_shrinking = self.can_reclaim
         self._loaded = True
         duration_ms = (time.perf_counter() - began_s) * 1000
@@ -296,7 +272,9 @@ class Store:
         not wait for a commit in flight and sees only what was durable before.
         """
         found: list[Entry] = []
-        trusted = self.hard.trusted if not self._lock.locked() else 0  # A commit in flight may be dropping the log.
+        trusted = (
+            self.tables.hard.trusted if not self._lock.locked() else 0
+        )  # A commit in flight may be dropping the log.
         size = 0
         with self.reading():
             if self._reader is None:
@@ -304,11 +282,11 @@ class Store:
                 self._reader = self._connect(self.where)
             with closing(self._reader.execute(SELECT_ENTRIES, (after + 1, upto))) as rows:
                 for entry in entries_of(rows):
-                    size += len(entry.value) + len(entry.key) + _ROW_BYTES
+                    size += len(entry.value) + len(entry.key) + ROW_BYTES
                     if entry.version != after + len(found) + 1 or (found and size > max_bytes):
                         break
                     found.append(entry)
-        if not found and self.hard.floor <= after < min(upto, trusted):
+        if not found and self.tables.hard.floor <= after < min(upto, trusted):
             self.report_missing(after + 1)
         return found
 
@@ -326,11 +304,12 @@ class Store:
             if not self._is_writing:
                 self._begin_writing()
             if not self._commit_one(saves):
-                self._transact(self._apply, saves)
+                self._transact(Tables.apply, saves)
             for save in saves:
                 if type(save) is not SaveEntries:
                     self._after(save)
-            if self._log_bytes >= CHECKPOINT_BYTES:
+            if self.tables.wal_bytes >= CHECKPOINT_BYTES:
+                self._has_filled_wal = True
                 self._checkpoint()
 
     def _after(self, save: Save) -> None:
@@ -354,11 +333,11 @@ class Store:
         save = saves[0]
         if len(saves) > 1 or type(save) is not SaveEntries or len(save.entries) != 1 or save.removed:
             return False
-        entry, position = save.entries[0], self.position
+        entry, position = save.entries[0], self.tables.position
         if entry.version <= position.last or self.is_broken:
             return False
         if entry.kind > _BATCH or (
-            self.format < COLLECTIONS_FORMAT
+            self.tables.format < COLLECTIONS_FORMAT
             and (entry.encoding >= HASH or (entry.kind == _BATCH and ENCODING_FIELD in entry.value))
         ):
             return False  # It may raise the format.
@@ -369,75 +348,8 @@ class Store:
         position.weight += entry.epoch + 1
         position.last = entry.version
         self._watermark.write(position.weight, position.last)
-        self._log_bytes += _COMMIT_BYTES + _ROW_BYTES + len(entry.value)
+        self.tables.wal_bytes += COMMIT_BYTES + ROW_BYTES + len(entry.value)
         return True
-
-    def _apply(self, saves: Sequence[Save]) -> None:
-        self._log_bytes += _COMMIT_BYTES
-        needs_manifest = False
-        for save in saves:
-            if type(save) is SaveEntries:
-                needs_manifest |= self._save_entries(save)
-            else:
-                self._apply_other(save)
-                needs_manifest = True
-        if needs_manifest:
-            self._put_state()
-
-    def _save_entries(self, save: SaveEntries) -> bool:
-        """Returns whether that needs a manifest."""
-        for version in save.removed:
-            self._delete_entries(version, version)
-        needs_manifest = self.position.add(self._db, save.entries, self.hard.trusted)
-        self._db.executemany(INSERT_ENTRY, map(row_of, save.entries))
-        if self.format < COLLECTIONS_FORMAT:
-            self._raise_format(format_of_entries(save.entries))
-        self._log_bytes += sum([_ROW_BYTES + len(entry.value) for entry in save.entries])
-        return needs_manifest or bool(save.removed)
-
-    def _apply_other(self, save: Save) -> None:
-        match save:
-            case SaveState(hard=hard):
-                self.hard = hard
-                if hard.configuration is not None:
-                    self._raise_format(format_of_configuration(hard.configuration))
-            case SaveEpoch(epoch=epoch, start=start):
-                row = (epoch, start, text_checksum(epoch, start))
-                self._execute("INSERT OR IGNORE INTO epochs VALUES (?, ?, ?)", row)
-            case SaveSlice(version=version, slice=part, is_last=is_last):
-                self._save_slice(version, part, is_last=is_last)
-                self._space.delete_slices(self._first_slice, OLD_SLICES // 4)
-            case DropLog(floor=floor):
-                self._delete_entries(LOWEST, floor)
-                self._space.delete_slices(self._first_slice, OLD_SLICES)
-            case Install(trusted=trusted, slices=slices):
-                self._delete_entries(LOWEST, trusted)
-                self._execute("DELETE FROM slices")
-                self._place = 0
-                for number, part in enumerate(slices, 1):
-                    self._save_slice(trusted, part, is_last=number == len(slices))
-
-    def _delete_entries(self, first: int, last: int) -> None:
-        self.position.remove(self._db, first, last)
-        self._execute("DELETE FROM entries WHERE version BETWEEN ? AND ?", (first, last))
-
-    def _raise_format(self, needed: int) -> None:
-        if needed > self.format:
-            self._put("format", str(needed))
-            self.format = needed
-
-    def _save_slice(self, version: int, part: Slice, *, is_last: bool) -> None:
-        state = encode_state(part)
-        numbers = (self._slice, version, self._place, int(is_last))
-        self._execute(INSERT_SLICE, (*numbers, state, slice_checksum(state, *numbers)))
-        self._log_bytes += _ROW_BYTES + len(state)
-        if is_last:
-            self._first_slice, self._place = self._slice - self._place, -1
-        self._slice += 1
-        self._place += 1
-
-    def _put_state(self) -> None:
-        self._put("state", encode_state_row(self.hard, self.position.next_manifest(self._db, self.hard.trusted)))
 
     def _reclaim(self, *, is_dropping: bool = False) -> None:
         """Take one step of deleting old slices and, while the store is shrinking, of returning free space.
@@ -446,10 +358,10 @@ class Store:
         """
         space, is_done = self._space, False
         with suppress(DiskFull):  # The step needs room in the write-ahead log; a later one tries again.
-            self._transact(space.reclaim, self._first_slice, self._is_shrinking)
+            self._transact(Tables.reclaim, self._is_shrinking)
             with self.reading():
                 surplus_bytes = space.surplus_bytes if self._is_shrinking else 0
-                is_done = not (surplus_bytes or space.has_slices(self._first_slice))
+                is_done = not (surplus_bytes or space.has_slices(self.tables.first_slice))
                 self.is_behind = surplus_bytes > STEP_BYTES
         self._checkpoint(truncate=is_done and self._is_shrinking and not is_dropping)
         self.can_reclaim = is_dropping or not is_done
@@ -457,7 +369,7 @@ class Store:
 
     def _checkpoint(self, *, truncate: bool = False) -> None:
         """Run a WAL checkpoint, as far as open readers allow. `truncate` also empties the file."""
-        self._log_bytes = 0
+        self.tables.wal_bytes = 0
         self._watermark.is_urgent = True  # Until it records a commit of the next WAL, the loss of that WAL is silent.
         # The preceding commit is durable in the WAL, so ignore a full disk here: the next commit reports it.
         with suppress(DiskFull), self.reading():
@@ -477,38 +389,29 @@ class Store:
         with self._lock:
             if not self._is_writing:
                 self._begin_writing()
-            self._transact(self._put_meta, key, value)
+            self._transact(Tables.put_meta, key, value)
             self.meta[key] = value
-
-    def _put_meta(self, key: str, value: str) -> None:
-        self._put(key, value)
-        self._put_state()
-
-    def _put(self, name: str, value: str) -> None:
-        self._execute(_PUT_META, (name, value, text_checksum(name, value)))
 
     # --- transactions and errors ---
 
-    def _execute(self, sql: str, parameters: Sequence[object] = ()) -> None:
-        self._db.execute(sql, parameters).close()
+    def _execute(self, sql: str) -> None:
+        self._db.execute(sql).close()
 
     def _transact(self, work: Callable[..., None], *arguments: object) -> None:
-        """Run `work` in one transaction: durable on return, rolled back on any error."""
+        """Run `work` on the tables in one transaction: durable on return, rolled back on any error."""
         if self.is_broken:
             raise SyncFailed(f"The disk failed under {self.where} before: start the node again.")
-        position = self.position
-        self.position = Position(position.serial, position.weight, position.last)
-        before = self._slice, self._place, self._first_slice, self.format, self.hard, position
+        tables = self.tables.copy()
         try:
             self._control.execute("BEGIN IMMEDIATE")
-            work(*arguments)
+            work(tables, *arguments)
             self._control.execute("COMMIT")
         except BaseException as error:
-            self._slice, self._place, self._first_slice, self.format, self.hard, self.position = before
             self._abort(error)
-        if self.position.serial != position.serial:
-            self._watermark.describe(self.position.serial, self.hard)
-        self._watermark.write(self.position.weight, self.position.last)
+        if tables.position.serial != self.tables.position.serial:
+            self._watermark.describe(tables.position.serial, tables.hard)
+        self._watermark.write(tables.position.weight, tables.position.last)
+        self.tables = tables
 
     def _abort(self, error: BaseException) -> NoReturn:
         """Roll back the failed transaction, and raise the mapped error."""
@@ -532,11 +435,6 @@ class Store:
 
     # --- finding and healing damage ---
 
-    @property
-    def slices(self) -> range:
-        """The numbers of the slices that a start needs."""
-        return range(self._first_slice, self._slice)
-
     def connect_uncached(self) -> Database:
         """A further connection, which reads the database from the disk and not from the kernel's cache."""
         self.check_files()
@@ -559,11 +457,19 @@ class Store:
         with self.reading():
             raise damaged(self.where, f"version {version}: it is missing")
 
-    def repair_watermark(self) -> None:
-        """Write the watermark again if it is damaged."""
+    def renew_side_files(self) -> None:
+        """End a pass of the scrub, which has verified the rows but neither the watermark nor the WAL's own checksums.
+
+        A busy store replaces its WAL all the time. A quiet one would keep it for days, so it is emptied here.
+        """
         with self._lock:
+            if self._closed or self.is_broken or self.damage:
+                return
             if self._watermark.repair():
                 log.warning("The watermark beside %s was damaged, and is written again. Nothing is lost.", self.where)
+            if not self._has_filled_wal and size_of(wal_of(self.directory.database)):
+                self._checkpoint(truncate=True)
+            self._has_filled_wal = False
 
     def continue_as(self, fresh: Store) -> None:
         """Set the damaged files aside, and go on with the database of a finished `Replacement`."""
@@ -573,11 +479,10 @@ class Store:
             self.directory.replace_database()
             self._db = self._connect(self.where)
             self._configure()
-            self.hard, self.position, self.format = fresh.hard, fresh.position, fresh.format
-            self._first_slice, self._slice, self._place = fresh.slices.start, fresh.slices.stop, 0
+            self.tables = dataclasses.replace(fresh.tables, db=self._db, space=self._space)
             self.is_broken = self.can_reclaim = self.is_behind = self._is_shrinking = False
             self.damage = ""
-            self._transact(self._mark_in_use)
+            self._transact(Tables.mark_in_use)
             self._inodes = self._read_inodes()
 
     # --- shutdown ---
@@ -591,9 +496,7 @@ class Store:
             if self._loaded and not (self.is_broken or self.damage):
                 # Without the marker the next start checks more, which is appropriate after an error here.
                 with suppress(StorageError):
-                    with self.reading():
-                        marker = clean_marker(self._db, self.hard.trusted)
-                    self._transact(self._put, "clean", marker)
+                    self._transact(Tables.mark_clean)
             self._close_connections()
             self.directory.release()
 

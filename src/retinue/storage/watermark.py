@@ -63,7 +63,8 @@ def read_watermark(data_dir: Path) -> Watermark | None:
 class WatermarkWriter:
     """Keeps the watermark current. Failures are ignored: a stale watermark causes no false alarm."""
 
-    def __init__(self, data_dir: Path, *, is_synced: bool) -> None:
+    def __init__(self, data_dir: Path, synchronous: str) -> None:
+        is_synced, self._syncs_creation = synchronous == "FULL", synchronous != "OFF"
         self.is_urgent = False
         """Whether the thread is to sync the next `write` without its delay."""
         self._path = data_dir / WATERMARK_NAME
@@ -106,7 +107,7 @@ class WatermarkWriter:
         self._file = os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o600)
         os.pwrite(self._file, self._content, 0)
         os.ftruncate(self._file, len(self._content))
-        if not self._boot:
+        if self._syncs_creation:
             sync_path(self._path)
             sync_path(self._path.parent)
 

@@ -87,7 +87,7 @@ class GroupCommit:
 
     @asynccontextmanager
     async def paused(self) -> AsyncIterator[None]:
-        """Enter when no thread uses the store. The block must not await anything."""
+        """Enter when no transaction is in the thread, and begin no new one until the block ends."""
         self.pauses += 1
         try:
             while self._in_thread is not None:

@@ -27,10 +27,11 @@ async def scrub(store: Store, commits: GroupCommit) -> bool:
                 began_s = time.thread_time()
                 try:
                     read_bytes = next(steps, None)
+                    if read_bytes is None:
+                        await asyncio.to_thread(store.renew_side_files)
+                        return True
                 except StorageError as error:
-                    log.debug("The scrub ends early: %s", error.detail)
+                    if not store.damage:
+                        log.warning("The scrub ends early: %s", error.detail)
                     return False
-                if read_bytes is None:
-                    store.repair_watermark()
-                    return True
             await asyncio.sleep(max((time.thread_time() - began_s) / CPU_SHARE, read_bytes / BYTES_PER_S))
