@@ -9,6 +9,7 @@ from contextlib import closing, suppress
 import pytest
 
 from retinue import cli
+from retinue.cluster.local import Cluster
 from retinue.errors import RetinueError
 from retinue.storage.copies import MAX_HEALINGS
 from retinue.storage.watermark import read_watermark
@@ -110,6 +111,15 @@ def test_a_commit_that_meets_damage_is_acknowledged_by_the_fresh_store(start_clu
     check_restart(cluster)
 
 
+def test_a_stop_writes_a_database_that_was_just_deleted(start_cluster):
+    cluster = start_cluster(0, write_quorum=0)
+    fill(cluster)
+    before = dump(cluster, "leader")
+    (cluster.node_dir("leader") / "retinue.db").unlink()
+    cluster.restart("leader")
+    assert dump(cluster, "leader") == before
+
+
 def test_bad_rows_on_two_nodes_lose_nothing_although_the_third_lags(start_cluster):
     cluster = start_cluster(2, write_quorum=1, tls=True)
     fill(cluster)
@@ -193,6 +203,26 @@ def test_one_accepted_loss_brings_back_two_nodes_that_have_lost_their_databases(
         assert dump(cluster, name) == before
 
 
+def lose_newest_commits(cluster):
+    """Returns the damaged write-ahead log."""
+    for number in range(10):
+        put(cluster, f"order{number}", f"paid-{number}")
+    cluster.kill("leader")
+    wal = cluster.node_dir("leader") / "retinue.db-wal"
+    wal.write_bytes(wal.read_bytes().replace(b"paid-5", b"paid-X", 1))
+    return wal.read_bytes()
+
+
+def test_further_damage_does_not_replace_the_only_copy_of_lost_commits(start_cluster):
+    cluster = start_cluster(0, write_quorum=0)
+    wal = lose_newest_commits(cluster)
+    cluster.launch()
+    wait_for_damage(cluster, "leader", obstacle="last_copy")
+    (cluster.node_dir("leader") / "retinue.db").unlink()
+    wait_for_damage(cluster, "leader", obstacle="last_copy", found=2)
+    assert (cluster.node_dir("leader") / "damaged" / "retinue.db-wal").read_bytes() == wal
+
+
 def test_the_last_copy_is_left_unchanged_by_every_start(start_cluster):
     cluster = start_cluster(0, write_quorum=0)
     fill(cluster)
@@ -220,8 +250,24 @@ def test_a_node_without_space_serves_from_memory_and_heals_when_some_is_freed(st
         spoil_state(cluster, "leader")
         wait_for_damage(cluster, "leader", state="rewriting", obstacle="no_space")
         put(cluster, "meanwhile", "1")
+        (disk / "retinue.db").unlink()
+        wait_until(lambda: not status(cluster, "leader")["writable"])
+        assert cli.main(["backup", str(tmp_path / "saved"), "--stale", "--url", cluster.url("leader")]) == 0
         (disk / "ballast").unlink()
         wait_for_damage(cluster, "leader", state="healed")
         check_restart(cluster)
+
+        cluster.stop()
+        cluster = Cluster(cluster.data_dir, cluster.ports, {"write_quorum": "0", "min_free_bytes": "0"})
+        cluster.start()
+        wal = lose_newest_commits(cluster)
+        shutil.rmtree(disk / "damaged")
+        (disk / "ballast").write_bytes(bytes(shutil.disk_usage(disk).free - 2_000_000))
+        with pytest.raises(RetinueError, match="make space for one"):
+            cluster.start()
+        (disk / "ballast").unlink()
+        cluster.launch()
+        wait_for_damage(cluster, "leader", obstacle="last_copy")
+        assert (disk / "damaged" / "retinue.db-wal").read_bytes() == wal
     finally:
         subprocess.run(["umount", "--lazy", disk], check=True)

@@ -18,6 +18,7 @@ from tests.cluster.verification import led, put, status, wait_for_agreement
 from tests.releases.interface import request
 from tests.releases.recorded import FORMAT_3, RELEASES, unpack
 from tests.releases.workload import last_writes, observe, replay
+from tests.storage.samples import tamper
 
 
 def recorded_cluster(release: str, folder: Path) -> Cluster:
@@ -54,6 +55,16 @@ def test_a_cluster_goes_on_with_values_versions_ttls_request_ids_and_quorum(rele
         check_everything(cluster)
         for name in cluster.names:
             assert ("was migrated from format 3" in status(cluster, name)["storage"]) == (release == FORMAT_3)
+
+
+@pytest.mark.long
+def test_bad_rows_on_two_nodes_of_the_last_release_heal_at_the_first_start(tmp_path: Path) -> None:
+    cluster = recorded_cluster("323a153", tmp_path)
+    oldest = "SELECT min(version) FROM entries"
+    for name in ("leader", "follower1"):
+        tamper(cluster.node_dir(name), f"UPDATE entries SET checksum = 0 WHERE version = ({oldest})")
+    with cluster:
+        check_everything(cluster)
 
 
 def test_a_migrated_node_that_trusts_more_than_the_new_leader_is_not_quarantined(tmp_path: Path) -> None:

@@ -184,8 +184,11 @@ def test_a_read_only_file_is_reported(tmp_path: Path) -> None:
         return sqlite3.connect(f"file:{path}?mode=ro", uri=True, isolation_level=None)
 
     load(tmp_path)
-    with pytest.raises(DataDirError, match="check its owner and permissions"):
-        Store(tmp_path, connect=read_only).load()
+    with (
+        pytest.raises(DataDirError, match="check its owner and permissions"),
+        closing(Store(tmp_path, connect=read_only)) as store,
+    ):
+        store.load()
 
 
 @pytest.mark.parametrize("obstacle", ["data", "data/lock/x", "data/retinue.db/x"])

@@ -255,3 +255,12 @@ def test_without_syncs_a_hole_in_the_log_is_no_damage_but_an_empty_database_is(t
         (emptied / name).write_bytes(b"")
     with pytest.raises(StoreDamaged, match="it had data"):
         load(emptied)
+
+
+@pytest.mark.parametrize("content", [b"", bytes(8192)], ids=["emptied", "zeroed"])
+def test_the_lock_of_an_earlier_release_shows_that_its_database_had_data(tmp_path: Path, content: bytes) -> None:
+    (tmp_path / "lock").write_text('{"pid":1,"boot":"b","unchecked":null}')
+    (tmp_path / FILE).write_bytes(content)
+    for _ in range(2):
+        with pytest.raises(StoreDamaged):
+            Store(tmp_path)

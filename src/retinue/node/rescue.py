@@ -82,7 +82,7 @@ class Rescue:
             await asyncio.sleep(retry_s)
 
     def _missing_source(self) -> str | None:
-        if self._store.members <= 1 and len(self._addresses) == 1:
+        if max(self._store.members, len(self._addresses)) == 1:
             return "last_copy"
         return "no_source" if time.monotonic() > self._began_s + CALLERS_WAIT_S else None
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import os
 import shutil
 import time
 from contextlib import suppress
@@ -18,6 +20,7 @@ MAX_HEALINGS, WITHIN_S = 3, 3600
 """A disk that has needed so many healings in this time counts as failing."""
 
 _RECORD_NAME = "damage.json"
+_SPARE_BYTES = 1 << 20
 
 
 class _Record(msgspec.Struct):
@@ -38,7 +41,10 @@ def is_failing(data_dir: Path) -> bool:
 
 
 def delete_copy(data_dir: Path) -> None:
-    """Delete the earlier copy, to make way for the next."""
+    """Delete the earlier copy, to make way for the next.
+
+    A node that has lost commits and is not admitted yet keeps it instead, because only that copy may have them.
+    """
     for name in STORE_FILES:
         (data_dir / COPY_NAME / name).unlink(missing_ok=True)
 
@@ -47,20 +53,22 @@ def begin_copy(data_dir: Path, what: str) -> Path:
     """Count a healing, and return the directory for the damaged files."""
     copy = data_dir / COPY_NAME
     make_directory(copy)
-    delete_copy(data_dir)
     record = _Record(what, [*_recent_times(data_dir), time.time()])
     replace_file(copy / _RECORD_NAME, msgspec.json.encode(record) + b"\n")
     return copy
 
 
 def copy_files(directory: DataDirectory, what: str) -> None:
-    """Copy a store that stays in use. The database is left out if it would take most of the free space."""
+    """Copy a store that stays in use, in place of the earlier copy."""
+    delete_copy(directory.path)
+    wal = wal_of(directory.database)
+    if shutil.disk_usage(directory.path).free < size_of(directory.database) + 2 * size_of(wal) + _SPARE_BYTES:
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
     copy = begin_copy(directory.path, what)
-    for file in (wal_of(directory.database), directory.path / WATERMARK_NAME):
+    for file in (wal, directory.path / WATERMARK_NAME):
         if file.exists():
             with file.open("rb") as source, replacing(copy / file.name) as target:
                 shutil.copyfileobj(source, target)
-    if 2 * size_of(directory.database) < shutil.disk_usage(copy).free:
-        directory.database_file().seek(0)
-        with replacing(copy / DATABASE_NAME) as target:
-            shutil.copyfileobj(directory.database_file(), target)
+    directory.database_file().seek(0)
+    with replacing(copy / DATABASE_NAME) as target:
+        shutil.copyfileobj(directory.database_file(), target)

@@ -21,11 +21,12 @@ from retinue.core.events import SaveEntries, SaveSlice
 from retinue.core.log import Log
 from retinue.core.messages import Snapshot
 from retinue.errors import StoreDamaged
+from retinue.storage.copies import delete_copy
 from retinue.storage.directory import Database, DataDirectory, OpenReport, mapped_errors
 from retinue.storage.losses import Evidence
 from retinue.storage.manifest import HIGHEST, LOWEST, weigh
 from retinue.storage.memory import MemoryStore
-from retinue.storage.reading import Head, read_head
+from retinue.storage.reading import Head, check_structure, clean_marker, read_head
 from retinue.storage.rewriting import Replacement
 from retinue.storage.rows import (
     FORMAT,
@@ -83,14 +84,18 @@ class DamagedStore(MemoryStore):
             evidence = Evidence(self.directory)
         with self._reading() as db:
             head = self.head = read_head(db, self.where)
-            if head.manifest is None or head.hard.quarantined or evidence.has_lost_commits(db, head):
+            if head.format < FORMAT or head.hard.quarantined or evidence.has_lost_commits(db, head):
                 return
+            if head.manifest is None:  # Then only the checks of an earlier release show that no row is missing.
+                check_structure(db, self.where)
+                if head.clean not in (None, clean_marker(db)):
+                    return
             trusted = head.hard.trusted
             for _ in entries_of(db.execute(SELECT_ENTRIES, (trusted + 1, HIGHEST))):
                 pass
             self.needed = trusted
             with suppress(StoreDamaged), mapped_errors(self.where):
-                if weigh(db, last=trusted) != head.manifest.trusted_weight:
+                if head.manifest is not None and weigh(db, last=trusted) != head.manifest.trusted_weight:
                     return  # Any entry may be a stale one.
             self._has_current_rows = True
             for entry in entries_of(db.execute(f"{SELECT_ENTRIES} DESC", (LOWEST, trusted))):
@@ -155,11 +160,15 @@ class DamagedStore(MemoryStore):
                         chain = entry.checksum(chain)
             if chain not in (None, hard.chain):
                 raise DamagedRow(f"the history up to version {hard.trusted}", "its checksum is wrong")
+            if not hard.lost_commits:
+                delete_copy(self.directory.path)
             fresh.finish(msgspec.structs.replace(hard, floor=base), head.epochs, head.meta, self.what)
             self.directory.replace_database()
 
     def start_over(self) -> bool:
         """Replace the store by an empty one that never bootstraps a cluster."""
+        with mapped_errors(self.where):
+            delete_copy(self.directory.path)
         with closing(Replacement(self.directory, FORMAT)) as fresh:
             fresh.finish(HardState(uuid.uuid4().hex, lost_commits=True), {}, {}, self.what)
             self.directory.replace_database()

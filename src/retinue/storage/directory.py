@@ -22,7 +22,7 @@ import msgspec
 import psutil
 
 from retinue.errors import DataDirError, DiskFull, StorageError, StoreDamaged, SyncFailed
-from retinue.files import make_directory, move
+from retinue.files import delete_file, make_directory, move, replace_file
 from retinue.platforms import boot_id, file_system_type
 from retinue.storage import format3
 from retinue.storage.formats import COLLECTIONS_FORMAT
@@ -161,6 +161,8 @@ class _LockInfo(msgspec.Struct, frozen=True):
     """The kernel's boot id."""
     unchecked: WalIndex | None = None
     """The previous process's WAL index, kept until it is checked for lost commits."""
+    writes_watermark: bool = False
+    """False in releases up to 0.8.0."""
 
 
 def is_abandoned(path: Path) -> bool:
@@ -206,10 +208,12 @@ class DataDirectory:
         try:
             fcntl.flock(self._lock_file, fcntl.LOCK_EX | fcntl.LOCK_NB)
             before = self._read_lock_info()
+            if before and not before.writes_watermark and self.database.exists() and not _was_ours(str(self.database)):
+                replace_file(self.path / WATERMARK_NAME, b"")  # It shows that a node has used this database.
             boot = boot_id()
             same_boot = before is not None and before.boot == boot != ""
             self.previous_index = (before.unchecked or read_index(self.database)) if before and same_boot else None
-            self._write_lock_info(_LockInfo(os.getpid(), boot, self.previous_index))
+            self._write_lock_info(_LockInfo(os.getpid(), boot, self.previous_index, writes_watermark=True))
             if (self.path / _REPLACEMENT_NAME).exists():
                 self._finish_replacement()
             shutil.rmtree(self.path / STAGING_NAME, ignore_errors=True)
@@ -235,7 +239,7 @@ class DataDirectory:
         """Discard the previous WAL index. Call this once the outcome of the check for lost commits is durable."""
         self.previous_index = None
         try:
-            self._write_lock_info(_LockInfo(os.getpid(), boot_id()))
+            self._write_lock_info(_LockInfo(os.getpid(), boot_id(), writes_watermark=True))
         except OSError as error:
             raise _unusable(self.path, error) from error
 
@@ -260,7 +264,8 @@ class DataDirectory:
     def replace_database(self) -> None:
         """Put the finished database of `STAGING_NAME` in place, and move the damaged files to `COPY_NAME`.
 
-        The first rename decides. After a crash, the next process does the rest.
+        If an earlier copy was left there, it stays instead. The first rename decides: after a crash, the next process
+        does the rest.
         """
         self._close_database_file()
         with mapped_errors(str(self.database)):
@@ -270,8 +275,11 @@ class DataDirectory:
     def _finish_replacement(self) -> None:
         copy = self.path / COPY_NAME
         make_directory(copy)
-        for name in STORE_FILES:
-            with suppress(FileNotFoundError):
+        has_copy = (copy / DATABASE_NAME).exists()
+        for name in reversed(STORE_FILES):  # The database goes last, so that a repeat decides as the first attempt did.
+            if has_copy:
+                delete_file(self.path / name)
+            elif (self.path / name).exists():
                 move(self.path / name, copy / name)
         self.forget_last_process()
         os.fsync(self._lock_file)

@@ -47,6 +47,7 @@ from retinue.storage.directory import (
     is_blank,
     mapped_errors,
     network_file_system,
+    salvage_advice,
 )
 from retinue.storage.formats import (
     COLLECTIONS_FORMAT,
@@ -66,7 +67,7 @@ from retinue.storage.rows import (
 from retinue.storage.space import STEP_BYTES, Space, enable_vacuum
 from retinue.storage.tables import COMMIT_BYTES, ROW_BYTES, Tables
 from retinue.storage.wal import connect_read_only, kept_wal, size_of, wal_of
-from retinue.storage.watermark import WatermarkWriter
+from retinue.storage.watermark import WatermarkWriter, member_count
 
 log = logging.getLogger("retinue.storage")
 
@@ -179,10 +180,7 @@ class Store:
             tables.mark_in_use()
 
         if self._lost_commits and not self._head.hard.lost_commits:  # Else the earlier copy has more.
-            try:
-                copy_files(self.directory, LOST_COMMITS)
-            except OSError as error:
-                log.warning("No whole copy of the damaged %s could be kept: %s.", self.where, error.strerror)
+            self._keep_copy()
         # The next commit then restarts the write-ahead log, so that no frames of a torn transaction remain after it.
         with self.reading():
             while self._db.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()[1] < 0:
@@ -193,6 +191,18 @@ class Store:
         if self._lost_commits or self._head.manifest is None:
             self._checkpoint(truncate=True)  # The new id and the first manifest must not depend on the log.
         self._inodes = self._read_inodes()
+
+    def _keep_copy(self) -> None:
+        """The first commit overwrites what is left of the lost ones. Only other members can make up for that."""
+        try:
+            copy_files(self.directory, LOST_COMMITS)
+        except OSError as error:
+            problem = f"{self.where} is damaged ({LOST_COMMITS}), and no copy of it can be kept ({error.strerror})"
+            if member_count(self.tables.hard) == 1:
+                raise DataDirError(
+                    f"{problem}: make space for one and start the node again, or {salvage_advice(self.directory.path)}."
+                ) from error
+            log.warning("%s.", problem)
 
     def _migrate(self) -> None:
         """Convert a format 3 database atomically. A damaged one is left unchanged."""

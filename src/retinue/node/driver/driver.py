@@ -547,6 +547,9 @@ class Driver:
         try:
             self.store.check_files()
             low = free_bytes(self.settings.data_dir) < self.settings.min_free_bytes
+        except StoreDamaged:  # Writes go to a deleted file, so they are refused unless a fresh store follows soon.
+            low = self.healing.obstacle is not None
+            self.healing.poll()
         except StorageError as error:
             self.fail(error)
             return

@@ -84,6 +84,9 @@ class Healing:
 
     async def stop(self) -> None:
         """End the scrub. A rewrite gets one last attempt, because memory may be the only whole copy."""
+        with suppress(StorageError):
+            if not self._stopping.is_set():
+                self._driver.store.check_files()
         self.poll()
         self._stopping.set()
         await self._end_scrub()
@@ -121,8 +124,10 @@ class Healing:
             if self.obstacle == "failing_disk" and (self._commits.is_stalled or store.is_broken):
                 self._driver.fail(StorageError(f"The node stops, as {store.where} takes no writes: replace its disk."))
                 return
-            if not store.damage or self._stopping.is_set():
+            if not store.damage:
                 break
+            if self._stopping.is_set():
+                return
             self._commits.disk_full |= self._commits.is_stalled and self.obstacle == "no_space"
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._stopping.wait(), retry_s)
@@ -174,6 +179,8 @@ class Healing:
             outlook = f"No other member has them: {salvage_advice(copy)}. To go on without them, run {ACCEPT_LOSS}."
         elif obstacle is not None:
             outlook += " " + _OBSTACLES[obstacle].format(salvage=salvage_advice(data_dir), copy=copy)
+            if state == "rewriting" and self._is_alone:
+                outlook += " Before you stop it, save the keys from its memory with `retinue backup FILE --stale`."
         elif is_set_aside:
             outlook += f" The damaged files were kept in {copy}."
         name = driver.directory.naming.name(driver.replica.name)

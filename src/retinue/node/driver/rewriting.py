@@ -45,8 +45,9 @@ class Rewrite:
         store, jobs = self._store, self._driver.jobs
         self._compaction.is_paused = True
         try:
-            with mapped_errors(store.where):
-                await asyncio.to_thread(delete_copy, store.directory.path)
+            if not self._driver.replica.lost_commits:
+                with mapped_errors(store.where):
+                    await asyncio.to_thread(delete_copy, store.directory.path)
             if free_bytes(store.directory.path) < self._driver.replica.log.rows.size_bytes:
                 raise DiskFull("The disk has no space for a second copy of the data.")
             with closing(Replacement(store.directory, store.format)) as fresh:
