@@ -18,7 +18,7 @@ from tests.disks.damages import flip_bit_in
 from tests.doctor.test_doctor import doctor, finds, metrics  # noqa: F401
 from tests.home.test_homes import machines  # noqa: F401
 from tests.home.test_leaving import three
-from tests.home.test_repairs import findings, status
+from tests.home.test_repairs import findings
 from tests.waiting import wait_until
 
 # ruff: noqa: F811
@@ -135,9 +135,6 @@ def test_two_wrecked_homes_heal_from_the_third_by_the_printed_advice(machines):
     majority = findings(machines, "a")["majority"]
     assert re.search("try `retinue salvage .* then on c: retinue promote --accept-loss", majority["message"])
     follow(machines, majority)
-    assert "run the doctor again" in majority["message"]
-    wait_until(lambda: len(status(machines, "c")["without_vote"]) == 2, "a and b catch up", poll_s=0.2)
-    follow(machines, findings(machines, "a")["majority"])
     assert "3 of 3 nodes" in machines.run("a", "doctor", "--wait", "30")
     assert machines.run("a", "get", "color").strip() == "blue"
 

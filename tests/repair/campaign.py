@@ -62,10 +62,10 @@ def _bring_back(site: Site, faults: Faults) -> None:
             wait_until(lambda m=machine: m.status().get("shut_out"), f"{machine} shuts itself out", 30, poll_s=0.1)
 
 
-def run_schedule(seed: int, folder: Path, rounds: list[list[str]], source: str) -> str:
+def run_schedule(seed: int, folder: Path, rounds: list[list[str]], source: str, *, whole_disks: bool) -> str:
     """Run a schedule in these namespaces, and return its summary."""
     rng, site = random.Random(seed), Site(folder, source)
-    size, first, faults = rng.choice([3, 3, 3, 3, 4, 5]), site.spare(), Faults(site, rng)
+    size, first, faults = rng.choice([3, 3, 3, 3, 4, 5]), site.spare(), Faults(site, rng, whole_disks=whole_disks)
     ticket = first.must("retinue init").strip()
     url = first.must("retinue token create --role write --name app").strip().removeprefix("RETINUE_URL=")
     application, summary, failed = Application(site, parse_cluster_url(url).token), [], 0
@@ -127,17 +127,19 @@ def main() -> int:
     parser.add_argument("--jobs", type=int, default=2)
     parser.add_argument("--faults", nargs="+", default=[], help="the faults of each round, instead of random ones")
     parser.add_argument("--source", default="", help="the src directory of the release to run")
+    parser.add_argument("--whole-disks", action="store_true", help="draw no damaged files")
     parser.add_argument("--logs", type=Path, help="a directory for the steps of all schedules")
     parser.add_argument("--inside", type=Path, help=argparse.SUPPRESS)
     parsed = parser.parse_args()
     if parsed.inside:
         rounds = [each.split(",") for each in parsed.faults] or [[] for _ in range(ROUNDS)]
-        log(run_schedule(parsed.seed, parsed.inside, rounds, parsed.source))
+        log(run_schedule(parsed.seed, parsed.inside, rounds, parsed.source, whole_disks=parsed.whole_disks))
         return 0
 
     def passes(seed: int) -> bool:
         folder = Path(tempfile.mkdtemp(prefix=f"retinue-repair-{seed}-"))
         options = ["--source", parsed.source, *(["--faults", *parsed.faults] if parsed.faults else [])]
+        options += ["--whole-disks"] if parsed.whole_disks else []
         done = run_isolated(seed, folder, *options, quiet=parsed.count > 1)
         (folder / "schedule.log").write_text(done.stdout or "")
         if parsed.logs:

@@ -20,8 +20,9 @@ from tests.repair.machines import Interruption, Machine, Site, log
 
 
 class Faults:
-    def __init__(self, site: Site, rng: random.Random) -> None:
+    def __init__(self, site: Site, rng: random.Random, *, whole_disks: bool = False) -> None:
         self.site, self.rng = site, rng
+        self._outages = [name for name in OUTAGES if not (whole_disks and name in ("damage", "bad_rows"))]
         self.snapshots: dict[Machine, Path] = {}
         self.returning: list[Machine] = []
         """Machines that were given up, and come back once the cluster is repaired."""
@@ -34,9 +35,9 @@ class Faults:
         self._leader, self._keeper = self.site.leader(), self.rng.choice(self._members)
         for machine in self._members:
             machine.is_stale = False
-        names = wanted or [self.rng.choice([*COMMANDS, *OUTAGES, *OUTAGES, "roll_back", "roll_back"])]
+        names = wanted or [self.rng.choice([*COMMANDS, *self._outages, *self._outages, "roll_back", "roll_back"])]
         if not wanted and names != ["roll_back"] and self.rng.random() < 0.5:
-            names.append(self.rng.choice([name for name in OUTAGES if name not in names]))
+            names.append(self.rng.choice([name for name in self._outages if name not in names]))
         for name in names:
             log(f"fault: {name}")
             getattr(self, name)()

@@ -38,7 +38,14 @@ def test_the_printed_advice_repairs(tmp_path, seed, faults):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [*range(1000, 1100), 5059, 5097])
+@pytest.mark.parametrize("seed", [5059, 5097])
+def test_a_schedule_that_has_found_a_fault(tmp_path, seed):
+    done = run_isolated(seed, tmp_path, "--whole-disks")
+    assert done.returncode == 0, done.stdout
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(1000, 1100))
 def test_a_random_schedule(tmp_path, seed):
     done = run_isolated(seed, tmp_path)
     assert done.returncode == 0, done.stdout

@@ -288,8 +288,7 @@ def _accept_loss(survey: Survey, survivor: str) -> list[Step]:
     is_damage = any(each.status.damage and not each.status.voter for each in survey.reports.values())
     if survey.has_homes and (survivors.absent(survey) or not is_damage):
         return [steps.send(survivor, "recover --yes")]
-    again = Step(HERE, action="run the doctor again: the waiting nodes need a second promotion to get their votes")
-    return [steps.send(survivor, "promote --accept-loss"), *([again] if survey.waiting else [])]
+    return [steps.send(survivor, "promote --accept-loss")]
 
 
 def _links(survey: Survey) -> Iterator[Finding]:
