@@ -83,7 +83,19 @@ def _store(parsed: argparse.Namespace) -> Path:
     stores = [directory] if any(directory.glob(_STORE_FILES)) else _stores_below(directory)
     if len(stores) > 1:
         raise BadRequest(f"{directory} has several stores: give one of {_listed(stores)} as --data-dir.")
+    if stores and stores[0] != directory and _is_copy(stores[0]):
+        raise DataDirError(
+            f"The store in {directory} is gone, and only the files of an earlier damage are left: restore a backup, "
+            f"or if that is older, give --data-dir {shlex.quote(str(stores[0]))}."
+        )
     return stores[0] if stores else directory
+
+
+def _is_copy(store: Path) -> bool:
+    """Whether a node has set these files aside within its data directory."""
+    from retinue.storage.directory import COPY_NAME, LOCK_NAME  # not at the top: Windows has no store
+
+    return store.name == COPY_NAME and (store.parent / LOCK_NAME).exists()
 
 
 def _stores_below(directory: Path) -> list[Path]:
@@ -112,12 +124,14 @@ def _findings(report: Salvaged) -> Iterator[str]:
 def _alternatives(report: Salvaged, store: Path, *, has_guessed: bool) -> Iterator[str]:
     if report.keys_in_doubt and report.guessed_rows and not has_guessed:
         yield "A row with one wrong byte was left out. With --guess it is corrected by its checksum, and saved too."
-    for other in _stores_below(store) if report.may_lack_keys else ():
+    if _is_copy(store):
+        yield "The node set these files aside when it found damage, so they lack any write that it has taken since."
+    for other in _stores_below(store):
         yield f"The files that were set aside may have more: try --data-dir {shlex.quote(str(other))}."
     if report.nodes > 1:
         yield (
-            f"This is what one of {report.nodes} members had. If another one is intact, start it and run `retinue "
-            "doctor` instead. Otherwise stop them all."
+            f"This is what one of {report.nodes} members had. Prefer a cure of `retinue doctor` that loses nothing, "
+            f"or a member whose `retinue status` shows version {report.version} or later. Otherwise stop them all."
         )
 
 
@@ -127,9 +141,14 @@ def _next_steps(store: Path, file: Path) -> tuple[Path, list[str]]:
         with suppress(RetinueError):
             identity = Home(directory).identity()
             options = "--name", identity.name, "--address", identity.address, "--port", identity.port
+            stop = f"Stop the node and set its home aside: {_command('leave', '--force', '--home', directory)}"
+            start = f"Start the new node: {_command('restore', file, '--home', directory, *options)}"
+            if ".aside-" in directory.name:  # A node there would pass for a leftover that may be deleted.
+                stop = "This home was set aside. If a new one has taken its place, back that up and let it leave."
+                start = f"Start the new node, adding your --home if any: {_command('restore', file, *options)}"
             return directory, [
-                f"Stop the node and set its home aside: {_command('leave', '--force', '--home', directory)}",
-                f"Start the new node: {_command('restore', file, '--home', directory, *options)}",
+                stop,
+                start,
                 "Repeat your changes to retinue.toml, give the clients new tokens, and let other machines join anew.",
             ]
         with suppress(RetinueError):
@@ -140,7 +159,7 @@ def _next_steps(store: Path, file: Path) -> tuple[Path, list[str]]:
                     f"Set it aside: {_command(directory, _unused(directory, 'damaged'), program='mv')}",
                     f"Start anew, adding your settings: {_command('restore', file, '--data-dir', directory, *size)}",
                 ]
-    data_dir = store.parent if any(store.parent.glob(_STORE_FILES)) else store
+    data_dir = store.parent if _is_copy(store) or any(store.parent.glob(_STORE_FILES)) else store
     new = _unused(data_dir if os.access(data_dir.parent, os.W_OK) else file.parent / "data", "restored")
     restore = _command("restore", file, "--data-dir", new, "--follower-count", 0, "--port", free_ports(1)[0])
     return data_dir, [

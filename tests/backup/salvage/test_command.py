@@ -104,6 +104,12 @@ def test_the_steps_bring_a_home_back(machines, capsys) -> None:  # noqa: F811
     run(capsys, *restore[1:], "--background")
     machines.run("a", "put", "new", "value")
     assert machines.run("a", "get", "after").strip() == "kept"
+    (aside,) = Path("homes").glob("a.aside-*")
+    (restore,) = commands(run(capsys, "salvage", "again.jsonl", "--data-dir", str(aside)))
+    run(capsys, *leave[1:], "--yes")
+    machines.run("a", *restore[1:], "--background")
+    assert machines.home("a").data_dir.exists()
+    assert machines.run("a", "get", "after").strip() == "kept"
 
 
 @pytest.mark.long
@@ -132,6 +138,22 @@ def test_commits_that_a_start_has_dropped_are_found_in_its_copy(capsys) -> None:
     hint = re.search(r"try (--data-dir .*)\.", run(capsys, "salvage", "first", "--data-dir", "node"))
     report = json.loads(run(capsys, "salvage", "second", *shlex.split(hint[1]), "--json"))
     assert (report["keys"], report["keys_in_doubt"]) == (100, [])
+
+
+def test_the_copy_of_an_earlier_damage_is_named_but_never_passes_for_the_store(capsys) -> None:
+    _, files, _ = stored(MANY)
+    for directory in (data_dir := Path("node"), data_dir / "damaged"):
+        directory.mkdir()
+        for name, content in files.items():
+            (directory / name).write_bytes(content)
+    with closing(Store(data_dir)) as store:
+        store.load()
+    assert "may have more" in run(capsys, "salvage", "first", "--data-dir", "node")
+    (data_dir / DATABASE).unlink()
+    hint = re.search(r"give (--data-dir .*)\.", run(capsys, "salvage", "second", "--data-dir", "node", code=2))
+    text = run(capsys, "salvage", "second", *shlex.split(hint[1]))
+    assert "lack any write that it has taken since" in text
+    assert str(Path("node.restored").absolute()) in commands(text)[0]
 
 
 def test_refusals_write_nothing(capsys, tmp_path: Path) -> None:
