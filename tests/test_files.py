@@ -152,3 +152,23 @@ def test_output_keeps_the_owner_and_the_access_list(small_disk, file):
     os.setxattr(file, "system.posix_acl_access", access)
     write_output(file, b"newer")
     assert os.getxattr(file, "system.posix_acl_access") == access
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs a second group")
+def test_an_output_does_not_take_the_group_of_a_shared_directory(tmp_path) -> None:
+    (file := tmp_path / "grades").write_bytes(b"old")
+    group = file.stat().st_gid
+    os.chown(tmp_path, -1, group + 1)
+    tmp_path.chmod(0o2770)
+    write_output(file, b"new")
+    assert (file.read_bytes(), file.stat().st_gid) == (b"new", group)
+
+
+def test_an_output_keeps_its_extended_attributes(tmp_path) -> None:
+    (file := tmp_path / "grades").write_bytes(b"old")
+    try:
+        os.setxattr(file, "user.course", b"7")
+    except (AttributeError, OSError):
+        pytest.skip("needs extended attributes")
+    write_output(file, b"new")
+    assert (file.read_bytes(), os.getxattr(file, "user.course")) == (b"new", b"7")

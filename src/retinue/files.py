@@ -14,7 +14,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import IO, Any, BinaryIO
 
-from retinue.platforms import IS_WINDOWS, sync_descriptor, sync_path
+from retinue.platforms import IS_MACOS, IS_WINDOWS, sync_descriptor, sync_path
 
 PRIVATE = 0o600
 PRIVATE_DIRECTORY = 0o700
@@ -69,12 +69,17 @@ def write_output(file: Path, content: bytes) -> None:
 
 
 def _is_replaceable(file: Path) -> bool:
-    """Whether a new file with the same mode would have the same names, owner and permissions."""
+    """Whether a new file with the same mode would have the same names, owner, attributes and permissions."""
     found = file.lstat()
     if IS_WINDOWS or not stat.S_ISREG(found.st_mode) or found.st_nlink > 1 or not os.access(file, os.W_OK):
         return False
-    has_acl = hasattr(os, "listxattr") and "system.posix_acl_access" in os.listxattr(file)
-    return not has_acl and (found.st_uid, found.st_gid) == (os.geteuid(), os.getegid())
+    if hasattr(os, "listxattr") and (
+        set(os.listxattr(file)) - {"security.selinux"} or "system.posix_acl_default" in os.listxattr(file.parent)
+    ):
+        return False
+    parent = file.parent.stat()
+    new_group = parent.st_gid if IS_MACOS or parent.st_mode & stat.S_ISGID else os.getegid()
+    return (found.st_uid, found.st_gid) == (os.geteuid(), new_group)
 
 
 def make_directory(directory: Path, mode: int | None = PRIVATE_DIRECTORY, *, exist_ok: bool = True) -> None:
