@@ -107,9 +107,9 @@ def delete_file(file: Path) -> None:
 
 
 def sync_stream(opened: IO[Any]) -> None:
-    """Flush a stream, and sync it if it leads to a file that has a name."""
+    """Flush a stream, and sync it if it leads to a file that has a name. It need not have a descriptor."""
     opened.flush()
-    with suppress(io.UnsupportedOperation), _where_supported():
+    with suppress(io.UnsupportedOperation, AttributeError), _where_supported():
         found = os.fstat(opened.fileno())
         if stat.S_ISREG(found.st_mode) and found.st_nlink:
             sync_descriptor(opened.fileno())

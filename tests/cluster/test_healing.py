@@ -1,5 +1,6 @@
 """Real nodes with damaged files: each way of healing, and each obstacle with its advice."""
 
+import re
 import shutil
 import sqlite3
 import subprocess
@@ -97,7 +98,7 @@ def test_the_scrub_heals_under_load_until_the_disk_counts_as_failing(start_clust
     wait_for_damage(cluster, "leader", state="healed", found=MAX_HEALINGS)
     spoil_state(cluster, "leader")
     damage = wait_for_damage(cluster, "leader", state="rewriting", obstacle="failing_disk")
-    shutil.rmtree(damage["message"].rpartition("delete ")[2].removesuffix("."))
+    shutil.rmtree(re.search(r"delete (\S+)\.", damage["message"])[1])
     wait_for_damage(cluster, "leader", state="healed", obstacle=None)
     check_restart(cluster)
 
@@ -220,6 +221,9 @@ def test_further_damage_does_not_replace_the_only_copy_of_lost_commits(start_clu
     wait_for_damage(cluster, "leader", obstacle="last_copy")
     (cluster.node_dir("leader") / "retinue.db").unlink()
     wait_for_damage(cluster, "leader", obstacle="last_copy", found=2)
+    cluster.stop()
+    cluster.launch()
+    wait_for_damage(cluster, "leader", obstacle="last_copy")
     assert (cluster.node_dir("leader") / "damaged" / "retinue.db-wal").read_bytes() == wal
 
 

@@ -35,6 +35,10 @@ class Operator:
                     self.was_told_of_loss |= "may lose acknowledged writes" in finding["problem"]
                     for step in cure["steps"]:
                         self._take(step, self._nodes.get(step["machine"], nodes[0]))
+                        above = re.search(r"a version above (\d+)", step["action"] or "")
+                        if above and len(nodes) == 1 and self._salvaged.get("version", 0) > int(above[1]):
+                            self._restore(nodes[0])
+                            break
                     break
 
     def _take(self, step: dict, node: Node) -> None:

@@ -121,6 +121,7 @@ def test_a_running_node_shows_its_scrubs_and_its_healing(start_cluster, doctor, 
 def test_two_wrecked_homes_heal_from_the_third_by_the_printed_advice(machines):
     three(machines)
     machines.run("c", "doctor", "--wait", "30")
+    url = re.search(r"RETINUE_URL=(\S+)", machines.run("c", "token", "create", "--role", "read", "--name", "r"))[1]
     for name in "cba":
         machines.run(name, "stop")
     machines.run("c", "start")
@@ -132,6 +133,9 @@ def test_two_wrecked_homes_heal_from_the_third_by_the_printed_advice(machines):
     for name in "abc":
         wait_until(lambda name=name: "majority" in findings(machines, name), poll_s=0.2)
         assert findings(machines, name).keys() <= {"damage", "majority", "leader", "health", "tolerance"}
+    remote = machines.run("c", "doctor", "--url", url, code=7)
+    assert "its store is damaged" in remote
+    assert "leave --force" not in remote
     majority = findings(machines, "a")["majority"]
     assert re.search("try `retinue salvage .* then on c: retinue promote --accept-loss", majority["message"])
     follow(machines, majority)

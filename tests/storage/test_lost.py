@@ -226,14 +226,15 @@ def test_an_empty_log_beside_an_empty_watermark_costs_the_vote(healthy: Path, tm
     assert load(directory).hard.lost_commits
 
 
-def test_after_a_scrub_a_quiet_store_does_not_depend_on_its_log_and_has_its_watermark(tmp_path: Path) -> None:
+@pytest.mark.parametrize("name", [LOG, "watermark"])
+def test_after_a_scrub_a_quiet_store_can_do_without_its_log_or_its_watermark(tmp_path: Path, name: str) -> None:
     with closing(Store(tmp_path / "running")) as store:
         store.load()
         store.commit([SaveState(HARD), SaveEntries(puts(1, 5))])
         (tmp_path / "running" / "watermark").unlink()
         store.renew_side_files()
         directory = Path(shutil.copytree(tmp_path / "running", tmp_path / "copy"))
-    (directory / LOG).unlink()
+    (directory / name).write_bytes((directory / name).read_bytes()[:100])
     assert load(directory) == Image(HARD, {}, puts(1, 5))
 
 

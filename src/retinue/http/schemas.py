@@ -477,6 +477,7 @@ class ProblemBody(msgspec.Struct):
     role: Maybe[NodeRole] = UNSET
     lag: Maybe[Lag] = UNSET
     shut_out: Maybe[str | None] = UNSET
+    damaged: Maybe[bool] = UNSET
     allow: Maybe[list[str]] = UNSET
     busy: Maybe[bool] = UNSET
     leads: Maybe[str | None] = UNSET

@@ -62,7 +62,7 @@ class Rescue:
     def _on_hello(self, hello: Hello) -> str:
         if self._is_ours(hello.cluster_id):
             self._addresses |= {member.name: member.peer_address for member in hello.members}
-        return f"{hello.your_name} has a damaged store, and takes no part until it has healed: see `retinue doctor`."
+        return "That node has a damaged store, and takes no part until it has healed: see `retinue doctor`."
 
     async def run(self) -> None:
         """Return when the directory has a whole store again."""

@@ -167,8 +167,9 @@ class DamagedStore(MemoryStore):
 
     def start_over(self) -> bool:
         """Replace the store by an empty one that never bootstraps a cluster."""
-        with mapped_errors(self.where):
-            delete_copy(self.directory.path)
+        if self.head is None or not self.head.hard.lost_commits:
+            with mapped_errors(self.where):
+                delete_copy(self.directory.path)
         with closing(Replacement(self.directory, FORMAT)) as fresh:
             fresh.finish(HardState(uuid.uuid4().hex, lost_commits=True), {}, {}, self.what)
             self.directory.replace_database()

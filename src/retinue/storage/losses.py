@@ -66,6 +66,8 @@ class Evidence:
     def _wal_lacks_commits(self, *, has_watermark: bool) -> bool:
         """A stale index may describe a log that has rightly been emptied since, so a watermark is the better judge."""
         wal, index = self._wal, self._index
+        if has_watermark and index is not None and index.frames == 1:  # The scrub leaves one frame without data.
+            index = None
         if index is None or not (wal.is_shorter_than(index) or (not has_watermark and wal.is_older_than(index))):
             return wal.has_later_commits and not self._may_lose_commits
         if index.copied > wal.frames:

@@ -75,6 +75,7 @@ CHECKPOINT_BYTES = 2 << 20
 """Bytes written to the write-ahead log between two WAL checkpoints, estimated from the saves."""
 
 _CHECKPOINT_WAIT_S = 0.05
+_TWO_FRAMES_BYTES = 2 * 4096
 _BATCH = int(Kind.BATCH)
 
 
@@ -470,15 +471,19 @@ class Store:
     def renew_side_files(self) -> None:
         """End a pass of the scrub, which has verified the rows but neither the watermark nor the WAL's own checksums.
 
-        A busy store replaces its WAL all the time. A quiet one would keep it for days, so it is emptied here.
+        A busy store replaces its WAL all the time. A quiet one would keep it for days, so it is restarted here,
+        with a commit that changes nothing: an empty WAL could not vouch for a damaged watermark.
         """
         with self._lock:
             if self._closed or self.is_broken or self.damage:
                 return
             if self._watermark.repair():
                 log.warning("The watermark beside %s was damaged, and is written again. Nothing is lost.", self.where)
-            if not self._has_filled_wal and size_of(wal_of(self.directory.database)):
+            if not self._has_filled_wal and not 0 < size_of(wal_of(self.directory.database)) < _TWO_FRAMES_BYTES:
                 self._checkpoint(truncate=True)
+                with suppress(DiskFull), self.reading():
+                    if not size_of(wal_of(self.directory.database)):  # A reader may have prevented that.
+                        self._execute("PRAGMA user_version=0")
             self._has_filled_wal = False
 
     def continue_as(self, fresh: Store) -> None:

@@ -145,6 +145,8 @@ def _absent_members(survey: Survey, is_own_reported: bool) -> Iterator[Finding]:
 
 def _failed(survey: Survey, member: MemberStatus, failure: Failure) -> tuple[str, list[Cure]]:
     steps, name = Steps(survey), member.name
+    if failure.is_damaged:
+        return f"cannot be checked. {failure.reason}", [Cure([Step(HERE, action=failure.cure)])]
     if failure.cure:
         cures = [Cure([Step(HERE, action=failure.cure)], "still_wrong" if survey.has_homes else "always")]
         stale = [Cure(_start_over(survey, name), "machine_stale")] if survey.has_homes else []
@@ -277,7 +279,7 @@ def _lost_majority(survey: Survey) -> Finding:
         problem += f" Bring back {' or '.join(absent)} if you can."
     problem += f" Going on with {survey.label(best)} alone, which has the most data, may lose acknowledged writes."
     if salvage := salvage_beyond(survey, best):
-        problem += " Damaged files may have some of those: keep the salvaged backup."
+        problem += " Damaged files may have some of those."
     cure = [*salvage, *_accept_loss(survey, best)]
     return Finding("wrong", "majority", None, problem, [Cure(cure, "machine_lost" if absent else "always")])
 

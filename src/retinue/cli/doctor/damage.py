@@ -55,7 +55,11 @@ def salvage_beyond(survey: Survey, survivor: str) -> list[Step]:
     if not ahead:
         return []
     salvage = _salvage(survey, _fullest(survey, ahead))
-    return [Step(salvage.machine, action=f"try `{salvage.command}`, and go on even if nothing is readable")]
+    choice = (
+        f"if it has saved a version above {last} and you accept what it names as in doubt, take the steps that it "
+        "prints instead of the next one"
+    )
+    return [Step(salvage.machine, action=f"try `{salvage.command}`; {choice}")]
 
 
 def _no_intact_copy(survey: Survey) -> Finding:

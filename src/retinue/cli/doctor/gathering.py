@@ -193,7 +193,11 @@ def _ask(
         except RetinueError as error:
             if isinstance(error, SettingsError) and not listed:
                 raise
-            results[url] = Failure(url, error.detail, "Check the address, and the log of that node.")
+            is_damaged = bool(error.fields.get("damaged"))
+            cure = (
+                "Run `retinue doctor` on its machine." if is_damaged else "Check the address, and the log of that node."
+            )
+            results[url] = Failure(url, error.detail, cure, is_damaged=is_damaged)
         except (ValueError, msgspec.MsgspecError):
             results[url] = Failure(url, "The response is not that of a retinue node.", "Check the address.")
     return results

@@ -36,6 +36,8 @@ class Failure(Struct, frozen=True):
     cure: str = ""
     """Empty if the node is down or silent."""
     is_silent: bool = False
+    is_damaged: bool = False
+    """Whether it cannot check the token because its store is damaged."""
 
 
 class Machine(Struct, frozen=True):

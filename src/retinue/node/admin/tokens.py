@@ -74,6 +74,10 @@ class ClusterTokens:
             self._roles = {each.sha256: Role[each.role.upper()] for each in self.by_name().values()}
         role = self._roles.get(hashlib.sha256(random).hexdigest())
         is_candidate = role is None and not replica.serving and version.isdigit() and len(version) <= _VERSION_DIGITS
+        if is_candidate and self._driver.store.opened.damage:
+            raise NotServing(
+                "This node cannot check the token, as its store is damaged: use another node.", damaged=True
+            )
         if is_candidate and int(version) > replica.log.trusted:
             raise NotServing(
                 "This node does not know the token yet, or it is of another cluster: use another node, or try again."

@@ -61,13 +61,18 @@ class Healing:
         self._scrubbing: asyncio.Task[None] | None = None
         self._rewriting: asyncio.Task[None] | None = None
         self._stopping = asyncio.Event()
-        if (opened := driver.store.opened).lost_commits:
+        opened = driver.store.opened
+        if opened.lost_commits or (driver.replica.lost_commits and (driver.settings.data_dir / COPY_NAME).exists()):
             self.note(opened.damage or LOST_COMMITS)
 
     def note(self, what: str) -> None:
         """Count damage that was found."""
         self._what = what
         self._found += 1
+
+    def note_replaced(self, what: str) -> None:
+        """Record the damage for which this process has replaced the store before it loaded the node."""
+        self._what, self._found = what, 1
 
     def poll(self) -> None:
         """Begin what is due, and log what has changed. Called at each tick, and when damage is found."""
