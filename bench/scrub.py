@@ -2,8 +2,8 @@
 
     python bench/scrub.py --keys 1000000
 
-One synced node has 16-byte keys and 100-byte values, and scrubs without a pause between its passes. The CPU time is
-that of the whole process. Then its database is deleted, while a client sends `PING` every 2 ms.
+One synced node has 16-byte keys and 100-byte values, and scrubs without a pause between its passes. It then idles for
+as long without the scrub. At last its database is deleted, while a client sends `PING` every 2 ms.
 """
 
 from __future__ import annotations
@@ -28,6 +28,14 @@ from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
 from retinue.errors import EXIT_DONE, ClusterError
 
+POLL_S = 5.0
+
+
+def cpu_s(cluster: Cluster) -> float:
+    """The CPU time that the node has used."""
+    times = cluster.process("leader").cpu_times()
+    return times.user + times.system
+
 
 def wait_for(cluster: Cluster, condition: Callable[[dict[str, Any]], object], poll_s: float) -> float:
     """Wait for a condition on the node's status, and return the seconds taken. Raises `ClusterError` on timeout."""
@@ -47,11 +55,17 @@ def measure(tools: Tools, keys: int) -> int:
         if errors := run_load(tools.generator, load).errors:
             raise ClusterError(f"The node could not be filled with {keys} keys: {errors}.")
         cluster.restart("leader")
-        before = cluster.process("leader").cpu_times()
-        pass_s = wait_for(cluster, lambda status: status["scrubs"], 5)
-        after = cluster.process("leader").cpu_times()
-        share = (after.user + after.system - before.user - before.system) / pass_s
-        console().print(f"A pass over {keys:,} keys takes {pass_s:.0f} s, at {share:.2%} of a core.")
+        before_s = cpu_s(cluster)
+        pass_s = wait_for(cluster, lambda status: status["scrubs"], POLL_S)
+        share = (cpu_s(cluster) - before_s) / pass_s
+        cluster.stop()
+        cluster.settings["scrub_interval_s"] = "0"
+        cluster.start()
+        before_s = cpu_s(cluster)
+        idle_s = wait_for(cluster, lambda status: status["uptime_s"] > pass_s, POLL_S)
+        idle_share = (cpu_s(cluster) - before_s) / idle_s
+        console().print(f"A pass over {keys:,} keys takes {pass_s:.0f} s.")
+        console().print(f"The node uses {share:.2%} of a core with the scrub, and {idle_share:.2%} without.")
         with longest_pause(port, pauses_ms, "healing"):
             (cluster.node_dir("leader") / "retinue.db").unlink()
             wait_for(cluster, lambda status: status["damage"], 0.05)
