@@ -28,8 +28,9 @@ VISITS = 500
 
 @pytest.fixture
 def open_client() -> Iterator[Open]:
+    """After its default timeout of 5 s, redis-py sends a command again, and hides the first reply."""
     with ExitStack() as stack:
-        yield lambda served: stack.enter_context(redis.Redis(port=served.resp.port, protocol=2))
+        yield lambda served: stack.enter_context(redis.Redis(port=served.resp.port, protocol=2, socket_timeout=60))
 
 
 @pytest.fixture

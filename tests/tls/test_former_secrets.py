@@ -107,9 +107,11 @@ def test_another_secret_gets_no_link_and_no_standing_and_shuts_nobody_out(nodes,
 def test_the_doctor_reports_a_refused_peer_until_it_is_stopped(nodes, monkeypatch):
     nodes.start("recovered", SECRET, SECOND)
     nodes.start("old", OTHER_SECRET, FIRST, calls="recovered")
-    wait_until(lambda: [each.check for each in nodes.findings("recovered")] == ["refused_peer"], poll_s=0.1)
-    [finding] = nodes.findings("recovered")
-    assert "on 127.0.0.1: stop the node that calls" in finding.message
+    # Without TLS, its inquiries and its links are refused for different reasons, and each reason becomes a finding.
+    wait_until(lambda: {each.check for each in nodes.findings("recovered")} == {"refused_peer"}, poll_s=0.1)
+    findings = nodes.findings("recovered")
+    assert findings
+    assert all("on 127.0.0.1: stop the node that calls" in each.message for each in findings)
     nodes.host.stop(nodes.running.pop("old"))
     monkeypatch.setattr("retinue.links.refused.REFUSAL_TTL_S", 0.2)
     wait_until(lambda: not nodes.findings("recovered"), poll_s=0.1)
