@@ -13,6 +13,7 @@ from retinue.cli import main
 from retinue.cli.doctor.diagnosis import diagnose
 from retinue.cli.doctor.gathering import survey_cluster
 from retinue.errors import ClusterError
+from retinue.home import process
 from tests.cluster.conftest import start_cluster  # noqa: F401
 from tests.disks.damages import flip_bit_in
 from tests.doctor.test_doctor import doctor, finds, metrics  # noqa: F401
@@ -162,3 +163,18 @@ def test_the_last_home_is_salvaged_by_the_printed_advice(machines):
     for words in map(shlex.split, re.findall("`retinue (.+?)`", follow(machines, found["last_copy"]))):
         machines.run("a", *words, "--yes" if words[0] == "leave" else "--background")
     assert machines.run("a", "get", "color").strip() == "blue"
+
+
+@pytest.mark.long
+def test_a_home_that_has_lost_commits_starts_with_a_warning_and_can_be_promoted(machines):
+    machines.init("a")
+    for value in ("kept", "ultramarine"):
+        machines.run("a", "put", "color", value)
+    home = machines.home("a")
+    process.running(home).kill()
+    wait_until(lambda: not process.running(home))
+    wal = home.data_dir / "retinue.db-wal"
+    wal.write_bytes(wal.read_bytes().replace(b"ultramarine", b"ultramarinX", 1))
+    assert "retinue salvage" in machines.run("a", "start")
+    machines.run("a", "promote", "--accept-loss")
+    assert machines.run("a", "get", "color").strip() == "kept"

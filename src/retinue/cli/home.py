@@ -178,10 +178,11 @@ def started(home: Home) -> Report:
     if not identity.is_joining:
         with waiting_for(f"{identity.name} to report its health"):
             health = call(process.own_url(home), "GET", "/health", ca=home.ca_file)
-            damage = blocking_damage(process.own_status(home))
+            status = process.own_status(home)
         advice = f"It keeps running and trying: `{process.command_for(home, 'doctor')}` says what to do."
-        if damage is not None:
-            if process.running(home) == psutil.Process():  # An error would stop a node in the foreground.
+        if (damage := status.get("damage")) and (damage["obstacle"] or blocking_damage(status)):
+            # Scripts go on to promote a node that has lost commits, and an error would stop one in the foreground.
+            if not blocking_damage(status) or process.running(home) == psutil.Process():
                 return {}, [f"{damage['message']} {advice}"]
             raise ClusterError(f"{damage['message']} {advice}")
         if health.status == 200:

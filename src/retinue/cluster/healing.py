@@ -12,9 +12,9 @@ NO_SOURCE_S = 4.0
 
 
 def blocking_damage(status: Mapping[str, Any]) -> Mapping[str, Any] | None:
-    """The `damage` of a status, if it keeps the node from taking part."""
+    """The `damage` of a status, if the node could not load its store."""
     damage = status.get("damage")
-    return damage if damage and (damage["state"] == "waiting" or damage["obstacle"] == "last_copy") else None
+    return damage if damage and damage["state"] == "waiting" else None
 
 
 class HealingDeadline:

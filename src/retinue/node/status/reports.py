@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from pathlib import Path
 from typing import Any
 
 from retinue import __version__
@@ -16,7 +17,7 @@ from retinue.node.refusals import lack_of_followers
 from retinue.node.status.tolerance import failures_survivable
 from retinue.node.view import FollowerView
 from retinue.status import FollowerStatus, Lag, MemberStatus, Status
-from retinue.storage.directory import free_bytes
+from retinue.storage.directory import free_bytes, salvage_advice
 
 
 def health(node: Node) -> dict[str, object]:
@@ -39,6 +40,8 @@ def health(node: Node) -> dict[str, object]:
         remedy = "promote a follower, and this node will fetch what it lacks"
         if len(node.members) == 1:
             remedy = "no follower has them, so to continue with what is left, promote it with --accept-loss"
+            if (damage := node.driver.healing.damage) is not None and damage.copy:
+                remedy += f". Before that, {salvage_advice(Path(damage.copy))}"
         raise NotServing(
             f"Node {node.display_name} does not lead, because its disk has lost some of the newest writes: {remedy}."
         )
