@@ -23,7 +23,7 @@ import psutil
 
 from retinue.errors import DataDirError, DiskFull, StorageError, StoreDamaged, SyncFailed
 from retinue.files import delete_file, make_directory, move, replace_file
-from retinue.platforms import boot_id, file_system_type
+from retinue.platforms import boot_id, file_system_type, sync_descriptor
 from retinue.storage import format3
 from retinue.storage.formats import COLLECTIONS_FORMAT
 from retinue.storage.rows import APPLICATION_ID, FORMAT, DamagedRow
@@ -282,7 +282,7 @@ class DataDirectory:
             elif (self.path / name).exists():
                 move(self.path / name, copy / name)
         self.forget_last_process()
-        os.fsync(self._lock_file)
+        sync_descriptor(self._lock_file)
         move(self.path / _REPLACEMENT_NAME, self.database)
 
     def release(self) -> None:

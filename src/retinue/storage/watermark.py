@@ -19,7 +19,8 @@ import msgspec
 from zlib_ng.zlib_ng import crc32
 
 from retinue.core.entries import HardState
-from retinue.platforms import boot_id, sync_path
+from retinue.files import sync_directory
+from retinue.platforms import boot_id, sync_descriptor, sync_path
 
 WATERMARK_NAME = "watermark"
 SYNC_DELAY_S = 0.1
@@ -108,8 +109,8 @@ class WatermarkWriter:
         os.pwrite(self._file, self._content, 0)
         os.ftruncate(self._file, len(self._content))
         if self._syncs_creation:
-            sync_path(self._path)
-            sync_path(self._path.parent)
+            sync_descriptor(self._file)
+            sync_directory(self._path.parent)
 
     def _sync_soon(self) -> None:
         self._is_due.wait(SYNC_DELAY_S)
