@@ -35,7 +35,7 @@ log = logging.getLogger("retinue.storage")
 
 ASK_EVERY_S = 0.3
 CALLERS_WAIT_S = 2.0
-"""The other members call at least this often, so no source counts as missing before."""
+"""The other members call at least this often, so the node waits this long before it reports `no_source`."""
 
 
 class Rescue:
@@ -82,7 +82,7 @@ class Rescue:
             await asyncio.sleep(retry_s)
 
     def _missing_source(self) -> str | None:
-        if max(self._store.members, len(self._addresses)) == 1:
+        if max(self._store.member_count, len(self._addresses)) == 1:
             return "last_copy"
         return "no_source" if time.monotonic() > self._began_s + CALLERS_WAIT_S else None
 
@@ -167,10 +167,8 @@ class Rescue:
 
     def _have_everything(self, members: list[Standing]) -> bool:
         """Whether these members have every committed write that this node had."""
-        last, voters = (
-            self._store.last_version,
-            [each for each in members if each.is_voter is not False and each.trusted],
-        )
+        last = self._store.last_version
+        voters = [each for each in members if each.is_voter is not False and each.trusted]
         if any(each.leads or (last is not None and each.trusted >= last) for each in members):
             return True
         needed = [promises_needed(len(each.addresses), each.configuration.write_quorum) for each in voters]

@@ -64,7 +64,7 @@ class DamagedStore(MemoryStore):
             self._examine()
         mark, hard = read_watermark(data_dir), self.hard if self.head is None else self.head.hard
         self.cluster_id = hard.cluster_id if mark is None else mark.cluster_id
-        self.members = member_count(hard) if mark is None else mark.members
+        self.member_count = member_count(hard) if mark is None else mark.members
         self.last_version = None if mark is None else max(mark.last, hard.trusted)
         hard = hard.after_lost_commits(self.hard.node_id)
         name = hard.name if mark is None else mark.name

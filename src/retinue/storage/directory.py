@@ -56,7 +56,8 @@ _NETWORK_FILE_SYSTEMS = frozenset(
     | {"afpfs", "webdav"}  # of macOS
 )
 _NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
-_UNREADABLE = (sqlite3.SQLITE_IOERR_READ, sqlite3.SQLITE_IOERR_SHORT_READ, sqlite3.SQLITE_IOERR | 33 << 8)  # CORRUPTFS
+_SQLITE_IOERR_CORRUPTFS = 8458  # Python lacks this name if it was built with an old SQLite.
+_UNREADABLE = (sqlite3.SQLITE_IOERR_READ, sqlite3.SQLITE_IOERR_SHORT_READ, _SQLITE_IOERR_CORRUPTFS)
 
 
 @dataclass(frozen=True)
@@ -243,7 +244,7 @@ class DataDirectory:
         except OSError as error:
             raise _unusable(self.path, error) from error
 
-    def check_lock(self) -> None:
+    def check_in_place(self) -> None:
         """Raise `StorageError` if the path no longer leads to the locked directory."""
         with suppress(OSError):
             if os.path.samestat(self._identity, self.path.stat()) and any(self.path.iterdir()):

@@ -21,7 +21,7 @@ class Replacement:
     def __init__(self, directory: DataDirectory, store_format: int) -> None:
         self._directory = directory
         self._staging = directory.path / STAGING_NAME
-        directory.check_lock()
+        directory.check_in_place()
         shutil.rmtree(self._staging, ignore_errors=True)
         self.store = Store(self._staging, synchronous="OFF", min_format=store_format)
         """It is synced as a whole."""

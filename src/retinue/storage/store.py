@@ -460,7 +460,7 @@ class Store:
         """Check that a start would find the files that are being written."""
         with self.reading():
             if self._inodes and self._read_inodes() != self._inodes:
-                self.directory.check_lock()
+                self.directory.check_in_place()
                 raise damaged(self.where, "it or its write-ahead log was deleted or replaced")
 
     def report_missing(self, version: int) -> NoReturn:
