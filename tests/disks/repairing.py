@@ -47,8 +47,6 @@ class Operator:
             command = action.split("`")[1]
         if command is None and action.startswith("restore that backup"):
             self._restore(node)
-        elif command is None and action.startswith("run the doctor again"):
-            return
         elif command is None:
             self._act(action, node)
         elif (subcommand := command.split()[1]) != "doctor":
