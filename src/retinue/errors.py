@@ -373,7 +373,10 @@ class DataDirError(StorageError):
 class StoreDamaged(DataDirError):
     """The files of a data directory are damaged."""
 
-    title = "Store damaged"
+    @classmethod
+    def problem_type(cls) -> str:
+        """The type of `DataDirError`, by which scripts already know a damaged store."""
+        return DataDirError.problem_type()
 
 
 class DiskFull(StorageError):
