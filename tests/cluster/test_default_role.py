@@ -2,7 +2,7 @@
 
 import os
 import subprocess
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 
 import pytest
 
@@ -10,7 +10,7 @@ from retinue.cli.role import load_with_role
 from retinue.client.blocking import call
 from retinue.cluster.ports import free_ports
 from retinue.cluster.processes import RETINUE
-from retinue.errors import RetinueError
+from retinue.errors import DataDirError, RetinueError
 from retinue.storage.store import Store
 from tests.waiting import wait_until
 
@@ -21,9 +21,9 @@ def _in_own_folder(tmp_path, monkeypatch):
 
 
 @contextmanager
-def serving(**environment):
+def serving(port=None, **environment):
     """A healthy node's URL. The node is killed afterwards."""
-    [port] = free_ports(1)
+    port = port or free_ports(1)[0]
     url = f"http://127.0.0.1:{port}"
     with subprocess.Popen([*RETINUE, "serve"], env=os.environ | environment | {"PORT": str(port)}) as node:
 
@@ -81,3 +81,27 @@ def test_finding_the_role_hides_no_lost_commit(tmp_path):
     store.load()
     store.close()
     assert store.opened.lost_commits
+
+
+def zero_all_files(directory):
+    for file in directory.iterdir():
+        file.write_bytes(bytes(file.stat().st_size))
+
+
+def test_a_follower_whose_files_no_longer_show_its_role_heals(tmp_path):
+    [port] = free_ports(1)
+    with ExitStack() as stack:
+        with serving(port, FOLLOWER_ID="1", DATA_DIR="data") as follower:
+            leader = stack.enter_context(serving(FOLLOWERS=follower, WRITE_QUORUM="1"))
+            call(leader, "POST", "/write?key=a&value=1").checked()
+        zero_all_files(tmp_path / "data")
+        with serving(port, FOLLOWER_ID="1", DATA_DIR="data"):
+            wait_until(lambda: call(follower, "GET", "/get/a").json().get("value") == "1")
+
+
+def test_a_default_directory_that_no_longer_shows_its_owner_is_not_abandoned(tmp_path):
+    Store(tmp_path / ".retinue/leader").close()
+    zero_all_files(tmp_path / ".retinue/leader")
+    with pytest.raises(DataDirError, match="set ROLE=leader if it has, and ROLE=follower otherwise"):
+        role_with()
+    assert [role_with(ROLE=role) for role in ("leader", "follower")] == ["leader", "follower"]

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from retinue.errors import DataDirError, StoreDamaged
 from retinue.settings import DATA_PARENT, Settings, collect
 from retinue.storage.inspecting import stored_state
 
@@ -33,7 +34,16 @@ def _has_led(values: Mapping[str, Any]) -> bool:
     """Whether there is data that a leader without the setting `followers` can start from."""
     if values.get("memory") or ("data_dir" not in values and (DATA_PARENT / values["follower_id"]).exists()):
         return False
-    hard = stored_state(values.get("data_dir", DATA_PARENT / "leader"))
+    data_dir = values.get("data_dir", DATA_PARENT / "leader")
+    try:
+        hard = stored_state(data_dir)
+    except StoreDamaged:
+        if "data_dir" in values:
+            return False  # As a follower, the node keeps the files and waits for a member that has the data.
+        raise DataDirError(
+            f"{data_dir} is damaged, and may have the data of this node: set ROLE=leader if it has, and ROLE=follower "
+            "otherwise."
+        ) from None
     if hard is None or hard.name != "leader" or not hard.cluster_id:
         return False
     # The default directory may also be that of this follower's own leader.
