@@ -13,7 +13,6 @@ from retinue.cli import main
 from retinue.cli.doctor.diagnosis import diagnose
 from retinue.cli.doctor.gathering import survey_cluster
 from retinue.errors import ClusterError
-from retinue.home import process
 from tests.cluster.conftest import start_cluster  # noqa: F401
 from tests.disks.damages import flip_bit_in
 from tests.doctor.test_doctor import doctor, finds, metrics  # noqa: F401
@@ -134,7 +133,8 @@ def test_two_wrecked_homes_heal_from_the_third_by_the_printed_advice(machines):
     for name in "abc":
         wait_until(lambda name=name: "majority" in findings(machines, name), poll_s=0.2)
         assert findings(machines, name).keys() <= {"damage", "majority", "leader", "health", "tolerance"}
-    remote = machines.run("c", "doctor", "--url", url, code=7)
+    assert main(["doctor", "--url", url]) == 7
+    remote = " ".join(machines.capsys.readouterr().out.split())
     assert "its store is damaged" in remote
     assert "leave --force" not in remote
     majority = findings(machines, "a")["majority"]
@@ -167,13 +167,11 @@ def test_the_last_home_is_salvaged_by_the_printed_advice(machines):
 
 @pytest.mark.long
 def test_a_home_that_has_lost_commits_starts_with_a_warning_and_can_be_promoted(machines):
-    machines.init("a")
+    machines.create("a", "init")
     for value in ("kept", "ultramarine"):
         machines.run("a", "put", "color", value)
-    home = machines.home("a")
-    process.running(home).kill()
-    wait_until(lambda: not process.running(home))
-    wal = home.data_dir / "retinue.db-wal"
+    machines.kill("a")
+    wal = machines.home("a").data_dir / "retinue.db-wal"
     wal.write_bytes(wal.read_bytes().replace(b"ultramarine", b"ultramarinX", 1))
     assert "retinue salvage" in machines.run("a", "start")
     machines.run("a", "promote", "--accept-loss")
