@@ -4,18 +4,21 @@ from __future__ import annotations
 
 import re
 import time
+from contextlib import closing
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import pytest
 import redis
 
-from retinue import tokens
+from retinue import LocalCluster, tokens
+from retinue.client.blocking import call
 from retinue.cluster.ports import free_ports
 from retinue.resp.psync import MAX_FULL_SYNCS
 from retinue.settings import Settings
 from tests.resp.psync import REDIS, VALKEY, everything, external_server
 from tests.resp.serving import Connect, Raw, encoded, in_threads
-from tests.serving import Cluster, Host, Served, StartLeader, wait_until
+from tests.serving import Cluster, Host, Served, StartLeader, read_all, wait_until
 
 # The sizes at which the RDB length encoding changes, and one that takes several chunks.
 SIZES = (0, 1, 63, 64, 16_383, 16_384, 300_000)
@@ -207,6 +210,28 @@ def test_a_follower_serves_psync_too(cluster: Cluster, connect: Connect, tmp_pat
         wait_until(lambda: is_up(server))
         conn("SET", "through a follower", "1")
         wait_until(lambda: server.get("through a follower") == b"1")
+
+
+@pytest.mark.long
+def test_a_follower_that_installs_a_snapshot_ends_a_full_sync_with_a_warning(tmp_path: Path) -> None:
+    with LocalCluster(3, directory=tmp_path, log_retention=100) as nodes, redis.from_url(nodes.redis_url) as writer:
+        follower = nodes.followers[0]
+        for batch in range(40):
+            writer.mset({f"{batch}:{number}": "x" * 1000 for number in range(500)})
+        nodes.wait_for_replication()
+        with closing(Raw(urlsplit(follower.redis_url).port)) as replica:
+            assert replica("REPLCONF", "capa", "eof") == b"+OK"
+            replica.send(b"SYNC\r\n")
+            assert replica.line().startswith(b"$EOF:")
+            nodes.isolate(follower)
+            behind = call(follower.url, "GET", "/status").json()["trusted"]
+            while call(nodes.leader.url, "GET", "/status").json()["floor"] <= behind:
+                writer.set("other", "x" * 100_000)
+            nodes.heal()
+            read_all(replica.socket)
+    logs = "".join(file.read_text() for file in tmp_path.rglob("*.log"))
+    assert "needs a new full sync: the node installed a snapshot" in logs
+    assert "Traceback" not in logs
 
 
 def test_a_read_token_allows_psync(start_leader: StartLeader, connect: Connect, tmp_path: Path) -> None:

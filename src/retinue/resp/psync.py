@@ -15,7 +15,7 @@ import logging
 import secrets
 from typing import TYPE_CHECKING
 
-from retinue.core.table import Table
+from retinue.core.table import Table, TableReplaced
 from retinue.errors import RetinueError
 from retinue.resp import rdb
 from retinue.resp.translation import Translator, command
@@ -70,8 +70,8 @@ class PsyncReplica:
                 await self.has_loaded.wait()
                 log.info("PSYNC replica %s: snapshot loaded, streaming changes", client.address)
                 await self._send_changes()
-        except RetinueError as error:
-            log.warning("PSYNC replica %s needs a new full sync: %s", client.address, error.detail)
+        except (RetinueError, TableReplaced) as error:
+            log.warning("PSYNC replica %s needs a new full sync: %s", client.address, error)
         except Exception:
             log.exception("PSYNC replica %s: replication failed", client.address)
         client.end()
