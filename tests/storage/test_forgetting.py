@@ -6,6 +6,7 @@ import subprocess
 import sys
 from collections import Counter
 from contextlib import closing
+from itertools import product
 
 import msgspec
 import pytest
@@ -15,6 +16,7 @@ from retinue.core.events import DropLog, SaveEntries, SaveEpoch, SaveSlice, Save
 from retinue.core.log import Log
 from retinue.errors import StoreDamaged
 from retinue.storage.damaged import DamagedStore
+from retinue.storage.inspecting import stored_state
 from retinue.storage.scrub import Scrub
 from retinue.storage.store import Store
 from tests.disks.damages import damage_a_file, read_files, roll_back
@@ -146,6 +148,20 @@ def test_stale_files_that_no_commit_syncs_raise_no_alarm(tmp_path, seeds):
             restore(directory, moments[-1] | {name: rng.choice(moments).get(name, b"") for name in NEVER_SYNCED})
             assert outcome(directory, whole) == "whole", seed
         shutil.rmtree(directory)
+
+
+def test_files_that_end_within_their_headers_are_kept(tmp_path):
+    with closing(Store(tmp_path, synchronous="OFF")) as store:
+        store.load()
+        store.commit([SaveEntries([put(1, "a")]), SaveState(HARD)])
+        files = read_files(tmp_path)
+    del files["lock"]
+    for database_end, wal_end in product([0, 1, 2, 16, 19, 99, 100], [0, 1, 31, 32, 33, 56, None]):
+        ends = {"retinue.db": database_end, "retinue.db-wal": wal_end}
+        restore(tmp_path, {name: data[: ends.get(name)] for name, data in files.items()})
+        assert stored_state(tmp_path).name == HARD.name
+        assert (tmp_path / "retinue.db-wal").read_bytes() == files["retinue.db-wal"][:wal_end]
+        assert outcome(tmp_path, None) == "refused", ends
 
 
 KILLED_HEALING = """

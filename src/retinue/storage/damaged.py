@@ -39,7 +39,7 @@ from retinue.storage.rows import (
     last_checkpoint,
     slices_of,
 )
-from retinue.storage.wal import connect_read_only, size_of
+from retinue.storage.wal import connect_read_only, is_empty
 from retinue.storage.watermark import member_count, read_watermark
 
 _ENTRIES_PER_COMMIT = 64
@@ -79,7 +79,7 @@ class DamagedStore(MemoryStore):
 
     def _examine(self) -> None:
         with mapped_errors(self.where):
-            if not size_of(self.directory.database):
+            if is_empty(self.directory.database):
                 return
             evidence = Evidence(self.directory)
         with self._reading() as db:

@@ -9,7 +9,7 @@ from retinue.core.entries import HardState
 from retinue.errors import DataDirError, StoreDamaged
 from retinue.storage.directory import STORE_FILES, DataDirectory, is_blank, mapped_errors
 from retinue.storage.reading import read_head
-from retinue.storage.wal import connect_read_only, size_of
+from retinue.storage.wal import connect_read_only, is_empty
 from retinue.storage.watermark import read_watermark
 
 
@@ -41,7 +41,7 @@ def stored_state(data_dir: Path) -> HardState | None:
 def _read_state(database: Path) -> HardState | None:
     where = str(database)
     with mapped_errors(where):
-        if not size_of(database):  # SQLite would delete the write-ahead log.
+        if is_empty(database):
             return None
         with closing(connect_read_only(database)) as db:
             return None if is_blank(db, where) else read_head(db, where).hard

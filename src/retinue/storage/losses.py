@@ -8,7 +8,7 @@ from retinue.errors import StoreDamaged
 from retinue.platforms import boot_id
 from retinue.storage.directory import COPY_NAME, DATABASE_NAME, Database, DataDirectory, damaged
 from retinue.storage.reading import Head
-from retinue.storage.wal import HEADER_BYTES, RecoveredWal, size_of, wal_of
+from retinue.storage.wal import HEADER_BYTES, RecoveredWal, is_empty, size_of, wal_of
 from retinue.storage.watermark import WATERMARK_NAME, read_watermark
 
 LOST_COMMITS = "its newest commits are missing"
@@ -30,9 +30,9 @@ class Evidence:
         side_files = (WATERMARK_NAME, f"{DATABASE_NAME}-shm")  # A copy of the database alone has neither.
         self._has_lost_mark = mark is None and any((directory.path / name).exists() for name in side_files)
         has_frames = size_of(wal_of(directory.database)) > HEADER_BYTES or (self._index and self._index.frames)
-        if has_frames and not size_of(directory.database):
-            raise self._emptied()  # SQLite would delete the write-ahead log.
-        if mark is not None and size_of(directory.database):
+        if (has_frames or self._has_had_tables()) and is_empty(directory.database):
+            raise self._emptied()
+        if mark is not None and not is_empty(directory.database):
             versions = os.pread(directory.database_file().fileno(), 2, _FILE_VERSIONS_OFFSET)
             if max(versions, default=0) > _WAL_FILE_VERSION:  # SQLite would report the file as read-only.
                 raise damaged(self._where, "its header is not that of a database")
@@ -40,9 +40,12 @@ class Evidence:
 
     def check_blank(self) -> None:
         """Raise `StoreDamaged` unless a blank database may be that of a new node."""
-        has_traces = any((self._directory.path / name).exists() for name in (WATERMARK_NAME, COPY_NAME))
-        if (has_traces and not self._may_lack_tables) or self._wal_lacks_commits(has_watermark=False):
+        if self._has_had_tables() or self._wal_lacks_commits(has_watermark=False):
             raise self._emptied()
+
+    def _has_had_tables(self) -> bool:
+        has_traces = any((self._directory.path / name).exists() for name in (WATERMARK_NAME, COPY_NAME))
+        return has_traces and not self._may_lack_tables
 
     def _emptied(self) -> StoreDamaged:
         return damaged(self._where, "it is empty or missing, but the files beside it show that it had data")

@@ -45,6 +45,11 @@ def size_of(file: Path) -> int:
     return 0
 
 
+def is_empty(database: Path) -> bool:
+    """Whether SQLite takes a database for a new one, and would delete its WAL. It ignores a single byte."""
+    return size_of(database) <= 1
+
+
 def connect_read_only(database: Path) -> sqlite3.Connection:
     """A connection that leaves the WAL as it is, also when it is the last to close. Raises `sqlite3.Error`."""
     uri = f"{database.absolute().as_uri()}?mode=ro"
@@ -56,7 +61,7 @@ def kept_wal(database: Path) -> Iterator[None]:
     """Within this block, closing a connection runs no checkpoint, because it is not the last one."""
     with ExitStack() as stack:
         with suppress(sqlite3.Error, OSError):
-            if size_of(database) and size_of(wal_of(database)):
+            if not is_empty(database) and size_of(wal_of(database)):
                 stack.enter_context(closing(connect_read_only(database))).execute("PRAGMA schema_version").close()
         yield
 
@@ -105,7 +110,7 @@ class RecoveredWal:
         self.salts, self.frames = "", 0
         self.has_later_commits = False
         """Whether two commits lie beyond that part. The first of them was synced, so it was not torn."""
-        if not size_of(wal_of(database)):
+        if is_empty(database) or not size_of(wal_of(database)):
             return
         with closing(connect_read_only(database)) as db:
             db.execute("PRAGMA schema_version").close()  # Reading rebuilds the index.
