@@ -151,6 +151,42 @@ def test_two_wrecked_homes_heal_from_the_third_by_the_printed_advice(machines):
 
 
 @pytest.mark.long
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("damaged_again", ["", "b", "abc"])
+def test_the_advice_finds_the_only_files_that_have_the_last_writes(machines, damaged_again):
+    three(machines)
+    machines.run("c", "doctor", "--wait", "30")
+    machines.run("c", "stop")
+    machines.run("a", "put", "color", "ultramarine")
+    machines.run("a", "put", "shape", "round")
+    for name in "ab":
+        machines.kill(name)
+    truncated, altered = (machines.home(name).data_dir / "retinue.db-wal" for name in "ab")
+    truncated.write_bytes(truncated.read_bytes().partition(b"ultramarine")[0])
+    altered.write_bytes(altered.read_bytes().replace(b"ultramarine", b"ultramarinX", 1))
+    for name in "cab":
+        machines.run(name, "start")
+    for name in damaged_again:
+        machines.run(name, "stop")
+        database = machines.home(name).data_dir / "retinue.db"
+        database.write_bytes(bytes(4096) + database.read_bytes()[4096:])
+    for name in damaged_again:
+        machines.run(name, "start", code=1)
+
+    check = "last_copy" if "c" in damaged_again else "majority"
+    wait_until(lambda: check in findings(machines, "c"), poll_s=0.2)
+    commands = re.findall(r"on (\w): try `retinue (.+?)`", findings(machines, "c")[check]["message"])
+    reports = [(json.loads(machines.run(name, *shlex.split(line), "--json")), name) for name, line in commands]
+    best, name = max(reports, key=lambda each: each[0]["version"])
+    for other in "abc":
+        machines.run(other, "stop")
+    leave, restore, *_ = map(shlex.split, re.findall("`retinue (.+?)`", " ".join(best["next_steps"])))
+    machines.run(name, *leave, "--yes")
+    machines.run(name, *restore, "--background")
+    assert [machines.run(name, "get", key).strip() for key in ("color", "shape")] == ["ultramarine", "round"]
+
+
+@pytest.mark.long
 def test_the_last_home_is_salvaged_by_the_printed_advice(machines):
     machines.create("a", "init")
     for color in "ultramarine", "blue":

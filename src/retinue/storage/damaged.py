@@ -65,7 +65,9 @@ class DamagedStore(MemoryStore):
         mark, hard = read_watermark(data_dir), self.hard if self.head is None else self.head.hard
         self.cluster_id = hard.cluster_id if mark is None else mark.cluster_id
         self.member_count = member_count(hard) if mark is None else mark.members
-        self.last_version = None if mark is None else max(mark.last, hard.trusted)
+        self.had_lost_commits = hard.lost_commits or (mark is not None and mark.lost_commits)
+        """Whether an earlier damage has not healed yet, so that the earlier copy may have more than these files."""
+        self.last_version = None if mark is None or self.had_lost_commits else max(mark.last, hard.trusted)
         hard = hard.after_lost_commits(self.hard.node_id)
         name = hard.name if mark is None else mark.name
         self.hard = msgspec.structs.replace(hard, name=name, trusted=0, floor=0, chain=0, quarantined=False)
@@ -167,7 +169,7 @@ class DamagedStore(MemoryStore):
 
     def start_over(self) -> bool:
         """Replace the store by an empty one that never bootstraps a cluster."""
-        if self.head is None or not self.head.hard.lost_commits:
+        if not self.had_lost_commits:
             with mapped_errors(self.where):
                 delete_copy(self.directory.path)
         with closing(Replacement(self.directory, FORMAT)) as fresh:

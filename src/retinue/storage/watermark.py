@@ -41,6 +41,8 @@ class Watermark(msgspec.Struct, frozen=True, omit_defaults=True):
     trusted: int
     boot: str = ""
     """If commits are not synced: the boot id. After another boot, missing commits are then no damage."""
+    lost_commits: bool = False
+    """Whether the node once had more, and has not been admitted since."""
     weight: int = 0
     last: int = 0
     """The highest version."""
@@ -79,8 +81,9 @@ class WatermarkWriter:
 
     def describe(self, serial: int, hard: HardState) -> None:
         """Take note of a durable manifest, for the next `write`."""
+        members = member_count(hard)
         mark = Watermark(
-            serial, hard.cluster_id, hard.name, member_count(hard), hard.promised, hard.trusted, self._boot
+            serial, hard.cluster_id, hard.name, members, hard.promised, hard.trusted, self._boot, hard.lost_commits
         )
         text = msgspec.json.encode(mark)
         self._checksum = crc32(text)

@@ -54,29 +54,31 @@ def salvage_beyond(survey: Survey, survivor: str) -> list[Step]:
     ahead = [name for name, version in versions.items() if version is None or version > last]
     if not ahead:
         return []
-    salvage = _salvage(survey, _fullest(survey, ahead))
     choice = (
-        f"if it has saved a version above {last} and you accept what it names as in doubt, take the steps that it "
-        "prints instead of the next one"
+        f"if a salvage has saved a version above {last} and you accept what it names as in doubt, take the steps that "
+        "the best one prints instead of the next step"
     )
-    return [Step(salvage.machine, action=f"try `{salvage.command}`; {choice}")]
+    return _attempts(_salvages(survey, ahead), choice)
 
 
 def _no_intact_copy(survey: Survey) -> Finding:
-    name = _fullest(survey, list(survey.waiting))
-    absent, damage = survivors.absent(survey), _damage(survey, name)
+    names, absent = list(survey.waiting), survivors.absent(survey)
     all_respond = not absent and all(isinstance(each, Report) for each in survey.others.values())
-    is_last = all_respond and (bool(survey.members) or damage.obstacle == "last_copy")
+    is_last = all_respond and (bool(survey.members) or _damage(survey, names[0]).obstacle == "last_copy")
     problem = "No node that responds has intact data."
     if not is_last:
         problem += f" Bring back {' or '.join(absent) or 'any other member'} if you can."
     problem += (
-        f" A new cluster with what can be read on {survey.label(name)} may lose acknowledged writes: the salvage names "
-        "what is in doubt, so compare that with your last backup."
+        f" A new cluster with what can be read on {' or '.join(map(survey.label, names))} may lose acknowledged "
+        "writes: the salvage names what is in doubt, so compare that with your last backup."
     )
-    salvage = _salvage(survey, name)
-    restore = Step(salvage.machine, action="restore that backup, by the steps that the salvage prints")
-    cure = Cure([salvage, restore], "always" if is_last else "machine_lost")
+    salvages = _salvages(survey, names)
+    if len(salvages) == 1:
+        restore = Step(salvages[0].machine, action="restore that backup, by the steps that the salvage prints")
+        steps = [*salvages, restore]
+    else:
+        steps = _attempts(salvages, "compare their versions and doubts, and take the steps that the best one prints")
+    cure = Cure(steps, "always" if is_last else "machine_lost")
     return Finding("wrong", "last_copy", None, problem, [cure])
 
 
@@ -86,11 +88,21 @@ def _damage(survey: Survey, name: str) -> Damage:
     return damage
 
 
-def _fullest(survey: Survey, names: list[str]) -> str:
-    return max(names, key=lambda name: _damage(survey, name).last_version or 0)
+def _salvages(survey: Survey, names: list[str]) -> list[Step]:
+    """A command for each damaged store of these nodes, because only its salvage shows how much is left of it."""
+    steps: list[Step] = []
+    for name in names:
+        damage, time_ms = _damage(survey, name), survey.reports[name].status.time_ms
+        directories = [damage.copy] if damage.copy else []
+        if name in survey.waiting or not directories:
+            directories.append(damage.data_dir)
+        for directory in directories:
+            command = ["retinue", "salvage", f"salvaged-{time_ms}-{len(steps) + 1}.jsonl.gz", "--data-dir", directory]
+            steps.append(Step(HERE if survey.local_dir else survey.label(name), shlex.join(command)))
+    return steps
 
 
-def _salvage(survey: Survey, name: str) -> Step:
-    damage, file = _damage(survey, name), f"salvaged-{survey.reports[name].status.time_ms}.jsonl.gz"
-    command = ["retinue", "salvage", file, "--data-dir", damage.copy or damage.data_dir]
-    return Step(HERE if survey.local_dir else survey.label(name), shlex.join(command))
+def _attempts(salvages: list[Step], choice: str) -> list[Step]:
+    """The steps for salvages that may fail. The last step says how to choose among their results."""
+    *earlier, last = (Step(each.machine, action=f"try `{each.command}`") for each in salvages)
+    return [*earlier, Step(last.machine, action=f"{last.action}; {choice}")]

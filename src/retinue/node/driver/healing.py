@@ -178,6 +178,7 @@ class Healing:
         else:
             state = "catching_up" if driver.replica.lost_commits else "healed"
         is_set_aside = state in ("catching_up", "healed")
+        has_earlier_copy = isinstance(store, DamagedStore) and store.had_lost_commits and copy.exists()
         outlook = _STATES[state]
         if state == "catching_up" and self._is_alone:
             obstacle = "last_copy"
@@ -195,6 +196,6 @@ class Healing:
             obstacle=obstacle,
             last_version=store.last_version if isinstance(store, DamagedStore) else None,
             data_dir=str(data_dir),
-            copy=str(copy) if is_set_aside else None,
+            copy=str(copy) if is_set_aside or has_earlier_copy else None,
             found=self._found,
         )
