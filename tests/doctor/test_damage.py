@@ -76,6 +76,17 @@ def test_a_local_cluster_names_the_cure_for_its_last_copy(tmp_path):
             cluster.nodes[0].start()
 
 
+def test_a_local_cluster_without_a_leader_names_its_lost_commits(tmp_path):
+    with LocalCluster(directory=tmp_path) as cluster:
+        cluster.client().put("color", "ultramarine")
+        cluster.nodes[0].kill()
+        wal = tmp_path / "leader/retinue.db-wal"
+        wal.write_bytes(wal.read_bytes().partition(b"ultramarine")[0])
+        cluster.nodes[0].start()
+        with pytest.raises(ClusterError, match=r"No node leads\. Node leader .*retinue salvage"):
+            cluster.wait_for_leader(timeout_s=0.1)
+
+
 @pytest.mark.long
 def test_a_start_fails_soon_without_a_source_and_a_failing_disk_is_replaced(start_cluster, doctor, finds):
     cluster = start_cluster(2, write_quorum=1)
@@ -210,5 +221,6 @@ def test_a_home_that_has_lost_commits_starts_with_a_warning_and_can_be_promoted(
     wal = machines.home("a").data_dir / "retinue.db-wal"
     wal.write_bytes(wal.read_bytes().replace(b"ultramarine", b"ultramarinX", 1))
     assert "retinue salvage" in machines.run("a", "start")
+    assert json.loads(machines.run("a", "restart", "--json"))["damage"]["obstacle"] == "last_copy"
     machines.run("a", "promote", "--accept-loss")
     assert machines.run("a", "get", "color").strip() == "kept"

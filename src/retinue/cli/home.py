@@ -183,7 +183,7 @@ def started(home: Home) -> Report:
         if (damage := status.get("damage")) and (damage["obstacle"] or blocking_damage(status)):
             # Scripts go on to promote a node that has lost commits, and an error would stop one in the foreground.
             if not blocking_damage(status) or process.running(home) == psutil.Process():
-                return {}, [f"{damage['message']} {advice}"]
+                return {"damage": damage}, [f"{damage['message']} {advice}"]
             raise ClusterError(f"{damage['message']} {advice}")
         if health.status == 200:
             return {}, []

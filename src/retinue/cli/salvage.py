@@ -127,7 +127,10 @@ def _alternatives(report: Salvaged, store: Path, *, has_guessed: bool) -> Iterat
     if _is_copy(store):
         yield "The node set these files aside when it found damage, so they lack any write that it has taken since."
     for other in _stores_below(store):
-        yield f"The files that were set aside may have more: try --data-dir {shlex.quote(str(other))}."
+        yield (
+            "The files that were set aside at an earlier damage lack every write since then, but may have more of the "
+            f"writes before it: try --data-dir {shlex.quote(str(other))}."
+        )
     if report.nodes > 1:
         yield (
             f"This is what one of {report.nodes} members had. Prefer a cure of `retinue doctor` that loses nothing, "

@@ -28,11 +28,19 @@ class _Record(msgspec.Struct):
     times_s: list[float]
 
 
-def _recent_times(data_dir: Path) -> list[float]:
+def _read_record(data_dir: Path) -> _Record:
     with suppress(OSError, ValueError, msgspec.MsgspecError):
-        record = msgspec.json.decode((data_dir / COPY_NAME / _RECORD_NAME).read_bytes(), type=_Record)
-        return [each for each in record.times_s if abs(time.time() - each) < WITHIN_S]
-    return []
+        return msgspec.json.decode((data_dir / COPY_NAME / _RECORD_NAME).read_bytes(), type=_Record)
+    return _Record("", [])
+
+
+def _recent_times(data_dir: Path) -> list[float]:
+    return [each for each in _read_record(data_dir).times_s if abs(time.time() - each) < WITHIN_S]
+
+
+def last_damage(data_dir: Path) -> str:
+    """What the last healing had found; empty if that is unknown."""
+    return _read_record(data_dir).what
 
 
 def is_failing(data_dir: Path) -> bool:

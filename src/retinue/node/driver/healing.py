@@ -14,7 +14,7 @@ from retinue.node.driver.rewriting import Rewrite
 from retinue.node.driver.scrubbing import scrub
 from retinue.node.refusals import ACCEPT_LOSS
 from retinue.status import Damage
-from retinue.storage.copies import MAX_HEALINGS, is_failing
+from retinue.storage.copies import MAX_HEALINGS, is_failing, last_damage
 from retinue.storage.damaged import DamagedStore
 from retinue.storage.directory import COPY_NAME, salvage_advice
 from retinue.storage.losses import LOST_COMMITS
@@ -28,10 +28,10 @@ log = logging.getLogger("retinue.storage")
 MIN_RETRY_S, MAX_RETRY_S = 0.5, 30.0
 
 _STATES = {
-    "rewriting": "It serves from memory, and writes a fresh store from there.",
+    "rewriting": "It serves from memory until it has written a fresh store from there.",
     "waiting": "It serves no data until it has healed, and has left the files unchanged.",
     "catching_up": "It has no vote until a leader has given it what it lacks, and has admitted it.",
-    "healed": "It has healed.",
+    "healed": "Its store is intact again.",
 }
 _OBSTACLES = {
     "no_source": (
@@ -62,8 +62,10 @@ class Healing:
         self._rewriting: asyncio.Task[None] | None = None
         self._stopping = asyncio.Event()
         opened = driver.store.opened
-        if opened.lost_commits or (driver.replica.lost_commits and (driver.settings.data_dir / COPY_NAME).exists()):
+        if opened.lost_commits:
             self.note(opened.damage or LOST_COMMITS)
+        elif driver.replica.lost_commits and (driver.settings.data_dir / COPY_NAME).exists():
+            self.note(last_damage(driver.settings.data_dir) or LOST_COMMITS)
 
     def note(self, what: str) -> None:
         """Count damage that was found."""
