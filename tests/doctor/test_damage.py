@@ -186,8 +186,8 @@ def test_the_advice_finds_the_only_files_that_have_the_last_writes(machines, dam
 
     check = "last_copy" if "c" in damaged_again else "majority"
     wait_until(lambda: check in findings(machines, "c"), poll_s=0.2)
-    commands = re.findall(r"on (\w): try `retinue (.+?)`", findings(machines, "c")[check]["message"])
-    reports = [(json.loads(machines.run(name, *shlex.split(line), "--json")), name) for name, line in commands]
+    commands = re.findall(r"try `retinue (.+?/homes/(\w)/.+?)`", findings(machines, "c")[check]["message"])
+    reports = [(json.loads(machines.run(name, *shlex.split(line), "--json")), name) for line, name in commands]
     best, name = max(reports, key=lambda each: each[0]["version"])
     for other in "abc":
         machines.run(other, "stop")

@@ -115,6 +115,4 @@ class Operator:
         elif copy := re.fullmatch("check its disk, then delete (.+)", step["action"]):
             shutil.rmtree(copy[1], ignore_errors=True)
         else:
-            assert step["action"].startswith(("give applications the CAs", "run the doctor again")), (
-                f"no command: {step}"
-            )
+            assert step["action"].startswith("give applications the CAs"), f"no command: {step}"
