@@ -25,7 +25,7 @@ MAY_READ_THE_CORE |= {"resp/connection.py", "resp/sentinel.py:poll"}
 MAY_WRITE_PLAINLY = {
     "it syncs by itself": {
         *("files.py", "platforms.py", "backup/seeding.py:_move_database", "home/files.py:_claim", "tokens.py:create"),
-        *("storage/directory.py:_finish_replacement", "storage/watermark.py"),
+        "storage/watermark.py",
     },
     "a lock, a log or the null device": {
         *("cli/output.py", "cluster/processes.py:spawn", "cluster/state.py:locked", "embedded/children.py"),

@@ -164,6 +164,22 @@ def test_files_that_end_within_their_headers_are_kept(tmp_path):
         assert outcome(tmp_path, None) == "refused", ends
 
 
+def test_a_second_damage_before_the_vote_is_back_keeps_a_log_that_has_lost_its_database(tmp_path):
+    with closing(Store(tmp_path, synchronous="OFF")) as store:
+        store.load()
+        store.commit([SaveEntries([put(1, "a")]), SaveState(HARD)])
+        first = files = read_files(tmp_path)
+    for _ in range(2):
+        (tmp_path / "retinue.db-wal").write_bytes(files["retinue.db-wal"])
+        (tmp_path / "retinue.db").unlink()
+        with closing(DamagedStore(tmp_path, "a test")) as store:
+            store.start_over()
+        assert (tmp_path / "damaged/retinue.db-wal").read_bytes() == first["retinue.db-wal"]
+        with closing(Store(tmp_path, synchronous="OFF")) as store:
+            store.load()
+            files = read_files(tmp_path)
+
+
 KILLED_HEALING = """
 import itertools, os, pathlib, sys
 from retinue.storage.damaged import DamagedStore

@@ -280,7 +280,7 @@ def _leaders(statuses: Mapping[str, Status]) -> list[Status]:
 
 def _why_no_leader(statuses: Mapping[str, Status]) -> str:
     for each in statuses.values():
-        if each.damage is not None and each.damage.obstacle is not None:
+        if each.damage is not None and each.damage.obstacle == "last_copy":
             return f"No node leads. {each.damage.message}"
     reasons = (each.no_leader or each.why_not_serving for each in statuses.values())
     return f"No node leads. {next(filter(None, reasons), '' if statuses else 'None is running.')}".strip()

@@ -161,7 +161,7 @@ class Rescue:
         if other.trusted <= hard.trusted:
             return other.trusted >= needed
         # A node that has led further than it remembers was set back, which a snapshot would hide.
-        is_further = other.promised > hard.promised or other.trusted > (self._store.last_version or 0)
+        is_further = other.promised > hard.promised or other.trusted > (self._store.last_stored or 0)
         is_own_epoch = owner_of(other.promised, hard.nodes) == number_of(hard.name)
         return other.promised >= max(head.epochs, default=0) and not (is_own_epoch and is_further)
 

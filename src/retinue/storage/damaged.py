@@ -67,7 +67,10 @@ class DamagedStore(MemoryStore):
         self.member_count = member_count(hard) if mark is None else mark.members
         self.had_lost_commits = hard.lost_commits or (mark is not None and mark.lost_commits)
         """Whether an earlier damage has not healed yet, so that the earlier copy may have more than these files."""
-        self.last_version = None if mark is None or self.had_lost_commits else max(mark.last, hard.trusted)
+        self.last_stored = None if mark is None else max(mark.last, hard.trusted)
+        """The highest version that these files had, if that is known."""
+        self.last_version = None if self.had_lost_commits else self.last_stored
+        """The highest version that the node ever had, if that is known."""
         hard = hard.after_lost_commits(self.hard.node_id)
         name = hard.name if mark is None else mark.name
         self.hard = msgspec.structs.replace(hard, name=name, trusted=0, floor=0, chain=0, quarantined=False)

@@ -282,6 +282,8 @@ class DataDirectory:
                 delete_file(self.path / name)
             elif (self.path / name).exists():
                 move(self.path / name, copy / name)
+        if not (copy / DATABASE_NAME).exists():  # It was missing, and the next healing must still find this copy.
+            replace_file(copy / DATABASE_NAME, b"")
         self.forget_last_process()
         sync_descriptor(self._lock_file)
         move(self.path / _REPLACEMENT_NAME, self.database)

@@ -29,9 +29,10 @@ class Evidence:
         self._may_lack_tables = self._may_lose_commits and mark is not None and not mark.cluster_id
         side_files = (WATERMARK_NAME, f"{DATABASE_NAME}-shm")  # A copy of the database alone has neither.
         self._has_lost_mark = mark is None and any((directory.path / name).exists() for name in side_files)
-        has_frames = size_of(wal_of(directory.database)) > HEADER_BYTES or (self._index and self._index.frames)
-        if (has_frames or self._has_had_tables()) and is_empty(directory.database):
-            raise self._emptied()
+        wal_bytes = size_of(wal_of(directory.database))
+        has_frames = wal_bytes > HEADER_BYTES or (self._index and self._index.frames)
+        if is_empty(directory.database) and (has_frames or (wal_bytes and self._has_had_tables())):
+            raise self._emptied()  # SQLite would delete the write-ahead log.
         if mark is not None and not is_empty(directory.database):
             versions = os.pread(directory.database_file().fileno(), 2, _FILE_VERSIONS_OFFSET)
             if max(versions, default=0) > _WAL_FILE_VERSION:  # SQLite would report the file as read-only.

@@ -56,7 +56,7 @@ def salvage_beyond(survey: Survey, survivor: str) -> list[Step]:
         return []
     choice = (
         f"if a salvage has saved a version above {last} and you accept what it names as in doubt, take the steps that "
-        "the best one prints instead of the next step"
+        "it prints instead of the next step, and prefer the highest version"
     )
     return _attempts(_salvages(survey, ahead), choice)
 
@@ -77,7 +77,7 @@ def _no_intact_copy(survey: Survey) -> Finding:
         restore = Step(salvages[0].machine, action="restore that backup, by the steps that the salvage prints")
         steps = [*salvages, restore]
     else:
-        steps = _attempts(salvages, "compare their versions and doubts, and take the steps that the best one prints")
+        steps = _attempts(salvages, "take the steps of the salvage with the highest version whose doubts you accept")
     cure = Cure(steps, "always" if is_last else "machine_lost")
     return Finding("wrong", "last_copy", None, problem, [cure])
 

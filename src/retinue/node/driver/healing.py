@@ -16,7 +16,7 @@ from retinue.node.refusals import ACCEPT_LOSS
 from retinue.status import Damage
 from retinue.storage.copies import MAX_HEALINGS, is_failing, last_damage
 from retinue.storage.damaged import DamagedStore
-from retinue.storage.directory import COPY_NAME, salvage_advice
+from retinue.storage.directory import COPY_NAME, DATABASE_NAME, salvage_advice
 from retinue.storage.losses import LOST_COMMITS
 from retinue.storage.store import Store
 
@@ -180,7 +180,9 @@ class Healing:
         else:
             state = "catching_up" if driver.replica.lost_commits else "healed"
         is_set_aside = state in ("catching_up", "healed")
-        has_earlier_copy = isinstance(store, DamagedStore) and store.had_lost_commits and copy.exists()
+        has_earlier_copy = (
+            isinstance(store, DamagedStore) and store.had_lost_commits and (copy / DATABASE_NAME).exists()
+        )
         outlook = _STATES[state]
         if state == "catching_up" and self._is_alone:
             obstacle = "last_copy"
@@ -190,7 +192,7 @@ class Healing:
             if state == "rewriting" and self._is_alone:
                 outlook += " Before you stop it, save the keys from its memory with `retinue backup FILE --stale`."
         elif is_set_aside:
-            outlook += f" The damaged files were kept in {copy}."
+            outlook += f" It keeps one copy of damaged files, in {copy}."
         name = driver.directory.naming.name(driver.replica.name)
         return Damage(
             state=state,
