@@ -373,10 +373,7 @@ class DataDirError(StorageError):
 class StoreDamaged(DataDirError):
     """The files of a data directory are damaged."""
 
-    @classmethod
-    def problem_type(cls) -> str:
-        """The type of `DataDirError`, by which scripts already know a damaged store."""
-        return DataDirError.problem_type()
+    title = "Store damaged"
 
 
 class DiskFull(StorageError):
