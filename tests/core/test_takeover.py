@@ -224,6 +224,20 @@ def test_a_promotion_that_has_sealed_nodes_continues_after_its_deadline() -> Non
     assert node.role == "leader"
 
 
+@pytest.mark.parametrize(
+    ("entries", "fields"),
+    [
+        pytest.param([config(1, 1, 2)], {}, id="undecided"),
+        pytest.param([], {"trusted": 1, "configuration": Configuration(2)}, id="trusted by another node"),
+    ],
+)
+def test_a_promotion_reports_the_promises_that_a_lower_quorum_needs(entries, fields):
+    node = promoted(F1, F3, deadline=1000)
+    node.promise_from(F1, *entries, **fields)
+    node.promise_from(F3)
+    assert replies(node.tick(1000))[7] == Result(Outcome.UNKNOWN, Reason.TIMEOUT, epoch=EPOCH, acks=3, required=4)
+
+
 def test_a_loss_is_accepted_only_at_the_deadline_and_after_sealing_all_reachable_nodes() -> None:
     node = promoted(F1, image=member_image("follower2.1", put(1, 1)), accept_loss=True, deadline=1000)
     assert node.node.promised == 1

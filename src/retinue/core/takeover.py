@@ -208,7 +208,7 @@ class Takeover:
 
     @property
     def needed(self) -> int:
-        """Nodes that must take part, as far as this node knows yet."""
+        """Nodes that must take part, as far as this node knows before it has any promise."""
         if self.mode in (Mode.RETURN, Mode.TRANSFER):
             return self.replica.election.needed  # with fewer it could not write, but would replace a leader that can
         promises = self.replica.promises_needed(self.replica.trusted_configuration)
@@ -449,6 +449,14 @@ class Takeover:
         needed, names_in = self.replica.promises_needed, self.replica.membership.names_in
         return all(len(names.intersection(names_in(each))) >= needed(each) for each in configurations)
 
+    def tally(self) -> tuple[int, int]:
+        """How many nodes take part, and how many must, in the configuration that lacks the most promises."""
+        if not self.promises:
+            return len(self.links) + 1, self.needed
+        names, needed, names_in = self._voter_names(), self.replica.promises_needed, self.replica.membership.names_in
+        tallies = [(len(names.intersection(names_in(each))), needed(each)) for each in self.configurations()]
+        return min(tallies, key=lambda tally: tally[0] - tally[1])
+
     def is_member(self, configurations: list[Configuration]) -> bool:
         """Whether this node is in each roster that may be in force: a leader counts its own replica."""
         return all(self.replica.name in self.replica.membership.names_in(each) for each in configurations)
@@ -631,19 +639,20 @@ class Takeover:
             self.forced = True
             self._fetch_if_enough()
         elif self.stage is Stage.LINKING:
-            self._refuse(Reason.TOO_FEW_NODES, len(self.links) + 1)
+            self._refuse(Reason.TOO_FEW_NODES)
             if not self.is_bootstrapping:
                 self.replica.step_down(Reason.TOO_FEW_NODES)
         else:
-            self._refuse(Reason.TIMEOUT, len(self.votes()))
+            self._refuse(Reason.TIMEOUT)
 
-    def _refuse(self, reason: Reason, responded: int) -> None:
+    def _refuse(self, reason: Reason) -> None:
         if self.call_id is not None:
             outcome = Outcome.UNKNOWN if reason is Reason.TIMEOUT else Outcome.NOT_WRITTEN
-            result = Result(outcome, reason, epoch=self.epoch, acks=responded, required=self.needed)
+            responded, needed = self.tally()
+            result = Result(outcome, reason, epoch=self.epoch, acks=responded, required=needed)
             self.replica.out.append(Reply(self.call_id, result))
             self.call_id = None
 
     def end(self, reason: Reason) -> None:
         """End a take-over that has failed."""
-        self._refuse(reason, len(self.promises) or len(self.links) + 1)
+        self._refuse(reason)

@@ -101,11 +101,11 @@ def _why_not_leading_yet(node: Node) -> str | None:
     """What a candidate or recovering leader still waits for; `None` if this node serves, or is a follower."""
     replica, takeover, leadership = node.replica, node.replica.takeover, node.replica.leadership
     if takeover is not None:
-        responded = len(takeover.votes()) if takeover.promises else len(takeover.links) + 1
+        responded, needed = takeover.tally()
         if takeover.is_bootstrapping:
             return _why_not_bootstrapped(node, takeover, responded)
         return (
-            f"Node {node.display_name} is taking over: {responded} of the {takeover.needed} nodes with a vote that "
+            f"Node {node.display_name} is taking over: {responded} of the {needed} nodes with a vote that "
             "it needs have responded."
         )
     if replica.is_candidate:
