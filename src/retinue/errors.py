@@ -34,6 +34,8 @@ class RetinueError(Exception):
     status: ClassVar[int] = 500
     """The HTTP status."""
     title: ClassVar[str] = "Internal error"
+    subtype: ClassVar[str | None] = None
+    """Identifies an error that keeps the problem type of its base class."""
     resp_code: ClassVar[str] = "ERR"
     """The first word of the error reply in the Redis protocol."""
     exit_code: ClassVar[int] = EXIT_FAILED
@@ -64,6 +66,8 @@ class RetinueError(Exception):
             "detail": self.detail,
             "error": self.detail,
         }
+        if self.subtype is not None:
+            body["subtype"] = self.subtype
         if self.outcome is not None:
             body["outcome"] = self.outcome
         return body | self.fields
@@ -373,7 +377,12 @@ class DataDirError(StorageError):
 class StoreDamaged(DataDirError):
     """The files of a data directory are damaged."""
 
-    title = "Store damaged"
+    subtype = "store-damaged"
+
+    @classmethod
+    def problem_type(cls) -> str:
+        """The type of `DataDirError`, by which scripts already know a damaged store."""
+        return DataDirError.problem_type()
 
 
 class DiskFull(StorageError):
@@ -405,8 +414,9 @@ def from_problem(status: int, problem: Mapping[str, object]) -> RetinueError:
     """Rebuild the error of an HTTP response: by its `type`, else as the most general error with that status."""
     kinds = _all_errors(RetinueError)
     named = [kind for kind in kinds if kind.problem_type() == problem.get("type")]
+    exact = [kind for kind in named if kind.subtype == problem.get("subtype")]
     same_status = [kind for kind in kinds if kind.status == status]
-    kind = (named or same_status or [RetinueError])[0]
+    kind = (exact or named or same_status or [RetinueError])[0]
     detail = problem.get("detail") or problem.get("error") or f"The node returned HTTP status {status}."
-    known = ("type", "title", "status", "detail", "error", "outcome")
+    known = ("type", "subtype", "title", "status", "detail", "error", "outcome")
     return kind(str(detail), **{name: value for name, value in problem.items() if name not in known})

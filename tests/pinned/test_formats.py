@@ -112,6 +112,10 @@ def test_schemas_operations_errors_and_mutants_keep_their_names():
     assert set((HERE / "derived_names.txt").read_text().splitlines()) - names == set()
 
 
+def test_a_damaged_store_is_reported_as_an_unusable_data_directory():
+    assert errors.StoreDamaged("detail").problem().items() >= errors.DataDirError("detail").problem().items()
+
+
 def test_every_message_keeps_its_encoding():
     assert {type(frame) for frame in FRAMES} == set(get_args(Frame))
     assert [encode_frame(frame).hex() for frame in FRAMES] == (HERE / "frames.txt").read_text().split()
