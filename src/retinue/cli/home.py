@@ -176,18 +176,7 @@ def started(home: Home) -> Report:
     """Finish the join of a node that has started, if that is still open."""
     identity = home.identity()
     if not identity.is_joining:
-        with waiting_for(f"{identity.name} to report its health"):
-            health = call(process.own_url(home), "GET", "/health", ca=home.ca_file)
-            status = process.own_status(home)
-        advice = f"It keeps running and trying: `{process.command_for(home, 'doctor')}` says what to do."
-        if (damage := status.get("damage")) and (damage["obstacle"] or blocking_damage(status)):
-            # Scripts go on to promote a node that has lost commits, and an error would stop one in the foreground.
-            if not blocking_damage(status) or process.running(home) == psutil.Process():
-                return {"damage": damage}, [f"{damage['message']} {advice}"]
-            raise ClusterError(f"{damage['message']} {advice}")
-        if health.status == 200:
-            return {}, []
-        return {}, [f"It is not healthy yet: {health.json_object.get('detail')} {advice}"]
+        return _health_report(home)
     try:
         admitted = _admit(home)
     except RetinueError as error:
@@ -204,6 +193,24 @@ def started(home: Home) -> Report:
     if admitted.get("down"):
         line += f" That counts {' and '.join(admitted['down'])}, which cannot take part now: see `retinue doctor`."
     return {"members": admitted["members"], "write_quorum": quorum}, [line]
+
+
+def _health_report(home: Home) -> Report:
+    """What is wrong with a node that has started. Raises `ClusterError` if it could not load its store."""
+    with waiting_for(f"{home.identity().name} to report its health"):
+        health = call(process.own_url(home), "GET", "/health", ca=home.ca_file)
+        status = process.own_status(home)
+    advice = f"It keeps running and trying: `{process.command_for(home, 'doctor')}` says what to do."
+    damage, blocking = status.get("damage"), blocking_damage(status)
+    # An error would stop a node in the foreground.
+    if blocking and process.running(home) != psutil.Process():
+        raise ClusterError(f"{blocking['message']} {advice}")
+    # Other damage is only a warning, because scripts go on to promote a node that has lost commits.
+    if damage and (blocking or damage["obstacle"]):
+        return {"damage": damage}, [f"{damage['message']} {advice}"]
+    if health.status == 200:
+        return {}, []
+    return {}, [f"It is not healthy yet: {health.json_object.get('detail')} {advice}"]
 
 
 def _admit(home: Home) -> dict[str, Any]:
