@@ -161,13 +161,13 @@ class Rescue:
         if other.trusted <= hard.trusted:
             return other.trusted >= needed
         # A node that has led further than it remembers was set back, which a snapshot would hide.
-        is_further = other.promised > hard.promised or other.trusted > (self._store.last_stored or 0)
+        is_further = other.promised > hard.promised or other.trusted > (self._store.last_in_files or 0)
         is_own_epoch = owner_of(other.promised, hard.nodes) == number_of(hard.name)
         return other.promised >= max(head.epochs, default=0) and not (is_own_epoch and is_further)
 
     def _have_everything(self, members: list[Standing]) -> bool:
         """Whether these members have every committed write that this node had."""
-        last = self._store.last_version
+        last = self._store.last_ever
         voters = [each for each in members if each.is_voter is not False and each.trusted]
         if any(each.leads or (last is not None and each.trusted >= last) for each in members):
             return True

@@ -67,9 +67,9 @@ class DamagedStore(MemoryStore):
         self.member_count = member_count(hard) if mark is None else mark.members
         self.had_lost_commits = hard.lost_commits or (mark is not None and mark.lost_commits)
         """Whether an earlier damage has not healed yet, so that the earlier copy may have more than these files."""
-        self.last_stored = None if mark is None else max(mark.last, hard.trusted)
+        self.last_in_files = None if mark is None else max(mark.last, hard.trusted)
         """The highest version that these files had, if that is known."""
-        self.last_version = None if self.had_lost_commits else self.last_stored
+        self.last_ever = None if self.had_lost_commits else self.last_in_files
         """The highest version that the node ever had, if that is known."""
         hard = hard.after_lost_commits(self.hard.node_id)
         name = hard.name if mark is None else mark.name

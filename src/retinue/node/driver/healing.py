@@ -198,7 +198,7 @@ class Healing:
             state=state,
             message=f"Node {name} has found its store in {data_dir} damaged ({self._what}). {outlook}",
             obstacle=obstacle,
-            last_version=store.last_version if isinstance(store, DamagedStore) else None,
+            last_version=store.last_ever if isinstance(store, DamagedStore) else None,
             data_dir=str(data_dir),
             copy=str(copy) if is_set_aside or has_earlier_copy else None,
             found=self._found,
