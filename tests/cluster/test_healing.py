@@ -218,12 +218,14 @@ def test_further_damage_does_not_replace_the_only_copy_of_lost_commits(start_clu
     cluster = start_cluster(0, write_quorum=0)
     wal = lose_newest_commits(cluster)
     cluster.launch()
-    wait_for_damage(cluster, "leader", obstacle="last_copy")
+    first = wait_for_damage(cluster, "leader", obstacle="last_copy")
     (cluster.node_dir("leader") / "retinue.db").unlink()
-    wait_for_damage(cluster, "leader", obstacle="last_copy", found=2)
+    second = wait_for_damage(cluster, "leader", obstacle="last_copy", found=2)
+    assert second["message"] != first["message"]
     cluster.stop()
     cluster.launch()
-    wait_for_damage(cluster, "leader", obstacle="last_copy")
+    restarted = wait_for_damage(cluster, "leader", obstacle="last_copy")
+    assert restarted["message"] == second["message"], "a restart keeps the last cause"
     assert (cluster.node_dir("leader") / "damaged" / "retinue.db-wal").read_bytes() == wal
 
 
