@@ -180,6 +180,23 @@ def test_a_second_damage_before_the_vote_is_back_keeps_a_log_that_has_lost_its_d
             files = read_files(tmp_path)
 
 
+def test_a_second_damage_before_the_vote_is_back_replaces_an_empty_copy(tmp_path):
+    with closing(Store(tmp_path, synchronous="OFF")) as store:
+        store.load()
+        store.commit([SaveState(HARD)])
+    (tmp_path / "retinue.db").unlink()
+    with closing(DamagedStore(tmp_path, "a test")) as store:
+        store.start_over()
+    with closing(Store(tmp_path, synchronous="OFF")) as store:
+        store.load()
+        store.commit([SaveEntries([put(1, "a")])])
+    database = (tmp_path / "retinue.db").read_bytes()
+    with closing(DamagedStore(tmp_path, "a test")) as store:
+        assert store.had_lost_commits
+        store.start_over()
+    assert (tmp_path / "damaged/retinue.db").read_bytes() == database
+
+
 KILLED_HEALING = """
 import itertools, os, pathlib, sys
 from retinue.storage.damaged import DamagedStore

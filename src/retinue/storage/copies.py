@@ -13,7 +13,7 @@ import msgspec
 
 from retinue.files import make_directory, replace_file, replacing
 from retinue.storage.directory import COPY_NAME, DATABASE_NAME, STORE_FILES, DataDirectory
-from retinue.storage.wal import size_of, wal_of
+from retinue.storage.wal import HEADER_BYTES, is_empty, size_of, wal_of
 from retinue.storage.watermark import WATERMARK_NAME
 
 MAX_HEALINGS, WITHIN_S = 3, 3600
@@ -48,11 +48,21 @@ def is_failing(data_dir: Path) -> bool:
     return len(_recent_times(data_dir)) >= MAX_HEALINGS
 
 
-def delete_copy(data_dir: Path) -> None:
-    """Delete the earlier copy, to make way for the next.
+def has_copy(data_dir: Path) -> bool:
+    """Whether files are set aside that may hold data."""
+    database = data_dir / COPY_NAME / DATABASE_NAME
+    with suppress(OSError):
+        return not is_empty(database) or size_of(wal_of(database)) > HEADER_BYTES
+    return True
+
+
+def make_way_for_copy(data_dir: Path, *, lost_commits: bool) -> None:
+    """Delete the earlier copy.
 
     A node that has lost commits and is not admitted yet keeps it instead, because only that copy may have them.
     """
+    if lost_commits and has_copy(data_dir):
+        return
     for name in STORE_FILES:
         (data_dir / COPY_NAME / name).unlink(missing_ok=True)
 
@@ -68,7 +78,7 @@ def begin_copy(data_dir: Path, what: str) -> Path:
 
 def copy_files(directory: DataDirectory, what: str) -> None:
     """Copy a store that stays in use, in place of the earlier copy."""
-    delete_copy(directory.path)
+    make_way_for_copy(directory.path, lost_commits=False)
     wal = wal_of(directory.database)
     if shutil.disk_usage(directory.path).free < size_of(directory.database) + 2 * size_of(wal) + _SPARE_BYTES:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))

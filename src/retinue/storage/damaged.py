@@ -21,7 +21,7 @@ from retinue.core.events import SaveEntries, SaveSlice
 from retinue.core.log import Log
 from retinue.core.messages import Snapshot
 from retinue.errors import StoreDamaged
-from retinue.storage.copies import delete_copy
+from retinue.storage.copies import make_way_for_copy
 from retinue.storage.directory import Database, DataDirectory, OpenReport, mapped_errors
 from retinue.storage.losses import Evidence
 from retinue.storage.manifest import HIGHEST, LOWEST, weigh
@@ -165,16 +165,14 @@ class DamagedStore(MemoryStore):
                         chain = entry.checksum(chain)
             if chain not in (None, hard.chain):
                 raise DamagedRow(f"the history up to version {hard.trusted}", "its checksum is wrong")
-            if not hard.lost_commits:
-                delete_copy(self.directory.path)
+            make_way_for_copy(self.directory.path, lost_commits=hard.lost_commits)
             fresh.finish(msgspec.structs.replace(hard, floor=base), head.epochs, head.meta, self.what)
             self.directory.replace_database()
 
     def start_over(self) -> bool:
         """Replace the store by an empty one that never bootstraps a cluster."""
-        if not self.had_lost_commits:
-            with mapped_errors(self.where):
-                delete_copy(self.directory.path)
+        with mapped_errors(self.where):
+            make_way_for_copy(self.directory.path, lost_commits=self.had_lost_commits)
         with closing(Replacement(self.directory, FORMAT)) as fresh:
             fresh.finish(HardState(uuid.uuid4().hex, lost_commits=True), {}, {}, self.what)
             self.directory.replace_database()

@@ -14,9 +14,9 @@ from retinue.node.driver.rewriting import Rewrite
 from retinue.node.driver.scrubbing import scrub
 from retinue.node.refusals import ACCEPT_LOSS
 from retinue.status import Damage
-from retinue.storage.copies import MAX_HEALINGS, is_failing, last_damage
+from retinue.storage.copies import MAX_HEALINGS, has_copy, is_failing, last_damage
 from retinue.storage.damaged import DamagedStore
-from retinue.storage.directory import COPY_NAME, DATABASE_NAME, salvage_advice
+from retinue.storage.directory import COPY_NAME, salvage_advice
 from retinue.storage.losses import LOST_COMMITS
 from retinue.storage.store import Store
 
@@ -180,9 +180,7 @@ class Healing:
         else:
             state = "catching_up" if driver.replica.lost_commits else "healed"
         is_set_aside = state in ("catching_up", "healed")
-        has_earlier_copy = (
-            isinstance(store, DamagedStore) and store.had_lost_commits and (copy / DATABASE_NAME).exists()
-        )
+        has_earlier_copy = isinstance(store, DamagedStore) and store.had_lost_commits and has_copy(data_dir)
         outlook = _STATES[state]
         if state == "catching_up" and self._is_alone:
             obstacle = "last_copy"

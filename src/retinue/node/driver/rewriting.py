@@ -19,7 +19,7 @@ from retinue.core.events import Save, SaveEntries, SaveSlice
 from retinue.core.table import TableReplaced
 from retinue.errors import DiskFull
 from retinue.node.driver.commits import GroupCommit
-from retinue.storage.copies import delete_copy
+from retinue.storage.copies import make_way_for_copy
 from retinue.storage.directory import free_bytes, mapped_errors
 from retinue.storage.rewriting import Replacement
 from retinue.storage.store import Store
@@ -45,9 +45,9 @@ class Rewrite:
         store, jobs = self._store, self._driver.jobs
         self._compaction.is_paused = True
         try:
-            if not self._driver.replica.lost_commits:
-                with mapped_errors(store.where):
-                    await asyncio.to_thread(delete_copy, store.directory.path)
+            lost_commits = self._driver.replica.lost_commits
+            with mapped_errors(store.where):
+                await asyncio.to_thread(make_way_for_copy, store.directory.path, lost_commits=lost_commits)
             if free_bytes(store.directory.path) < self._driver.replica.log.rows.size_bytes:
                 raise DiskFull("The disk has no space for a second copy of the data.")
             with closing(Replacement(store.directory, store.format)) as fresh:
