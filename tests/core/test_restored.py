@@ -8,11 +8,12 @@ import msgspec
 import pytest
 
 from retinue.core.entries import Configuration, Row, Slice
-from retinue.core.events import Install, SaveState
+from retinue.core.events import Install, Outcome, Reason, Result, SaveState
 from retinue.core.messages import Snapshot
 from retinue.core.origin import base_version, restored_cluster_id, successor_id, supersedes
 from retinue.core.progress import Progress
 from retinue.core.replica import Limits
+from retinue.node.refusals import takeover_error
 from retinue.storage.memory import MemoryStore
 from tests.core.cluster import Cluster
 from tests.core.parts import F1, F2, L
@@ -46,6 +47,9 @@ def test_blank_followers_do_not_lead_without_the_restored_state(failover_ms: int
     cluster.promote(F1)
     cluster.advance(100, 50)
     assert cluster[F1].leadership is cluster[F2].leadership is None
+    timeout = Result(Outcome.UNKNOWN, Reason.TIMEOUT, acks=2, required=2)
+    advice = takeover_error(timeout, F1, cluster[F1].takeover).detail
+    assert "start the node on which the backup was restored" in advice
     cluster.start(L, lead=True)
     cluster.advance(100, 50)
     assert any(cluster[name].serving for name in cluster.names)

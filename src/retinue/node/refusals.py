@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from retinue.core.events import Outcome, Reach, Reason, Result
+from retinue.core.takeover import Takeover
 from retinue.errors import (
     ConditionFailed,
     Conflict,
@@ -211,15 +212,26 @@ def replicate_error(result: Result, key: str) -> RetinueError:
     )
 
 
-def takeover_error(result: Result, name: str) -> RetinueError:
-    """The error for a failed promotion."""
+def lack_of_restored_state(takeover: Takeover | None, name: str) -> str | None:
+    """Explain that a candidate waits for the data of a restored backup; `None` if it does not."""
+    votes = takeover.votes() if takeover is not None and takeover.promises else []
+    if takeover is None or not votes or takeover.has_restored_state(votes):
+        return None
+    return (
+        f"Node {name} cannot take over yet, because no node that has responded has the data of the restored backup: "
+        "start the node on which the backup was restored."
+    )
+
+
+def takeover_error(result: Result, name: str, takeover: Takeover | None = None) -> RetinueError:
+    """The error for a failed promotion. `takeover` is the attempt that goes on, if any."""
     if result.reason is Reason.DISK_LOW:
         return _full_disk(result)
     if result.reason is Reason.TOO_FEW_NODES:
         return NoQuorum(
-            f"Node {name} was not promoted: {result.required} nodes must take part to be sure that no acknowledged "
-            f"write is lost, and {result.acks} responded. Start more nodes. If the others are permanently lost, run "
-            f"{ACCEPT_LOSS}.",
+            f"Node {name} was not promoted: at least {result.required} nodes must take part to be sure that no "
+            f"acknowledged write is lost, and {result.acks} responded. Start more nodes. If the others are permanently "
+            f"lost, run {ACCEPT_LOSS}.",
             acks=result.acks,
             required_quorum=result.required,
         )
@@ -234,19 +246,21 @@ def takeover_error(result: Result, name: str) -> RetinueError:
             f"Node {name} leads and is giving the nodes with new disks a vote, but they have not caught up yet, or "
             "other followers do not respond. This continues in the background: see GET /status."
         )
-    if result.reason is Reason.TIMEOUT and result.acks >= result.required:
-        return QuorumTimeout(
-            f"Node {name} is still taking over: enough nodes have promised, and their entries are still being "
-            "replicated to it and to the write quorum. See GET /status.",
-            acks=result.acks,
-            required_quorum=result.required,
-        )
     if result.reason is Reason.TIMEOUT:
-        return QuorumTimeout(
-            f"Node {name} is still trying to take over. {result.required} nodes with a vote must promise, "
-            f"and {result.acks} have; nodes with new disks have none. Start the others. If they or their old disks are "
-            f"permanently lost, run {ACCEPT_LOSS}.",
-            acks=result.acks,
-            required_quorum=result.required,
-        )
+        detail = lack_of_restored_state(takeover, name) or _why_still_taking_over(result, name)
+        return QuorumTimeout(detail, acks=result.acks, required_quorum=result.required)
     return Conflict(f"Node {name} was not promoted: another node took over at the same time. See GET /leader.")
+
+
+def _why_still_taking_over(result: Result, name: str) -> str:
+    if result.acks >= result.required:
+        return (
+            f"Node {name} is still taking over: enough nodes have promised, and their entries are still being "
+            "replicated to it and to the write quorum. See GET /status."
+        )
+    # Fewer promises suffice if they show that an undecided configuration was never committed.
+    return (
+        f"Node {name} is still trying to take over. Up to {result.required} nodes with a vote must promise, and "
+        f"{result.acks} have; nodes with new disks have none. Start as many others as you can. If that is not enough, "
+        f"and the rest or their old disks are permanently lost, run {ACCEPT_LOSS}."
+    )

@@ -119,7 +119,7 @@ class Control:
         deadline = self._driver.now_ms + (PROMOTE_TIMEOUT_MS if timeout_ms is None else timeout_ms)
         result = await self._driver.call(PromoteRequested(0, accept_loss, deadline))
         if result.outcome is not Outcome.COMMITTED:
-            raise takeover_error(result, self._cluster.display_name)
+            raise takeover_error(result, self._cluster.display_name, self._driver.replica.takeover)
         await self._wait_for_quorum(deadline)
         return {
             "status": "success",

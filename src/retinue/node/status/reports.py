@@ -13,7 +13,7 @@ from retinue.core.takeover import Takeover
 from retinue.errors import NotServing, StorageError
 from retinue.node.advertising import loopback_advice
 from retinue.node.node import Node
-from retinue.node.refusals import lack_of_followers
+from retinue.node.refusals import lack_of_followers, lack_of_restored_state
 from retinue.node.status.tolerance import failures_survivable
 from retinue.node.view import FollowerView
 from retinue.status import FollowerStatus, Lag, MemberStatus, Status
@@ -104,7 +104,7 @@ def _why_not_leading_yet(node: Node) -> str | None:
         responded, needed = takeover.tally()
         if takeover.is_bootstrapping:
             return _why_not_bootstrapped(node, takeover, responded)
-        return (
+        return lack_of_restored_state(takeover, node.display_name) or (
             f"Node {node.display_name} is taking over: {responded} of the {needed} nodes with a vote that "
             "it needs have responded."
         )
