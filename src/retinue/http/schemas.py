@@ -461,6 +461,7 @@ class ProblemBody(msgspec.Struct):
     status: int
     detail: str
     error: str
+    subtype: Maybe[str] = UNSET
     outcome: Maybe[Literal["not_written", "unknown", "committed"]] = UNSET
     key: Maybe[str] = UNSET
     version: Maybe[int | None] = UNSET
