@@ -197,6 +197,22 @@ def test_a_second_damage_before_the_vote_is_back_replaces_an_empty_copy(tmp_path
     assert (tmp_path / "damaged/retinue.db").read_bytes() == database
 
 
+def test_commits_that_are_lost_before_the_vote_is_back_replace_an_empty_copy(tmp_path):
+    with closing(DamagedStore(tmp_path, "a test")) as store:
+        store.start_over()
+    with closing(Store(tmp_path)) as store:
+        store.load()
+        for version in range(1, 6):
+            store.commit([SaveEntries([put(version, f"key{version}")])])
+        files = read_files(tmp_path)
+    files["retinue.db-wal"] = files["retinue.db-wal"].replace(b"key2", b"keyX", 1)
+    for name, content in files.items():
+        (tmp_path / name).write_bytes(content)
+    with closing(Store(tmp_path)) as store:
+        store.load()
+    assert (tmp_path / "damaged/retinue.db-wal").read_bytes() == files["retinue.db-wal"]
+
+
 KILLED_HEALING = """
 import itertools, os, pathlib, sys
 from retinue.storage.damaged import DamagedStore

@@ -49,10 +49,10 @@ def is_failing(data_dir: Path) -> bool:
 
 
 def has_copy(data_dir: Path) -> bool:
-    """Whether files are set aside that may hold data."""
+    """Whether files are set aside that may hold data. A copy without its database is unfinished."""
     database = data_dir / COPY_NAME / DATABASE_NAME
     with suppress(OSError):
-        return not is_empty(database) or size_of(wal_of(database)) > HEADER_BYTES
+        return database.exists() and (not is_empty(database) or size_of(wal_of(database)) > HEADER_BYTES)
     return True
 
 

@@ -34,7 +34,7 @@ from retinue.core.events import DropLog, Install, Save, SaveEntries, SaveSlice
 from retinue.errors import DataDirError, DiskFull, StorageError, StoreDamaged, SyncFailed
 from retinue.platforms import forget_cached
 from retinue.storage import format3
-from retinue.storage.copies import copy_files
+from retinue.storage.copies import copy_files, has_copy
 from retinue.storage.directory import (
     SYNCHRONOUS,
     Connect,
@@ -180,7 +180,8 @@ class Store:
             tables.position = Position.after(self._db, tables.position.serial)
             tables.mark_in_use()
 
-        if self._lost_commits and not self._head.hard.lost_commits:  # Else the earlier copy has more.
+        keeps_earlier_copy = self._head.hard.lost_commits and has_copy(self.directory.path)  # That may have more.
+        if self._lost_commits and not keeps_earlier_copy:
             self._keep_copy()
         # The next commit then restarts the write-ahead log, so that no frames of a torn transaction remain after it.
         with self.reading():
