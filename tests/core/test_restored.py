@@ -49,7 +49,7 @@ def test_blank_followers_do_not_lead_without_the_restored_state(failover_ms: int
     assert cluster[F1].leadership is cluster[F2].leadership is None
     timeout = Result(Outcome.UNKNOWN, Reason.TIMEOUT, acks=2, required=2)
     advice = takeover_error(timeout, F1, cluster[F1].takeover).detail
-    assert "start the node on which the backup was restored" in advice
+    assert "Start the node on which the backup was restored" in advice
     cluster.start(L, lead=True)
     cluster.advance(100, 50)
     assert any(cluster[name].serving for name in cluster.names)

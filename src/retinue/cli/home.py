@@ -196,7 +196,10 @@ def started(home: Home) -> Report:
 
 
 def _health_report(home: Home) -> Report:
-    """What is wrong with a node that has started. Raises `ClusterError` if one in the background has no store."""
+    """What is wrong with a node that has started.
+
+    Raises `ClusterError` if it runs in the background and could not load its store.
+    """
     with waiting_for(f"{home.identity().name} to report its health"):
         health = call(process.own_url(home), "GET", "/health", ca=home.ca_file)
         status = process.own_status(home)

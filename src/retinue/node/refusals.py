@@ -218,8 +218,9 @@ def lack_of_restored_state(takeover: Takeover | None, name: str) -> str | None:
     if takeover is None or not votes or takeover.has_restored_state(votes):
         return None
     return (
-        f"Node {name} cannot take over yet, because no node that has responded has the data of the restored backup: "
-        "start the node on which the backup was restored."
+        f"Node {name} cannot take over yet, because none of the voters that have responded has the restored data. "
+        "Start the node on which the backup was restored, and the others. If that node runs but has lost its vote, run "
+        f"{ACCEPT_LOSS}. If its disk is lost, restore the backup again."
     )
 
 
@@ -258,9 +259,9 @@ def _why_still_taking_over(result: Result, name: str) -> str:
             f"Node {name} is still taking over: enough nodes have promised, and their entries are still being "
             "replicated to it and to the write quorum. See GET /status."
         )
-    # Fewer promises suffice if they show that an undecided configuration was never committed.
+    # Further promises may show another configuration, or that an undecided one was never committed.
     return (
-        f"Node {name} is still trying to take over. Up to {result.required} nodes with a vote must promise, and "
-        f"{result.acks} have; nodes with new disks have none. Start as many others as you can. If that is not enough, "
-        f"and the rest or their old disks are permanently lost, run {ACCEPT_LOSS}."
+        f"Node {name} is still trying to take over. As far as it knows, {result.required} nodes with a vote must "
+        f"promise, and {result.acks} have; nodes with new disks have none. Start as many others as you can. If that "
+        f"is not enough, and the rest or their old disks are permanently lost, run {ACCEPT_LOSS}."
     )

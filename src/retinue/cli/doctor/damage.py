@@ -56,7 +56,7 @@ def salvage_beyond(survey: Survey, survivor: str) -> list[Step]:
         return []
     choice = (
         f"if a salvage has saved a version above {last} and you accept what it names as in doubt, take the steps that "
-        "it prints instead of the next step; if several qualify, use the one with the highest version"
+        "it prints instead of the next step; if several salvages qualify, use the one with the highest version"
     )
     return _attempts(_salvages(survey, ahead), choice)
 
