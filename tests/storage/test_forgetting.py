@@ -1,5 +1,6 @@
 """Random histories and random damage: a store has everything, gives up its vote, or refuses and changes nothing."""
 
+import errno
 import random
 import shutil
 import subprocess
@@ -197,20 +198,44 @@ def test_a_second_damage_before_the_vote_is_back_replaces_an_empty_copy(tmp_path
     assert (tmp_path / "damaged/retinue.db").read_bytes() == database
 
 
+def start_with_lost_commits(data_dir, first_version=1):
+    """Commit five entries, damage the second one, and open the store. Returns the damaged write-ahead log."""
+    with closing(Store(data_dir)) as store:
+        store.load()
+        for version in range(first_version, first_version + 5):
+            store.commit([SaveEntries([put(version, f"key{version}")])])
+        files = read_files(data_dir)
+    files["retinue.db-wal"] = files["retinue.db-wal"].replace(b"key%d" % (first_version + 1), b"keyX", 1)
+    for name, content in files.items():
+        (data_dir / name).write_bytes(content)
+    with closing(Store(data_dir)) as store:
+        store.load()
+        assert store.opened.lost_commits
+    return files["retinue.db-wal"]
+
+
 def test_commits_that_are_lost_before_the_vote_is_back_replace_an_empty_copy(tmp_path):
     with closing(DamagedStore(tmp_path, "a test")) as store:
         store.start_over()
+    wal = start_with_lost_commits(tmp_path)
+    assert (tmp_path / "damaged/retinue.db-wal").read_bytes() == wal
+
+
+def test_a_log_whose_database_could_not_be_copied_survives_a_second_loss(tmp_path, monkeypatch):
+    def copy_all_but_a_database(source, target):
+        content = source.read()
+        if content.startswith(b"SQLite format"):
+            raise OSError(errno.EIO, "Input/output error")
+        target.write(content)
+
     with closing(Store(tmp_path)) as store:
         store.load()
-        for version in range(1, 6):
-            store.commit([SaveEntries([put(version, f"key{version}")])])
-        files = read_files(tmp_path)
-    files["retinue.db-wal"] = files["retinue.db-wal"].replace(b"key2", b"keyX", 1)
-    for name, content in files.items():
-        (tmp_path / name).write_bytes(content)
-    with closing(Store(tmp_path)) as store:
-        store.load()
-    assert (tmp_path / "damaged/retinue.db-wal").read_bytes() == files["retinue.db-wal"]
+        store.commit([SaveState(HARD)])
+    monkeypatch.setattr("shutil.copyfileobj", copy_all_but_a_database)
+    wal = start_with_lost_commits(tmp_path)
+    start_with_lost_commits(tmp_path, first_version=2)
+    assert (tmp_path / "damaged/retinue.db").read_bytes() == b""
+    assert (tmp_path / "damaged/retinue.db-wal").read_bytes() == wal
 
 
 KILLED_HEALING = """

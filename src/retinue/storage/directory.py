@@ -282,11 +282,16 @@ class DataDirectory:
                 delete_file(self.path / name)
             elif (self.path / name).exists():
                 move(self.path / name, copy / name)
-        if not (copy / DATABASE_NAME).exists():  # It was missing, and the next healing must still find this copy.
-            replace_file(copy / DATABASE_NAME, b"")
+        self.finish_copy()
         self.forget_last_process()
         sync_descriptor(self._lock_file)
         move(self.path / _REPLACEMENT_NAME, self.database)
+
+    def finish_copy(self) -> None:
+        """Give a copy without a database an empty one, by which the next healing finds it. Raises `OSError`."""
+        database = self.path / COPY_NAME / DATABASE_NAME
+        if not database.exists():
+            replace_file(database, b"")
 
     def release(self) -> None:
         """Release the lock, unless that was done."""

@@ -205,6 +205,8 @@ class Store:
                     f"{problem}: make space for one and start the node again, or {salvage_advice(self.directory.path)}."
                 ) from error
             log.warning("%s.", problem)
+            with suppress(OSError):  # The write-ahead log may have been copied, and can be salvaged alone.
+                self.directory.finish_copy()
 
     def _migrate(self) -> None:
         """Convert a format 3 database atomically. A damaged one is left unchanged."""
