@@ -59,7 +59,9 @@ HOME_IDENTITY_FILE = "node.json"
 """The file that makes a directory a node's home."""
 
 MIB = 1 << 20
-VALUE_BYTES_MAX = 64 * MIB
+VALUE_BYTES_MAX, ENTRY_BYTES_MAX = 64 * MIB, 200 * MIB
+ENTRY_BYTES_PER_VALUE_BYTE = 3
+"""The entry of a blocking pop has a member of a sorted set twice, in base64: removed, and in its receipt."""
 KEY_LIMIT_BYTES = 1024
 TIMEOUT_MIN_MS, TIMEOUT_LIMIT_MS = 1.0, 60_000.0  # range of a request timeout
 PORT_MAX = 65535
@@ -324,10 +326,35 @@ class Settings:
         5000.0,
         unit="ms",
     )
-    value_limit_bytes: int = _setting(size(1, VALUE_BYTES_MAX), "maximum size of a value", MIB, unit="bytes")
-    batch_limit: int = _setting(integer(1, 1_000_000), "maximum writes in a batch, up to 1024", 1000, ceiling=1024)
+    value_limit_bytes: int = _setting(
+        size(1, VALUE_BYTES_MAX),
+        "maximum size of a value, an element or a message",
+        20 * MIB,
+        unit="bytes",
+        default_text="`20971520`; less with little memory",
+    )
+    entry_limit_bytes: int = _setting(
+        size(MIB, ENTRY_BYTES_MAX),
+        "maximum size of what a command, transaction or script writes, as encoded in the log",
+        64 * MIB,
+        unit="bytes",
+        default_text="`67108864`, or enough for three of the largest values; less with little memory",
+    )
+    step_limit_ms: float = _setting(
+        milliseconds(100, 600_000), "maximum CPU time of a command, transaction or script", 20_000.0, unit="ms"
+    )
+    batch_limit: int = _setting(
+        integer(1, 1_000_000),
+        "maximum writes in an HTTP batch, up to 1024; if set, also in an `MSET`, transaction or script",
+        1000,
+        ceiling=1024,
+    )
     batch_limit_bytes: int = _setting(
-        size(1, 64 * MIB), "maximum body size of a batch, up to 12 MiB", 4 * MIB, unit="bytes", ceiling=12 * MIB
+        size(1, 64 * MIB),
+        "maximum size of an HTTP batch, up to 12 MiB; if set, also of an `MSET`, transaction or script",
+        4 * MIB,
+        unit="bytes",
+        ceiling=12 * MIB,
     )
     max_pending_writes: int = _setting(
         integer(1, COUNT_MAX), "maximum pending writes; more are refused, but Redis pipelines wait", 65_536
@@ -443,6 +470,10 @@ class Settings:
         """The settings that were given, as opposed to left at their defaults."""
         return frozenset(self.sources)
 
+    def is_given(self, name: str) -> bool:
+        """Whether a setting with a fixed default was given, also as an argument of this class."""
+        return name in self.sources or getattr(self, name) != getattr(Settings, name)
+
     @property
     def name(self) -> str:
         """The node's initial name: `leader`, `follower3`, or `follower-<port>` without a `follower_id`."""
@@ -504,6 +535,7 @@ class Settings:
             shown = f"{low}={self.min_delay_ms:g} is above {high}={self.max_delay_ms:g}"
             raise SettingsError(f"{shown}: the minimum delay must be the smaller one.")
         self._check_distances()
+        self._check_entry_limit()
         if self.peer_port > PORT_MAX:
             raise self._invalid("port", f"its peer port would be {self.peer_port}: use a port up to {HTTP_PORT_MAX}")
         if self.port and not self.peer_port:
@@ -517,6 +549,14 @@ class Settings:
             if self.role == "leader" and url == self.advertise_url:
                 raise self._invalid("followers", f"{url} is this node itself: list only the others")
         self._check_exposure()
+
+    def _check_entry_limit(self) -> None:
+        needed_bytes = ENTRY_BYTES_PER_VALUE_BYTE * self.value_limit_bytes if self.is_given("value_limit_bytes") else 0
+        if self.is_given("entry_limit_bytes") and self.entry_limit_bytes < needed_bytes:
+            raise self._invalid(
+                "entry_limit_bytes",
+                f"the largest value could not be popped: use at least {needed_bytes}, or lower value_limit_bytes",
+            )
 
     def _check_tls(self) -> None:
         if self.tls and self.peer_secret_file is None:

@@ -40,7 +40,7 @@ class Protocols(NamedTuple):
         return version if version >= max(self.oldest, other.oldest) else None
 
 
-PROTOCOLS = Protocols(6, 9)
+PROTOCOLS = Protocols(6, 10)
 """A new kind of message or entry, or a field that must not be dropped, raises `newest`. A message may use it only on a
 link of that version, and an entry only when the links to all members have it. Raising `oldest` ends rolling upgrades
 from the releases below it."""
@@ -59,6 +59,9 @@ INQUIRY_PROTOCOL = 8
 
 COLLECTIONS_PROTOCOL = 9
 """The version from which a node understands collections: their patches in entries, and their chunks in snapshots."""
+
+LONG_STEPS_PROTOCOL = DATABASES_PROTOCOL = 10
+"""The versions from which a node understands the announcement of a long step, and the keys of numbered databases."""
 
 NONCE_BYTES = 32
 

@@ -15,9 +15,10 @@ from urllib.parse import urlsplit
 import psutil
 
 from retinue.core.replica import Limits
-from retinue.links.handshake import Member
+from retinue.links.handshake import LONG_STEPS_PROTOCOL, Member
 from retinue.node.allocator import Trimmer
 from retinue.node.driver.driver import Driver
+from retinue.node.limits import StepLimits
 from retinue.settings import MIB, Settings, is_loopback
 
 log = logging.getLogger(__name__)
@@ -78,12 +79,17 @@ def data_bytes_within(memory_bytes: int, settings: Settings) -> int:
     return int(max(remaining_bytes * DATA_FRACTION, memory_bytes * MIN_FRACTION, MIB))
 
 
-def default_max_data_bytes(settings: Settings, local_nodes: int) -> int:
-    """The default of `max_data_bytes`, if `local_nodes` share the machine and the cgroup. An rlimit is not shared."""
+def usable_bytes(local_nodes: int) -> int:
+    """The memory of this node, if `local_nodes` share the machine and the cgroup. An rlimit is not shared."""
     machine_bytes = psutil.virtual_memory().total
     limits = [min([machine_bytes, *cgroup_limits()]) // local_nodes]
     limits += [soft - MAPPED_BYTES for soft, _ in map(resource.getrlimit, _RLIMITS) if soft != resource.RLIM_INFINITY]
-    return data_bytes_within(min(limits), settings)
+    return min(limits)
+
+
+def default_max_data_bytes(settings: Settings, local_nodes: int) -> int:
+    """The default of `max_data_bytes`."""
+    return data_bytes_within(usable_bytes(local_nodes), settings)
 
 
 def count_local_nodes(name: str, members: Sequence[Member]) -> int:
@@ -94,11 +100,12 @@ def count_local_nodes(name: str, members: Sequence[Member]) -> int:
 
 
 class MemoryMonitor:
-    """Sets a node's limit on data, warns when the data approaches it, and returns the memory of deleted data."""
+    """Sets a node's limits, warns when the data approaches its limit, and returns the memory of deleted data."""
 
     def __init__(self, driver: Driver) -> None:
         self._driver = driver
         self._limit = driver.executor.data_limit
+        self._step_limits = driver.executor.limits = StepLimits(driver.settings)
         self._trimmer = Trimmer()
         self._has_warned = False
         self._set_limit()
@@ -118,13 +125,19 @@ class MemoryMonitor:
     def _set_limit(self) -> None:
         driver = self._driver
         self._members = driver.members
-        max_bytes = driver.settings.max_data_bytes
+        local_nodes, max_bytes = count_local_nodes(driver.name, driver.members), driver.settings.max_data_bytes
         if max_bytes is None:
-            max_bytes = default_max_data_bytes(driver.settings, count_local_nodes(driver.name, driver.members))
+            max_bytes = default_max_data_bytes(driver.settings, local_nodes)
         self._limit.max_bytes = max_bytes
+        self._step_limits.scale(usable_bytes(local_nodes), has_old_member=self._has_old_member)
+
+    @property
+    def _has_old_member(self) -> bool:
+        return self._driver.members_speak(LONG_STEPS_PROTOCOL) is False
 
     def _tick(self) -> None:
-        if self._driver.members is not self._members:  # A new follower learns them from the leader.
+        # A new follower learns the members from the leader.
+        if self._driver.members is not self._members or self._has_old_member != self._step_limits.has_old_member:
             self._set_limit()
         if self._driver.is_loading:
             return

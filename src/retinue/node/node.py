@@ -139,6 +139,8 @@ class Node:
         self.wait_until_trusted = self._reads.wait_until_trusted
         self.wait_for_snapshot = self._reads.wait_for_snapshot
         self.memory = MemoryMonitor(self.driver)
+        self.limits = self.executor.limits
+        self.announce_long_step = self.driver.announce_long_step
         self.watches = Watches(self.driver)
         self.key_changes = KeyChanges(self.driver)
         self.member_requests = MemberRequests(self.cluster, self.driver)

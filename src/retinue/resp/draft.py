@@ -26,6 +26,7 @@ from retinue.resp.replies import OK, REPLY_LIMIT_BYTES, WRONG_TYPE, CommandError
 from retinue.resp.reply_budget import SMALL_REPLY_BYTES, TOO_MANY_REPLIES, charge_reply
 from retinue.resp.script_budget import ScriptBudget
 from retinue.resp.slots import Slot
+from retinue.resp.step_clock import StepClock
 from retinue.resp.writes import Changes, KeySteps, Parts, StoredValue, check_batch, content_for, stored_value_of, sum_of
 
 if TYPE_CHECKING:
@@ -80,6 +81,7 @@ class Draft(View):
         self.has_listed_keys = False
         self.budget = ScriptBudget(client.node.settings.failover_ms)
         """That of all its scripts."""
+        self.clock = StepClock(client.node.limits, client.node.announce_long_step)
         self.outbox = Outbox()
         """The messages to send if the work commits."""
         begun_ns = time.time_ns()

@@ -78,6 +78,7 @@ class Scripts:
         self, script: bytes, keys: list[bytes], args: list[bytes], draft: Draft, *, is_sha: bool, is_read_only: bool
     ) -> bytes:
         """Run a script, given by its source or SHA-1, and return its reply. Raises `CommandError` and `Aborted`."""
+        draft.clock.is_for_reader = draft.client.role < Role.WRITE
         sha = script.lower() if is_sha else self.load(script, draft)
         if sha not in self._sources:
             raise CommandError(NO_SCRIPT)

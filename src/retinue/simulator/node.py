@@ -432,6 +432,9 @@ class _Host:
     def members_speak(self, protocol: int) -> bool:
         return True
 
+    def announce_long_step(self) -> None:
+        """Make the cluster wait for this node, which is about to be busy."""
+
     def request_collections(self) -> bool:
         node = self._node
         assert node.replica is not None

@@ -21,7 +21,8 @@ DISK_RESERVES = 4
 
 SHARED_SETTINGS = (
     "batch_limit", "batch_limit_bytes", "failover_ms", "heartbeat_ms", "log_retention", "memory", "peer_timeout_ms",
-    "require_token", "synchronous", "tls", "value_limit_bytes", "write_timeout_ms",
+    "require_token", "synchronous", "tls", "value_limit_bytes", "write_timeout_ms", "entry_limit_bytes",
+    "step_limit_ms",
 )  # fmt: skip
 """Settings with which the cluster would behave differently after a failover, if they differed."""
 

@@ -412,6 +412,9 @@ class Driver:
         """Whether all members speak this peer protocol, also those that are down; `None` if that is unknown."""
         return self.features.is_open(protocol)
 
+    def announce_long_step(self) -> None:
+        """Make the cluster wait for this node, which is about to be busy."""
+
     def request_collections(self) -> bool:
         """Begin to commit the collections flag. False if a member rules it out."""
         return self.features.request_collections()

@@ -40,6 +40,7 @@ from retinue.core.leader import Leadership
 from retinue.core.replica import Replica
 from retinue.core.table import KEY_OVERHEAD_BYTES
 from retinue.links.handshake import FLUSH_PROTOCOL, SHARED_IDS_PROTOCOL
+from retinue.node.limits import StepLimits
 from retinue.node.requests import CoreResult, Requests
 from retinue.node.ttl import is_pinned
 from retinue.node.writes.batch import PIPELINE_BYTES, Batch, Finish, PatchContent, State, content_bytes
@@ -51,6 +52,7 @@ from retinue.node.writes.linger import Linger
 from retinue.node.writes.pop_receipts import PopReceipts
 from retinue.node.writes.waiters import Waiters
 from retinue.node.writes.watched_keys import WatchedKeys, Watchers
+from retinue.settings import Settings
 
 log = logging.getLogger("retinue.node.executor")
 
@@ -82,6 +84,7 @@ class Executor:
         self.on_tick: Callable[[], None] = lambda: None
         self.watchers = Watchers()
         self.data_limit = DataLimit(replica)
+        self.limits = StepLimits(Settings())
         self.pop_receipts = self.pop_receipts_class(self)
         self.waiters = self.waiters_class(self)
         self._requests = requests

@@ -1,0 +1,96 @@
+"""The limits of one step: a command, a transaction or a script.
+
+Three settings bound a value, an encoded entry and the CPU time. The other sizes follow from them and from the memory,
+so that whatever can be pushed can be popped, recorded and put back.
+"""
+
+from __future__ import annotations
+
+import math
+
+from retinue.settings import ENTRY_BYTES_MAX, ENTRY_BYTES_PER_VALUE_BYTE, KEY_LIMIT_BYTES, MIB, Settings
+
+ITEM_BYTES = 200
+"""What a key or an element counts towards the memory of a step, beside its own bytes."""
+
+LONG_ITEMS, LONG_BYTES = 10_000, 2 * MIB
+"""A step is announced before it handles more keys or elements, or more bytes."""
+
+ENTRY_SHARE, STEP_SHARE = 32, 16
+"""The memory of a node, divided by these, bounds an entry and a step. Each takes several times its size at its peak."""
+
+MIN_VALUE_BYTES, MIN_ENTRY_BYTES, MIN_STEP_BYTES, MIN_REPLY_BYTES = MIB, 32 * MIB, 24 * MIB, 64 * MIB
+"""The defaults on the smallest machine, and beside an older member. They cover all that older releases accept."""
+
+OLD_MEMBER_ENTRY_BYTES, OLD_MEMBER_CPU_S = 73 * MIB, 2.0
+"""An older member has smaller frames, and takes a leader in a long step for a dead one."""
+
+WORKER_KEYS, WORKER_BYTES = 16, 16 << 10
+"""What a worker's step needs beside its job."""
+
+_JSON_BYTES_PER_BYTE = 6
+
+
+class StepLimits:
+    """The limits in force on one node."""
+
+    def __init__(self, settings: Settings) -> None:
+        self._settings = settings
+        self.returnable_bytes = 0
+        """The largest element that a client has taken, with room for an envelope. No limit refuses its return."""
+        self.scale(1 << 40, has_old_member=False)
+
+    def scale(self, memory_bytes: int, *, has_old_member: bool) -> None:
+        """Follow the memory that this node may use, and the releases of the members."""
+        self._memory_bytes = 0 if has_old_member else memory_bytes
+        self.has_old_member = has_old_member
+        self._derive()
+
+    def note_taken(self, element: bytes) -> None:
+        """A client gets an element that it may have to record or put back, whatever the limits were at its push."""
+        size_bytes = len(element) * 17 // 16 + 256
+        if size_bytes > self.returnable_bytes:
+            self.returnable_bytes = size_bytes
+            self._derive()
+
+    def _derive(self) -> None:
+        settings, memory_bytes = self._settings, self._memory_bytes
+        self.value_bytes = settings.value_limit_bytes
+        if not settings.is_given("value_limit_bytes"):
+            fitting_bytes = max(memory_bytes // ENTRY_SHARE // ENTRY_BYTES_PER_VALUE_BYTE, MIN_VALUE_BYTES)
+            self.value_bytes = min(
+                self.value_bytes, fitting_bytes, settings.entry_limit_bytes // ENTRY_BYTES_PER_VALUE_BYTE
+            )
+        self.argument_bytes = max(self.value_bytes, self.returnable_bytes, KEY_LIMIT_BYTES)
+
+        job_bytes = ENTRY_BYTES_PER_VALUE_BYTE * max(self.value_bytes, self.returnable_bytes)
+        entry_bytes, least_bytes = settings.entry_limit_bytes, 2 * settings.entry_limit_bytes
+        if not settings.is_given("entry_limit_bytes"):
+            batch_bytes = _JSON_BYTES_PER_BYTE * (settings.batch_limit_bytes + MIB)
+            entry_bytes = max(min(entry_bytes, memory_bytes // ENTRY_SHARE), MIN_ENTRY_BYTES, batch_bytes)
+            least_bytes = max(MIN_STEP_BYTES, batch_bytes * 4 // _JSON_BYTES_PER_BYTE)
+        frame_bytes = OLD_MEMBER_ENTRY_BYTES if self.has_old_member else ENTRY_BYTES_MAX
+        self.entry_bytes = min(max(entry_bytes, job_bytes), frame_bytes)
+        self.step_bytes = max(min(memory_bytes // STEP_SHARE, 8 * entry_bytes), least_bytes, job_bytes)
+        """The memory for a request, for the commands of a transaction, and for what a step uses and changes."""
+        self.script_bytes = 2 * self.step_bytes
+        self.reply_bytes = max(self.step_bytes, MIN_REPLY_BYTES)
+        self.cpu_s = min(settings.step_limit_ms / 1000, OLD_MEMBER_CPU_S if self.has_old_member else math.inf)
+
+        # By default these two bound only the batches of HTTP.
+        self.batch_keys = settings.batch_limit if settings.is_given("batch_limit") else math.inf
+        self.batch_bytes = settings.batch_limit_bytes if settings.is_given("batch_limit_bytes") else math.inf
+        if self.returnable_bytes:
+            self.batch_bytes = max(self.batch_bytes, self.returnable_bytes + WORKER_BYTES)
+
+    def remedy(self, setting: str) -> str:
+        """What lifts the limit of this setting."""
+        return f"upgrade all members, then see {setting}" if self.has_old_member else f"raise {setting} on every node"
+
+    @property
+    def memory_error(self) -> str:
+        """The text for a step that exceeds `step_bytes`, or a size that follows from it."""
+        return (
+            "this command, transaction or script needs more memory than a step may take. Nothing was written: split "
+            f"it, or {self.remedy('entry_limit_bytes')}."
+        )

@@ -1,0 +1,52 @@
+"""The clock of a command, transaction or script: a long one is announced, and an endless one is stopped."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+
+from retinue.node.limits import StepLimits
+
+LONG_S = 0.05
+"""A step is announced after this time. Its CPU time counts from then on, so a short step reads only a cheap clock."""
+
+ANNOUNCE_EVERY_S = 1.0
+
+READER_LIMIT_S = 0.6
+"""The CPU time for the scripts of a `read` token, which must not stall the writers."""
+
+
+class StepClock:
+    """Runs from its creation. `announce` makes the cluster wait for this node."""
+
+    __slots__ = ("_announce_at_s", "_cpu_begun_s", "_limits", "announce", "begun_s", "is_for_reader")
+
+    def __init__(self, limits: StepLimits, announce: Callable[[], None]) -> None:
+        self.announce = announce
+        self.is_for_reader = False
+        self.begun_s = time.monotonic()
+        self._limits = limits
+        self._announce_at_s = self.begun_s + LONG_S
+        self._cpu_begun_s = 0.0
+
+    def is_over(self) -> bool:
+        """Whether the step has used up its CPU time. Announces the step if it is long."""
+        if (now_s := time.monotonic()) > self._announce_at_s:
+            self._announce_at_s = now_s + ANNOUNCE_EVERY_S
+            self._cpu_begun_s = self._cpu_begun_s or time.thread_time()
+            self.announce()
+        limit_s = min(self._limits.cpu_s, READER_LIMIT_S) if self.is_for_reader else self._limits.cpu_s
+        return now_s - self.begun_s > limit_s and time.thread_time() - self._cpu_begun_s > limit_s
+
+    @property
+    def error(self) -> str:
+        """The error for a step that is over."""
+        if self.is_for_reader and self._limits.cpu_s > READER_LIMIT_S:
+            return (
+                f"ERR a script of a read token takes at most {READER_LIMIT_S:g} s of CPU time: shorten it, or use a "
+                "write token, which gets step_limit_ms."
+            )
+        return (
+            f"ERR this command, transaction or script took more than {self._limits.cpu_s:g} s of CPU time. Nothing was "
+            f"written: split it, or {self._limits.remedy('step_limit_ms')}."
+        )
