@@ -90,6 +90,7 @@ class Reason(enum.Enum):
     NO_NUMBER_LEFT = "no_number_left"
     OLD_MEMBER = "old_member"
     NO_COLLECTIONS = "no_collections"
+    NO_DATABASES = "no_databases"
     TOO_LARGE = "too_large"
     INTERNAL_ERROR = "internal_error"
 
