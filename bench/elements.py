@@ -29,18 +29,19 @@ from bench.systems.retinue import resp_port
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
 from retinue.errors import EXIT_DONE, ClusterError
-from retinue.resp.draft import MAX_CHANGES
 
 SIZES, PIPELINE, ROUNDS = (10, 100_000), 10, 300
 ELEMENT_BYTES = 32
+CHANGES = 10_000
+"""The elements of a large command."""
 
 Words = Callable[[int], tuple[object, ...]]
 
 TYPES: dict[str, tuple[str, Words, tuple[object, ...], tuple[object, ...]]] = {
-    "list": ("LPUSH", lambda number: (f"{number:032}",), ("LRANGE", 0, -1), ("RPOP", MAX_CHANGES)),
+    "list": ("LPUSH", lambda number: (f"{number:032}",), ("LRANGE", 0, -1), ("RPOP", CHANGES)),
     "hash": ("HSET", lambda number: (f"{number:016}", f"{random.getrandbits(48):016}"), ("HGETALL",), ()),
-    "set": ("SADD", lambda number: (f"{number:032}",), ("SMEMBERS",), ("SPOP", MAX_CHANGES)),
-    "zset": ("ZADD", lambda number: (random.random(), f"{number:032}"), ("ZRANGE", 0, -1), ("ZPOPMIN", MAX_CHANGES)),
+    "set": ("SADD", lambda number: (f"{number:032}",), ("SMEMBERS",), ("SPOP", CHANGES)),
+    "zset": ("ZADD", lambda number: (random.random(), f"{number:032}"), ("ZRANGE", 0, -1), ("ZPOPMIN", CHANGES)),
 }
 """The command that adds and its words for an element, and the commands that read all and that remove many."""
 
@@ -84,8 +85,8 @@ def adding(type_: str, key: str, numbers: Iterable[int]) -> bytes:
 
 def fill(server: Server, type_: str, key: str, count: int) -> None:
     """Add so many elements."""
-    for first in range(0, count, MAX_CHANGES):
-        server.send(adding(type_, key, range(first, min(first + MAX_CHANGES, count))))
+    for first in range(0, count, CHANGES):
+        server.send(adding(type_, key, range(first, min(first + CHANGES, count))))
 
 
 def show_costs(server: Server) -> None:
@@ -114,7 +115,7 @@ def measure_large(server: Server, type_: str, count: int) -> list[str]:
     """The memory of an element, and the pauses while filling, reading all, changing many, and deleting."""
     pauses_ms: dict[str, float] = {}
     read, remove = TYPES[type_][2:]
-    change = adding(type_, "k", random.sample(range(count), MAX_CHANGES))
+    change = adding(type_, "k", random.sample(range(count), CHANGES))
     empty_bytes = memory_bytes(server.pid)
     with longest_pause(server.port, pauses_ms, "fill"):
         fill(server, type_, "k", count)
@@ -133,7 +134,7 @@ def measure_large(server: Server, type_: str, count: int) -> list[str]:
 def main(argv: Sequence[str]) -> int:
     """Run the script, and return its exit code."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--elements", type=at_least(MAX_CHANGES), default=1_000_000, help="for memory and pauses")
+    parser.add_argument("--elements", type=at_least(CHANGES), default=1_000_000, help="for memory and pauses")
     count = parser.parse_args(argv).elements
 
     def body(tools: Tools) -> int:

@@ -11,9 +11,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from retinue.core.entries import Change, Kind
+from retinue.node.limits import MIN_REPLY_BYTES
 from retinue.node.writes.commands import Lane
 from retinue.resp.parser import first_chunk, leading_sets
-from retinue.resp.replies import REPLY_LIMIT_BYTES
 from retinue.resp.scheduler import WINDOW
 from tests.resp.serving import encoded
 from tests.serving import Cluster
@@ -162,7 +162,7 @@ def test_writes_are_refused_if_their_replies_outgrow_the_estimate_by_far(host, s
 
     host.run(grow_the_value_meanwhile())
     replies = [conn.reply()[:5] for _ in range(81)]
-    assert replies.count(b"$1000") == REPLY_LIMIT_BYTES // len(LARGE) + 1
+    assert replies.count(b"$1000") == MIN_REPLY_BYTES // len(LARGE) + 1
     assert replies[-1] == b"-BUSY"
     assert conn("STRLEN", "large") == b":1000000"
 

@@ -13,7 +13,6 @@ from retinue.node.resignation import resign
 from retinue.node.writes.batch import PIPELINE_BYTES, Batch, State
 from retinue.resp.blocking import BlockedCommand
 from retinue.resp.collector import without_collections
-from retinue.resp.commands.blocking import RECEIPT_LIMIT_BYTES
 from tests.resp.serving import encoded
 from tests.serving import Cluster
 from tests.waiting import wait_until
@@ -250,13 +249,6 @@ def test_a_pop_whose_receipt_would_not_fit_takes_nothing(lone, connect):
     assert b"batch_limit_bytes" in conn("BLMPOP", 0, 1, "q", "LEFT", "COUNT", 3)
     assert conn("BLMPOP", 0, 1, "q", "LEFT", "COUNT", 2).startswith(b"*2")
     assert conn("LLEN", "q") == b":1"
-
-
-def test_an_element_that_is_too_large_for_a_receipt_can_be_popped_without_one(lone, connect):
-    conn = connect(lone(value_limit_bytes=RECEIPT_LIMIT_BYTES))
-    conn("RPUSH", "q", bytes(RECEIPT_LIMIT_BYTES))
-    assert b"such as LPOP" in conn("BLPOP", "q", 0)
-    assert len(conn("LPOP", "q")) > RECEIPT_LIMIT_BYTES
 
 
 def test_an_element_returns_if_its_client_leaves_before_the_commit(three, connect):

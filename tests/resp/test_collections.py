@@ -12,18 +12,14 @@ import pytest
 import redis
 
 from retinue.core.collection import LIST, POSITION_GAP
-from retinue.resp import edits
-from retinue.resp.commands import elements, lists, set_algebra, streams
-from retinue.resp.draft import MAX_CHANGES
-from retinue.resp.edits import MAX_VISITS, SEARCHED_PER_VISIT
+from retinue.resp.commands import elements, lists, streams
 from tests.resp.serving import Connect, encoded
 from tests.serving import Cluster, Host, Served, StartLeader
 from tests.waiting import until, wait_until
 
 Open = Callable[[Served], redis.Redis]
 
-VISITS = 500
-"""`MAX_VISITS` in the tests that reach it."""
+MANY = 10_000
 
 
 @pytest.fixture
@@ -146,15 +142,13 @@ def test_a_place_without_room_is_refused_until_the_list_is_written_anew(
 
 def test_removing_most_of_a_large_collection_writes_the_rest(cluster: Cluster, open_client: Open) -> None:
     client, follower = open_client(cluster.leader), open_client(cluster.followers[0])
-    members = names(2 * MAX_CHANGES + 2)
+    members = names(2 * MANY + 2)
     fill(client, "list:large", members)
-    fill(client, "zset:large", members[: MAX_CHANGES + 9])
+    fill(client, "zset:large", members[: MANY + 9])
     client.expire("list:large", 5000)
-    for command in f"LTRIM list:large 0 {MAX_CHANGES}", "ZUNIONSTORE d 1 zset:large", "RENAME zset:large d":
-        refused(client, command, "changes at most 10000 elements")
     assert client.ltrim("list:large", 0, -3)
     assert client.ltrim("list:large", 7, 9)
-    assert client.zremrangebyrank("zset:large", 1, -2) == MAX_CHANGES + 7
+    assert client.zremrangebyrank("zset:large", 1, -2) == MANY + 7
     for node in client, follower:
         assert (node.lrange("list:large", 0, -1), node.ttl("list:large") > 0) == (members[7:10], True)
         assert node.zrange("zset:large", 0, -1, withscores=True) == [(b"00000", 0), (b"10008", 10008)]
@@ -163,15 +157,13 @@ def test_removing_most_of_a_large_collection_writes_the_rest(cluster: Cluster, o
 
 
 @pytest.mark.parametrize("removal", ["ZREMRANGEBYSCORE zset:parts 5 (10010", "ZREMRANGEBYLEX zset:parts [00005 (10010"])
-def test_a_large_range_goes_in_parts_and_in_order(cluster: Cluster, open_client: Open, removal: str) -> None:
+def test_a_large_range_keeps_its_place_in_a_pipeline(cluster: Cluster, open_client: Open, removal: str) -> None:
     client, follower = open_client(cluster.leader), open_client(cluster.followers[0])
-    fill(client, "zset:parts", members := names(2 * MAX_CHANGES + 10))
+    fill(client, "zset:parts", members := names(2 * MANY + 10))
     refused(follower, removal, "read only replica")
-    with pytest.raises(redis.ResponseError, match="change them in several parts"):
-        client.pipeline().execute_command(*removal.split()).execute()
     pipeline = client.pipeline(transaction=False).zrem("zset:parts", "00005").execute_command(*removal.split())
-    assert pipeline.zadd("zset:parts", {"10009": 10009}).execute() == [1, MAX_CHANGES + 4, 1]
-    wait_until(lambda: follower.zcard("zset:parts") == MAX_CHANGES + 6)
+    assert pipeline.zadd("zset:parts", {"10009": 10009}).execute() == [1, MANY + 4, 1]
+    wait_until(lambda: follower.zcard("zset:parts") == MANY + 6)
     assert follower.zrange("zset:parts", 0, -1) == members[:5] + members[10009:]
     client.zadd("zset:parts", {member: int(member) for member in members[5:10005]})
     pipeline.set("zset:parts", "text").execute_command(*removal.split()).delete("zset:parts")
@@ -180,7 +172,7 @@ def test_a_large_range_goes_in_parts_and_in_order(cluster: Cluster, open_client:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_range_of_large_members_goes_in_parts(start_leader: StartLeader, open_client: Open, seed: int) -> None:
+def test_a_range_beyond_one_entry_is_removed_whole(start_leader: StartLeader, open_client: Open, seed: int) -> None:
     client, rng = open_client(start_leader(batch_limit_bytes=4000)), random.Random(seed)
     members = [name + bytes(rng.choice([0, 100, 2000, 3990, 5000])) for name in names(60)]
     for score, member in enumerate(members):
@@ -202,47 +194,15 @@ def test_a_removal_takes_the_way_that_fits(start_leader: StartLeader, open_clien
 
 
 def test_a_large_range_that_leaves_little_is_one_write(client: redis.Redis) -> None:
-    fill(client, "zset:little", members := names(MAX_CHANGES + 20))
+    fill(client, "zset:little", members := names(MANY + 20))
     offset = client.info()["master_repl_offset"]
-    assert client.zremrangebyscore("zset:little", 0, MAX_CHANGES + 9) == MAX_CHANGES + 10
+    assert client.zremrangebyscore("zset:little", 0, MANY + 9) == MANY + 10
     assert client.info()["master_repl_offset"] == offset + 1
     assert client.zrange("zset:little", 0, -1) == members[-10:]
 
 
-def test_a_range_that_needs_more_parts_says_so_and_can_be_sent_again(start_leader: StartLeader, open_client) -> None:
-    client = open_client(start_leader(batch_limit_bytes=1000))
-    members, pipeline = [name + bytes(600) for name in names(2020)], client.pipeline(transaction=False)
-    for score, member in enumerate(members):
-        pipeline.zadd("zset", {member: score})
-    pipeline.execute()
-    refused(client, "ZREMRANGEBYSCORE zset 0 2009", "only some were written: send it again")
-    assert client.zremrangebyscore("zset", 0, 2009) == 10
-    assert client.zrange("zset", 0, -1) == members[-10:]
-
-
-def test_a_refused_part_keeps_its_code_and_says_that_others_were_written(start_leader: StartLeader, open_client):
-    client = open_client(start_leader(batch_limit_bytes=1000, max_pending_writes=5))
-    members = [name + bytes(600) for name in names(20)]
-    for score, member in enumerate(members):
-        client.zadd("zset", {member: score})
-    refused(client, "ZREMRANGEBYSCORE zset 0 6", "^BUSY .* only some were written: send it again")
-    left = client.zcount("zset", 0, 6)
-    assert client.zremrangebyscore("zset", 0, 6) == left < 7
-    assert client.zrange("zset", 0, -1) == members[7:]
-
-
-def test_too_many_changes_write_nothing_and_pass_in_parts(client: redis.Redis) -> None:
-    members = names(MAX_CHANGES + 1)
-    with pytest.raises(redis.ResponseError, match="change them in several parts"):
-        client.pipeline().set("k", 1).sadd("set", *members[1:]).sadd("set", members[0]).execute()
-    refused(client, "HSET hash" + " f v f w" * (MAX_CHANGES // 2 + 1), "change them in several parts")
-    assert client.dbsize() == 0
-    fill(client, "set", members)
-    assert (client.spop("set", len(members)).count(members[0]), client.dbsize()) == (1, 0)
-
-
 def test_a_field_that_keeps_its_value_is_no_change_but_its_key_is_written(client: redis.Redis) -> None:
-    fields = dict.fromkeys(names(MAX_CHANGES), b"old")
+    fields = dict.fromkeys(names(MANY), b"old")
     client.hset("hash", mapping=fields)
     assert client.hset("hash", mapping=fields | {b"00007": b"new", b"more": b""}) == 1
     assert client.hmget("hash", "00006", "00007", "more") == [b"old", b"new", b""]
@@ -262,64 +222,30 @@ def test_a_changed_collection_counts_as_half_a_key(start_leader: StartLeader, op
     assert (client.dbsize(), client.scard("b")) == (3, 2)
 
 
-def test_a_full_collection_takes_elements_after_a_removal(client: redis.Redis, monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in edits, set_algebra, streams:
-        monkeypatch.setattr(module, "MAX_ELEMENTS", 3)
-    fill(client, "set", names(3))
-    refused(client, "SADD set x", "at most 3 elements")
-    assert client.pipeline().srem("set", "00000").sadd("set", "x").sadd("set2", "y").execute() == [1, 1, 1]
-    refused(client, "SUNION set set2", "use SSCAN")
-    monkeypatch.setattr(set_algebra, "MAX_INPUT", 5)
-    refused(client, "SINTER set set", "combine fewer")
+def test_a_read_of_several_collections_gathers_what_memory_allows(served: Served, client: redis.Redis) -> None:
+    served.node.limits.result_elements = 3
+    assert client.pipeline().sadd("set", *names(3)).sadd("set2", "y").execute() == [3, 1]
+    refused(client, "SUNION set set2", "entry_limit_bytes")
+    refused(client, "SINTER" + " set" * 6, "entry_limit_bytes")
     for _ in range(3):
         client.xadd("stream", {"f": "v"}, maxlen=2)
     refused(client, "XREAD STREAMS stream stream 0 0", "use COUNT")
     assert len(client.execute_command("XREAD COUNT", 1, "STREAMS", "stream", "stream", 0, 0)) == 2
 
 
-def test_work_without_a_pause_visits_a_limited_number(client: redis.Redis, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(edits, "MAX_VISITS", VISITS)
-    monkeypatch.setattr(lists, "SEARCH_STEP", 100)
-    members = names(VISITS * SEARCHED_PER_VISIT + 200)
-    fill(client, "list", members)
-    for key in "hash", "set", "zset":
-        fill(client, key, members[: VISITS + 1])
-    for read in "HGETALL hash", "SMEMBERS set", "ZRANGE zset 0 -1", "ZDIFF 1 zset", "LRANGE list 0 -1", "LPOS list x":
-        with pytest.raises(redis.ResponseError, match="read outside of transactions"):
-            client.pipeline().set("k", 1).execute_command(*read.split()).execute()
-        with pytest.raises(redis.ResponseError, match="read outside of transactions"):
-            client.eval("redis.call('set', 'k', 1) redis.pcall(unpack(ARGV))", 0, *read.split())
-        client.execute_command(*read.split())
-    for write in "LREM list 0 00000", "LINSERT list BEFORE x y", "SUNIONSTORE k set":
-        refused(client, write, "visits at most")
-    refused(client, f"SRANDMEMBER set -{VISITS}", "a smaller count")
-    assert client.exists("k") == 0
-    assert client.lrem("list", 1, members[3]) == client.lrem("list", -1, members[-3]) == 1
-    assert client.linsert("list", "AFTER", members[9], "x") == len(members) - 1
-    client.sadd("small", members[0], "x")
-    assert client.sinterstore("k", "set", "small") == client.sdiffstore("k", "small", "set") == 1
-
-
-def test_visits_count_towards_the_cap_of_a_script(client: redis.Redis, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(edits, "MAX_VISITS", 100 * MAX_VISITS)
-    monkeypatch.setattr(lists, "SEARCHED_PER_VISIT", 0.01)
-    fill(client, "list", names(100))
-    with pytest.raises(redis.ResponseError, match="work"):
-        client.eval("for i = 1, 30 do redis.call('lpos', 'list', 'x') end", 0)
-
-
-def test_a_reply_that_is_too_large_comes_in_parts(client: redis.Redis, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(elements, "REPLY_LIMIT_BYTES", 2 << 20)
-    values = dict.fromkeys(names(8), bytes(300_000))
-    client.pipeline(transaction=False).hset("hash", mapping=values).rpush("list", *values.values()).execute()
-    for command in "HGETALL hash", "LRANGE list 0 -1", "LPOP list 8":
-        refused(client, command, "ask for fewer elements at once")
+def test_a_reply_that_is_too_large_comes_in_parts(start_leader: StartLeader, open_client: Open) -> None:
+    client = open_client(start_leader(entry_limit_bytes="8MiB"))
+    values = dict.fromkeys(names(26), bytes(2_600_000))
+    for field, value in values.items():
+        client.pipeline().hset("hash", field, value).rpush("list", value).execute()
+    for command in "HGETALL hash", "LRANGE list 0 -1", "LPOP list 26":
+        refused(client, command, "use a range, a count, HSCAN")
     assert dict(client.hscan_iter("hash")) == values
-    assert client.lpop("list", 4) + client.lpop("list", 4) == list(values.values())
+    assert client.lpop("list", 13) + client.lpop("list", 13) == list(values.values())
 
 
-def test_a_reply_that_is_too_large_ends_its_transaction(client: redis.Redis, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(elements, "REPLY_LIMIT_BYTES", elements.STEP_BYTES)
+def test_a_reply_that_is_too_large_ends_its_transaction(served: Served, client: redis.Redis) -> None:
+    served.node.limits.reply_bytes = elements.STEP_BYTES
     with pytest.raises(redis.ResponseError, match="Nothing was written"):
         client.pipeline().hset("h", "f", "x" * 10_000).hmget("h", ["f"] * 3).execute()
     assert not client.exists("h")
@@ -350,10 +276,10 @@ def test_long_reads_run_one_at_a_time_and_keep_nothing_while_they_wait(
 
 @pytest.mark.parametrize("count", [1, 2, -2])
 def test_few_picks_of_a_large_set_are_members(client: redis.Redis, count: int) -> None:
-    client.sadd("s", *range(MAX_CHANGES))
+    client.sadd("s", *range(MANY))
     picked = [client.srandmember("s", count) for _ in range(20)]
     assert {len(each if count < 0 else set(each)) for each in picked} == {abs(count)}
-    assert len({int(member) for each in picked for member in each} & set(range(MAX_CHANGES))) > 15
+    assert len({int(member) for each in picked for member in each} & set(range(MANY))) > 15
 
 
 def test_pops_pass_at_the_data_limit(start_leader: StartLeader, open_client: Open) -> None:

@@ -58,7 +58,8 @@ def element_bytes(type_: int, field: Any, value: Any) -> int:
     return ELEMENT_BYTES[type_] + (0 if type_ == LIST else len(field)) + (0 if type_ == ZSET else len(value))
 
 
-def _size_of(type_: int, elements: Changes) -> int:
+def size_of(type_: int, elements: Changes) -> int:
+    """What these elements add to the size of their collection."""
     fields_bytes = 0 if type_ == LIST else sum(map(len, elements))
     return (
         ELEMENT_BYTES[type_] * len(elements) + fields_bytes + (0 if type_ == ZSET else sum(map(len, elements.values())))
@@ -119,7 +120,7 @@ class Collection:
         for sign, elements in ((1, changes), (-1, self._difference)):
             present = {field: value for field, value in elements.items() if value is not None}
             other.count += sign * len(present)
-            other.size_bytes += sign * _size_of(self.type, present)
+            other.size_bytes += sign * size_of(self.type, present)
         return other
 
     def patched(self, patch: bytes, *, is_final: bool = False) -> Collection:

@@ -77,7 +77,7 @@ async def delete_key(request: NodeRequest) -> Response:
 async def renew_key(request: NodeRequest) -> Response:
     """Restart or remove the TTL of an existing key. It keeps its value, and gets a new version."""
     key, query = request.key_in_path(), request.query(RenewQuery)
-    if "ttl" not in query or await request.read_body(request.settings.value_limit_bytes):
+    if "ttl" not in query or await request.read_body(request.node.limits.value_bytes):
         raise BadRequest("A PATCH changes only the TTL: send ?ttl=SECONDS or ?ttl=none, and no body.")
     # This change is never stored. Its kind keeps its fingerprint apart from that of a put.
     renewal = (Change(Kind.NOOP, key, expires_ms=0 if query["ttl"] == "none" else expiry.ttl_ms(query["ttl"])),)
@@ -390,7 +390,7 @@ async def _value_of_put(request: NodeRequest) -> tuple[bytes, Encoding, int]:
         body = validate(await request.read_object_with_value(), ValueBody)
         value, encoding = request.stored(body)
         return value, encoding, 0 if body.ttl is None else expiry.ttl_ms(body.ttl)
-    raw = await request.read_body(request.settings.value_limit_bytes)
+    raw = await request.read_body(request.node.limits.value_bytes)
     if not raw and b"content-type" not in request.headers:
         raise BadRequest("The request has no body: send the value. An empty value needs a Content-Type.")
     return raw, Encoding.RAW, 0

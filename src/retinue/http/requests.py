@@ -20,6 +20,7 @@ from retinue.core.events import Condition
 from retinue.errors import BadRequest, InvalidValue, Overloaded, RequestTimeout, TooLarge, UnsupportedMediaType
 from retinue.http.etags import TAG_LIST, parse_tags
 from retinue.http.values import parse_json, stored_from_json
+from retinue.node.limits import LONG_BYTES
 from retinue.node.versions import names_same_write
 from retinue.settings import KEY_LIMIT_BYTES
 
@@ -158,12 +159,14 @@ class NodeRequest:
 
     async def read_object_with_value(self, *, may_be_empty: bool = False) -> dict[str, object]:
         """Read the body as a JSON object that contains a value of up to `value_limit_bytes`."""
-        limit_bytes = self.settings.value_limit_bytes
+        limit_bytes = self.node.limits.value_bytes
         body = await self.read_body(limit_bytes * ESCAPE_FACTOR + ENVELOPE_BYTES)
         # Too long even if each backslash begins an escape of six characters, or the value is base64: do not parse it.
         least_bytes = len(body) - (ESCAPE_FACTOR - 1) * body.count(b"\\") - ENVELOPE_BYTES
         if least_bytes > limit_bytes and (least_bytes * 3 // 4 > limit_bytes or b'"base64"' not in body):
             raise _value_too_large(limit_bytes)
+        if least_bytes > LONG_BYTES:
+            self.node.announce_long_step()
         document = {} if may_be_empty and not body else await _parse(body)
         if not isinstance(document, dict):
             raise BadRequest('The body must be a JSON object, such as {"value": "blue"}.')
@@ -172,8 +175,8 @@ class NodeRequest:
     def stored(self, body: ValueBody | KeyAndValue | BatchItem | ReplicatedEntry) -> tuple[bytes, Encoding]:
         """Convert the value in a body to its stored form. Raises `InvalidValue` and `TooLarge`."""
         value, encoding = stored_from_json(body.value, body.encoding)
-        if len(value) > self.settings.value_limit_bytes:
-            raise _value_too_large(self.settings.value_limit_bytes)
+        if len(value) > self.node.limits.value_bytes:
+            raise _value_too_large(self.node.limits.value_bytes)
         return value, encoding
 
     def hold(self, count: int) -> None:
@@ -267,7 +270,7 @@ def _is_json(content_type: bytes) -> bool:
 
 
 def _value_too_large(limit_bytes: int) -> TooLarge:
-    return TooLarge(f"The value is larger than {limit_bytes} bytes, the limit of this node: store less in one key.")
+    return TooLarge(f"The value is larger than {limit_bytes} bytes (value_limit_bytes): store less in one key.")
 
 
 def _too_long(limit_bytes: int) -> TooLarge:

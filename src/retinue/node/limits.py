@@ -19,6 +19,7 @@ LONG_ITEMS, LONG_BYTES = 10_000, 2 * MIB
 ENTRY_SHARE, STEP_SHARE = 32, 16
 """The memory of a node, divided by these, bounds an entry and a step. Each takes several times its size at its peak."""
 
+MIN_RESULT_ELEMENTS = 1_000_000
 MIN_VALUE_BYTES, MIN_ENTRY_BYTES, MIN_STEP_BYTES, MIN_REPLY_BYTES = MIB, 32 * MIB, 24 * MIB, 64 * MIB
 """The defaults on the smallest machine, and beside an older member. They cover all that older releases accept."""
 
@@ -28,7 +29,8 @@ OLD_MEMBER_ENTRY_BYTES, OLD_MEMBER_CPU_S = 73 * MIB, 2.0
 WORKER_KEYS, WORKER_BYTES = 16, 16 << 10
 """What a worker's step needs beside its job."""
 
-_JSON_BYTES_PER_BYTE = 6
+JSON_BYTES_PER_BYTE = 6
+"""JSON escapes a control character with six."""
 
 
 class StepLimits:
@@ -66,15 +68,17 @@ class StepLimits:
         job_bytes = ENTRY_BYTES_PER_VALUE_BYTE * max(self.value_bytes, self.returnable_bytes)
         entry_bytes, least_bytes = settings.entry_limit_bytes, 2 * settings.entry_limit_bytes
         if not settings.is_given("entry_limit_bytes"):
-            batch_bytes = _JSON_BYTES_PER_BYTE * (settings.batch_limit_bytes + MIB)
+            batch_bytes = JSON_BYTES_PER_BYTE * (settings.batch_limit_bytes + MIB)
             entry_bytes = max(min(entry_bytes, memory_bytes // ENTRY_SHARE), MIN_ENTRY_BYTES, batch_bytes)
-            least_bytes = max(MIN_STEP_BYTES, batch_bytes * 4 // _JSON_BYTES_PER_BYTE)
+            least_bytes = max(MIN_STEP_BYTES, batch_bytes * 4 // JSON_BYTES_PER_BYTE)
         frame_bytes = OLD_MEMBER_ENTRY_BYTES if self.has_old_member else ENTRY_BYTES_MAX
         self.entry_bytes = min(max(entry_bytes, job_bytes), frame_bytes)
         self.step_bytes = max(min(memory_bytes // STEP_SHARE, 8 * entry_bytes), least_bytes, job_bytes)
         """The memory for a request, for the commands of a transaction, and for what a step uses and changes."""
         self.script_bytes = 2 * self.step_bytes
         self.reply_bytes = max(self.step_bytes, MIN_REPLY_BYTES)
+        self.result_elements = max(self.step_bytes // ITEM_BYTES, MIN_RESULT_ELEMENTS)
+        """What a read of several collections may gather."""
         self.cpu_s = min(settings.step_limit_ms / 1000, OLD_MEMBER_CPU_S if self.has_old_member else math.inf)
 
         # By default these two bound only the batches of HTTP.
@@ -82,10 +86,24 @@ class StepLimits:
         self.batch_bytes = settings.batch_limit_bytes if settings.is_given("batch_limit_bytes") else math.inf
         if self.returnable_bytes:
             self.batch_bytes = max(self.batch_bytes, self.returnable_bytes + WORKER_BYTES)
+        self.request_bytes = int(min(self.step_bytes, self.argument_bytes + self.batch_bytes))
+        self.transaction_bytes = int(min(self.step_bytes, self.batch_bytes))
+
+    def setting_of(self, limit_bytes: int) -> str:
+        """The setting that decides `request_bytes` or `transaction_bytes`."""
+        return "batch_limit_bytes" if limit_bytes < self.step_bytes else "entry_limit_bytes"
 
     def remedy(self, setting: str) -> str:
         """What lifts the limit of this setting."""
         return f"upgrade all members, then see {setting}" if self.has_old_member else f"raise {setting} on every node"
+
+    @property
+    def entry_error(self) -> str:
+        """The text for a write that exceeds `entry_bytes`."""
+        return (
+            f"this write takes more than {self.entry_bytes} bytes in the log. Nothing was written: split it, or "
+            f"{self.remedy('entry_limit_bytes')}."
+        )
 
     @property
     def memory_error(self) -> str:

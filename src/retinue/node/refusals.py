@@ -21,6 +21,7 @@ from retinue.errors import (
     QuorumTimeout,
     RequestIdReused,
     RetinueError,
+    TooLarge,
     WindowExceeded,
     WrongType,
 )
@@ -150,6 +151,8 @@ def _other_refusal(reason: Reason, fields: dict[str, object]) -> RetinueError:
         return Overloaded("Too many writes wait for their quorum: nothing was written, retry shortly.", **fields)
     if reason is Reason.DISK_LOW:
         return DiskLowError("The leader's disk is nearly full: nothing was written. Free some space on it.", **fields)
+    if reason is Reason.TOO_LARGE:
+        return TooLarge("The write exceeds entry_limit_bytes: nothing was written. Split it.", **fields)
     if reason is Reason.DATA_LIMIT:
         what = f"Key {fields['key']!r}" if "key" in fields else "This write"
         return DataLimitReached(

@@ -6,6 +6,7 @@ import time
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING
 
+from retinue.node.limits import StepLimits
 from retinue.resp.pubsub import Subscriptions
 from retinue.resp.transactions import TransactionState
 from retinue.tokens import Role
@@ -33,6 +34,7 @@ class ClientState(ABC):
         "id",
         "last_command",
         "library",
+        "limits",
         "local_address",
         "name",
         "node",
@@ -47,7 +49,6 @@ class ClientState(ABC):
         "supports_eof",
         "token",
         "transaction",
-        "value_limit",
         "view",
         "written_version",
     )
@@ -58,8 +59,8 @@ class ClientState(ABC):
     """The node that runs the commands."""
     view: View
     """The keys as reads see them. While a transaction runs, this includes its own changes."""
-    value_limit: int
-    """The setting `value_limit_bytes`."""
+    limits: StepLimits
+    """The node's limits on a value and a step."""
     id: int
     """The id in `CLIENT ID` and `CLIENT LIST`."""
     address: str
@@ -116,7 +117,7 @@ class ClientState(ABC):
         self.has_failed_write = False
         self.supports_eof = self.rdb_only = self.rdb_without_keys = False
         self.psync_replica = None
-        self.value_limit = server.settings.value_limit_bytes
+        self.limits = server.node.limits
         self.transaction = TransactionState(self.node)
 
     def reset(self) -> None:

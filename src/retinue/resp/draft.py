@@ -15,38 +15,31 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from retinue.core.collection import ELEMENT_BYTES, POP_RECEIPTS_KEY
+from retinue.core.containers import garbage
 from retinue.core.entries import CollectionRow, Row
 from retinue.core.events import Outcome, Result
+from retinue.node.limits import ITEM_BYTES, JSON_BYTES_PER_BYTE, WORKER_KEYS
 from retinue.node.ttl import alive
 from retinue.node.writes.batch import State
-from retinue.node.writes.commands import Writes
+from retinue.node.writes.commands import Lane, Writes
 from retinue.resp.keys import View
-from retinue.resp.pubsub import COMPARISON_S, EARLIER_WRITE_FAILED, Message, Outbox
-from retinue.resp.replies import OK, REPLY_LIMIT_BYTES, WRONG_TYPE, CommandError, error
+from retinue.resp.pubsub import EARLIER_WRITE_FAILED, Message, Outbox
+from retinue.resp.replies import OK, WRONG_TYPE, CommandError, StepTooLarge, error, refusal
 from retinue.resp.reply_budget import SMALL_REPLY_BYTES, TOO_MANY_REPLIES, charge_reply
 from retinue.resp.script_budget import ScriptBudget
 from retinue.resp.slots import Slot
 from retinue.resp.step_clock import StepClock
-from retinue.resp.writes import Changes, KeySteps, Parts, StoredValue, check_batch, content_for, stored_value_of, sum_of
+from retinue.resp.writes import Changes, KeySteps, StoredValue, check_batch, content_for, stored_value_of, sum_of
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
     from retinue.resp.commands import CommandSpec
     from retinue.resp.connection import RespConnection
 
-COMPUTED_BYTES = 256 << 20
-"""The limit on all values that the work writes, also those that it overwrites: each may have to be copied."""
+PARTLY_REMOVED = "this removal exceeds one entry, and only some of it was done: send it again"
 
-MAX_CHANGES = 10_000
-"""The elements of collections that the work may add, change or remove."""
-
-TOO_MANY_CHANGES = (
-    f"ERR a command, transaction or script changes at most {MAX_CHANGES} elements. Nothing was written: change them in "
-    "several parts."
-)
-
-KEY_S = 2.5e-6
-"""The time of a script counts towards a step of the executor like one key for each such span."""
+KEY_S = 1e-5
+"""The time of the work counts towards a step of the executor like one key for each such span."""
 
 
 class Aborted(Exception):
@@ -60,11 +53,8 @@ class Atomic(msgspec.Struct, frozen=True):
     work: Callable[[Draft], bytes]
 
 
-class InParts(Atomic, frozen=True):
-    """A command that is too large to be atomic: `part` runs so many times before `work`. The replies are summed."""
-
-    part: Callable[[Draft], bytes]
-    times: int
+class Repeated(Atomic, frozen=True):
+    """A removal that may exceed one step. Outside transactions and scripts, it runs again while `is_unfinished`."""
 
 
 class Draft(View):
@@ -88,12 +78,12 @@ class Draft(View):
         self.now_ns, self.now_ms = lambda: begun_ns, lambda: begun_ns // 1_000_000
         self.is_writable = state is not None
         self.changed_elements = 0
-        self.visits = 0.0
-        """See `edits.visit`."""
+        self.is_unfinished = False
+        """See `Repeated`."""
         self._state = state
         self._now_ms = self.now_ms() if state is None else state.now_ms
         self._changed: dict[str, StoredValue | None] = {}
-        self._changed_bytes = self._computed_bytes = self._patched_keys = 0
+        self._changed_bytes = self._key_bytes = self._patched_keys = 0
 
     def run(self, work: Callable[[Draft], bytes]) -> tuple[bytes, Writes]:
         """The reply of `work`, and the last write of each key."""
@@ -101,32 +91,50 @@ class Draft(View):
         view, client.view = client.view, self
         try:
             reply = work(self)
-            self.check_size()
+            self.check()
         except (Aborted, CommandError) as failed:
             self.outbox.messages.clear()
+            for stored in self._changed.values():
+                if stored is not None and stored.patch is not None:
+                    stored.patch.base.open()  # Undo a large patch now, while the step is announced.
             return error(str(failed)), ()
         finally:
             client.view = view
         return reply, [(key, content_for(stored)) for key, stored in self._changed.items()]
 
-    def check_size(self) -> None:
-        """Raise `CommandError` if one batch cannot hold the changes, or they were too much work."""
-        if self._computed_bytes > COMPUTED_BYTES:
-            raise CommandError(
-                f"ERR a transaction or script wrote values of more than {COMPUTED_BYTES >> 20} MiB in all. Nothing was "
-                "written: rewrite large values less often."
-            )
-        if self.changed_elements > MAX_CHANGES:
-            raise CommandError(TOO_MANY_CHANGES)
-        if len(self._changed) > 1 or self.changed_elements > 1:
-            # Collections count half, so that a library's step of 1,000 objects fits together with their indexes.
-            check_batch(self.client, len(self._changed) - self._patched_keys // 2, self._changed_bytes)
+    def check(self) -> None:
+        """Announce the work if it is long. Raises `CommandError` beyond a limit."""
+        if self.clock.is_over():
+            raise StepTooLarge(self.clock.error)
+        if garbage and self.clock.is_long:
+            garbage.clear()  # No job frees it until the work ends.
+        limits = self.limits
+        if self._held_bytes > limits.step_bytes:
+            raise StepTooLarge(f"ERR {limits.memory_error}")
+        if (keys := len(self._changed)) > 1 or self.changed_elements > 1:
+            # Under an operator's `batch_limit`, a collection counts half, and a worker's step is always possible.
+            is_worker = self.changed_elements and limits.returnable_bytes and keys <= WORKER_KEYS
+            check_batch(self.client, 1 if is_worker else keys - self._patched_keys // 2, self._changed_bytes)
+
+    @property
+    def _held_bytes(self) -> int:
+        return self._key_bytes + self._changed_bytes + ITEM_BYTES * self.changed_elements + self.outbox.size_bytes
+
+    @property
+    def has_room(self) -> bool:
+        """Whether a `Repeated` removal may delete another key in this step."""
+        limits = self.limits
+        names_bytes = self._key_bytes - (ITEM_BYTES - 2) * len(self.used)  # Each name comes with a dozen characters.
+        fits_entry = 2 * JSON_BYTES_PER_BYTE * names_bytes < limits.entry_bytes
+        return fits_entry and 2 * self._held_bytes < limits.step_bytes and len(self._changed) < limits.batch_keys
 
     # --- reading ---
 
     def find(self, key: str) -> Row | None:
         """The row of a key. No value expires while the work runs."""
-        self.used[key] = None
+        if key not in self.used:
+            self.used[key] = None
+            self._key_bytes += len(key) + ITEM_BYTES
         if key in self._changed:
             row = self._row(key)
             return None if row is None or 0 < row.expires_ms <= self._now_ms else row
@@ -178,9 +186,10 @@ class Draft(View):
                 stored = msgspec.structs.replace(stored, patch=before.patch)
         elif stored is not None:
             self._changed_bytes += len(stored.value)
-            self._computed_bytes += len(stored.value)
         self._changed[key] = stored
-        self.used[key] = None
+        if key not in self.used:
+            self.used[key] = None
+            self._key_bytes += len(key) + ITEM_BYTES
 
     def reply(self, command: CommandSpec, arguments: list[bytes]) -> bytes:
         """Run a command and return its reply."""
@@ -192,6 +201,8 @@ class Draft(View):
                 return result.work(self)
             assert isinstance(result, bytes | tuple | KeySteps), "a flush or a deferred reply is never run here"
             return result if isinstance(result, bytes) else self._write(result)
+        except StepTooLarge as failed:
+            raise Aborted(str(failed)) from None
         except CommandError as failed:
             return error(str(failed))
 
@@ -215,7 +226,7 @@ class Draft(View):
 class AtomicCommand(Slot):
     """Atomic work as the executor runs it."""
 
-    __slots__ = ("_commit_reply", "_has_writes", "_messages", "_work", "keys", "needs_confirmation")
+    __slots__ = ("_commit_reply", "_has_writes", "_is_unfinished", "_messages", "_work", "keys", "needs_confirmation")
     reads = True
 
     def __init__(self, connection: RespConnection, atomic: Atomic) -> None:
@@ -224,7 +235,7 @@ class AtomicCommand(Slot):
         self._work = atomic.work
         self._commit_reply = b""
         self._messages: list[Message] = []
-        self._has_writes = self.needs_confirmation = False
+        self._has_writes = self._is_unfinished = self.needs_confirmation = False
 
     def run(self, state: State) -> Writes:
         """Do the work, and add the keys that it turned out to use."""
@@ -232,11 +243,10 @@ class AtomicCommand(Slot):
         reply, writes = draft.run(self._work)
         self.keys = list(dict.fromkeys(self.keys) | draft.used)
         self.needs_confirmation = bool(self.keys) or draft.has_listed_keys  # `PUBLISH` depends on no key.
-        outbox = draft.outbox
-        state.work = int((draft.budget.cpu_s + outbox.comparisons * COMPARISON_S) / KEY_S)
-        state.work += int(draft.visits / 2) + draft.changed_elements
+        outbox, self._is_unfinished = draft.outbox, draft.is_unfinished
+        state.work = int((time.monotonic() - draft.clock.begun_s) / KEY_S)
         if len(reply) + outbox.size_bytes > SMALL_REPLY_BYTES:
-            if connection.reply_budget.held_bytes > REPLY_LIMIT_BYTES:
+            if connection.reply_budget.held_bytes > draft.limits.reply_bytes:
                 self._commit_reply, self._messages = TOO_MANY_REPLIES, []
                 return ()
             reply = charge_reply(connection, reply, outbox.size_bytes)
@@ -253,19 +263,28 @@ class AtomicCommand(Slot):
             self.connection.server.pubsub.publish(self._messages, partial(self.resolve, result, self._commit_reply))
 
 
-class _AtomicPart(AtomicCommand):
-    __slots__ = ("_parts",)
+class RepeatedCommand(AtomicCommand):
+    """A `Repeated` removal. Its replies are summed if they are integers; later commands must wait for it."""
 
-    def __init__(self, connection: RespConnection, atomic: Atomic, parts: Parts) -> None:
-        super().__init__(connection, atomic)
-        self._parts = parts
+    __slots__ = ("_lane", "_named_keys", "_replies")
+
+    def __init__(self, connection: RespConnection, repeated: Repeated, lane: Lane) -> None:
+        super().__init__(connection, repeated)
+        self._lane = lane
+        self._named_keys = self.keys
+        self._replies: list[bytes] = []
 
     def finish(self, result: Result) -> None:
-        """See `Parts`."""
-        self._parts.finish(self, result, self._commit_reply)
-
-
-def parts_of(connection: RespConnection, whole: InParts) -> list[AtomicCommand]:
-    """The commands that the executor runs for it."""
-    parts, part = Parts(whole.times + 1), Atomic(whole.keys, whole.part)
-    return [_AtomicPart(connection, atomic, parts) for atomic in [part] * whole.times + [whole]]
+        """Run again, or reply."""
+        is_committed = result.outcome is Outcome.COMMITTED
+        reply = self._commit_reply if is_committed else refusal(self.connection.node, result)
+        if reply[:1] == b"-":
+            self.connection.has_failed_write = True
+            # The code of the error stays, because clients retry or fail over on it.
+            self.fill(error(f"{reply[1:].split()[0].decode()} {PARTLY_REMOVED}") if self._replies else reply)
+        elif self._is_unfinished:
+            self._replies.append(reply)
+            self.keys = self._named_keys
+            self.connection.node.submit(self._lane, self, is_limited=False)
+        else:
+            self.resolve(result, sum_of([*self._replies, reply]) if reply[:1] == b":" else reply)

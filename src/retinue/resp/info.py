@@ -217,7 +217,7 @@ def redis_settings(server: RespServer) -> dict[str, str]:
         "min-replicas-to-write": str(server.node.write_quorum),
         "notify-keyspace-events": "",
         "port": str(server.port),
-        "proto-max-bulk-len": str(settings.value_limit_bytes),
+        "proto-max-bulk-len": str(server.node.limits.value_bytes),
         "save": "",
         "slave-read-only": "yes",
         "replica-read-only": "yes",

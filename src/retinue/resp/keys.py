@@ -16,15 +16,17 @@ from retinue.core.entries import CollectionRow, Row
 from retinue.core.table import PLACE_BITS, Table, TableReplaced, place_of
 from retinue.errors import NotServing
 from retinue.node.jobs import Pause
+from retinue.node.limits import ITEM_BYTES, LONG_BYTES, LONG_ITEMS, StepLimits
 from retinue.node.ttl import alive, alive_now, now_ms
 from retinue.resp.replies import (
     LOADING,
-    REPLY_LIMIT_BYTES,
     WRONG_TYPE,
     CommandError,
+    StepTooLarge,
     array,
     bulk,
     integer,
+    reply_too_large,
     shut_out,
     strings,
     text,
@@ -83,11 +85,19 @@ class View:
         self.now_ms: Callable[[], int] = now_ms
         self.now_ns: Callable[[], int] = time.time_ns
         """The wall clock of commands."""
+        self.limits = node.limits
         self._node = node
         self._replica = node.replica
         self._exclusion = node.exclusion
         self._long_read: asyncio.Future[None] | None = None
         """Done when the read that has its turn ends; see `in_turn`."""
+
+    def expect(self, count: int, size_bytes: int = 0) -> None:
+        """Announce work on so many keys or elements if it is long. Raises `StepTooLarge` if it needs too much."""
+        if count > LONG_ITEMS or size_bytes > LONG_BYTES:
+            if count * ITEM_BYTES + size_bytes > self.limits.step_bytes:
+                raise StepTooLarge(f"ERR {self.limits.memory_error}")
+            self._node.announce_long_step()
 
     def row(self, raw_key: bytes) -> Row | None:
         """The row of a key; `None` for a key without a value."""
@@ -305,7 +315,8 @@ def _one_of(listed: bytes, negated: bytes) -> bytes:
 class MgetReply:
     """The reply to MGET, built in parts. `null` is the reply for a key without a string."""
 
-    def __init__(self, null: bytes) -> None:
+    def __init__(self, null: bytes, limits: StepLimits) -> None:
+        self._limits = limits
         self._null = null
         self._parts: list[bytes] = []
         self._count = self._size_bytes = 0
@@ -316,10 +327,8 @@ class MgetReply:
         for row in rows:
             found.append(row if row is not None and row.encoding < HASH else None)
             size_bytes += 0 if row is None else len(row.value)
-            if size_bytes > REPLY_LIMIT_BYTES:
-                raise CommandError(
-                    f"ERR the values have more than {REPLY_LIMIT_BYTES} bytes: request fewer keys at once"
-                )
+            if size_bytes > self._limits.reply_bytes:
+                raise reply_too_large(self._limits, "request fewer keys at once")
         self._count, self._size_bytes = self._count + len(found), size_bytes
         self._parts.append(b"".join([self._null if row is None else bulk(row.value) for row in found]))
 
@@ -350,8 +359,8 @@ def find_all(view: View, pattern: Pattern) -> Job:
         encoded.append(b"".join(map(text, matching)))
         count += len(matching)
         size_bytes += sum(map(len, matching))
-        if size_bytes > REPLY_LIMIT_BYTES:
-            raise CommandError(f"ERR the keys have more than {REPLY_LIMIT_BYTES} bytes: use SCAN")
+        if size_bytes > view.limits.reply_bytes:
+            raise reply_too_large(view.limits, "use SCAN")
     return b"".join([b"*%d\r\n" % count, *encoded])
 
 

@@ -35,13 +35,9 @@ MEMORY_LIMIT_BYTES, SUBSCRIPTION_OVERHEAD_BYTES = 128 << 20, 400
 CHANNEL_LIMIT_BYTES = PATTERN_LIMIT_BYTES
 PATTERNS_LIMIT, WILDCARDS_LIMIT_BYTES = 2048, 8 << 10
 """The different patterns of a node, and their total length from the first `*` on: that part is tried at each byte."""
-MATCHING_LIMIT = 12_000_000
-"""The comparisons that the messages of a transaction or script may need. One message never needs more."""
-COMPARISON_S = 3e-9
-_COMPARISONS_PER_PATTERN = 128
 
 UNREAD_LIMIT_BYTES = 32 << 20
-"""A subscriber that has not read this much is closed, as in Redis."""
+"""A subscriber that has not read this much, beside three of the largest messages, is closed."""
 MESSAGE_OVERHEAD_BYTES = 128
 
 _SENDS_BYTES, _SEND_OVERHEAD_BYTES = 4 << 20, 4 << 10
@@ -61,11 +57,11 @@ Task = Generator[Pause, None, None]
 class Outbox:
     """The messages of one run of a transaction, a script or a lone `PUBLISH`."""
 
-    __slots__ = ("comparisons", "messages", "size_bytes")
+    __slots__ = ("messages", "size_bytes")
 
     def __init__(self) -> None:
         self.messages: list[Message] = []
-        self.size_bytes = self.comparisons = 0
+        self.size_bytes = 0
 
 
 class Subscriptions:
@@ -95,7 +91,7 @@ class PubSub:
         self.patterns: dict[bytes, dict[RespConnection, None]] = {}
         self._server = server
         self._compiled: dict[bytes, Pattern] = {}
-        self._size_bytes = self._pattern_bytes = self._wildcard_bytes = self._sent_bytes = 0
+        self._size_bytes = self._wildcard_bytes = self._sent_bytes = 0
         self._tasks: deque[Task] = deque()
 
     # --- the job ---
@@ -114,11 +110,6 @@ class PubSub:
             self._tasks.popleft()
 
     # --- publishing ---
-
-    def comparisons(self, channel: bytes) -> int:
-        """An upper bound of the work to match a channel against all patterns."""
-        fixed = len(self._compiled) * _COMPARISONS_PER_PATTERN + self._pattern_bytes
-        return fixed + self._wildcard_bytes * len(channel)
 
     def count_receivers(self, channel: bytes) -> int:
         """How many subscriptions a message to this channel would reach now."""
@@ -157,9 +148,9 @@ class PubSub:
 
     def _send(self, connection: RespConnection, message: bytes) -> None:
         """Send a message after the pending replies; but a client that is only blocked gets it at once, as in Redis."""
-        if connection.buffered_bytes > UNREAD_LIMIT_BYTES:
+        if (unread_bytes := connection.buffered_bytes) > UNREAD_LIMIT_BYTES + 3 * connection.limits.value_bytes:
             log.warning(
-                "the Redis subscriber at %s has not read %d MiB: closed", connection.address, UNREAD_LIMIT_BYTES >> 20
+                "the Redis subscriber at %s has not read %d MiB: closed", connection.address, unread_bytes >> 20
             )
             connection.abort()
             return
@@ -268,7 +259,6 @@ class PubSub:
         self._size_bytes += len(name) + SUBSCRIPTION_OVERHEAD_BYTES
         if pattern is not None and name not in self._compiled:
             self._compiled[name] = pattern
-            self._pattern_bytes += len(name)
             self._wildcard_bytes += _wildcard_bytes(name)
 
     def _remove(self, client: RespConnection, name: bytes, is_pattern: bool) -> None:
@@ -279,7 +269,6 @@ class PubSub:
             del index[name]
             if is_pattern:
                 del self._compiled[name]
-                self._pattern_bytes -= len(name)
                 self._wildcard_bytes -= _wildcard_bytes(name)
 
     def _remove_all(self, client: RespConnection, own: Subscriptions) -> Task:

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from retinue.core.events import Outcome, Reason, Result
+from retinue.node.limits import StepLimits
 from retinue.node.refusals import no_collections, write_error
 
 if TYPE_CHECKING:
@@ -17,13 +18,15 @@ ONE = b":1\r\n"
 NULLS = {2: b"$-1\r\n", 3: b"_\r\n"}
 NO_LIST = {2: b"*-1\r\n", 3: NULLS[3]}
 
-REPLY_LIMIT_BYTES = 64 << 20
-
 WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
 
 
 class CommandError(Exception):
     """An error reply: its code and message, in Redis's wording."""
+
+
+class StepTooLarge(CommandError):
+    """A limit of a step is exceeded. Unlike other errors, it ends a transaction or script, which writes nothing."""
 
 
 def error(text: str) -> bytes:
@@ -109,6 +112,14 @@ def leader_address(node: Node) -> tuple[str, int] | None:
     return None if node.leader_url() is None else node.redis_addresses().get(node.cluster.leader or "")
 
 
+def reply_too_large(limits: StepLimits, advice: str) -> StepTooLarge:
+    """The error for a reply that exceeds its limit."""
+    return StepTooLarge(
+        f"ERR the reply has more than {limits.reply_bytes} bytes. Nothing was written: {advice}, or "
+        f"{limits.remedy('entry_limit_bytes')}."
+    )
+
+
 def shut_out(node: Node) -> str:
     """The error for a read on a node that is shut out. Redis has this code for a replica that serves no stale data."""
     return f"MASTERDOWN {node.exclusion.message}"
@@ -141,6 +152,8 @@ def refusal(node: Node, result: Result) -> bytes:
         return error(CONTENDED)
     if reason is Reason.DATA_LIMIT:
         return error(OUT_OF_MEMORY)
+    if reason is Reason.TOO_LARGE:
+        return error(f"ERR {node.limits.entry_error}")
     if reason is Reason.OLD_MEMBER:
         return error(OLD_MEMBER)
     if reason is Reason.NO_COLLECTIONS:

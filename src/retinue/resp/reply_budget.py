@@ -2,7 +2,7 @@
 
 Such a reply is built when the write runs, long after it was submitted, and is held until the write commits. So its size
 is estimated beforehand, and a connection submits no more writes than `BUDGET_BYTES` covers. If the values have grown
-meanwhile, the replies count towards the server's buffer limit, and beyond `REPLY_LIMIT_BYTES` the writes are refused.
+meanwhile, the replies count towards the server's buffer limit, and beyond that of a reply the writes are refused.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from itertools import product
 from typing import TYPE_CHECKING
 
 from retinue.core.entries import CollectionRow
-from retinue.resp.replies import REPLY_LIMIT_BYTES, CommandError, error
+from retinue.resp.replies import CommandError, error
 
 if TYPE_CHECKING:
     from retinue.resp.commands import CommandSpec
@@ -27,8 +27,7 @@ SMALL_REPLY_BYTES = 1024
 """Replies up to this size are not counted: the write window bounds their number."""
 
 TOO_MANY_REPLIES = error(
-    f"BUSY The pending replies of this connection have more than {REPLY_LIMIT_BYTES} bytes: nothing was written. Read "
-    "them, and try again."
+    "BUSY The pending replies of this connection are too large: nothing was written. Read them, and try again."
 )
 
 

@@ -7,13 +7,12 @@ from __future__ import annotations
 
 import hashlib
 from functools import cached_property, partial
-from itertools import islice
 from typing import TYPE_CHECKING
 
+from retinue.node.limits import LONG_ITEMS
 from retinue.resp.draft import Aborted, Draft
 from retinue.resp.keys import Pattern
-from retinue.resp.replies import CommandError, error, read_only, strings
-from retinue.resp.script_budget import GUARANTEED_WORK
+from retinue.resp.replies import CommandError, StepTooLarge, error, read_only, strings
 from retinue.tokens import Role
 
 if TYPE_CHECKING:
@@ -25,14 +24,8 @@ if TYPE_CHECKING:
 CACHE_BYTES = 16 << 20
 SCRIPT_OVERHEAD_BYTES = 256
 
-MAX_KEYS = 10_000
-"""`KEYS` in a script works on so many keys with the literal prefix of its pattern."""
-
-_LOOKUP_WORK, _KEY_WORK, _COMPARISON_WORK = 50, 2, 0.001
-_SCAN_WORK = 0.4
-"""The work for each key of the node, until the ordered index is built."""
-
-MGET_BYTES = 8 << 20
+BUILT_ARGUMENT_BYTES = 4 << 20
+"""A script may build an argument of this size, even if `value_limit_bytes` is lower."""
 
 NO_SCRIPT = "NOSCRIPT No matching script. Please use EVAL."
 
@@ -107,32 +100,24 @@ class Scripts:
                 raise CommandError(read_only(client.node))
             if command.name == "keys":
                 return _keys(draft, Pattern(arguments[1]))
+        except StepTooLarge:
+            raise
         except CommandError as refused:
             return error(str(refused))
-        if command.name == "mget":
-            _check_mget(draft, arguments[1:])
+        if max(map(len, arguments)) > (limit_bytes := max(draft.limits.argument_bytes, BUILT_ARGUMENT_BYTES)):
+            raise CommandError(f"ERR an argument has at most {limit_bytes} bytes (value_limit_bytes)")
         reply = draft.reply(command, arguments)
-        draft.check_size()
+        draft.check()
         return reply
-
-
-def _check_mget(draft: Draft, keys: list[bytes]) -> None:
-    """End the script before a reply is built that it has no memory for."""
-    if sum([len(row.value) for row in map(draft.row, keys) if row is not None]) > MGET_BYTES:
-        raise CommandError(f"ERR MGET in a script gets at most {MGET_BYTES >> 20} MiB. Nothing was written: read less.")
 
 
 def _keys(draft: Draft, pattern: Pattern) -> bytes:
     """The reply to `KEYS`, which a script cannot get in slices."""
-    scan_work = 0 if draft.start_index() else draft.count() * _SCAN_WORK
-    if scan_work and draft.budget.work + scan_work > GUARANTEED_WORK:
-        raise Aborted("LOADING KEYS in a script needs an index, which is being built. Nothing was written: retry.")
-    keys = list(islice(draft.candidates(pattern.prefix), MAX_KEYS + 1))
-    work = scan_work + _LOOKUP_WORK + len(keys) * _KEY_WORK + sum(map(len, keys)) * pattern.size * _COMPARISON_WORK
-    if draft.budget.spend(work):
-        raise Aborted("ERR KEYS is too much work for this script. Nothing was written: use SCAN outside.")
-    if len(keys) > MAX_KEYS:
-        raise CommandError(
-            f"ERR KEYS in a script needs at most {MAX_KEYS} keys that begin as its pattern does: use SCAN outside"
-        )
-    return strings([key for key in sorted(set(keys)) if pattern.matches(key.encode()) and draft.find(key) is not None])
+    if not draft.start_index() and draft.count() > LONG_ITEMS:
+        draft.clock.announce()
+    found = set()
+    for key in draft.candidates(pattern.prefix):
+        if pattern.matches(key.encode()) and draft.find(key) is not None:
+            found.add(key)
+        draft.check()
+    return strings(sorted(found))

@@ -42,7 +42,7 @@ BACKLOG = 511
 SWEEP_INTERVAL_S = 1.0
 STOP_GRACE_S = 2.0
 
-# The limit on unread replies and unfinished requests, across all clients.
+# The limit on unread replies and unfinished requests, across all clients; more if two steps need more.
 BUFFER_LIMIT_BYTES = 256 << 20
 
 # TCP keepalive idle time and user timeout, to detect a client whose machine is gone.
@@ -228,7 +228,7 @@ class RespServer(Collector):
         self._buffered_since_check = 0
         buffered = {connection: connection.buffered_bytes for connection in list(self.connections.values())}
         total = sum(buffered.values())
-        while total > BUFFER_LIMIT_BYTES:
+        while total > max(BUFFER_LIMIT_BYTES, 2 * self.node.limits.step_bytes):
             largest = max(buffered, key=buffered.__getitem__)
             total -= buffered.pop(largest)
             self._close(largest, "has the most unread replies and unfinished requests, and the buffers are full")

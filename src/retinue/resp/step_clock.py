@@ -39,6 +39,11 @@ class StepClock:
         return now_s - self.begun_s > limit_s and time.thread_time() - self._cpu_begun_s > limit_s
 
     @property
+    def is_long(self) -> bool:
+        """Whether `is_over` has announced the step."""
+        return self._cpu_begun_s > 0
+
+    @property
     def error(self) -> str:
         """The error for a step that is over."""
         if self.is_for_reader and self._limits.cpu_s > READER_LIMIT_S:

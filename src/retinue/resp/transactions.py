@@ -5,11 +5,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from retinue.core.events import Result
+from retinue.node.limits import LONG_BYTES
 from retinue.node.writes.watched_keys import WatchedKeys
 from retinue.resp.draft import Atomic, AtomicCommand, Draft
 from retinue.resp.keys import View, key_to_find
 from retinue.resp.parser import ARGUMENT_OVERHEAD_BYTES
-from retinue.resp.replies import NO_LIST, REPLY_LIMIT_BYTES, CommandError, array
+from retinue.resp.replies import NO_LIST, CommandError, array, reply_too_large
 from retinue.tokens import Role
 
 if TYPE_CHECKING:
@@ -26,6 +27,8 @@ class TransactionState:
         """The client has sent MULTI."""
         self.failed = False
         """A command could not be queued, so none will run."""
+        self.writes = False
+        """One of the commands may write."""
         self.buffered_bytes = 0
         self._node = node
         self._commands: list[tuple[CommandSpec, list[bytes]]] = []
@@ -35,6 +38,7 @@ class TransactionState:
         """Queue a command. Raises `CommandError`."""
         self._hold(arguments, limit_bytes)
         self._commands.append((command, arguments))
+        self.writes |= command.role is Role.WRITE
 
     def watch(self, raw_key: bytes, view: View, limit_bytes: int) -> None:
         """Watch a key. Raises `CommandError`."""
@@ -50,7 +54,8 @@ class TransactionState:
     def _hold(self, arguments: list[bytes], limit_bytes: int) -> None:
         size_bytes = sum(map(len, arguments)) + ARGUMENT_OVERHEAD_BYTES * len(arguments)
         if self.buffered_bytes + size_bytes > limit_bytes:
-            raise CommandError(f"ERR a transaction has at most {limit_bytes} bytes (batch_limit_bytes)")
+            setting = self._node.limits.setting_of(limit_bytes)
+            raise CommandError(f"ERR a transaction has at most {limit_bytes} bytes ({setting})")
         self.buffered_bytes += size_bytes
 
     @property
@@ -63,11 +68,6 @@ class TransactionState:
         """The number of arguments of all queued commands."""
         return sum([len(arguments) for _, arguments in self._commands])
 
-    @property
-    def writes(self) -> bool:
-        """Whether one of the commands may write."""
-        return any(command.role is Role.WRITE for command, _ in self._commands)
-
     def keys(self) -> list[str]:
         """The keys that are watched, or named by a command."""
         named = [key_to_find(raw) for command, arguments in self._commands for raw in command.keys_in(arguments)]
@@ -75,15 +75,17 @@ class TransactionState:
 
     def run(self, draft: Draft) -> bytes:
         """Run the commands unless a watched key has changed, and return the reply of EXEC."""
+        if self.buffered_bytes > LONG_BYTES:
+            draft.clock.announce()
         if self._watched.is_broken(self._node.cluster.epoch, draft.find):
             return NO_LIST[draft.client.protocol]
         replies, size_bytes = [], 0
         for command, arguments in self._commands:
             replies.append(draft.reply(command, arguments))
-            draft.check_size()
+            draft.check()
             size_bytes += len(replies[-1])
-            if size_bytes > REPLY_LIMIT_BYTES:
-                raise CommandError(f"ERR the replies have more than {REPLY_LIMIT_BYTES} bytes: nothing was written")
+            if size_bytes > draft.limits.reply_bytes:
+                raise reply_too_large(draft.limits, "split the transaction")
         return array(replies)
 
 

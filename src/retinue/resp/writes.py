@@ -9,18 +9,16 @@ import msgspec
 
 from retinue.core.collection import HASH, Patch
 from retinue.core.entries import Change, CollectionRow, Content, Encoding, RichValue, Row, content_of
-from retinue.core.events import Outcome, Result
+from retinue.core.events import Result
 from retinue.node.writes.batch import State, patch_content
 from retinue.node.writes.commands import LARGE_BYTES, Writes
-from retinue.resp.replies import REPLY_LIMIT_BYTES, WRONG_TYPE, CommandError, error, integer
+from retinue.resp.replies import WRONG_TYPE, CommandError, error, integer
 from retinue.resp.reply_budget import SMALL_REPLY_BYTES, TOO_MANY_REPLIES, charge_reply
 from retinue.resp.slots import Slot
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
     from retinue.resp.connection import RespConnection
-
-PARTLY_WRITTEN = "this command runs in parts, and only some were written: send it again"
 
 
 class StoredValue(msgspec.Struct, frozen=True, gc=False):
@@ -73,6 +71,10 @@ def content_for(stored: StoredValue | None) -> Content:
         return None
     if stored.patch is not None:
         return patch_content(stored.patch, stored.expires_ms)
+    return _string_content(stored)
+
+
+def _string_content(stored: StoredValue | Change) -> Content:
     if len(stored.value) >= LARGE_BYTES:  # As text it would be copied twice, and JSON could make it six times as long.
         return RichValue("", stored.value, stored.encoding, stored.expires_ms)
     return content_of(stored.value, stored.encoding, stored.expires_ms)
@@ -84,11 +86,11 @@ def sum_of(replies: Sequence[bytes]) -> bytes:
 
 
 def check_batch(client: ClientState, keys: int, size_bytes: int) -> None:
-    """Raise `CommandError` if one batch cannot write so much."""
-    settings = client.node.settings
-    if keys > settings.batch_limit:
+    """Raise `CommandError` if an operator has limited batches to less."""
+    limits, settings = client.node.limits, client.node.settings
+    if keys > limits.batch_keys:
         raise CommandError(f"ERR a batch has at most {settings.batch_limit} keys (batch_limit)")
-    if size_bytes > settings.batch_limit_bytes:
+    if size_bytes > limits.batch_bytes:
         raise CommandError(f"ERR a batch has at most {settings.batch_limit_bytes} bytes (batch_limit_bytes)")
 
 
@@ -102,7 +104,7 @@ class PutCommand(Slot):
         self.connection = connection
         self.reply = None
         self.keys = [change.key for change in changes]
-        self._writes = [(each.key, content_of(each.value, each.encoding, each.expires_ms)) for each in changes]
+        self._writes = [(each.key, _string_content(each)) for each in changes]
 
     def run(self, state: State) -> Writes:
         """Return the values."""
@@ -137,7 +139,7 @@ class StepsCommand(Slot):
             before = None if row is None else stored_value_of(row)
             self.commit_reply, after = self._step(before)
             if len(self.commit_reply) > SMALL_REPLY_BYTES:
-                if self.connection.reply_budget.held_bytes > REPLY_LIMIT_BYTES:
+                if self.connection.reply_budget.held_bytes > self.connection.node.limits.reply_bytes:
                     self.commit_reply = TOO_MANY_REPLIES
                     return ()
                 self.commit_reply = charge_reply(self.connection, self.commit_reply)
@@ -155,57 +157,3 @@ class StepsCommand(Slot):
     def finish(self, result: Result) -> None:
         """Reply."""
         self.resolve(result, self.commit_reply)
-
-
-class Parts:
-    """The outcome of a command that commits in several parts. The part that ends last replies for all."""
-
-    def __init__(self, count: int) -> None:
-        self._count = count
-        self._ended: list[tuple[Result, bytes]] = []
-
-    def finish(self, slot: Slot, result: Result, reply: bytes) -> None:
-        """Note the end of a part. After the last, reply with the sum, or with an error if a part has failed."""
-        ended = self._ended
-        ended.append((result, reply))
-        if len(ended) < self._count:
-            slot.fill(b"", result.version if result.outcome is Outcome.COMMITTED else 0)
-            return
-        replies = [reply for each, reply in ended if each.outcome is Outcome.COMMITTED]
-        failures = [each for each, _ in ended if each.outcome is not Outcome.COMMITTED]
-        errors = [each for each in replies if each[:1] == b"-"]
-        has_written = any(each[:1] != b"-" and each != integer(0) for each in replies)
-        if unknown := [each for each in failures if each.outcome is Outcome.UNKNOWN]:
-            slot.resolve(unknown[0])
-        elif failures:
-            slot.resolve(failures[0])
-            if has_written and slot.reply:  # Its code stays, because clients retry or fail over on it.
-                slot.fill(error(f"{slot.reply[1:].split()[0].decode()} {PARTLY_WRITTEN}"))
-        elif errors:
-            slot.resolve(result, error(f"ERR {PARTLY_WRITTEN}") if has_written else errors[0])
-        else:
-            slot.resolve(result, sum_of(replies))
-
-
-class _Chunk(StepsCommand):
-    """A part of a command with more keys than a batch may have."""
-
-    __slots__ = ("_parts",)
-
-    def __init__(self, connection: RespConnection, keys: list[str], step: KeyStep, parts: Parts) -> None:
-        super().__init__(connection, keys, step)
-        self._parts = parts
-
-    def finish(self, result: Result) -> None:
-        """See `Parts`."""
-        self._parts.finish(self, result, self.commit_reply)
-
-
-def commands_for(connection: RespConnection, steps: KeySteps) -> list[StepsCommand]:
-    """One atomic command; several if there are more keys than `batch_limit`."""
-    keys, limit = list(dict.fromkeys(steps.keys)), connection.node.settings.batch_limit
-    if len(keys) <= limit:
-        return [StepsCommand(connection, keys, steps.step)]
-    starts = range(0, len(keys), limit)
-    parts = Parts(len(starts))
-    return [_Chunk(connection, keys[start : start + limit], steps.step, parts) for start in starts]

@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING
 
-from retinue.core.collection import Patch
+import msgspec
+
+from retinue.core.collection import Patch, encode_patch
 from retinue.core.entries import (
     ROW_BYTES,
     Change,
@@ -24,7 +26,7 @@ from retinue.core.table import TTL_OVERHEAD_BYTES, Table
 from retinue.node.ttl import alive
 
 if TYPE_CHECKING:
-    from retinue.node.writes.commands import Update
+    from retinue.node.writes.commands import Update, Writes
 
 FULL_BYTES = 128 << 10
 """A batch of this size accepts no more clients."""
@@ -60,6 +62,16 @@ def content_bytes(content: Content) -> int:
     if type(content) is PatchContent:
         return content.patch.size_bytes
     return 0 if content is None else len(content.base64) or content_bytes(content.text)
+
+
+def encoded_bytes(writes: Writes) -> int:
+    """The size of an entry with only these writes. They are encoded one at a time, because they may be too large."""
+    total_bytes = 0
+    for key, content in writes:
+        if isinstance(content, PatchContent):
+            content = RichValue("", encode_patch((False, content.patch.changes)), content.encoding, content.expires_ms)
+        total_bytes += content_bytes(content) if len(writes) == 1 else len(msgspec.json.encode({key: content}))
+    return total_bytes
 
 
 def put_bytes(change: Change) -> int:

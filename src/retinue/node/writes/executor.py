@@ -20,8 +20,8 @@ The rules, each with a mutant in `simulator/executor_mutants.py` or `collection_
 10. No patch gets a version before the collections flag is trusted. The first command with one requests it, and waits.
 11. A write that has no entry, because it changes nothing, waits for a confirmed leadership (`confirmations.py`).
 
-A flush counts as a write of every key. A command that `max_data_bytes` has no room for is refused alone
-(`data_limit.py`). Blocking commands wait elsewhere (`waiters.py`).
+A flush counts as a write of every key. A command that exceeds an entry, or that `max_data_bytes` has no room for
+(`data_limit.py`), is refused alone. Blocking commands wait elsewhere (`waiters.py`).
 
 An idle connection has two fast paths, which need no lane. Unconditional puts join the open batch on arrival
 (`try_put`). A counter is updated when the batch leaves, if none of the rules concerns its key (`try_update`).
@@ -40,10 +40,10 @@ from retinue.core.leader import Leadership
 from retinue.core.replica import Replica
 from retinue.core.table import KEY_OVERHEAD_BYTES
 from retinue.links.handshake import FLUSH_PROTOCOL, SHARED_IDS_PROTOCOL
-from retinue.node.limits import StepLimits
+from retinue.node.limits import JSON_BYTES_PER_BYTE, LONG_BYTES, LONG_ITEMS, StepLimits
 from retinue.node.requests import CoreResult, Requests
 from retinue.node.ttl import is_pinned
-from retinue.node.writes.batch import PIPELINE_BYTES, Batch, Finish, PatchContent, State, content_bytes
+from retinue.node.writes.batch import PIPELINE_BYTES, Batch, Finish, PatchContent, State, content_bytes, encoded_bytes
 from retinue.node.writes.commands import Command, FailedCommand, Flush, Lane, SoloWrite, Update, Writes
 from retinue.node.writes.confirmations import Confirmations
 from retinue.node.writes.data_limit import DataLimit
@@ -372,7 +372,8 @@ class Executor:
                 break
             if lane.waiter_keys and self.must_wait(lane.waiter_keys, True, state, leadership):
                 break
-            known_keys = len(command.keys)
+            if (known_keys := len(command.keys)) > LONG_ITEMS:
+                self.host.announce_long_step()
             try:
                 writes = command.run(state)
             except Exception:
@@ -391,14 +392,15 @@ class Executor:
             for key, content in writes:
                 size_bytes += ROW_BYTES + len(key) + (0 if content is None else content_bytes(content))
                 needs_flag |= type(content) is PatchContent and not self.allows_collections()
-            lane.needs_own_batch = size_bytes > PIPELINE_BYTES and bool(batch.contents)  # To fit into a frame.
+            # Alone in its entry, a value needs no base64.
+            lane.needs_own_batch = size_bytes > PIPELINE_BYTES and len(writes) == 1 and bool(batch.contents)
             if lane.needs_own_batch or (needs_flag and self.host.request_collections()):
                 break
-            if not needs_flag and self.data_limit.admit(writes, size_bytes):
-                self._append(writes, size_bytes, state)
-            else:
+            if reason := Reason.NO_COLLECTIONS if needs_flag else self._admit(command, writes, size_bytes):
                 self.host.on_refused(1)
-                command = FailedCommand(command, Reason.NO_COLLECTIONS if needs_flag else Reason.DATA_LIMIT)
+                command = FailedCommand(command, reason)
+            else:
+                self._append(writes, size_bytes, state)
             commands.popleft()
             ran.append(command)
             lane.waiter_keys = ()
@@ -408,6 +410,20 @@ class Executor:
                 lane.waiter_keys = keys if commands else ()  # Else each further push might defer another waiter.
                 break
         self._end_turn(lane, ran, state, leadership)
+
+    def _admit(self, command: Command, writes: Writes, size_bytes: int) -> Reason | None:
+        """Announce the writes of a command if they are large. Returns the limit that refuses them, if any."""
+        if size_bytes > LONG_BYTES:
+            self.host.announce_long_step()
+        limit_bytes = self.limits.entry_bytes
+        may_exceed = JSON_BYTES_PER_BYTE * size_bytes > limit_bytes and command is not self.pop_receipts
+        is_too_large = may_exceed and encoded_bytes(writes) > limit_bytes
+        if not is_too_large and self.data_limit.admit(writes, size_bytes):
+            return None
+        for _, content in writes:
+            if isinstance(content, PatchContent):
+                content.patch.base.open()  # Undo a large patch now, while the step is announced.
+        return Reason.TOO_LARGE if is_too_large else Reason.DATA_LIMIT
 
     def _end_turn(self, lane: Lane, ran: Sequence[Command], state: State, leadership: Leadership) -> None:
         """Decide what a lane waits for: a later step, the entry of the commands that have run, or only their reply."""
@@ -474,10 +490,12 @@ class Executor:
                 confirm = failure.reason is Reason.NOT_FOUND and wants_quorum and self.may_be_replaced(leadership)
                 self._reply(lane, [lane.commands.popleft()], failure, confirm=confirm)
                 return
-            if not self.data_limit.admit_solo(write):
+            is_too_large = write.size_bytes > self.limits.entry_bytes and len(write.changes) > 1
+            if is_too_large or not self.data_limit.admit_solo(write):
                 self.host.on_refused(1)
                 # A leader without its quorum may have a successor with room.
-                reason = leadership.reason_to_refuse(None, leadership.reachable, leadership.quorum) or Reason.DATA_LIMIT
+                reason = leadership.reason_to_refuse(None, leadership.reachable, leadership.quorum)
+                reason = Reason.TOO_LARGE if is_too_large else reason or Reason.DATA_LIMIT
                 self._reply(lane, [lane.commands.popleft()], leadership.refusal(reason, leadership.quorum))
                 return
             for change in write.puts():

@@ -67,7 +67,7 @@ def each_option(arguments: list[bytes], flags: tuple[str, ...], valued: tuple[st
 
 def limited(client: ClientState, value: bytes) -> bytes:
     """Return `value`. Raises `CommandError` if it exceeds the value limit."""
-    if len(value) > client.value_limit:
+    if len(value) > client.limits.value_bytes:
         raise CommandError(TOO_LONG)
     return value
 

@@ -26,9 +26,6 @@ from retinue.resp.writes import check_batch
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
 
-RECEIPT_LIMIT_BYTES = 24 << 20
-"""The entry must fit into a frame. It has a member of a sorted set twice, in base64: removed, and in its receipt."""
-
 _KEYS_BEFORE_TIMEOUT = (1, -2, 1)
 
 
@@ -54,12 +51,7 @@ def _blocking(
 
 
 def _keep(edits: Edits, popped: Popped, reply: bytes) -> Taken:
-    """Finish a pop. Raises `CommandError` if its receipt would not fit into an entry."""
-    if len(reply) > RECEIPT_LIMIT_BYTES:
-        raise CommandError(
-            f"ERR a blocking pop takes at most {RECEIPT_LIMIT_BYTES >> 20} MiB. Nothing was written: use a pop that "
-            "does not block, such as LPOP."
-        )
+    """Finish a pop. Raises `CommandError` if its receipt exceeds `batch_limit_bytes`."""
     if len(popped.elements) > 1:
         check_batch(edits.draft.client, 1, len(reply))
     row = edits.draft.find(popped.key)
@@ -72,7 +64,7 @@ def _pop_list(wanted: MultiPop, is_single: bool, draft: Draft) -> Taken | None:
     if (found := lists.pop_first_list(edits, wanted)) is None:
         return None
     raw_key, elements = found
-    reply = array([bulk(raw_key), bulk(elements[0])]) if is_single else lists.popped_reply(elements, raw_key)
+    reply = array([bulk(raw_key), bulk(elements[0])]) if is_single else lists.popped_reply(draft, elements, raw_key)
     return _keep(edits, Popped(raw_key.decode(), LIST, elements, wanted.is_first), reply)
 
 
@@ -84,7 +76,7 @@ def _pop_sorted_set(wanted: MultiPop, is_single: bool, draft: Draft) -> Taken | 
     if is_single:
         reply = array([bulk(raw_key), bulk(pairs[0][1]), score_reply(edits.protocol, pairs[0][0])])
     else:
-        reply = sorted_sets.popped_reply(edits.protocol, raw_key, pairs)
+        reply = sorted_sets.popped_reply(draft, raw_key, pairs)
     return _keep(edits, Popped(raw_key.decode(), ZSET, pairs), reply)
 
 
@@ -144,7 +136,7 @@ def xread(client: ClientState, arguments: list[bytes]) -> bytes | Blocking | Non
 
     def attempt(draft: Draft) -> Taken | None:
         job = read_streams(draft, client.protocol, wanted)
-        return None if job is None else (finish(job), None)
+        return None if job is None else (finish(draft, job), None)
 
     blocking = _blocking(stream_keys(arguments), STREAM, wanted.block_ms / 1000, attempt)
 

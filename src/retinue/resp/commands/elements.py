@@ -25,11 +25,11 @@ from retinue.resp.commands.arguments import (
 )
 from retinue.resp.commands.keyspace import SCAN_COUNT, cursor_of, start_read
 from retinue.resp.commands.table import COMMANDS, ONE_KEY, READ, WRITE, command
-from retinue.resp.draft import Aborted, Atomic, Draft
-from retinue.resp.edits import Edits, visit, visit_at_once
+from retinue.resp.draft import Atomic, Draft
+from retinue.resp.edits import Edits
 from retinue.resp.floats import score_reply, score_text
 from retinue.resp.keys import KEYS_PER_SLICE, SCAN_LIMIT_BYTES, Job, Pattern, View, key_to_find
-from retinue.resp.replies import NULLS, REPLY_LIMIT_BYTES, CommandError, bulk
+from retinue.resp.replies import NULLS, CommandError, bulk, reply_too_large
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
@@ -46,11 +46,8 @@ NO_KEYS = "ERR numkeys should be greater than 0"
 STEP_BYTES = 16 << 10
 """A job adds about so much to a reply in one step."""
 
-_PICK_VISITS, _COMPARISONS_PER_VISIT = 4, 1000
-
-
-class _TooLarge(CommandError):
-    """Unlike other errors, it ends a transaction, which could otherwise build and discard such replies for seconds."""
+COPIES_PER_ITEM, _COMPARISONS_PER_ITEM = 100, 1000
+"""So many references are copied, or bytes compared with a pattern, in the time that changing an element takes."""
 
 
 # --- declaring ---
@@ -58,7 +55,7 @@ class _TooLarge(CommandError):
 
 def run_editor(editor: Editor, arguments: list[bytes], draft: Draft) -> bytes:
     """Run a command that changes collections, and return its reply. Raises `CommandError` and `Aborted`."""
-    visit(draft, len(arguments) / 2)
+    draft.expect(len(arguments) // 2)
     edits = Edits(draft)
     reply = editor(edits, arguments)
     edits.keep()
@@ -86,7 +83,6 @@ def reading(names: str, arity: int, keys: Keys = ONE_KEY, **fields: Any) -> Call
     def add(reader: Reader) -> Reader:
         @wraps(reader)
         def run(client: ClientState, arguments: list[bytes]) -> bytes | None:
-            visit_at_once(client.view, len(arguments) / 2)
             reply = reader(client, arguments)
             return reply if isinstance(reply, bytes) else answer(client, reply, partial(reader, client, arguments))
 
@@ -102,7 +98,7 @@ def answer(client: ClientState, job: Job, again: Callable[[], bytes | Job]) -> b
     While another long read has its turn, this one keeps nothing: it is begun `again`.
     """
     if isinstance(view := client.view, Draft):
-        return finish(job)
+        return finish(view, job)
     ends_s = time.monotonic() + SLICE_S
     try:
         next(job)
@@ -137,13 +133,12 @@ def _begun(view: View, begin: Callable[[], bytes | Job]) -> Job:
     return reply
 
 
-def finish(job: Generator[Any, None, _T]) -> _T:
-    """Run a job as part of atomic work, and return its result. Raises `Aborted` for a reply that is too large."""
+def finish(draft: Draft, job: Generator[Any, None, _T]) -> _T:
+    """Run a job as part of atomic work, and return its result. Raises `StepTooLarge`."""
     try:
         while True:
             next(job)
-    except _TooLarge as failed:
-        raise Aborted(str(failed)) from None
+            draft.check()
     except StopIteration as done:
         return done.value  # type: ignore[no-any-return]
 
@@ -212,18 +207,15 @@ def ranks_between(first: int, last: int, count: int) -> range:
 # --- replies ---
 
 
-def listing(head: bytes, replies: Iterable[bytes]) -> Job:
+def listing(view: View, head: bytes, replies: Iterable[bytes]) -> Job:
     """Join the parts of a reply in steps. Raises `CommandError` as soon as it gets too large."""
     body, pause_at = bytearray(head), STEP_BYTES
     for reply in replies:
         body += reply
         if len(body) > pause_at:
-            if len(body) > REPLY_LIMIT_BYTES:
-                raise _TooLarge(
-                    f"ERR the reply has more than {REPLY_LIMIT_BYTES} bytes. Nothing was written: ask for fewer "
-                    "elements at once, with a range or a count, or with HSCAN, SSCAN or ZSCAN."
-                )
-            pause_at = min(len(body) + STEP_BYTES, REPLY_LIMIT_BYTES)
+            if len(body) > view.limits.reply_bytes:
+                raise reply_too_large(view.limits, "use a range, a count, HSCAN, SSCAN or ZSCAN")
+            pause_at = min(len(body) + STEP_BYTES, view.limits.reply_bytes)
             yield None
     return bytes(body)
 
@@ -244,22 +236,21 @@ def bulk_or_null(protocol: int, value: bytes | None) -> bytes:
 
 
 def pair_listing(client: ClientState, count: int, pairs: Iterable[tuple[bytes, bytes]]) -> Job:
-    """An array of fields, each with an encoded reply, which is visited: of pairs in RESP3, and flat in RESP2."""
-    visit(client.view, count)
+    """An array of fields, each with an encoded reply: of pairs in RESP3, and flat in RESP2."""
     form = b"*2\r\n$%d\r\n%b\r\n%b" if client.protocol == 3 else b"$%d\r\n%b\r\n%b"
     head = array_head(count if client.protocol == 3 else 2 * count)
-    return listing(head, (form % (len(field), field, reply) for field, reply in pairs))
+    return listing(client.view, head, (form % (len(field), field, reply) for field, reply in pairs))
 
 
 def all_of(view: View, collection: Collection) -> Elements:
-    """A copy of all elements, which are visited."""
-    visit(view, collection.count)
+    """A copy of all elements."""
+    view.expect(collection.count // COPIES_PER_ITEM)
     return collection.elements()
 
 
 def slice_of(view: View, order: Any, ranks: range) -> Elements:
-    """A copy of the pairs of a sorted list that have these ranks, which are visited. The ranks may descend."""
-    visit(view, len(ranks))
+    """A copy of the pairs of a sorted list that have these ranks. The ranks may descend."""
+    view.expect(len(ranks) // COPIES_PER_ITEM)
     if not ranks:
         return Elements([])
     pairs = order[min(ranks[0], ranks[-1]) : max(ranks[0], ranks[-1]) + 1]
@@ -283,7 +274,7 @@ def picks(view: View, container: Map, count: int) -> list[bytes]:
     wanted = min(count, size) if count >= 0 or not size else -count
     if wanted <= 0:
         return []
-    visit_at_once(view, _PICK_VISITS * wanted)
+    view.expect(wanted)
     chunks = container.places.chunks if size > SMALL_ELEMENTS else [list(container.items)]
     picked: list[bytes] = []
     # Rejection sampling gives each field the same chance, whatever the size of its chunk. It spares counting them all.
@@ -320,7 +311,7 @@ def random_elements(client: ClientState, arguments: list[bytes], type_: int, opt
         fields = picks(view, container, count)
         count, pairs = len(fields), Elements(fields, list(map(container.items.get, fields)))
     if not words:
-        return listing(array_head(count), (bulk(field) for field, _ in pairs))
+        return listing(client.view, array_head(count), (bulk(field) for field, _ in pairs))
     encode = partial(score_reply, protocol) if type_ == ZSET else bulk
     return pair_listing(client, count, ((field, encode(value)) for field, value in pairs))
 
@@ -345,15 +336,16 @@ def scan_elements(client: ClientState, arguments: list[bytes], type_: int) -> Jo
         elif (count := integer_of(raw)) < 1:
             raise CommandError(SYNTAX_ERROR)
     cursor, pairs = _page(collection, cursor, count if collection.count > SMALL_ELEMENTS else SMALL_ELEMENTS)
-    visit(view, len(pairs))
     words: list[bytes] = []
     for field, value in pairs:
         if pattern is not None:
-            visit_at_once(view, len(field) * pattern.size / _COMPARISONS_PER_VISIT)
+            view.expect(len(field) * pattern.size // _COMPARISONS_PER_ITEM)
             yield None
         if pattern is None or pattern.matches(field):
             words += [field, score_text(value) if type_ == ZSET else value] if has_values else [field]
-    return (yield from listing(b"*2\r\n" + bulk(b"%d" % cursor) + array_head(len(words)), map(bulk, words)))
+    return (
+        yield from listing(client.view, b"*2\r\n" + bulk(b"%d" % cursor) + array_head(len(words)), map(bulk, words))
+    )
 
 
 def _page(collection: Collection, place: int, count: int) -> tuple[int, list[tuple[bytes, Any]]]:

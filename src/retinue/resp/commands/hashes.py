@@ -85,14 +85,17 @@ def hincrbyfloat(edits: Edits, arguments: list[bytes]) -> bytes:
 @reading("hget", 3)
 def hget(client: ClientState, arguments: list[bytes]) -> bytes:
     """HGET key field: the value of a field of a hash."""
-    return bulk_or_null(client.protocol, _fields(client, arguments[1]).get(arguments[2]))
+    value = _fields(client, arguments[1]).get(arguments[2])
+    if value is not None and client.transaction.buffered_bytes:  # A worker watches the record that it will put back.
+        client.limits.note_taken(value)
+    return bulk_or_null(client.protocol, value)
 
 
 @reading("hmget", -3)
 def hmget(client: ClientState, arguments: list[bytes]) -> Job:
     """HMGET key field [field ...]: the values of fields of a hash."""
     values = list(map(_fields(client, arguments[1]).get, arguments[2:]))
-    return listing(array_head(len(values)), (bulk_or_null(client.protocol, value) for value in values))
+    return listing(client.view, array_head(len(values)), (bulk_or_null(client.protocol, value) for value in values))
 
 
 @reading("hexists", 3)
@@ -118,14 +121,14 @@ def hgetall(client: ClientState, arguments: list[bytes]) -> Job:
     """HGETALL key: the fields of a hash with their values."""
     found = client.view.collection(arguments[1], HASH)
     head = b"%%%d\r\n" % found.count if client.protocol == 3 else array_head(2 * found.count)
-    return listing(head, (bulk(field) + bulk(value) for field, value in all_of(client.view, found)))
+    return listing(client.view, head, (bulk(field) + bulk(value) for field, value in all_of(client.view, found)))
 
 
 @reading("hkeys hvals", 2)
 def hkeys(client: ClientState, arguments: list[bytes]) -> Job:
     """HKEYS key: the fields of a hash. HVALS: their values."""
     found, side = client.view.collection(arguments[1], HASH), word_of(arguments[0]) == "HVALS"
-    return listing(array_head(found.count), (bulk(pair[side]) for pair in all_of(client.view, found)))
+    return listing(client.view, array_head(found.count), (bulk(pair[side]) for pair in all_of(client.view, found)))
 
 
 @reading("hrandfield", -2)

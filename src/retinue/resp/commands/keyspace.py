@@ -153,7 +153,7 @@ def rename(client: ClientState, arguments: list[bytes]) -> Atomic:
         if not replaces and draft.find(target) is not None:
             return ZERO
         if source != target:
-            draft.put(target, copy_of(stored))
+            draft.put(target, copy_of(draft, stored))
             draft.put(source, None)
         return OK if replaces else ONE
 
@@ -177,7 +177,7 @@ def copy(client: ClientState, arguments: list[bytes]) -> Atomic:
         stored = draft.get(source)
         if stored is None or (not replaces and draft.find(target) is not None):
             return ZERO
-        draft.put(target, copy_of(stored))
+        draft.put(target, copy_of(draft, stored))
         return ONE
 
     return Atomic([source, target], work)

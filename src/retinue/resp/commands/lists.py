@@ -29,7 +29,7 @@ from retinue.resp.commands.elements import (
 )
 from retinue.resp.commands.table import NO_KEY, TWO_KEYS, counted_keys
 from retinue.resp.draft import Draft
-from retinue.resp.edits import SEARCHED_PER_VISIT, Edit, Edits, visit
+from retinue.resp.edits import Edit, Edits
 from retinue.resp.keys import Job, View
 from retinue.resp.replies import NO_LIST, NULLS, OK, ZERO, CommandError, bulk, integer
 
@@ -60,7 +60,11 @@ def push(edits: Edits, arguments: list[bytes]) -> bytes:
 def pop_one(edits: Edits, raw_key: bytes, *, is_left: bool) -> bytes | None:
     """Remove the element at one end of a list, and return it; `None` if there is no list."""
     edit = edits.of(raw_key, LIST)
-    return edit.put(edit.open().order[0 if is_left else -1][0], None) if edit.count else None
+    if not edit.count:
+        return None
+    element: bytes = edit.put(edit.open().order[0 if is_left else -1][0], None)
+    edits.draft.limits.note_taken(element)
+    return element
 
 
 def pop_many(edits: Edits, raw_key: bytes, most: int, *, is_left: bool) -> list[bytes]:
@@ -76,10 +80,10 @@ def pop_first_list(edits: Edits, wanted: MultiPop) -> tuple[bytes, list[bytes]] 
     return None
 
 
-def popped_reply(elements: list[bytes], raw_key: bytes | None = None) -> bytes:
+def popped_reply(draft: Draft, elements: list[bytes], raw_key: bytes | None = None) -> bytes:
     """The reply to LPOP with a count; with a key, that to LMPOP."""
     head = b"" if raw_key is None else b"*2\r\n" + bulk(raw_key)
-    return finish(listing(head + array_head(len(elements)), map(bulk, elements)))
+    return finish(draft, listing(draft, head + array_head(len(elements)), map(bulk, elements)))
 
 
 def move(edits: Edits, source: bytes, target: bytes, *, from_left: bool, to_left: bool) -> bytes | None:
@@ -99,14 +103,14 @@ def pop(edits: Edits, arguments: list[bytes]) -> bytes:
         return bulk_or_null(edits.protocol, pop_one(edits, raw_key, is_left=is_left))
     if not edits.of(raw_key, LIST).count:
         return NO_LIST[edits.protocol]
-    return popped_reply(pop_many(edits, raw_key, most, is_left=is_left))
+    return popped_reply(edits.draft, pop_many(edits, raw_key, most, is_left=is_left))
 
 
 @editing("lmpop", -4, NO_KEY, movable_keys=counted_keys(1), returns_value=True)
 def lmpop(edits: Edits, arguments: list[bytes]) -> bytes:
     """LMPOP numkeys key [key ...] LEFT | RIGHT [COUNT count]: pops from the first of these lists that exists."""
     popped = pop_first_list(edits, multi_pop_of(arguments[1:], ENDS))
-    return NO_LIST[edits.protocol] if popped is None else popped_reply(popped[1], popped[0])
+    return NO_LIST[edits.protocol] if popped is None else popped_reply(edits.draft, popped[1], popped[0])
 
 
 @editing("rpoplpush", 3, TWO_KEYS, returns_value=True)
@@ -152,7 +156,9 @@ def lrange(client: ClientState, arguments: list[bytes]) -> Job:
     first, last = integer_of(arguments[2]), integer_of(arguments[3])
     order = client.view.collection(arguments[1], LIST).open().order
     ranks = ranks_between(first, last, len(order))
-    return listing(array_head(len(ranks)), (bulk(element) for _, element in slice_of(client.view, order, ranks)))
+    return listing(
+        client.view, array_head(len(ranks)), (bulk(element) for _, element in slice_of(client.view, order, ranks))
+    )
 
 
 @editing("ltrim", 4)
@@ -177,9 +183,7 @@ def _search(view: View, order: Any, element: bytes, wanted: int, length: int) ->
         matches = compress(islice(indexes, step), map(eq, map(itemgetter(1), pairs), repeat(element)))
         found += islice(matches, min(abs(wanted) - len(found), step))
         if len(found) == abs(wanted):
-            visit(view, ((len(order) - found[-1] if wanted < 0 else found[-1]) % SEARCH_STEP) / SEARCHED_PER_VISIT)
             break
-        visit(view, step / SEARCHED_PER_VISIT)
         if not start and not isinstance(view, Draft):
             pairs = iter(Elements(list(islice(pairs, length - step))))
         yield
@@ -202,10 +206,9 @@ def lpos(client: ClientState, arguments: list[bytes]) -> Job:
     wanted = skipped + (given.get("COUNT", 1) or INTEGER_MAX)
     found = yield from _search(client.view, order, arguments[2], wanted if given["RANK"] > 0 else -wanted, length)
     del found[:skipped]
-    visit(client.view, len(found))
     if "COUNT" not in given:
         return integer(found[0]) if found else NULLS[client.protocol]
-    return (yield from listing(array_head(len(found)), map(integer, found)))
+    return (yield from listing(client.view, array_head(len(found)), map(integer, found)))
 
 
 @editing("lrem", 4)
@@ -213,7 +216,8 @@ def lrem(edits: Edits, arguments: list[bytes]) -> bytes:
     """LREM key count element: removes the first matches from a list; the last if count is negative, all if it is 0."""
     wanted, edit = signed_count(arguments[2]) or INTEGER_MAX, edits.of(arguments[1], LIST)
     order = edit.open().order
-    found = finish(_search(edits.draft, order, arguments[3], wanted, edit.count))
+    found = finish(edits.draft, _search(edits.draft, order, arguments[3], wanted, edit.count))
+    edits.draft.expect(len(found))
     for index in sorted(found, reverse=True):
         edit.put(order[index][0], None)
     return integer(len(found))
@@ -225,7 +229,7 @@ def linsert(edits: Edits, arguments: list[bytes]) -> bytes:
     is_after, edit = is_first_of(arguments[2], ("AFTER", "BEFORE")), edits.of(arguments[1], LIST)
     if not edit.count:
         return ZERO
-    if not (found := finish(_search(edits.draft, edit.open().order, arguments[3], 1, edit.count))):
+    if not (found := finish(edits.draft, _search(edits.draft, edit.open().order, arguments[3], 1, edit.count))):
         return integer(-1)
     if (index := found[0] + is_after) in (0, edit.count):
         edit.push(arguments[4], is_left=not index)

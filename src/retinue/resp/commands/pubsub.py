@@ -5,13 +5,14 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
+from retinue.node.limits import StepLimits
 from retinue.resp import sentinel
 from retinue.resp.commands.arguments import printable
 from retinue.resp.commands.table import READ, WRITE, command, container
 from retinue.resp.draft import Aborted, Atomic, Draft
 from retinue.resp.keys import Job, Pattern
-from retinue.resp.pubsub import CHANNEL_LIMIT_BYTES, EARLIER_WRITE_FAILED, MATCHING_LIMIT, MESSAGE_OVERHEAD_BYTES
-from retinue.resp.replies import REPLY_LIMIT_BYTES, CommandError, array, bulk, integer
+from retinue.resp.pubsub import CHANNEL_LIMIT_BYTES, EARLIER_WRITE_FAILED, MESSAGE_OVERHEAD_BYTES
+from retinue.resp.replies import CommandError, array, bulk, integer, reply_too_large
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
@@ -33,16 +34,10 @@ def _publish(channel: bytes, payload: bytes, draft: Draft) -> bytes:
     if client.has_failed_write:
         raise Aborted(EARLIER_WRITE_FAILED)
     outbox.size_bytes += len(channel) + len(payload) + MESSAGE_OVERHEAD_BYTES
-    if outbox.messages and outbox.size_bytes > (limit_bytes := client.node.settings.batch_limit_bytes):
+    if outbox.messages and outbox.size_bytes > (limit_bytes := client.limits.batch_bytes):
         raise Aborted(
             f"ERR a transaction or script publishes at most {limit_bytes} bytes (batch_limit_bytes). Nothing was "
             "written or sent: use a plain pipeline."
-        )
-    outbox.comparisons += client.server.pubsub.comparisons(channel)
-    if outbox.comparisons > MATCHING_LIMIT:
-        raise Aborted(
-            "ERR matching so many messages against all subscribed patterns is too much work for one transaction or "
-            "script. Nothing was written or sent: use a plain pipeline, or fewer patterns."
         )
     outbox.messages.append((channel, payload))
     return integer(client.server.pubsub.count_receivers(channel))
@@ -70,17 +65,19 @@ def pubsub_channels(client: ClientState, arguments: list[bytes]) -> None:
         raise CommandError(
             f"ERR unknown subcommand or wrong number of arguments for '{printable(arguments[1])}'. Try PUBSUB HELP."
         )
-    client.start_job(_matching(list(client.server.pubsub.channels), Pattern(arguments[2] if arguments[2:] else b"*")))
+    client.start_job(
+        _matching(client.limits, list(client.server.pubsub.channels), Pattern(arguments[2] if arguments[2:] else b"*"))
+    )
 
 
-def _matching(channels: list[bytes], pattern: Pattern) -> Job:
+def _matching(limits: StepLimits, channels: list[bytes], pattern: Pattern) -> Job:
     found, size_bytes = [], 0
     for channel in channels:
         if pattern.matches(channel):
             found.append(bulk(channel))
             size_bytes += len(channel)
-        if size_bytes > REPLY_LIMIT_BYTES:
-            raise CommandError(f"ERR the channels have more than {REPLY_LIMIT_BYTES} bytes: give a narrower pattern")
+        if size_bytes > limits.reply_bytes:
+            raise reply_too_large(limits, "give a narrower pattern")
         yield None
     return array(found)
 

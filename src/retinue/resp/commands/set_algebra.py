@@ -8,14 +8,16 @@ from typing import Any, NamedTuple
 
 from retinue.core.collection import SET, ZSET, Collection
 from retinue.core.containers import SMALL_ELEMENTS, garbage
-from retinue.resp.edits import KEY_VISITS, MAX_ELEMENTS, MAX_VISITS, visit, visit_at_once
 from retinue.resp.keys import View
-from retinue.resp.replies import CommandError
+from retinue.resp.replies import StepTooLarge
 
 STEP = 4000
 
-MAX_INPUT = 5 * MAX_ELEMENTS
-"""The elements that a job may copy."""
+INPUTS_PER_RESULT = 5
+"""The copy of an operand takes a fraction of the memory of a result."""
+
+LOOKUPS = 50_000
+"""A job looks up at most so many members in one step."""
 
 Scores = dict[bytes, float]
 Aggregate = Callable[[float, float], float]
@@ -30,7 +32,6 @@ class Operand(NamedTuple):
 
 def operands_of(view: View, raw_keys: list[bytes], *, takes_sorted: bool = False) -> list[Operand]:
     """Look up sets, and sorted sets if they are allowed. Raises `CommandError` for another type."""
-    visit_at_once(view, KEY_VISITS * len(raw_keys))
     types = [ZSET if takes_sorted and (row := view.row(raw)) and row.encoding == ZSET else SET for raw in raw_keys]
     return [Operand(view.collection(raw, type_)) for raw, type_ in zip(raw_keys, types, strict=True)]
 
@@ -67,6 +68,9 @@ def combine(
             else:
                 for member, _ in scored:
                     result.pop(member, None)
+            if len(result) > view.limits.result_elements:
+                release(result)
+                raise StepTooLarge(f"ERR {view.limits.memory_error}")
             yield
         if earlier is not result:
             release(earlier)
@@ -78,10 +82,9 @@ def _copies(
 ) -> Generator[None, None, list[Iterable[tuple[bytes, Any]]]]:
     """The elements of each that matter. If the first is small, its members are looked up in the larger ones."""
     first = collections[0].count
-    counts = [each.count if is_union or first > MAX_VISITS else min(each.count, first) for each in collections]
-    visit(view, sum(counts))
-    if sum(counts) > MAX_INPUT:
-        raise CommandError(f"ERR the keys have more than {MAX_INPUT} members in all: combine fewer at once")
+    counts = [each.count if is_union or first > LOOKUPS else min(each.count, first) for each in collections]
+    if sum(counts) > INPUTS_PER_RESULT * view.limits.result_elements:
+        raise StepTooLarge(f"ERR {view.limits.memory_error}")
     copies: list[Iterable[tuple[bytes, Any]]] = []
     for collection, count in zip(collections, counts, strict=True):
         if count == collection.count:
@@ -97,9 +100,6 @@ def _unite(result: Scores, scored: list[tuple[bytes, float]], aggregate: Aggrega
     for member, product in scored:
         score = product if product == product else 0.0
         result[member] = aggregate(result[member], score) if member in result else score
-    if len(result) > MAX_ELEMENTS:
-        release(result)
-        raise CommandError(f"ERR the result has more than {MAX_ELEMENTS} members: use SSCAN or ZSCAN on each key")
 
 
 def in_parts(items: Iterable[Any]) -> Iterator[list[Any]]:
@@ -119,4 +119,4 @@ def count_common(view: View, operands: list[Operand], limit: int) -> Generator[N
     """The size of the intersection; at most `limit`, unless that is 0."""
     common = yield from combine(view, "INTER", operands)
     release(common)
-    return min(len(common), limit or MAX_ELEMENTS)
+    return min(len(common), limit) if limit else len(common)

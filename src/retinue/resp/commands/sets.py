@@ -76,7 +76,7 @@ def spop(edits: Edits, arguments: list[bytes]) -> bytes:
         edit.update(dict.fromkeys(members))
     if most is None:
         return bulk(members[0]) if members else NULLS[edits.protocol]
-    return finish(listing(set_head(edits.protocol, len(members)), map(bulk, members)))
+    return finish(edits.draft, listing(edits.draft, set_head(edits.protocol, len(members)), map(bulk, members)))
 
 
 @reading("scard", 2)
@@ -102,7 +102,9 @@ def smismember(client: ClientState, arguments: list[bytes]) -> bytes:
 def smembers(client: ClientState, arguments: list[bytes]) -> Job:
     """SMEMBERS key: the members of a set."""
     found = client.view.collection(arguments[1], SET)
-    return listing(set_head(client.protocol, found.count), (bulk(member) for member, _ in all_of(client.view, found)))
+    return listing(
+        client.view, set_head(client.protocol, found.count), (bulk(member) for member, _ in all_of(client.view, found))
+    )
 
 
 @reading("srandmember", -2)
@@ -125,7 +127,7 @@ def sunion(client: ClientState, arguments: list[bytes]) -> Job:
     """SUNION key [key ...]: the members of any of these sets. SINTER: of all. SDIFF: of the first only."""
     members = yield from combine(client.view, operation_of(arguments[0]), operands_of(client.view, arguments[1:]))
     try:
-        return (yield from listing(set_head(client.protocol, len(members)), map(bulk, members)))
+        return (yield from listing(client.view, set_head(client.protocol, len(members)), map(bulk, members)))
     finally:
         release(members)
 
@@ -133,7 +135,9 @@ def sunion(client: ClientState, arguments: list[bytes]) -> Job:
 @editing("sunionstore sinterstore sdiffstore", -3, ALL_KEYS)
 def sunionstore(edits: Edits, arguments: list[bytes]) -> bytes:
     """SUNIONSTORE destination key [key ...]: stores the result of SUNION. Likewise SINTERSTORE and SDIFFSTORE."""
-    members = finish(combine(edits.draft, operation_of(arguments[0]), operands_of(edits.draft, arguments[2:])))
+    members = finish(
+        edits.draft, combine(edits.draft, operation_of(arguments[0]), operands_of(edits.draft, arguments[2:]))
+    )
     edits.store(arguments[1], SET, dict.fromkeys(members, b""))
     return integer(len(members))
 

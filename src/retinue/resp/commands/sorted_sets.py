@@ -25,7 +25,8 @@ from retinue.resp.commands.elements import (
     wrong_arity,
 )
 from retinue.resp.commands.table import NO_KEY, counted_keys
-from retinue.resp.edits import Edit, Edits, visit
+from retinue.resp.draft import Draft
+from retinue.resp.edits import Edit, Edits
 from retinue.resp.floats import parse_score, score_reply
 from retinue.resp.keys import Job
 from retinue.resp.replies import NO_LIST, NULLS, CommandError, array, bulk, integer
@@ -45,7 +46,7 @@ def member_listing(client: ClientState, count: int, pairs: Iterable[Scored], *, 
     """An array of members, with or without their scores."""
     if has_scores:
         return pair_listing(client, count, ((member, score_reply(client.protocol, score)) for score, member in pairs))
-    return listing(array_head(count), (bulk(member) for _, member in pairs))
+    return listing(client.view, array_head(count), (bulk(member) for _, member in pairs))
 
 
 # --- adding and removing ---
@@ -66,16 +67,17 @@ def zadd(edits: Edits, arguments: list[bytes]) -> bytes:
     if "INCR" in flags and len(words) > 2:
         raise CommandError("ERR INCR option supports a single increment-element pair")
     scores, edit = list(map(parse_score, words[::2])), edits.of(arguments[1], ZSET)
-    before = edit.count
-    outcomes = [_set_score(edit, member, score, flags) for score, member in zip(scores, words[1::2], strict=True)]
+    before, changed, items = edit.count, 0, edit.open().items
+    for score, member in zip(scores, words[1::2], strict=True):
+        outcome = _set_score(edit, member, old := items.get(member), score, flags)
+        changed += outcome not in (None, old)
     if "INCR" in flags:
-        return score_reply(edits.protocol, outcomes[0])
-    return integer(edit.puts if "CH" in flags else edit.count - before)
+        return score_reply(edits.protocol, outcome)
+    return integer(changed if "CH" in flags else edit.count - before)
 
 
-def _set_score(edit: Edit, member: bytes, score: float, flags: set[str]) -> float | None:
+def _set_score(edit: Edit, member: bytes, old: float | None, score: float, flags: set[str]) -> float | None:
     """Returns the member's score, or `None` if a flag has ruled the change out."""
-    old = edit.open().items.get(member)
     if ("XX" if old is None else "NX") in flags:
         return None
     if old is not None:
@@ -102,10 +104,10 @@ def pop_first_sorted_set(edits: Edits, wanted: MultiPop) -> tuple[bytes, list[Sc
     return None
 
 
-def popped_reply(protocol: int, raw_key: bytes, pairs: list[Scored]) -> bytes:
+def popped_reply(draft: Draft, raw_key: bytes, pairs: list[Scored]) -> bytes:
     """The reply to ZMPOP."""
-    replies = (array([bulk(member), score_reply(protocol, score)]) for score, member in pairs)
-    return finish(listing(b"*2\r\n" + bulk(raw_key) + array_head(len(pairs)), replies))
+    replies = (array([bulk(member), score_reply(draft.client.protocol, score)]) for score, member in pairs)
+    return finish(draft, listing(draft, b"*2\r\n" + bulk(raw_key) + array_head(len(pairs)), replies))
 
 
 @editing("zpopmin zpopmax", -2, returns_value=True)
@@ -115,14 +117,14 @@ def zpop(edits: Edits, arguments: list[bytes]) -> bytes:
     pairs = edits.pop(arguments[1], ZSET, 1 if most is None else most, is_first=word_of(arguments[0]) == "ZPOPMIN")
     if most is None and pairs:
         return array([bulk(pairs[0][1]), score_reply(protocol, pairs[0][0])])
-    return finish(member_listing(edits.draft.client, len(pairs), pairs, has_scores=True))
+    return finish(edits.draft, member_listing(edits.draft.client, len(pairs), pairs, has_scores=True))
 
 
 @editing("zmpop", -4, NO_KEY, movable_keys=counted_keys(1), returns_value=True)
 def zmpop(edits: Edits, arguments: list[bytes]) -> bytes:
     """ZMPOP numkeys key [key ...] MIN | MAX [COUNT count]: pops from the first of these sorted sets that exists."""
     popped = pop_first_sorted_set(edits, multi_pop_of(arguments[1:], ENDS))
-    return NO_LIST[edits.protocol] if popped is None else popped_reply(edits.protocol, *popped)
+    return NO_LIST[edits.protocol] if popped is None else popped_reply(edits.draft, *popped)
 
 
 # --- reading ---
@@ -143,9 +145,8 @@ def zscore(client: ClientState, arguments: list[bytes]) -> bytes:
 @reading("zmscore", -3)
 def zmscore(client: ClientState, arguments: list[bytes]) -> Job:
     """ZMSCORE key member [member ...]: the scores of members of a sorted set."""
-    visit(client.view, 2 * len(arguments))
     scores = list(map(client.view.collection(arguments[1], ZSET).open().items.get, arguments[2:]))
-    return listing(array_head(len(scores)), (score_reply(client.protocol, score) for score in scores))
+    return listing(client.view, array_head(len(scores)), (score_reply(client.protocol, score) for score in scores))
 
 
 @reading("zrank zrevrank", -3)

@@ -22,7 +22,7 @@ from retinue.resp.commands.set_algebra import (
 )
 from retinue.resp.commands.sorted_sets import member_listing
 from retinue.resp.commands.table import NO_KEY, counted_keys
-from retinue.resp.edits import Edits, visit
+from retinue.resp.edits import Edits
 from retinue.resp.floats import parse_score
 from retinue.resp.keys import Job, View
 from retinue.resp.replies import CommandError, integer
@@ -75,7 +75,6 @@ def zunion(client: ClientState, arguments: list[bytes]) -> Job:
     scores = yield from combine(client.view, operation_of(arguments[0]), wanted.operands, wanted.aggregate)
     runs, count = [], len(scores)
     try:
-        visit(client.view, 2 * count)
         for part in in_parts(zip(scores.values(), scores, strict=True)):
             runs.append(Elements(sorted(part)))
             yield None
@@ -88,7 +87,7 @@ def zunion(client: ClientState, arguments: list[bytes]) -> Job:
 def zunionstore(edits: Edits, arguments: list[bytes]) -> bytes:
     """ZUNIONSTORE destination numkeys key [key ...] [option ...]: stores a ZUNION. Likewise ZINTERSTORE, ZDIFFSTORE."""
     wanted = _combination_of(edits.draft, arguments[0], arguments[2:])
-    scores = finish(combine(edits.draft, operation_of(arguments[0]), wanted.operands, wanted.aggregate))
+    scores = finish(edits.draft, combine(edits.draft, operation_of(arguments[0]), wanted.operands, wanted.aggregate))
     edits.store(arguments[1], ZSET, {member: score or 0.0 for member, score in scores.items()})
     return integer(len(scores))
 

@@ -21,15 +21,14 @@ from retinue.core.streams import (
 )
 from retinue.resp.commands.arguments import INTEGER_MAX, SYNTAX_ERROR, each_option, integer_of, word_of
 from retinue.resp.commands.elements import EMPTY, array_head, editing, listing, reading, slice_of, wrong_arity
-from retinue.resp.draft import MAX_CHANGES
-from retinue.resp.edits import KEY_VISITS, MAX_ELEMENTS, Edits, visit, visit_at_once
+from retinue.resp.edits import Edits
 from retinue.resp.keys import Job, View
 from retinue.resp.replies import NO_LIST, NULLS, ZERO, CommandError, bulk, integer
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
 
-APPROXIMATE_TRIM = MAX_CHANGES // 10
+APPROXIMATE_TRIM = 1000
 """With `~` and without `LIMIT`, a command removes at most so many entries."""
 
 _ID = re.compile(rb"\s*\+?([0-9]+)(?:-\s*\+?([0-9]+))?")
@@ -169,17 +168,16 @@ def xdel(edits: Edits, arguments: list[bytes]) -> bytes:
     """XDEL key id [id ...]: removes entries of a stream."""
     if not (edit := edits.of(arguments[1], STREAM)).count:
         return ZERO
-    visit(edits.draft, 4 * len(arguments))
     return integer(sum([edit.put(id_field(_id_of(raw)), None) is not None for raw in arguments[2:]]))
 
 
 # --- reading ---
 
 
-def _entries(view: View, pairs: Iterable[tuple[bytes, bytes]]) -> Iterator[bytes]:
-    """The parts of the replies for these entries. Each word is visited."""
+def _entries(pairs: Iterable[tuple[bytes, bytes]]) -> Iterator[bytes]:
+    """The parts of the replies for these entries."""
     for field, value in pairs:
-        visit(view, len(words := decode_words(value)))
+        words = decode_words(value)
         yield b"*2\r\n%b*%d\r\n" % (bulk(id_text(field)), len(words))
         yield from map(bulk, words)
 
@@ -203,7 +201,7 @@ def xrange(client: ClientState, arguments: list[bytes]) -> bytes | Job:
     if most <= 0:
         return NO_LIST[client.protocol]
     ranks = range(_rank_of(order, first), _rank_of(order, last + 1))[::step][:most]
-    return listing(array_head(len(ranks)), _entries(client.view, slice_of(client.view, order, ranks)))
+    return listing(client.view, array_head(len(ranks)), _entries(slice_of(client.view, order, ranks)))
 
 
 class StreamRead(NamedTuple):
@@ -245,7 +243,6 @@ def stream_read_of(view: View, arguments: list[bytes]) -> StreamRead:
         raise CommandError(
             "ERR Unbalanced 'xread' list of streams: for each stream key an ID or '$' must be specified."
         )
-    visit_at_once(view, KEY_VISITS * following)
     pairs = zip(stream_keys(arguments), arguments[-following // 2 :], strict=True)
     return StreamRead([(key, _after(view, key, raw)) for key, raw in pairs], most or INTEGER_MAX, block_ms)
 
@@ -268,11 +265,11 @@ def read_streams(view: View, protocol: int, wanted: StreamRead) -> Job | None:
         collection = view.collection(raw_key, STREAM)
         if ranks := range(_rank_of(collection.open().order, after + 1), collection.count)[: wanted.most]:
             found.append((raw_key, collection, ranks))
-    if sum([len(ranks) for _, _, ranks in found]) > MAX_ELEMENTS:
-        raise CommandError(f"ERR the streams have more than {MAX_ELEMENTS} new entries: use COUNT")
+    if sum([len(ranks) for _, _, ranks in found]) > view.limits.result_elements:
+        raise CommandError(f"ERR the streams have more than {view.limits.result_elements} new entries: use COUNT")
     parts: list[Iterable[bytes]] = []
     for raw_key, collection, ranks in found:
         head = (b"" if protocol == 3 else b"*2\r\n") + bulk(raw_key) + array_head(len(ranks))
-        parts += [head], _entries(view, slice_of(view, collection.open().order, ranks))
+        parts += [head], _entries(slice_of(view, collection.open().order, ranks))
     head = b"%%%d\r\n" % len(found) if protocol == 3 else array_head(len(found))
-    return listing(head, chain(*parts)) if found else None
+    return listing(view, head, chain(*parts)) if found else None

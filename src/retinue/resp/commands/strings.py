@@ -33,7 +33,7 @@ def get(client: ClientState, arguments: list[bytes]) -> bytes:
 @command("mget", -2, READ, ALL_KEYS)
 def mget(client: ClientState, arguments: list[bytes]) -> bytes | None:
     """MGET key [key ...]: the values of keys."""
-    values = MgetReply(NULLS[client.protocol])
+    values = MgetReply(NULLS[client.protocol], client.limits)
     if is_long(client, arguments):
         start_read(client, get_many(client.view, arguments[1:], values))
         return None
@@ -210,7 +210,7 @@ def setrange(client: ClientState, arguments: list[bytes]) -> KeySteps:
         before = stored or StoredValue(b"")
         if not part:
             return integer(len(before.value)), stored
-        if offset + len(part) > client.value_limit:
+        if offset + len(part) > client.limits.value_bytes:
             return error(TOO_LONG), stored
         value = before.value[:offset].ljust(offset, b"\0") + part + before.value[offset + len(part) :]
         return integer(len(value)), StoredValue(value, _RAW, before.expires_ms)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from retinue.node.limits import LONG_BYTES
 from retinue.resp.commands.table import ALL_KEYS, PUBLIC, READ, command
 from retinue.resp.replies import OK, CommandError
 
@@ -30,6 +31,8 @@ def execute(client: ClientState, arguments: list[bytes]) -> None:
     if client.transaction.failed:
         client.discard()
         raise CommandError("EXECABORT Transaction discarded because of previous errors.")
+    if client.transaction.buffered_bytes > LONG_BYTES:
+        client.node.announce_long_step()
     client.execute()
 
 
@@ -50,7 +53,7 @@ def watch(client: ClientState, arguments: list[bytes]) -> bytes:
     buffered_bytes = client.transaction.buffered_bytes
     try:
         for raw_key in arguments[1:]:
-            client.transaction.watch(raw_key, client.view, client.server.settings.batch_limit_bytes)
+            client.transaction.watch(raw_key, client.view, client.node.limits.transaction_bytes)
     finally:
         client.server.track_buffered(client.transaction.buffered_bytes - buffered_bytes)
     return OK

@@ -1,0 +1,28 @@
+"""The check of a request that may be large, before it runs or is queued."""
+
+from __future__ import annotations
+
+from retinue.resp.client_state import ClientState
+from retinue.resp.parser import ARGUMENT_OVERHEAD_BYTES, Oversized
+from retinue.resp.replies import CommandError
+from retinue.settings import KEY_LIMIT_BYTES
+
+_PUSHES = frozenset((b"lpush", b"rpush", b"lpushx", b"rpushx", b"zadd", b"sadd", b"xadd", b"publish"))
+"""Outside a transaction, these come from producers, who get no room for an envelope (`StepLimits.returnable_bytes`)."""
+
+
+def check_request(client: ClientState, arguments: list[bytes]) -> None:
+    """Announce a long request. Raises `CommandError` if it exceeds a limit."""
+    limits = client.limits
+    if isinstance(arguments, Oversized) and arguments.is_too_long:
+        raise CommandError(
+            f"ERR a request has at most {limits.request_bytes} bytes, and each argument counts "
+            f"{ARGUMENT_OVERHEAD_BYTES} more than its size. Nothing was written: send fewer at once, or "
+            f"{limits.remedy(limits.setting_of(limits.request_bytes))}."
+        )
+    limit_bytes = max(limits.value_bytes, KEY_LIMIT_BYTES)
+    is_push = not client.transaction.begun and arguments[0].lower() in _PUSHES
+    if isinstance(arguments, Oversized) or (is_push and max(map(len, arguments)) > limit_bytes):
+        until = " until all members are upgraded" if limits.has_old_member else ""
+        raise CommandError(f"ERR an argument has at most {limit_bytes} bytes (value_limit_bytes){until}")
+    client.view.expect(len(arguments) // 2)
