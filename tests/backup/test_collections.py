@@ -13,9 +13,10 @@ import pytest
 from retinue.backup.format import BackupError, Encoder
 from retinue.backup.reading import check
 from retinue.backup.restoring import Restored, restore_into
-from retinue.core.collection import HASH, LIST, POP_RECEIPTS_KEY, SET, ZSET
+from retinue.core.collection import HASH, LIST, SET, ZSET
 from retinue.core.entries import Change, CollectionRow, Kind, Row
 from retinue.core.log import Log
+from retinue.core.names import POP_RECEIPTS_NAME
 from retinue.storage.store import Store
 from tests.collection_rows import collection_row, patch_row, stream_row
 from tests.resp.serving import Raw
@@ -115,7 +116,7 @@ def test_a_missing_or_repeated_chunk_is_detected_under_a_new_trailer(tmp_path: P
     [
         ('"format_version":2', '"format_version":1', "exactly one of text"),
         ('"type":"set"', '"type":"string"', "cannot have the type"),
-        ('"key":"set"', f'"key":"{POP_RECEIPTS_KEY}"', "cannot have the type"),
+        ('"key":"set"', '"key":"set","db":16', "db"),
         ('"type":"set"', '"type":"hash"', "Expected `array`"),
         ('"set","count":2', '"set","count":1', "more than its count"),
         ('"stream","count":0', '"list","count":0', "no elements"),
@@ -143,7 +144,7 @@ def test_a_node_writes_format_2_only_while_it_has_a_collection(start_leader: Sta
         conn("SET", "text", "v")
         assert conn("HSET", "hash", *range(6000)) == b":3000"
         receipt = patch_row(HASH, {b"id": b"job"}, is_fresh=True)
-        host.run(served.node.write((Change(Kind.PUT, POP_RECEIPTS_KEY, receipt.value, HASH, 1),)))
+        host.run(served.node.write((Change(Kind.PUT, POP_RECEIPTS_NAME, receipt.value, HASH, 1),)))
         assert backup() == (2, ["hash", "text"], 2)
         conn("DEL", "hash")
         assert backup() == (1, ["text"], 1)

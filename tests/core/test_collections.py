@@ -13,7 +13,6 @@ from retinue.core.collection import (
     DRAIN_MS,
     HASH,
     LIST,
-    POP_RECEIPTS_KEY,
     SET,
     STREAM,
     ZSET,
@@ -25,6 +24,7 @@ from retinue.core.containers import SMALL_ELEMENTS, PlaceIndex, free_garbage
 from retinue.core.entries import COLLECTIONS_FLAG, Change, Configuration, Entry, HardState, Image, Kind, Row, cut_slices
 from retinue.core.events import SessionRead, Write
 from retinue.core.log import Log
+from retinue.core.names import POP_RECEIPTS_NAME
 from retinue.core.replica import Limits
 from retinue.core.table import SMALL_SCAN_KEYS, Table
 from tests.core.cluster import Cluster, silent
@@ -284,13 +284,13 @@ def test_a_checkpoint_or_snapshot_that_pauses_keeps_no_later_states(rows_of):
 def test_sizes_and_ttls_are_counted_but_pop_receipts_are_no_key():
     table = Table()
     table.apply(change({b"f": b"1"}, is_fresh=True, expires_ms=9).at(1, 1))
-    table.apply(change({b"f": b"1"}, POP_RECEIPTS_KEY, is_fresh=True, expires_ms=1).at(2, 1))
+    table.apply(change({b"f": b"1"}, POP_RECEIPTS_NAME, is_fresh=True, expires_ms=1).at(2, 1))
     snapshot = table.snapshot()
-    snapshot.override(POP_RECEIPTS_KEY, None)
+    snapshot.override(POP_RECEIPTS_NAME, None)
     assert (len(table), len(snapshot), table.ttl_count) == (1, 1, 1)
-    assert table.size_bytes == len("k" + POP_RECEIPTS_KEY) + 2 * table["k"].size_bytes
+    assert table.size_bytes == len("k" + POP_RECEIPTS_NAME) + 2 * table["k"].size_bytes
     table.apply(Change(Kind.PUT, "k", b"text").at(3, 1))
-    table.apply(Change(Kind.DELETE, POP_RECEIPTS_KEY).at(4, 1))
+    table.apply(Change(Kind.DELETE, POP_RECEIPTS_NAME).at(4, 1))
     assert (len(table), table.ttl_count, table.collection_count) == (1, 0, 0)
     assert table.size_bytes == 1 + table["k"].size_bytes == 5
 
@@ -354,7 +354,7 @@ def test_a_session_read_waits_until_its_patch_is_trusted():
 
 def draining():
     cluster = Cluster(limits=Limits(failover_ms=400))
-    cluster.propose(Write(1, change({b"r": b""}, POP_RECEIPTS_KEY, is_fresh=True, expires_ms=1), FOREVER))
+    cluster.propose(Write(1, change({b"r": b""}, POP_RECEIPTS_NAME, is_fresh=True, expires_ms=1), FOREVER))
     cluster.advance(100)
     cluster.promote(F1)
     cluster.advance(100, times=12)
@@ -364,7 +364,7 @@ def draining():
 
 def test_a_transfer_waits_until_the_pop_receipts_are_gone():
     cluster = draining()
-    cluster.propose(Write(2, Change(Kind.DELETE, POP_RECEIPTS_KEY), FOREVER))
+    cluster.propose(Write(2, Change(Kind.DELETE, POP_RECEIPTS_NAME), FOREVER))
     cluster.advance(10)
     cluster.assert_committed(2, 70)
     assert cluster[F1].role == "leader"

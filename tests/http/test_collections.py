@@ -13,7 +13,8 @@ import pytest
 
 from retinue import AsyncClient, Client
 from retinue.cli import main
-from retinue.core.collection import HASH, LIST, POP_RECEIPTS_KEY, SET, STREAM, ZSET
+from retinue.core.collection import HASH, LIST, SET, STREAM, ZSET
+from retinue.core.names import POP_RECEIPTS_NAME
 from retinue.core.streams import LAST_ID, encode_words, id_field
 from retinue.errors import EXIT_DONE, EXIT_FAILED, EXIT_VIOLATION, CollectionTooLarge, LockLost, WrongType
 from retinue.http.collections import READ_LIMIT_BYTES, READ_LIMIT_ELEMENTS
@@ -225,14 +226,14 @@ def test_pop_receipts_show_nowhere(host, start_leader):
     with event_stream(served, "/events", {}) as events, event_stream(served, "/watch", {}) as watch:
         viewer = Viewer(events)
         viewer.next(TickEvent)
-        version = host.run(put_patch(served.node, POP_RECEIPTS_KEY, HASH, {b"1": b"job"}, expires_ms=1))
+        version = host.run(put_patch(served.node, POP_RECEIPTS_NAME, HASH, {b"1": b"job"}, expires_ms=1))
         assert served("GET", "/kv").json()["items"] == []
         assert served("GET", "/dump").json() == {}
         assert served("GET", "/status").json()["keys"] == 0
         assert served("GET", f"/writes/{version}").json()["keys"] == []
         for method, body in ("GET", None), ("PUT", {"value": 1}), ("DELETE", None):
-            assert served(method, f"/kv/{quote(POP_RECEIPTS_KEY)}", body).status == 422
-        assert served("POST", "/batch", {"writes": [{"key": POP_RECEIPTS_KEY, "delete": True}]}).status == 422
+            assert served(method, f"/kv/{quote(POP_RECEIPTS_NAME)}", body).status == 422
+        assert served("POST", "/batch", {"writes": [{"key": POP_RECEIPTS_NAME, "delete": True}]}).status == 422
         with closing(Raw(served.resp.port)) as redis:
             redis("FLUSHALL")
         served("PUT", "/kv/last?trace=1", {"value": 3})

@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 import redis
 
-from retinue.core.collection import POP_RECEIPTS_KEY
+from retinue.core.names import POP_RECEIPTS_NAME
 from retinue.node.resignation import resign
 from retinue.node.writes.batch import PIPELINE_BYTES, Batch, State
 from retinue.resp.blocking import BlockedCommand
@@ -37,7 +37,7 @@ def pair(key, element):
 
 
 def has_receipts(served):
-    return served.node.replica.log.rows.find(POP_RECEIPTS_KEY) is not None
+    return served.node.replica.log.rows.find(POP_RECEIPTS_NAME) is not None
 
 
 @pytest.fixture
@@ -213,10 +213,10 @@ def test_a_receipt_is_no_key_and_goes_at_the_next_blocking_pop(lone, connect):
     conn("BLPOP", "q", 0)
     assert has_receipts(served)
     assert [conn("DBSIZE"), conn("KEYS", "*"), conn("RANDOMKEY")] == [b":0", b"*0", b"$-1"]
-    assert conn("EXISTS", POP_RECEIPTS_KEY) == b":0"
+    assert conn("EXISTS", POP_RECEIPTS_NAME) == b":0"
     for name, *words in [("SET", "x"), ("HSET", "f", "v"), ("MSET", "x")]:
-        assert b"reserved" in conn(name, POP_RECEIPTS_KEY, *words)
-    assert (conn("DEL", POP_RECEIPTS_KEY), has_receipts(served)) == (b":0", True)
+        assert b"reserved" in conn(name, POP_RECEIPTS_NAME, *words)
+    assert (conn("DEL", POP_RECEIPTS_NAME), has_receipts(served)) == (b":0", True)
     assert conn("BLPOP", "q", 0.001) == b"*-1"
     wait_until(lambda: not has_receipts(served))
     assert elements(served) == []

@@ -14,8 +14,9 @@ from pathlib import Path
 import pytest
 import redis
 
-from retinue.core.collection import HASH, LIST, POP_RECEIPTS_KEY, SET, ZSET
+from retinue.core.collection import HASH, LIST, SET, ZSET
 from retinue.core.entries import Row
+from retinue.core.names import POP_RECEIPTS_NAME
 from retinue.resp import rdb
 from retinue.resp.translation import Translator
 from tests.collection_rows import collection_row, patch_row, stream_row
@@ -64,11 +65,11 @@ def test_a_server_loads_every_type_at_the_borders_of_the_encodings(server: redis
         "set": collection_row(SET, {b"1": b"", b"a": b""}),
         "zset": collection_row(ZSET, scores),
         "list": collection_row(LIST, {at: b"%d" % at for at in range(-1000, 1000)}),
-        POP_RECEIPTS_KEY: collection_row(HASH, {b"id": b"job"}, expires_ms=1),
+        POP_RECEIPTS_NAME: collection_row(HASH, {b"id": b"job"}, expires_ms=1),
     }
     translator = Translator()
     content = b"".join(rdb.rdb_chunks(rows.items(), translator))
-    assert POP_RECEIPTS_KEY.encode() not in content
+    assert POP_RECEIPTS_NAME.encode() not in content
     reload(server, content)
     with closing(Raw(port_of(server))) as conn:
         perform(conn, b"".join(translator.postponed()))

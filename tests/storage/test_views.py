@@ -6,14 +6,15 @@ import sqlite3
 from contextlib import closing
 from pathlib import Path
 
-from retinue.core.collection import HASH, LIST, POP_RECEIPTS_KEY, SET, STREAM, ZSET, encode_patch
+from retinue.core.collection import HASH, LIST, SET, STREAM, ZSET, encode_patch
 from retinue.core.entries import Change, Entry, Kind, Row, Slice, encode_batch
 from retinue.core.events import SaveEntries, SaveSlice
+from retinue.core.names import POP_RECEIPTS_NAME
 from tests.storage.samples import batch, load, put, tamper, write
 
 PATCH = encode_patch((False, {b"secret": b"x"}))
 IN_2096 = 4_000_000_000_123
-RECEIPT = Change(Kind.PUT, POP_RECEIPTS_KEY, PATCH, HASH, 1)
+RECEIPT = Change(Kind.PUT, POP_RECEIPTS_NAME, PATCH, HASH, 1)
 
 
 def select(directory: Path, sql: str) -> list[tuple]:
@@ -23,14 +24,14 @@ def select(directory: Path, sql: str) -> list[tuple]:
 
 def test_a_collection_shows_once_with_its_type_and_without_a_value(tmp_path: Path) -> None:
     chunks = {"hash": Row(1, 0, PATCH, HASH), "set": Row(1, 0, PATCH, SET), "now text": Row(1, 0, PATCH, LIST)}
-    first = Slice(chunks | {"text": Row(1, 0, b"v"), POP_RECEIPTS_KEY: Row(1, 0, PATCH, HASH, 1)})
+    first = Slice(chunks | {"text": Row(1, 0, b"v"), POP_RECEIPTS_NAME: Row(1, 0, PATCH, HASH, 1)})
     entries = [
         put(1, "text"),
         Change(Kind.PUT, "set", PATCH, SET, IN_2096).at(2, 1),
         batch(3, Change(Kind.PUT, "zset", PATCH, ZSET), Change(Kind.PUT, "list", PATCH, LIST), RECEIPT),
         batch(4, Change(Kind.PUT, "now text", b"1", 1), Change(Kind.PUT, "stream", PATCH, STREAM)),
         RECEIPT.at(5, 1),
-        Entry(6, 1, Kind.DELETE, POP_RECEIPTS_KEY),
+        Entry(6, 1, Kind.DELETE, POP_RECEIPTS_NAME),
     ]
     write(tmp_path, SaveEntries(entries), SaveSlice(1, first, is_last=False), SaveSlice(1, Slice(chunks), is_last=True))
     shown = select(tmp_path, "SELECT * FROM keyspace")
@@ -54,7 +55,7 @@ def test_a_collection_shows_once_with_its_type_and_without_a_value(tmp_path: Pat
 
 
 def test_a_flush_does_not_list_the_reserved_key(tmp_path: Path) -> None:
-    listed = encode_batch({"a": None, POP_RECEIPTS_KEY: None}).value
+    listed = encode_batch({"a": None, POP_RECEIPTS_NAME: None}).value
     write(tmp_path, SaveEntries([Entry(1, 1, Kind.FLUSH, "", listed), Entry(2, 1, Kind.FLUSH)]))
     assert select(tmp_path, "SELECT value FROM log") == [('{"a":null}',), ("",)]
 

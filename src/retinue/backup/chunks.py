@@ -15,13 +15,13 @@ CHUNK_BYTES = 128 << 10
 """The memory that the elements of one record take, about."""
 
 
-class _Binary(msgspec.Struct, gc=False):
+class Binary(msgspec.Struct, gc=False):
     """Bytes that are not UTF-8."""
 
     base64: bytes
 
 
-_Word = str | _Binary
+_Word = str | Binary
 
 _SCHEMAS: dict[int, Any] = {
     HASH: list[tuple[_Word, _Word]],
@@ -36,7 +36,7 @@ def _word(raw: bytes) -> _Word:
     try:
         return raw.decode()
     except UnicodeDecodeError:
-        return _Binary(raw)
+        return Binary(raw)
 
 
 def _raw(word: _Word) -> bytes:

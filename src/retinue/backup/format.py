@@ -13,15 +13,21 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from retinue.backup.chunks import decode_chunk, encode_chunks
-from retinue.core.collection import HASH, POP_RECEIPTS_KEY, STREAM, TYPE_NAMES, Collection, encode_patch
+from retinue.backup.chunks import Binary, decode_chunk, encode_chunks
+from retinue.core.collection import HASH, STREAM, TYPE_NAMES, Collection, encode_patch
 from retinue.core.entries import CollectionRow, Encoding, Number, Row, Timestamp
+from retinue.core.names import DATABASES, Names
 from retinue.errors import RetinueError
 
 FORMAT = "retinue-backup"
 FORMAT_VERSION = 1
 COLLECTIONS_VERSION = 2
 """Adds `ChunkRecord`. It is written only if there are collections, so that earlier releases read all other backups."""
+
+DATABASES_VERSION = 3
+"""Adds the field `db`, and keys that are not text keys. It too is written only if it is needed."""
+
+_Database = Annotated[int, msgspec.Meta(ge=0, lt=DATABASES)]
 
 _JSON, _RAW = int(Encoding.JSON), int(Encoding.RAW)
 _encode_lines = msgspec.json.Encoder().encode_lines
@@ -54,13 +60,14 @@ class Header(msgspec.Struct, frozen=True):
 class KeyRecord(msgspec.Struct, omit_defaults=True, gc=False):
     """One key. Exactly one of `text`, `json` and `base64` is its value."""
 
-    key: Annotated[str, msgspec.Meta(min_length=1)]
+    key: Annotated[str, msgspec.Meta(min_length=1)] | Binary
     version: Number
     text: str | UnsetType = UNSET
     json: str | UnsetType = UNSET
     """JSON as text, so that numbers keep their digits in any tool."""
     base64: bytes | UnsetType = UNSET
     expires_ms: Timestamp = 0
+    db: _Database = 0
 
     def stored(self) -> tuple[bytes, int]:
         """The value's bytes and encoding. Raises `ValueError` unless there is exactly one, valid value."""
@@ -79,7 +86,7 @@ class KeyRecord(msgspec.Struct, omit_defaults=True, gc=False):
 class ChunkRecord(msgspec.Struct, omit_defaults=True, kw_only=True):
     """A part of a collection. The records of one key follow each other."""
 
-    key: Annotated[str, msgspec.Meta(min_length=1)]
+    key: Annotated[str, msgspec.Meta(min_length=1)] | Binary
     version: Number
     type: str
     count: Number
@@ -88,6 +95,7 @@ class ChunkRecord(msgspec.Struct, omit_defaults=True, kw_only=True):
     """The elements in its earlier records."""
     last_id: str = ""
     expires_ms: Timestamp = 0
+    db: _Database = 0
     elements: list[Any]
 
     @property
@@ -101,7 +109,7 @@ class ChunkRecord(msgspec.Struct, omit_defaults=True, kw_only=True):
 
     def stored(self) -> tuple[bytes, int]:
         """The chunk as a patch, and its type. Raises `ValueError` and `msgspec.MsgspecError` unless it is valid."""
-        if self.type not in TYPE_NAMES[HASH:] or self.key == POP_RECEIPTS_KEY:
+        if self.type not in TYPE_NAMES[HASH:]:
             raise ValueError(f"key {self.key!r} cannot have the type {self.type!r}")
         type_ = TYPE_NAMES.index(self.type)
         if self.end > self.count or not (self.elements or (type_ == STREAM and not self.count)):
@@ -118,9 +126,13 @@ class Trailer(msgspec.Struct, frozen=True):
 
 
 class Encoder:
-    """Encodes one backup: call `header`, then `records` or `parts` any number of times, then `trailer`."""
+    """Encodes one backup: call `header`, then `records` or `parts` any number of times, then `trailer`.
 
-    def __init__(self) -> None:
+    Rows come with their names among `names`. Without those, they are text keys of database 0.
+    """
+
+    def __init__(self, names: Names | None = None) -> None:
+        self._names = names
         self._digest = hashlib.sha256()
         self._keys = 0
 
@@ -133,10 +145,13 @@ class Encoder:
         label: str = "",
         *,
         has_collections: bool = False,
+        has_databases: bool = False,
         nodes: int = 0,
     ) -> bytes:
-        """The first line."""
-        format_version = COLLECTIONS_VERSION if has_collections else FORMAT_VERSION
+        """The first line. `has_databases`: see `Names.needs_databases`."""
+        format_version = (
+            DATABASES_VERSION if has_databases else COLLECTIONS_VERSION if has_collections else FORMAT_VERSION
+        )
         return self._lines(
             [Header(FORMAT, format_version, cluster_id, version, taken_ms, node, label or UNSET, nodes or UNSET)]
         )
@@ -148,11 +163,12 @@ class Encoder:
     def parts(self, rows: Iterable[tuple[str, Row]]) -> Iterator[bytes]:
         """The same in parts: all strings, then each chunk when it is needed. No row is kept meanwhile."""
         strings, collections = [], []
-        for key, row in rows:
+        for name, row in rows:
+            db, key = _database_and_key(self._names, name)
             if isinstance(row, CollectionRow):
-                collections.append(_chunk_records(key, row.version, row.expires_ms, row.collection.detached()))
+                collections.append(_chunk_records(db, key, row.version, row.expires_ms, row.collection.detached()))
             else:
-                strings.append(_record(key, row))
+                strings.append(_record(db, key, row))
         self._keys += len(strings) + len(collections)
         return chain([self._lines(strings)], (self._lines([record]) for each in collections for record in each))
 
@@ -166,21 +182,36 @@ class Encoder:
         return lines
 
 
-def _chunk_records(key: str, version: int, expires_ms: int, collection: Collection) -> Iterator[ChunkRecord]:
+def _database_and_key(names: Names | None, name: str) -> tuple[int, str | Binary]:
+    if names is None or not name.startswith(names.mark):
+        return 0, name
+    number = names.number_of(name)
+    return number, names.databases[number].text_of(name) or Binary(names.key_of(name))
+
+
+def _chunk_records(
+    db: int, key: str | Binary, version: int, expires_ms: int, collection: Collection
+) -> Iterator[ChunkRecord]:
     count = collection.count - (collection.type == STREAM)  # Its last id is no element.
     record = ChunkRecord(
-        key=key, version=version, type=TYPE_NAMES[collection.type], count=count, expires_ms=expires_ms, elements=[]
+        key=key,
+        version=version,
+        type=TYPE_NAMES[collection.type],
+        count=count,
+        expires_ms=expires_ms,
+        db=db,
+        elements=[],
     )
     for elements, last_id in encode_chunks(collection):
         record = msgspec.structs.replace(record, offset=record.end, last_id=last_id, elements=elements)
         yield record
 
 
-def _record(key: str, row: Row) -> KeyRecord:
+def _record(db: int, key: str | Binary, row: Row) -> KeyRecord:
     try:
         text = row.value.decode()
     except UnicodeDecodeError:
-        return KeyRecord(key, row.version, UNSET, UNSET, row.value, row.expires_ms)
+        return KeyRecord(key, row.version, UNSET, UNSET, row.value, row.expires_ms, db)
     if row.encoding == _JSON:
-        return KeyRecord(key, row.version, UNSET, text, UNSET, row.expires_ms)
-    return KeyRecord(key, row.version, text, UNSET, UNSET, row.expires_ms)
+        return KeyRecord(key, row.version, UNSET, text, UNSET, row.expires_ms, db)
+    return KeyRecord(key, row.version, text, UNSET, UNSET, row.expires_ms, db)

@@ -23,6 +23,7 @@ from msgspec import UNSET
 
 from retinue.backup.format import (
     COLLECTIONS_VERSION,
+    DATABASES_VERSION,
     FORMAT,
     FORMAT_VERSION,
     BackupError,
@@ -32,6 +33,7 @@ from retinue.backup.format import (
     Trailer,
 )
 from retinue.core.entries import Row
+from retinue.core.names import Names, new_mark
 from retinue.settings import MIB, VALUE_BYTES_MAX
 from retinue.text_files import encoding_of
 
@@ -80,16 +82,18 @@ class Reader:
         self._line_characters = _LINE_CHARACTERS
         self._unfinished: ChunkRecord | None = None
         """The last record, if its collection has more."""
+        self.names = Names(new_mark(os.urandom))
+        """Those of the rows. No key of the backup begins with a new mark."""
         self.keys = 0
         self.elements = 0
         """Those of all collections so far."""
         with self._explaining():
             self.header = self._read_header()
-        if self.header.format_version == COLLECTIONS_VERSION:
+        if self.header.format_version >= COLLECTIONS_VERSION:
             self._line_characters *= 2  # An element has a field and a value.
 
     def rows(self, version: int = 0, progress: OnProgress | None = None) -> Iterator[tuple[str, Row]]:
-        """Each key with its row, which gets this `version`; a collection has a row for each chunk.
+        """Each key's name with its row, which gets this `version`; a collection has a row for each chunk.
 
         Raises `BackupError`.
         """
@@ -109,7 +113,8 @@ class Reader:
                 is_continued = self._count(record)
                 if progress is not None and (is_continued or self.keys % _PROGRESS_KEYS == 0):
                     progress(self.keys, self._fraction())
-                yield record.key, Row(version, 0, *record.stored(), record.expires_ms)
+                key = record.key.encode() if isinstance(record.key, str) else record.key.base64
+                yield self.names.databases[record.db].name_of(key), Row(version, 0, *record.stored(), record.expires_ms)
             raise EOFError
 
     def verify(self, progress: OnProgress | None = None) -> Summary:
@@ -120,7 +125,7 @@ class Reader:
 
     def _decode(self, line: bytes) -> KeyRecord | ChunkRecord:
         record = _decode_record(line)
-        if self.header.format_version == COLLECTIONS_VERSION and record.text is record.json is record.base64 is UNSET:
+        if self.header.format_version >= COLLECTIONS_VERSION and record.text is record.json is record.base64 is UNSET:
             return _decode_chunk(line)
         return record
 
@@ -165,13 +170,10 @@ class Reader:
             fields = msgspec.json.decode(line)
         if not isinstance(fields, dict) or fields.get("format") != FORMAT:
             raise _no_header(self._name)
-        if (
-            isinstance(found := fields.get("format_version"), int)
-            and not FORMAT_VERSION <= found <= COLLECTIONS_VERSION
-        ):
+        if isinstance(found := fields.get("format_version"), int) and not FORMAT_VERSION <= found <= DATABASES_VERSION:
             raise BackupError(
-                f"{self._name} has backup format {found}, and this release reads formats {FORMAT_VERSION} and "
-                f"{COLLECTIONS_VERSION}: use the release that wrote it, or a later one."
+                f"{self._name} has backup format {found}, and this release reads formats {FORMAT_VERSION} to "
+                f"{DATABASES_VERSION}: use the release that wrote it, or a later one."
             )
         self._digest.update(line + b"\n")
         return msgspec.convert(fields, Header)

@@ -112,5 +112,5 @@ def _fill(
                 yield key, row
             counted = reader.keys
 
-    seed(store, cluster_id, Configuration(write_quorum), alive_rows(), {}, name=name, nodes=nodes)
+    seed(store, cluster_id, Configuration(write_quorum), alive_rows(), {}, name=name, nodes=nodes, names=reader.names)
     return Restored(reader.header, reader.keys - expired, expired, cluster_id, base, reader.elements)

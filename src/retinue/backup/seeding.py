@@ -16,6 +16,7 @@ import msgspec
 from retinue.core.collection import HASH
 from retinue.core.entries import COLLECTIONS_FLAG, Configuration, Row, Slice, cut_slices
 from retinue.core.events import SaveSlice, SaveState
+from retinue.core.names import Names
 from retinue.core.origin import base_version
 from retinue.core.quorum import next_epoch
 from retinue.errors import DataDirError, DiskFull
@@ -55,16 +56,20 @@ def seed(
     *,
     name: str = "leader",
     nodes: int = 1,
+    names: Names | None = None,
 ) -> None:
     """Save the keys as a checkpoint, and the state of a node that has bootstrapped the cluster and led it.
 
-    With a collection among them, the configuration gets the collections flag.
+    With a collection among them, the configuration gets the collections flag, and with a name that has the mark of
+    `names`, the databases flag.
     """
     blank, base = store.load().hard, base_version(cluster_id)
     for part in cut_slices(rows, requests, SLICE_BYTES):
         store.commit([SaveSlice(base, part, is_last=False)])
         if any(row.encoding >= HASH for row in part.rows.values()):
             configuration = configuration.changed(metadata=configuration.metadata | COLLECTIONS_FLAG)
+        if names is not None and any(each.startswith(names.mark) for each in part.rows):
+            configuration = configuration.changed(metadata=configuration.metadata | names.flag)
     hard = msgspec.structs.replace(
         blank,
         name=name,

@@ -32,12 +32,6 @@ CONTAINER_BYTES = 900
 POSITION_GAP = 1 << 16
 """The distance between the positions of pushed elements, which leaves room for insertions."""
 
-POP_RECEIPTS_KEY = "\uffffpop receipts"
-"""The hash of `node/writes/pop_receipts.py`. Unicode reserves that character for internal use.
-
-Its expiry time has always passed, so reads and listings skip it. It is not counted, and expiry does not delete it.
-"""
-
 DRAIN_MS = 1500.0
 """How long a planned transfer or stop waits for pop receipts to be removed."""
 

@@ -19,14 +19,15 @@ import weakref
 from abc import abstractmethod
 from bisect import bisect_left, bisect_right
 from collections.abc import Generator, Iterable, Iterator, Mapping
-from itertools import chain, islice
+from itertools import chain, filterfalse, islice, takewhile
 from typing import Any, TypeVar
 
 import msgspec
 from zlib_ng.zlib_ng import crc32
 
-from retinue.core.collection import HASH, POP_RECEIPTS_KEY
+from retinue.core.collection import HASH
 from retinue.core.entries import CollectionRow, Content, Entry, Kind, Row, patched_row
+from retinue.core.names import INTERNAL_NAMES, MARK_START, PREFIX_LENGTH
 from retinue.core.sorted_keys import SortedKeys, shrink
 from retinue.core.ttl_index import TtlIndex
 
@@ -78,6 +79,12 @@ def _detached(stored: _S) -> _S:
     return stored
 
 
+def _count_prefix(counts: dict[str, int], name: str, change: int) -> None:
+    prefix = name[:PREFIX_LENGTH]
+    if count := counts.pop(prefix, 0) + change:
+        counts[prefix] = count
+
+
 class _Rows(Mapping[str, Row]):
     """The mapping methods that a table and its snapshots share."""
 
@@ -100,6 +107,10 @@ class Table(_Rows):
         self.collection_count = 0
         self.ttl_count = 0
         """The number of rows with a TTL."""
+        self.prefix_counts: dict[str, int] = {}
+        """The number of names that may be marked, by their prefix. The table need not know the mark."""
+        self.prefix_ttl_counts: dict[str, int] = {}
+        """The same for those with a TTL."""
         self.ttl_index: TtlIndex | None = None
         """If set, each write keeps it up to date."""
         self._count = 0
@@ -118,6 +129,11 @@ class Table(_Rows):
         return self.size_bytes + KEY_OVERHEAD_BYTES * self._count + TTL_OVERHEAD_BYTES * self.ttl_count
 
     @property
+    def internal_count(self) -> int:
+        """The number of the node's own rows, which `len` leaves out."""
+        return sum([name in self for name in INTERNAL_NAMES])
+
+    @property
     def may_expire(self) -> bool:
         """Whether any row has a TTL."""
         return self.ttl_count > 0
@@ -134,7 +150,7 @@ class Table(_Rows):
         return Row(version, epoch, row[_HEAD_BYTES:])
 
     def __len__(self) -> int:
-        return self._count - (self.collection_count > 0 and POP_RECEIPTS_KEY in self)
+        return self._count - (self.internal_count if self.collection_count else 0)
 
     def __iter__(self) -> Iterator[str]:
         return chain.from_iterable(self.key_pages())
@@ -213,6 +229,15 @@ class Table(_Rows):
             pass
         assert self._order is not None
         return self._order.among(prefix, after)
+
+    def keys_in(self, ranges: Iterable[tuple[str, str | None]], after: str | None = None) -> Iterator[str]:
+        """Like `sorted_keys`, for the ranges of a `Database`. Internal names are left out."""
+        for start, end in ranges:
+            if after is not None and after >= start:
+                keys = self.sorted_keys("", after)
+            else:
+                keys = chain([start] if start in self else (), self.sorted_keys("", start))
+            yield from filterfalse(INTERNAL_NAMES.__contains__, keys if end is None else takewhile(end.__gt__, keys))
 
     # --- writing ---
 
@@ -294,6 +319,8 @@ class Table(_Rows):
         rows[key] = stored
         if old is None:
             self._count += 1
+            if key[:1] == MARK_START:
+                _count_prefix(self.prefix_counts, key, 1)
             self.size_bytes += len(key)
             if self._order is not None:
                 self._order.add(key)
@@ -305,8 +332,10 @@ class Table(_Rows):
             self.size_bytes += len(stored) - _HEAD_BYTES
         else:
             self.size_bytes += len(stored.value)
-            if stored.expires_ms and key != POP_RECEIPTS_KEY:
+            if stored.expires_ms and key not in INTERNAL_NAMES:
                 self.ttl_count += 1
+                if key[:1] == MARK_START:
+                    _count_prefix(self.prefix_ttl_counts, key, 1)
                 if self.ttl_index is not None:
                     self.ttl_index.add(key, stored.expires_ms)
 
@@ -314,6 +343,8 @@ class Table(_Rows):
         old = rows.pop(key, None)
         if old is not None:
             self._count -= 1
+            if key[:1] == MARK_START:
+                _count_prefix(self.prefix_counts, key, -1)
             self.size_bytes -= len(key)
             if isinstance(old, Row):
                 self._forget(key, old)
@@ -330,8 +361,10 @@ class Table(_Rows):
         else:
             self.size_bytes -= old.size_bytes
             self.collection_count -= 1
-        if old.expires_ms and key != POP_RECEIPTS_KEY:
+        if old.expires_ms and key not in INTERNAL_NAMES:
             self.ttl_count -= 1
+            if key[:1] == MARK_START:
+                _count_prefix(self.prefix_ttl_counts, key, -1)
             if self.ttl_index is not None:
                 self.ttl_index.discard(key, old.expires_ms)
 
@@ -408,7 +441,7 @@ class TableSnapshot(_Rows):
 
     def override(self, key: str, row: Row | None) -> None:
         """Show this row for `key` instead, such as one that is not trusted yet."""
-        if key != POP_RECEIPTS_KEY:
+        if key not in INTERNAL_NAMES:
             self._count += (row is not None) - (self.find(key) is not None)
         self._old.setdefault(place_of(key) >> _SHIFT, {})[key] = None if row is None else _detached(row)
         self._deleted.add(key)

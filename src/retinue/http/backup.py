@@ -39,7 +39,7 @@ async def backup(request: NodeRequest) -> Response:
 
 
 async def _chunks(request: NodeRequest, state: BackupState) -> AsyncGenerator[bytes, None]:
-    node, connection, encoder = request.node, request.connection, Encoder()
+    node, connection, encoder = request.node, request.connection, Encoder(request.node.names)
     parts, label = _parts(encoder, state), node.label_of(node.name)
     yield encoder.header(
         state.cluster_id,
@@ -48,6 +48,7 @@ async def _chunks(request: NodeRequest, state: BackupState) -> AsyncGenerator[by
         node.name,
         label,
         has_collections=state.has_collections,
+        has_databases=state.has_databases,
         nodes=len(node.members),
     )
     try:

@@ -17,7 +17,6 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from retinue.core.collection import POP_RECEIPTS_KEY
 from retinue.core.entries import Change, Kind, Row, content_of
 from retinue.core.events import (
     Condition,
@@ -28,6 +27,7 @@ from retinue.core.events import (
     SessionRead,
     StrongRead,
 )
+from retinue.core.names import INTERNAL_NAMES
 from retinue.errors import (
     ConditionFailed,
     KeyNotFound,
@@ -132,6 +132,7 @@ class Node:
         self.refuse_if_shut_out = self.cluster.refuse_if_shut_out
         self.credentials = self.driver.peers.credentials
         self.replica = self.driver.replica
+        self.names = self.replica.log.names
         self.executor = self.driver.executor
         self.expiry = self.driver.expiry
         self._reads = Reads(self.cluster, self.driver)
@@ -347,7 +348,7 @@ class Node:
             "version": version,
             "state": state,
             "kind": None if entry is None else Kind(entry.kind).name.lower(),
-            "keys": [] if entry is None else [key for key in entry.contents() if key != POP_RECEIPTS_KEY],
+            "keys": [] if entry is None else [key for key in entry.contents() if key not in INTERNAL_NAMES],
             "idempotency_key": request_ids[0] if len(request_ids) == 1 else None,
             "idempotency_keys": request_ids,
             "acks": len(holders),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Literal, NamedTuple
 
 from retinue.core.leader import Leadership
@@ -127,9 +127,9 @@ class ClusterView:
         """Whether the members have ever changed, so that the log lists them instead of the settings."""
         return bool(self._replica.trusted_configuration.roster)
 
-    def lacking_collections(self) -> dict[str, int]:
-        """The members that rule out the first collection, each with its peer protocol; 0 if that is unknown."""
-        return self._driver.features.lacking_collections()
+    def lacking_flag(self, flag: Mapping[str, str]) -> dict[str, int]:
+        """The members that rule out a flag, each with its peer protocol; 0 if that is unknown."""
+        return self._driver.features.lacking_flag(flag)
 
     @property
     def next_name(self) -> str:

@@ -14,10 +14,11 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from retinue.core.collection import ELEMENT_BYTES, POP_RECEIPTS_KEY
+from retinue.core.collection import ELEMENT_BYTES
 from retinue.core.containers import garbage
 from retinue.core.entries import CollectionRow, Row
 from retinue.core.events import Outcome, Result
+from retinue.core.names import INTERNAL_NAMES
 from retinue.node.limits import ITEM_BYTES, JSON_BYTES_PER_BYTE, WORKER_KEYS
 from retinue.node.ttl import alive
 from retinue.node.writes.batch import State
@@ -169,7 +170,7 @@ class Draft(View):
     def _untrusted(self) -> list[str]:
         self.has_listed_keys = True
         batch = self._state.batch.contents if self._state else ()
-        return list({*super()._untrusted(), *self._changed, *batch} - {POP_RECEIPTS_KEY})
+        return list({*super()._untrusted(), *self._changed, *batch} - INTERNAL_NAMES)
 
     # --- writing ---
 

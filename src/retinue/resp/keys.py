@@ -11,8 +11,9 @@ from functools import partial
 from itertools import islice, repeat, takewhile
 from typing import TYPE_CHECKING, TypeVar
 
-from retinue.core.collection import HASH, POP_RECEIPTS_KEY, TYPE_NAMES, Collection
+from retinue.core.collection import HASH, TYPE_NAMES, Collection
 from retinue.core.entries import CollectionRow, Row
+from retinue.core.names import INTERNAL_NAMES, POP_RECEIPTS_NAME
 from retinue.core.table import PLACE_BITS, Table, TableReplaced, place_of
 from retinue.errors import NotServing
 from retinue.node.jobs import Pause
@@ -51,7 +52,7 @@ LOADING_SNAPSHOT = "LOADING this node is loading a snapshot: use another node, o
 # As long as the longest key. Compiling a longer pattern would block other clients for too long.
 PATTERN_LIMIT_BYTES = KEY_LIMIT_BYTES
 
-_RESERVED_KEY = POP_RECEIPTS_KEY.encode()
+_RESERVED_KEY = POP_RECEIPTS_NAME.encode()
 
 
 def key_of(raw: bytes) -> str:
@@ -155,7 +156,7 @@ class View:
             raise CommandError(shut_out(self._node))
         if self._replica.leadership is not None and not self._replica.serving:
             raise CommandError(LOADING)
-        return [key for key in self._replica.log.versions_of if key != POP_RECEIPTS_KEY]
+        return [key for key in self._replica.log.versions_of if key not in INTERNAL_NAMES]
 
     def _exists(self, key: str) -> bool:
         return self.find(key) is not None

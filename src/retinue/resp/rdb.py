@@ -12,7 +12,6 @@ from retinue.core.collection import (
     CONTAINER_BYTES,
     HASH,
     LIST,
-    POP_RECEIPTS_KEY,
     SET,
     STREAM,
     ZSET,
@@ -20,6 +19,7 @@ from retinue.core.collection import (
     element_bytes,
 )
 from retinue.core.entries import CollectionRow, Row
+from retinue.core.names import INTERNAL_NAMES
 from retinue.core.streams import decode_words
 from retinue.resp.translation import Translator
 
@@ -78,7 +78,7 @@ def _parts(rows: Iterable[tuple[str, Row]], translator: Translator | None) -> _P
         if not isinstance(row, CollectionRow):
             part = b"".join((_head(key, _STRING, row.expires_ms), _length(len(row.value)), row.value))
             yield part, len(part)
-        elif key != POP_RECEIPTS_KEY:
+        elif key not in INTERNAL_NAMES:
             encode = _stream if row.encoding == STREAM else _collection
             parts = encode(key, row.collection.detached(), row.expires_ms, translator)
             del row  # It would keep all later changes in memory, for as long as the replica takes.

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
+from retinue.core.entries import COLLECTIONS_FLAG
 from retinue.core.events import Outcome, Reason, Result
 from retinue.node.limits import StepLimits
 from retinue.node.refusals import no_collections, write_error
@@ -157,7 +158,7 @@ def refusal(node: Node, result: Result) -> bytes:
     if reason is Reason.OLD_MEMBER:
         return error(OLD_MEMBER)
     if reason is Reason.NO_COLLECTIONS:
-        return error(f"ERR {no_collections(node.cluster.lacking_collections(), node.naming)}")
+        return error(f"ERR {no_collections(node.cluster.lacking_flag(COLLECTIONS_FLAG), node.naming)}")
     if reason is Reason.INTERNAL_ERROR:
         return error(INTERNAL_ERROR)
     failure = write_error(result, "", None, node.naming)

@@ -16,11 +16,12 @@ from typing import NamedTuple
 
 import msgspec
 
-from retinue.core.collection import DRAIN_MS, HASH, LIST, POP_RECEIPTS_KEY
+from retinue.core.collection import DRAIN_MS, HASH, LIST
 from retinue.core.entries import Entry, Kind, Row
 from retinue.core.events import Effect, Event, Install, Outcome, Received, Result, SaveEntries, Send, Started
 from retinue.core.log import Log, decode_configuration
 from retinue.core.messages import TransferReady, TransferRequest
+from retinue.core.names import POP_RECEIPTS_NAME
 from retinue.core.replica import Replica
 from retinue.simulator.cluster import SimulatedCluster
 from retinue.simulator.collection_model import (
@@ -183,7 +184,7 @@ class CollectionLedger:
             if run.result is not None and run.result.epoch:
                 by_entry[run.result.version, run.action.key].append(run)
         for (version, key), runs in by_entry.items():
-            value, moved = histories[key].at(version - 1), _unreported(histories[POP_RECEIPTS_KEY], version, key, runs)
+            value, moved = histories[key].at(version - 1), _unreported(histories[POP_RECEIPTS_NAME], version, key, runs)
             for run in runs:
                 is_right = visible(run.found, run.now_ms, moved) == visible(value, run.now_ms, moved)
                 if run.action.reads and not is_right:

@@ -9,15 +9,16 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from retinue.core.collection import HASH, LIST, POP_RECEIPTS_KEY, ZSET
+from retinue.core.collection import HASH, LIST, ZSET
 from retinue.core.entries import CollectionRow, Entry, Row
+from retinue.core.names import POP_RECEIPTS_NAME
 
 QUEUES = ("queue/a", "queue/b")
 """Lists that are only pushed to and popped from, so that each element can be accounted for."""
 
 USUAL_KEY = {LIST: "mixed/list", HASH: "mixed/hash", ZSET: "mixed/zset"}
 MIXED_KEYS = tuple(USUAL_KEY.values())
-COLLECTION_KEYS = (*QUEUES, *MIXED_KEYS, POP_RECEIPTS_KEY)
+COLLECTION_KEYS = (*QUEUES, *MIXED_KEYS, POP_RECEIPTS_NAME)
 
 
 class Value(NamedTuple):

@@ -8,10 +8,14 @@ from collections.abc import Iterable
 from retinue.core.collection import HASH
 from retinue.core.entries import Configuration, Entry, Kind
 from retinue.core.log import decode_configuration
+from retinue.core.names import DATABASES_FLAG
 from retinue.storage.rows import EXTENDED_FORMAT, FORMAT
 
 COLLECTIONS_FORMAT = 6
 """From the collections flag on, or from a patch that arrives before it."""
+
+DATABASES_FORMAT = NEWEST_FORMAT = 7
+"""From the databases flag on."""
 
 ENCODING_FIELD = b'"encoding":'
 """A batch without these bytes has no patch."""
@@ -23,18 +27,21 @@ _BATCH, _CONFIG, _FLUSH = int(Kind.BATCH), int(Kind.CONFIG), int(Kind.FLUSH)
 
 def format_of_configuration(configuration: Configuration) -> int:
     """The oldest format that can hold a configuration."""
+    if DATABASES_FLAG in configuration.metadata:
+        return DATABASES_FORMAT
     if configuration.allows_collections:
         return COLLECTIONS_FORMAT
     return EXTENDED_FORMAT if configuration.is_extended else FORMAT
 
 
-def format_of_entries(entries: Iterable[Entry]) -> int:
-    """The oldest format that can hold these entries."""
-    needed = FORMAT
+def format_of_entries(entries: Iterable[Entry], needed: int = FORMAT) -> int:
+    """The oldest format from `needed` on that can hold these entries."""
     for entry in entries:
-        if entry.encoding >= HASH or (entry.kind == _BATCH and _find_patch(entry.value)):
-            return COLLECTIONS_FORMAT
-        if entry.kind == _CONFIG:
+        if needed < COLLECTIONS_FORMAT and (
+            entry.encoding >= HASH or (entry.kind == _BATCH and _find_patch(entry.value))
+        ):
+            needed = COLLECTIONS_FORMAT
+        elif entry.kind == _CONFIG:
             needed = max(needed, format_of_configuration(decode_configuration(entry)))
         elif entry.kind == _FLUSH:
             needed = max(needed, EXTENDED_FORMAT)

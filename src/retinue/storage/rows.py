@@ -17,8 +17,9 @@ from typing import Any
 import msgspec
 from zlib_ng.zlib_ng import crc32
 
-from retinue.core.collection import HASH, POP_RECEIPTS_KEY, TYPE_NAMES
+from retinue.core.collection import HASH, TYPE_NAMES
 from retinue.core.entries import Entry, Number, RichValue, Slice, content_of, make_row
+from retinue.core.names import INTERNAL_NAMES
 
 FORMAT = 4
 """Version of the layout; `migration` converts the files of earlier releases."""
@@ -64,6 +65,8 @@ TABLES = (
 )
 
 _TYPE_CASES = " ".join(f"WHEN {number} THEN '{name}'" for number, name in enumerate(TYPE_NAMES) if number >= HASH)
+_INTERNAL = ", ".join(f"'{name}'" for name in sorted(INTERNAL_NAMES))
+_INTERNAL_PATHS = ", ".join(f"""'$."{name}"'""" for name in sorted(INTERNAL_NAMES))
 
 # A value in JSON is a string, null for a deleted key, or an object: {"text" or "base64", "encoding", "expires_ms"}. A
 # batch may contain a key several times, and the last one wins: `place` ascends within a batch. Patches and chunks show
@@ -73,17 +76,17 @@ VIEWS = {
   (version, place, epoch, kind, key, value, encoding, expires_ms, request_id, in_batch) AS
 SELECT version, 0, epoch,
   CASE kind WHEN 0 THEN 'noop' WHEN 1 THEN 'put' WHEN 2 THEN 'delete' WHEN 5 THEN 'flush' ELSE 'configuration' END,
-  key, CASE WHEN kind = 5 AND value != '' THEN json_remove(value, '$."{POP_RECEIPTS_KEY}"')
+  key, CASE WHEN kind = 5 AND value != '' THEN json_remove(value, {_INTERNAL_PATHS})
     WHEN encoding < {HASH} THEN value END,
   encoding, expires_ms, request_id, 0
-FROM entries WHERE kind != 3 AND key != '{POP_RECEIPTS_KEY}'
+FROM entries WHERE kind != 3 AND key NOT IN ({_INTERNAL})
 UNION ALL
 SELECT version, new.id, epoch, iif(new.type = 'null', 'delete', 'put'), new.key,
   CASE WHEN new.type != 'object' THEN new.value WHEN ifnull(json_extract(new.value, '$.encoding'), 0) < {HASH}
     THEN coalesce(json_extract(new.value, '$.text'), json_extract(new.value, '$.base64'), '') END,
   iif(new.type = 'object', ifnull(json_extract(new.value, '$.encoding'), 0), 0),
   iif(new.type = 'object', ifnull(json_extract(new.value, '$.expires_ms'), 0), 0), request_id, 1
-FROM entries, json_each(iif(kind = 3, entries.value, '{{}}')) AS new WHERE new.key != '{POP_RECEIPTS_KEY}'""",  # noqa: S608
+FROM entries, json_each(iif(kind = 3, entries.value, '{{}}')) AS new WHERE new.key NOT IN ({_INTERNAL})""",  # noqa: S608
     "log": f"""CREATE VIEW log(version, epoch, kind, key, value, expires_ms, request_id, part, parts, encoding) AS
 SELECT version, epoch, kind, key, value, expires_ms, request_id,
   row_number() OVER (PARTITION BY version ORDER BY place) - 1, sum(in_batch) OVER (PARTITION BY version),

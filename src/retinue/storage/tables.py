@@ -11,7 +11,6 @@ from retinue.storage.directory import (
     Database,
 )
 from retinue.storage.formats import (
-    COLLECTIONS_FORMAT,
     format_of_configuration,
     format_of_entries,
 )
@@ -107,8 +106,7 @@ class Tables:
             self._delete_entries(version, version)
         needs_manifest = self.position.add(self.db, save.entries, self.hard.trusted)
         self.db.executemany(INSERT_ENTRY, map(row_of, save.entries))
-        if self.format < COLLECTIONS_FORMAT:
-            self._raise_format(format_of_entries(save.entries))
+        self._raise_format(format_of_entries(save.entries, self.format))
         self.wal_bytes += sum([ROW_BYTES + len(entry.value) for entry in save.entries])
         return needs_manifest or bool(save.removed)
 

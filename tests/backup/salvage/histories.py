@@ -6,11 +6,12 @@ import random
 from collections.abc import Sequence
 
 from retinue.backup.untrusted import taken_over
-from retinue.core.collection import HASH, LIST, POP_RECEIPTS_KEY, SET, STREAM, ZSET, encode_patch
+from retinue.core.collection import HASH, LIST, SET, STREAM, ZSET, encode_patch
 from retinue.core.compaction import Compaction
 from retinue.core.entries import Change, Configuration, HardState, Image, Kind, merge_changes
 from retinue.core.events import Save, SaveEntries, SaveEpoch, SaveState
 from retinue.core.log import Log
+from retinue.core.names import POP_RECEIPTS_NAME
 from retinue.core.streams import LAST_ID, encode_words, id_field
 from retinue.simulator.collection_model import Value, value_of
 from retinue.simulator.disk import SimulatedDisk
@@ -113,4 +114,4 @@ def keys_after(commits: Commits) -> dict[str, Value]:
     for entry in taken_over(disk.hard, disk.epochs, log.above.values(), log.requests):
         log.accept(entry)
         log.trust_next()
-    return {key: value_of(row) for key, row in log.rows.items() if key != POP_RECEIPTS_KEY}
+    return {key: value_of(row) for key, row in log.rows.items() if key != POP_RECEIPTS_NAME}

@@ -18,11 +18,13 @@ from retinue.backup.salvage.history import History
 from retinue.backup.salvage.remains import Remains
 from retinue.backup.salvage.replay import Replay
 from retinue.backup.saving import GZIP_LEVEL
-from retinue.core.entries import CollectionRow, Row
+from retinue.core.entries import CollectionRow, Kind, Row
+from retinue.core.log import decode_configuration
+from retinue.core.names import DATABASES_FLAG, Names, likely_mark, new_mark
 from retinue.core.origin import supersedes
 from retinue.errors import DataDirError
 from retinue.files import replacing
-from retinue.storage.formats import COLLECTIONS_FORMAT
+from retinue.storage.formats import DATABASES_FORMAT, NEWEST_FORMAT
 from retinue.storage.watermark import member_count
 
 _STEP_ROWS = 4096
@@ -49,12 +51,14 @@ def salvage(data_dir: Path, file: Path, *, with_guesses: bool = False) -> Salvag
         raise BackupError(f"{file} exists, and may be a better backup than this one: choose another name.")
     try:
         with replacing(file) as opened:
-            history = History(_read(data_dir))
+            remains = _read(data_dir)
+            history = History(remains)
             replay = Replay(history, with_guesses=with_guesses)
-            report = _report(history, replay)
+            names = Names(_mark(remains, history, replay) or new_mark(os.urandom))
+            report = _report(history, replay, names)
             is_compressed = file.suffix.lower() == ".gz"
             with gzip.GzipFile("", "wb", GZIP_LEVEL, opened) if is_compressed else nullcontext(opened) as sink:
-                sink.writelines(_encoded(report, history.hard.name, replay.rows))
+                sink.writelines(_encoded(report, history.hard.name, replay.rows, names))
             opened.flush()
             check(Path(opened.name))
     except OSError as error:
@@ -70,7 +74,7 @@ def _read(data_dir: Path) -> Remains:
             f"{error.filename or data_dir} cannot be read ({error.strerror}): run this as its owner, or on a copy of "
             "the files that can be read."
         ) from None
-    if remains.format > COLLECTIONS_FORMAT:
+    if remains.format > NEWEST_FORMAT:
         raise DataDirError(f"{data_dir} has store format {remains.format}: use the release that wrote it.")
     if not (remains.entries or remains.slices or remains.damaged_slices):
         raise DataDirError(f"No row of a store is left in {data_dir}: check --data-dir, or restore an earlier backup.")
@@ -83,7 +87,18 @@ def _read(data_dir: Path) -> Remains:
     return remains
 
 
-def _report(history: History, replay: Replay) -> Salvaged:
+def _mark(remains: Remains, history: History, replay: Replay) -> str | None:
+    """The mark of the databases flag. If the flag may be lost, the names show it."""
+    saved = history.hard.configuration
+    entries = [each for each in history.entries if each.kind == Kind.CONFIG and each.version not in history.guessed]
+    for configuration in filter(None, [saved, *map(decode_configuration, entries)]):
+        if DATABASES_FLAG in configuration.metadata:
+            return configuration.metadata[DATABASES_FLAG]
+    may_be_lost = remains.format >= DATABASES_FORMAT or (not remains.format and saved is None)
+    return likely_mark(replay.rows) if may_be_lost else None
+
+
+def _report(history: History, replay: Replay, names: Names) -> Salvaged:
     may_lack_end = not history.is_end_known or any(last > history.version for _, last in history.lost)
     return Salvaged(
         keys=len(replay.rows),
@@ -93,17 +108,23 @@ def _report(history: History, replay: Replay) -> Salvaged:
         lost_versions=history.lost,
         is_end_known=history.is_end_known,
         guessed_rows=len(history.guessed) + sum(len(each.guessed) for each in history.checkpoints),
-        keys_in_doubt=sorted(replay.in_doubt.union(replay.rows if may_lack_end else ())),
-        keys_in_doubt_at_version=sorted(replay.in_doubt),
+        keys_in_doubt=sorted(map(names.describe, replay.in_doubt.union(replay.rows if may_lack_end else ()))),
+        keys_in_doubt_at_version=sorted(map(names.describe, replay.in_doubt)),
         may_lack_keys=replay.may_lack_keys or may_lack_end,
     )
 
 
-def _encoded(report: Salvaged, node: str, rows: dict[str, Row]) -> Iterator[bytes]:
-    encoder, items, now_ms = Encoder(), iter(rows.items()), time.time_ns() // 1_000_000
+def _encoded(report: Salvaged, node: str, rows: dict[str, Row], names: Names) -> Iterator[bytes]:
+    encoder, items, now_ms = Encoder(names), iter(rows.items()), time.time_ns() // 1_000_000
     has_collections = any(isinstance(row, CollectionRow) for row in rows.values())
     yield encoder.header(
-        report.cluster_id, report.version, now_ms, node, has_collections=has_collections, nodes=report.nodes
+        report.cluster_id,
+        report.version,
+        now_ms,
+        node,
+        has_collections=has_collections,
+        has_databases=names.needs_databases(rows),
+        nodes=report.nodes,
     )
     while step := list(islice(items, _STEP_ROWS)):
         yield from encoder.parts(step)

@@ -7,7 +7,6 @@ import logging
 from collections.abc import Callable
 from typing import NamedTuple
 
-from retinue.core.collection import POP_RECEIPTS_KEY
 from retinue.core.entries import Row
 from retinue.core.origin import base_version
 from retinue.core.table import TableSnapshot
@@ -34,6 +33,7 @@ class BackupState(NamedTuple):
     is_alive: Callable[[str, Row], bool]
     """Whether a row had not expired at `taken_ms`."""
     has_collections: bool = False
+    has_databases: bool = False
 
 
 class Backups:
@@ -66,9 +66,10 @@ class Backups:
         if min_version and replica.quarantined:
             raise NotServing("This node's history differs from the leader's: use another node.")
         table = replica.log.rows
-        rows, has_collections = table.snapshot(), table.collection_count > (POP_RECEIPTS_KEY in table)
+        rows, has_collections = table.snapshot(), table.collection_count > table.internal_count
+        has_databases = replica.log.names.needs_databases(table.prefix_counts)
         state = BackupState(
-            replica.cluster_id, replica.log.trusted, now_ms(), rows, alive_now(replica), has_collections
+            replica.cluster_id, replica.log.trusted, now_ms(), rows, alive_now(replica), has_collections, has_databases
         )
         if driver.is_syncing():
             await driver.synced()

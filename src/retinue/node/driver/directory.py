@@ -7,33 +7,41 @@ truth: the roster of the trusted configuration.
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 import msgspec
 
-from retinue.core.entries import Configuration, Location
+from retinue.core.entries import COLLECTIONS_FLAG, Configuration, Location
 from retinue.core.events import Joined
+from retinue.core.names import DATABASES_FLAG, new_mark
 from retinue.errors import DiskFull, StorageError
-from retinue.links.handshake import COLLECTIONS_PROTOCOL, ROSTER_PROTOCOL, Member
+from retinue.links.handshake import COLLECTIONS_PROTOCOL, DATABASES_PROTOCOL, ROSTER_PROTOCOL, Member
 from retinue.node.driver.addresses import members_of, refuse_members, refuse_roster, with_own_url
 from retinue.node.driver.moves import Moves
 from retinue.node.naming import Naming
 from retinue.settings import HOME_IDENTITY_FILE
-from retinue.storage.formats import COLLECTIONS_FORMAT
+from retinue.storage.formats import COLLECTIONS_FORMAT, DATABASES_FORMAT
 
 if TYPE_CHECKING:
     from retinue.node.driver.driver import Driver
 
 log = logging.getLogger("retinue.node.members")
 
+_FLAG_PROTOCOLS = dict.fromkeys(COLLECTIONS_FLAG, COLLECTIONS_PROTOCOL) | {DATABASES_FLAG: DATABASES_PROTOCOL}
+_FORMAT_PROTOCOLS = {COLLECTIONS_FORMAT: COLLECTIONS_PROTOCOL, DATABASES_FORMAT: DATABASES_PROTOCOL}
+
+
+def protocol_of_flags(metadata: Mapping[str, str]) -> int:
+    """The peer protocol that the flags among these items need; 0 without any."""
+    return max([protocol for key, protocol in _FLAG_PROTOCOLS.items() if key in metadata], default=0)
+
 
 def _protocol_of(configuration: Configuration) -> int:
     """The peer protocol that a configuration needs; 0 if any will do."""
-    if configuration.allows_collections:
-        return COLLECTIONS_PROTOCOL
-    return ROSTER_PROTOCOL if configuration.is_extended else 0
+    return max(ROSTER_PROTOCOL, protocol_of_flags(configuration.metadata)) if configuration.is_extended else 0
 
 
 class Directory:
@@ -57,6 +65,7 @@ class Directory:
         self._oldest_protocol = driver.peers.protocols.oldest  # It only rises, whatever becomes of an entry.
         driver.peers.on_roster = self.on_roster
         driver.peers.is_leader = lambda name: driver.replica.heard_leader == name
+        driver.replica.log.names.set_mark(new_mark(os.urandom))
         self.sync()
         self._warn_of_settings()
 
@@ -92,7 +101,7 @@ class Directory:
     def _require_protocol(self) -> None:
         """Refuse the peers that could not read what this node holds. After a hole, that may be a patch and no flag."""
         driver = self._driver
-        stored = COLLECTIONS_PROTOCOL if driver.store.format == COLLECTIONS_FORMAT else 0
+        stored = _FORMAT_PROTOCOLS.get(driver.store.format or 0, 0)
         needed = max(stored, *map(_protocol_of, driver.replica.membership.known_configurations()))
         if needed > self._oldest_protocol:
             self._oldest_protocol = needed
@@ -109,6 +118,7 @@ class Directory:
         """Follow the core. Called at each tick, and after each step that may have changed a roster."""
         driver, replica = self._driver, self._driver.replica
         self.configuration = replica.log.configuration
+        replica.log.names.adopt(replica.trusted_configuration.metadata)
         roster, peers = replica.trusted_configuration.roster, replica.membership.peers()
         self._require_protocol()
         self.moves.poll()

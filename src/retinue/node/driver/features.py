@@ -4,17 +4,19 @@ A feature is open once every member was seen to speak its version. Only a leader
 version with its pings, and every node stores it: it holds after a restart, under a new leader, and with members down.
 It is not a log entry, because a member may still be downgraded until a feature is used. Its link then lowers it.
 
-Collections stay in the state, so their first use is a log entry: the collections flag. From then on no older member
+Collections and databases stay in the state, so the first use of each is a log entry: its *flag*. Then no older member
 gets a link (`directory.py`), so none can collect the promises for a take-over, and nobody asks what the members speak.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import ExitStack
 from typing import TYPE_CHECKING
 
+from retinue.core.entries import COLLECTIONS_FLAG
 from retinue.errors import DiskFull, StorageError
-from retinue.links.handshake import COLLECTIONS_PROTOCOL
+from retinue.node.driver.directory import protocol_of_flags
 from retinue.node.writes.host import flag_request
 
 if TYPE_CHECKING:
@@ -46,25 +48,29 @@ class Features:
             return {}
         return {name: version for name, version in self._versions().items() if version < protocol}
 
-    def lacking_collections(self) -> dict[str, int]:
+    def lacking_flag(self, flag: Mapping[str, str]) -> dict[str, int]:
         """Like `lacking`, without the founders that have never been part of the cluster: it loses nothing with them.
 
         Only the bootstrap node knows those. It has seen every first disk, and any other disk votes by an entry.
         """
-        replica, lacking = self._driver.replica, self.lacking(COLLECTIONS_PROTOCOL)
+        replica, lacking = self._driver.replica, self.lacking(protocol_of_flags(flag))
         voted = replica.first_node_ids.keys() | replica.trusted_configuration.members.keys()
         return {name: spoken for name, spoken in lacking.items() if spoken or name in voted or not replica.bootstrapped}
 
     def request_collections(self) -> bool:
-        """Begin to commit the collections flag, unless a change is in flight. False if a member rules it out."""
-        driver = self._driver
-        request = flag_request(driver.replica, 0, driver.now_ms + driver.settings.write_timeout_ms)
-        if request is None or COLLECTIONS_PROTOCOL in driver.directory.requests:
+        """Begin to commit the collections flag."""
+        return self.request_flag(COLLECTIONS_FLAG)
+
+    def request_flag(self, flag: Mapping[str, str]) -> bool:
+        """Begin to commit a flag, unless a change is in flight. False if a member rules it out."""
+        driver, protocol = self._driver, protocol_of_flags(flag)
+        request = flag_request(driver.replica, 0, driver.now_ms + driver.settings.write_timeout_ms, flag)
+        if request is None or protocol in driver.directory.requests:
             return True
-        if self.lacking_collections():
+        if self.lacking_flag(flag):
             return False
         changing = ExitStack()
-        changing.enter_context(driver.directory.changing(COLLECTIONS_PROTOCOL))
+        changing.enter_context(driver.directory.changing(protocol))
         driver.call(request).add_done_callback(lambda _: changing.close())
         return True
 

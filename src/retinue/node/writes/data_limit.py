@@ -12,8 +12,9 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable
 
-from retinue.core.collection import HASH, POP_RECEIPTS_KEY
+from retinue.core.collection import HASH
 from retinue.core.entries import Change, Content, Kind, RichValue, Row
+from retinue.core.names import POP_RECEIPTS_NAME
 from retinue.core.replica import Replica
 from retinue.core.table import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
 from retinue.node.writes.batch import Batch, PatchContent, content_bytes
@@ -80,7 +81,7 @@ class DataLimit:
         if self._admit_as_new(len(writes), size_bytes):
             return True
         sizes = {key: _size_of_content(key, content) for key, content in writes}
-        return POP_RECEIPTS_KEY in sizes or self._admit_exactly(sizes)
+        return POP_RECEIPTS_NAME in sizes or self._admit_exactly(sizes)
 
     def admit_solo(self, write: SoloWrite) -> bool:
         """Like `admit`. The retry of a write that this step has admitted is free: the core returns the first result."""

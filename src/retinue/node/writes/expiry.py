@@ -11,8 +11,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
 
-from retinue.core.collection import POP_RECEIPTS_KEY
 from retinue.core.events import Outcome, Result
+from retinue.core.names import INTERNAL_NAMES
 from retinue.core.table import Table
 from retinue.core.ttl_index import TtlIndex
 from retinue.node.writes.batch import State
@@ -127,7 +127,7 @@ def _add(table: Table, index: TtlIndex, keys: Sequence[str], after_ms: int = 0) 
     """Index those of these keys whose values expire after `after_ms`."""
     for key in keys:
         row = table.find(key)
-        if row is not None and row.expires_ms > after_ms and key != POP_RECEIPTS_KEY:
+        if row is not None and row.expires_ms > after_ms and key not in INTERNAL_NAMES:
             index.add(key, row.expires_ms)
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Protocol
 
 from retinue.core.entries import COLLECTIONS_FLAG
@@ -57,9 +57,11 @@ class Host(Protocol):
         """Commands were refused without reaching the core."""
 
 
-def flag_request(replica: Replica, call_id: int, deadline: float) -> MetadataRequested | None:
-    """The request that commits the collections flag; `None` while the configuration may be about to change."""
+def flag_request(
+    replica: Replica, call_id: int, deadline: float, flag: Mapping[str, str] = COLLECTIONS_FLAG
+) -> MetadataRequested | None:
+    """The request that commits a flag; `None` while the configuration may be about to change."""
     leadership, metadata = replica.leadership, replica.trusted_configuration.metadata
     if leadership is None or not leadership.recovered or leadership.reconfiguration.change is not None:
         return None
-    return MetadataRequested(call_id, metadata, metadata | COLLECTIONS_FLAG, deadline)
+    return MetadataRequested(call_id, metadata, {**flag, **metadata}, deadline)

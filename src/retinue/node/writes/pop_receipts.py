@@ -1,7 +1,7 @@
 """Pop receipts: an element that a blocking pop took is given back if its client may not have it.
 
 A leader can die after it has replicated a pop and before it has replied. So the pop's entry also stores the element in
-the hash `POP_RECEIPTS_KEY`. The leader gives it back if the client has gone or the outcome is unknown, and a new leader
+an internal hash. The leader gives it back if the client has gone or the outcome is unknown, and a new leader
 gives back all that it finds. Otherwise the receipt is dropped at the client's next blocking pop, or after `hold_ms`.
 Having sent the reply is not enough: Celery records a job in a second write, which a failover can break.
 
@@ -19,9 +19,10 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from retinue.core.collection import HASH, LIST, POP_RECEIPTS_KEY, Collection, Patch
+from retinue.core.collection import HASH, LIST, Collection, Patch
 from retinue.core.entries import CollectionRow, Content
 from retinue.core.events import Outcome, Result
+from retinue.core.names import POP_RECEIPTS_NAME
 from retinue.node.writes.batch import PIPELINE_BYTES, State, patch_content
 from retinue.node.writes.commands import Lane, Writes
 
@@ -62,7 +63,7 @@ class PopReceipts:
         self.hold_ms = HOLD_MS
         """0: pops get no receipts."""
         self.is_stopping = False
-        self.keys = [POP_RECEIPTS_KEY]
+        self.keys = [POP_RECEIPTS_NAME]
         self._executor = executor
         self._replica = executor.replica
         self._numbers = itertools.count()
@@ -92,7 +93,7 @@ class PopReceipts:
         self._follow_leadership()
         receipt, patch = _ID.pack(self._replica.log.last, next(self._numbers)), _receipts_in(state)
         patch.put(receipt, msgspec.msgpack.encode(popped))
-        return receipt, (POP_RECEIPTS_KEY, patch_content(patch, _PAST_MS))
+        return receipt, (POP_RECEIPTS_NAME, patch_content(patch, _PAST_MS))
 
     def hold(self, client: object, receipt: bytes) -> None:
         """The reply is on its way to the client."""
@@ -111,7 +112,7 @@ class PopReceipts:
 
     def inherited(self) -> list[bytes]:
         """The receipts that earlier leaders have left."""
-        row = self._replica.read_committed(POP_RECEIPTS_KEY)
+        row = self._replica.read_committed(POP_RECEIPTS_NAME)
         return list(row.collection.open().items) if isinstance(row, CollectionRow) else []
 
     def tick(self) -> None:
@@ -144,7 +145,7 @@ class PopReceipts:
         """Remove receipts that are due, the latest first, so that elements return in their old order."""
         self._follow_leadership()
         receipts, size_bytes = _receipts_in(state), 0
-        patches = {POP_RECEIPTS_KEY: (receipts, _PAST_MS)}
+        patches = {POP_RECEIPTS_NAME: (receipts, _PAST_MS)}
         self._removed = []
         for receipt in sorted(self._due, reverse=True)[:COMMAND_RECEIPTS]:
             self._removed.append(receipt)
@@ -159,7 +160,7 @@ class PopReceipts:
 
     def finish(self, result: Result) -> None:
         """Go on with the rest; after a failure, at the next tick."""
-        self._is_submitted, self.keys = False, [POP_RECEIPTS_KEY]
+        self._is_submitted, self.keys = False, [POP_RECEIPTS_NAME]
         removed, self._removed = self._removed, []
         if result.outcome is Outcome.COMMITTED:
             for receipt in removed:
@@ -169,7 +170,7 @@ class PopReceipts:
 
 
 def _receipts_in(state: State) -> Patch:
-    row = state.stored(POP_RECEIPTS_KEY)
+    row = state.stored(POP_RECEIPTS_NAME)
     if isinstance(row, CollectionRow) and row.encoding == HASH:
         return Patch(row.collection)
     return Patch(Collection(HASH), is_fresh=True)

@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
-from retinue.core.collection import POP_RECEIPTS_KEY, STREAM
+from retinue.core.collection import STREAM
 from retinue.core.entries import CollectionRow, Row
 from retinue.core.events import Outcome, Reason, Result
 from retinue.core.streams import last_id
@@ -115,7 +115,7 @@ class _Attempt:
         keys, writes = found.keys, found.writes
         if found.popped is not None and receipts.hold_ms:
             self._receipt, write = receipts.issue(state, found.popped)
-            keys, writes = [*keys, POP_RECEIPTS_KEY], [*writes, write]
+            keys, writes = [*keys, write[0]], [*writes, write]
         self.keys = list(dict.fromkeys([*self.keys, *keys]))
         return writes
 

@@ -1,0 +1,175 @@
+"""Names: how the keys of 16 databases, and the node's own, share one table and one log.
+
+A *text key* has 1 to `TEXT_KEY_BYTES` bytes of UTF-8. In database 0 it is its own name. Every other name of a key is
+*marked*: the cluster's mark, the database as a hexadecimal digit, and ":" with a text key, or "=" with any other bytes
+as Latin-1. A text key of database 0 that begins with the mark is marked too, which keeps its place in the order.
+
+The mark is random, so no key from before it begins with it. It is the value of the databases flag. Until a node trusts
+that flag, it has a provisional mark, under which nothing is written, and which it proposes if it leads
+(docs/decisions/0018-databases-are-marked-names.md).
+"""
+
+from __future__ import annotations
+
+import base64
+import re
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping
+
+DATABASES = 16
+TEXT_KEY_BYTES = 1024
+KEY_BYTES = 64 << 10
+"""The longest key."""
+
+POP_RECEIPTS_NAME = "\uffffpop receipts"
+
+INTERNAL_NAMES = frozenset({POP_RECEIPTS_NAME})
+"""The node's own collections. They belong to no database, and are neither counted nor deleted by expiry.
+
+Their expiry time has always passed, so reads and listings skip them. No release has given a key a name that begins
+with U+FFFF and is longer than `TEXT_KEY_BYTES`, so all of those are free for this set.
+"""
+
+DATABASES_FLAG = "feature/databases"
+"""The key of the metadata whose value is the mark. It is committed before the first marked name, and never changes."""
+
+MARK_START = "\x7f"
+"""Few keys begin with it, JSON does not escape it, and as ASCII it keeps a string at one byte a character."""
+
+MARK_LENGTH = 11
+PREFIX_LENGTH = MARK_LENGTH + 2
+
+_PREFIX = re.compile(MARK_START + r"[\w-]{10}[0-9a-f][:=]", re.ASCII)
+
+
+def new_mark(random_bytes: Callable[[int], bytes]) -> str:
+    """A mark with 60 random bits."""
+    return (MARK_START + base64.urlsafe_b64encode(random_bytes(8)).decode())[:MARK_LENGTH]
+
+
+def likely_mark(names: Iterable[str]) -> str | None:
+    """The mark that most of these names seem to have, for a reader that lacks the flag."""
+    marks = Counter(name[:MARK_LENGTH] for name in names if _PREFIX.match(name))
+    return marks.most_common(1)[0][0] if marks else None
+
+
+class Database:
+    """The names of one database's keys."""
+
+    __slots__ = ("binary_prefix", "mark", "number", "prefix", "text_prefix")
+
+    def __init__(self, number: int, mark: str) -> None:
+        self.number = number
+        self.set_mark(mark)
+
+    def set_mark(self, mark: str) -> None:
+        """Change in place, so that connections can keep this object."""
+        self.mark = mark
+        self.text_prefix, self.binary_prefix = f"{mark}{self.number:x}:", f"{mark}{self.number:x}="
+        self.prefix = self.text_prefix if self.number else ""
+        """For the fast paths: what precedes a text key of ASCII that does not begin with `MARK_START`."""
+
+    def name_of(self, key: bytes) -> str:
+        """The name of a key."""
+        try:
+            text = key.decode()
+        except UnicodeDecodeError:
+            text = ""
+        if not text or len(key) > TEXT_KEY_BYTES or text in INTERNAL_NAMES:
+            return self.binary_prefix + key.decode("latin-1")
+        return (self.text_prefix if text[0] == MARK_START and text.startswith(self.mark) else self.prefix) + text
+
+    def name_of_text(self, text: str) -> str:
+        """The name of a text key. The names of those with a prefix, or after a key, relate to its name likewise."""
+        return (self.text_prefix if text.startswith(self.mark) else self.prefix) + text
+
+    def text_of(self, name: str) -> str | None:
+        """The text key with this name, if the database can have one."""
+        if name.startswith(self.mark):
+            return name[PREFIX_LENGTH:] if name.startswith(self.text_prefix) else None
+        return None if self.number or name in INTERNAL_NAMES else name
+
+    def among(self, names: Iterable[str]) -> list[str]:
+        """The names that belong to this database."""
+        mark, own = self.mark, self.text_prefix[:-1]
+        if self.number:
+            return [name for name in names if name.startswith(own)]
+        return [name for name in names if name.startswith(own) or not (name.startswith(mark) or name in INTERNAL_NAMES)]
+
+    def count(self, total: int, by_prefix: Mapping[str, int]) -> int:
+        """Its share of `total` names, given how many begin with each prefix."""
+        if self.number:
+            return by_prefix.get(self.text_prefix, 0) + by_prefix.get(self.binary_prefix, 0)
+        others = range(1, DATABASES) if by_prefix else ()
+        return total - sum([by_prefix.get(f"{self.mark}{other:x}{kind}", 0) for other in others for kind in ":="])
+
+    def text_ranges(self, prefix: str) -> list[tuple[str, str | None]]:
+        """Where the text keys with a prefix are, in order: the first name of each range, and the one after it."""
+        start = self.name_of_text(prefix)
+        if start != prefix or not self.mark.startswith(prefix):
+            return [(start, _after_all(start))]
+        escaped = self.text_prefix, _after_all(self.text_prefix)
+        return [(start, self.mark), escaped, (self.mark + "g", _after_all(start))]  # "g" follows the last digit.
+
+    def ranges(self, prefix: bytes) -> list[tuple[str, str | None]]:
+        """Like `text_ranges`, for all keys. They have some more if the prefix ends within a character."""
+        binary = self.binary_prefix + prefix.decode("latin-1")
+        ranges = [*self.text_ranges(prefix.decode("utf-8", "ignore")), (binary, _after_all(binary))]
+        return sorted(ranges, key=lambda each: each[0])
+
+
+def _after_all(prefix: str) -> str | None:
+    """The first string after all with this prefix, if there is one. It is only compared, never encoded."""
+    prefix = prefix.rstrip("\U0010ffff")
+    return prefix[:-1] + chr(ord(prefix[-1]) + 1) if prefix else None
+
+
+class Names:
+    """The databases under one mark."""
+
+    def __init__(self, mark: str = MARK_START + "-" * 10) -> None:
+        self.mark = mark
+        self.is_committed = False
+        """Whether the mark is that of the trusted flag."""
+        self.databases = [Database(number, mark) for number in range(DATABASES)]
+
+    @property
+    def flag(self) -> dict[str, str]:
+        """The item of the metadata that commits this mark."""
+        return {DATABASES_FLAG: self.mark}
+
+    def set_mark(self, mark: str) -> None:
+        """Use another mark. Marked names that were made before belong to no key afterwards."""
+        self.mark = mark
+        for database in self.databases:
+            database.set_mark(mark)
+
+    def adopt(self, metadata: Mapping[str, str]) -> None:
+        """Follow the metadata of the trusted configuration."""
+        self.is_committed = DATABASES_FLAG in metadata
+        if self.is_committed and metadata[DATABASES_FLAG] != self.mark:
+            self.set_mark(metadata[DATABASES_FLAG])
+
+    def number_of(self, name: str) -> int:
+        """The database of a key's name. It is 0 if that is damaged, as it may be in a salvage."""
+        return int(name[MARK_LENGTH], 16) if name.startswith(self.mark) and _PREFIX.match(name) else 0
+
+    def key_of(self, name: str) -> bytes:
+        """The key with this name."""
+        if not name.startswith(self.mark):
+            return name.encode()
+        return name[PREFIX_LENGTH:].encode("latin-1" if name.startswith("=", MARK_LENGTH + 1) else "utf-8", "replace")
+
+    def printable(self, name: str) -> str:
+        """The key with this name, with escapes for bytes that are not UTF-8."""
+        return self.key_of(name).decode("utf-8", "backslashreplace")
+
+    def describe(self, name: str) -> str:
+        """Like `printable`, with the database unless that is 0."""
+        number = self.number_of(name)
+        return self.printable(name) + (f" (database {number})" if number else "")
+
+    def needs_databases(self, names: Iterable[str]) -> bool:
+        """Whether any of these names or prefixes is that of anything but a text key of database 0."""
+        escaped = self.databases[0].text_prefix
+        return any(name.startswith(self.mark) and not name.startswith(escaped) for name in names)
