@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import enum
 import math
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterator, Mapping
 from typing import TYPE_CHECKING, cast, get_args
 
 import msgspec
@@ -435,10 +435,10 @@ class _Host:
     def announce_long_step(self) -> None:
         """Make the cluster wait for this node, which is about to be busy."""
 
-    def request_collections(self) -> bool:
+    def request_flag(self, flag: Mapping[str, str]) -> bool:
         node = self._node
         assert node.replica is not None
-        request = flag_request(node.replica, node.cluster.calls.new_call_id(), math.inf)
+        request = flag_request(node.replica, node.cluster.calls.new_call_id(), math.inf, flag)
         if request is not None and MetadataRequested not in map(type, node.inbox):
             node.deliver(request)
         return True

@@ -22,7 +22,7 @@ import asyncio
 import logging
 import math
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from itertools import chain, takewhile
 from typing import cast, get_args
@@ -415,9 +415,9 @@ class Driver:
     def announce_long_step(self) -> None:
         """Make the cluster wait for this node, which is about to be busy."""
 
-    def request_collections(self) -> bool:
-        """Begin to commit the collections flag. False if a member rules it out."""
-        return self.features.request_collections()
+    def request_flag(self, flag: Mapping[str, str]) -> bool:
+        """Begin to commit a flag. False if a member rules it out."""
+        return self.features.request_flag(flag)
 
     def call_later(self, delay_s: float, callback: Callable[[], None]) -> asyncio.TimerHandle:
         """Set a timer."""

@@ -34,7 +34,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from operator import itemgetter
 
-from retinue.core.entries import ROW_BYTES, Content, Row
+from retinue.core.entries import COLLECTIONS_FLAG, ROW_BYTES, Content, Row
 from retinue.core.events import Outcome, Reason, Reply, Result, Write
 from retinue.core.leader import Leadership
 from retinue.core.replica import Replica
@@ -394,7 +394,7 @@ class Executor:
                 needs_flag |= type(content) is PatchContent and not self.allows_collections()
             # Alone in its entry, a value needs no base64.
             lane.needs_own_batch = size_bytes > PIPELINE_BYTES and len(writes) == 1 and bool(batch.contents)
-            if lane.needs_own_batch or (needs_flag and self.host.request_collections()):
+            if lane.needs_own_batch or (needs_flag and self.host.request_flag(COLLECTIONS_FLAG)):
                 break
             if reason := Reason.NO_COLLECTIONS if needs_flag else self._admit(command, writes, size_bytes):
                 self.host.on_refused(1)

@@ -29,8 +29,8 @@ class Host(Protocol):
     def members_speak(self, protocol: int) -> bool | None:
         """Whether all members speak this peer protocol; `None` if that is unknown of some, and true of the rest."""
 
-    def request_collections(self) -> bool:
-        """Begin to commit the collections flag (`flag_request`). False if a member rules it out.
+    def request_flag(self, flag: Mapping[str, str]) -> bool:
+        """Begin to commit a flag (`flag_request`). False if a member rules it out.
 
         It is called again in each step while a command waits, which repeats a request that has failed.
         """
