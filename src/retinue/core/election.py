@@ -198,7 +198,8 @@ class Election:
 
     def _has_stalled(self, takeover: Takeover) -> bool:
         """Whether a take-over has made no progress for so long that another node may try."""
-        return self.replica.now >= takeover.moved_ms + self.replica.limits.failover_ms
+        replica = self.replica
+        return replica.now >= takeover.moved_ms + replica.limits.failover_ms + replica.long_steps.grace_ms()
 
     @property
     def may_lead(self) -> bool:

@@ -21,6 +21,7 @@ from retinue.core.entries import (
 )
 from retinue.core.messages import (
     Append,
+    LongStep,
     Message,
     Snapshot,
 )
@@ -230,6 +231,12 @@ class SnapshotArriving(msgspec.Struct, frozen=True):
     peer: str
 
 
+class FrameArriving(msgspec.Struct, frozen=True):
+    """More of a large message has arrived from `peer`, whose heartbeats wait behind it."""
+
+    peer: str
+
+
 class Tick(msgspec.Struct, frozen=True):
     """Time has passed: check deadlines and timers."""
 
@@ -361,6 +368,7 @@ Event = (
     | RangeCut
     | SnapshotLeft
     | SnapshotArriving
+    | FrameArriving
     | Tick
     | StrongRead
     | SessionRead
@@ -445,6 +453,12 @@ class Send(msgspec.Struct, frozen=True):
     message: Message
 
 
+class Announce(msgspec.Struct, frozen=True):
+    """Send the end of a long step on all links."""
+
+    message: LongStep
+
+
 class Replicate(msgspec.Struct, frozen=True):
     """Send new entries to these followers; each entry gets its own simulated delay per follower.
 
@@ -507,6 +521,7 @@ Effect = (
     | DropLog
     | Install
     | Send
+    | Announce
     | Replicate
     | SendRange
     | SendSnapshot

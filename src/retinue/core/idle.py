@@ -24,6 +24,8 @@ def idle_ms(replica: Replica, now_ms: float) -> float:
     election, heartbeat_ms = replica.election, replica.limits.heartbeat_ms
     if replica.takeover is not None or replica.session_reads or replica.wanted_quorum is not None:
         return 0.0
+    if replica.long_steps.is_active:
+        return 0.0
     doubt_ms = election.doubt_ms if election.enabled else math.inf
     if replica.leadership is not None:
         ticks = math.ceil(heartbeat_ms / min(MAX_IDLE_MS, doubt_ms))

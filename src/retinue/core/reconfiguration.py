@@ -239,7 +239,8 @@ class Reconfiguration:
     def give_up(self) -> bool:
         """Time out a change at its deadline. Return whether it is abandoned, which it is if it has no version yet."""
         change = self.change
-        if change is None or change.call_id is None or change.deadline > self.leadership.replica.now:
+        replica = self.leadership.replica
+        if change is None or change.call_id is None or change.deadline > replica.long_steps.due_ms(replica.now):
             return False
         self._release_waiter(change, Reason.TIMEOUT)
         if change.version:

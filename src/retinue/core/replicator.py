@@ -136,8 +136,9 @@ class Replicator:
         """
         if progress.contiguous >= progress.sent:
             return False
-        known_ms = progress.heard_ms if progress.snapshot else self.replica.now
-        return known_ms >= progress.since_ms + self.replica.retransmit_ms
+        replica = self.replica
+        known_ms = progress.heard_ms if progress.snapshot else replica.now
+        return known_ms >= progress.since_ms + replica.retransmit_ms + replica.long_steps.grace_ms(progress.name)
 
     def _retransmit(self, progress: Progress) -> None:
         if progress.live and progress.contiguous >= self.log.floor:

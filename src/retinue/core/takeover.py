@@ -285,7 +285,8 @@ class Takeover:
             return False
         if self._is_within(DRAIN_MS) and replica.log.has_pop_receipts:
             self._drain_ms, self.moved_ms = DRAIN_MS, replica.now
-        in_time, requested_ms = self._is_within(replica.retransmit_ms + self._drain_ms), self.transfer_requested_ms
+        in_time = self._is_within(replica.retransmit_ms + self._drain_ms + replica.long_steps.grace_ms(leader))
+        requested_ms = self.transfer_requested_ms
         is_due = requested_ms is None or (in_time and replica.now >= requested_ms + replica.limits.heartbeat_ms)
         if is_due and leader in self.links:
             self.transfer_requested_ms = replica.now
@@ -608,7 +609,7 @@ class Takeover:
     def tick(self) -> None:
         """Check the deadline, and repeat requests whose response is overdue."""
         replica = self.replica
-        overdue = replica.now >= self.requested_ms + replica.limits.seal_retry_ms
+        overdue = replica.now >= self.requested_ms + replica.limits.seal_retry_ms + replica.long_steps.grace_ms()
         if replica.now >= self.deadline:
             self._on_deadline()
         elif self.stage is Stage.LINKING:
@@ -625,6 +626,7 @@ class Takeover:
         replica, limits = self.replica, self.replica.limits
         is_snapshot = replica.log.trusted < self.promises[self.donor].floor
         timeout_ms = limits.snapshot_retry_ms if is_snapshot else limits.seal_retry_ms
+        timeout_ms += replica.long_steps.grace_ms(self.donor)
         return not self._is_linked(self.donor) or replica.now >= self.requested_ms + timeout_ms
 
     def _on_deadline(self) -> None:

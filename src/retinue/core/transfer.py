@@ -99,12 +99,13 @@ class LeadershipTransfer:
 
     def tick(self) -> None:
         """Refuse writes whose deadline has passed. Abort the transfer if it has timed out."""
-        now, held = self.leadership.replica.now, self.held
+        replica, held = self.leadership.replica, self.held
+        now = replica.long_steps.due_ms(replica.now)
         self.held = [write for write in held if write.deadline > now]
         for write in held:
             if write.deadline <= now:
                 self.leadership.refuse(write, Reason.RECOVERING)
-        if self.transferee and now >= self.until_ms:
+        if self.transferee and replica.now >= self.until_ms:
             self._abort()
         if self.requester:
             self._begin_if_drained()

@@ -30,6 +30,7 @@ import msgspec
 from retinue.core.entries import Entry
 from retinue.core.events import Outcome, ReadResult, Reason, Result, Send, StrongRead, Write
 from retinue.core.messages import Confirm, Confirmed
+from retinue.core.sizes import LARGE_BYTES
 
 if TYPE_CHECKING:
     from retinue.core.leader import Leadership
@@ -71,6 +72,8 @@ class PendingVersions:
         """Those that are committed, but kept because a client waits for more acknowledgements than a commit needs."""
         self.tail_bytes = 0
         """The size of all entries above the trusted prefix, which a take-over would have to collect."""
+        self.large_bytes = 0
+        """The share of large entries in that. The executor limits it by waiting, so it makes no write fail."""
         self._awaited_order: list[int] = []
         self._deadlines: list[tuple[float, int]] = []
         """A heap of (deadline, version)."""
@@ -83,7 +86,9 @@ class PendingVersions:
     def append(self, entry: Entry) -> None:
         """Put an entry into the log; its version is pending from now on."""
         self.leadership.log.accept(entry)
-        self.tail_bytes += len(entry.key) + len(entry.value)
+        self.tail_bytes += (size_bytes := len(entry.key) + len(entry.value))
+        if size_bytes >= LARGE_BYTES:
+            self.large_bytes += size_bytes
         self.versions[entry.version] = Pending(entry.version, self.leadership.replica.now, [], [])
 
     def join(self, version: int, write: Write, *, replayed: bool = False) -> Pending:
@@ -145,7 +150,8 @@ class PendingVersions:
 
     def tick(self) -> None:
         """Time out the waiters whose deadline has passed, and drop the deadlines of completed versions."""
-        now, deadlines = self.leadership.replica.now, self._deadlines
+        replica = self.leadership.replica
+        now, deadlines = replica.long_steps.due_ms(replica.now), self._deadlines
         while deadlines and (deadlines[0][0] <= now or deadlines[0][1] not in self.versions):
             if (pending := self.versions.get(heapq.heappop(deadlines)[1])) is not None:
                 self._reply_early(pending, now, Reason.TIMEOUT)
@@ -219,7 +225,8 @@ class StrongReads:
 
     def tick(self) -> None:
         """Time out the reads whose deadline has passed, and repeat overdue confirmation requests."""
-        now = self.leadership.replica.now
+        replica = self.leadership.replica
+        now = replica.long_steps.due_ms(replica.now)
         for read, _ in [*self.confirming, *self.waiting]:
             if read.deadline <= now:
                 self.leadership.reply(read.call_id, ReadResult(Reason.TIMEOUT))
@@ -227,7 +234,7 @@ class StrongReads:
         self.waiting = [item for item in self.waiting if item[0].deadline > now]
         if not self.confirming and self.waiting:
             self._begin_round()
-        elif self.confirming and now >= self.sent_ms + self.leadership.replica.limits.seal_retry_ms:
+        elif self.confirming and replica.now >= self.sent_ms + replica.limits.seal_retry_ms:
             self._send_confirms()
 
     def end(self, reason: Reason) -> None:

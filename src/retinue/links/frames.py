@@ -13,7 +13,7 @@ from __future__ import annotations
 import enum
 import re
 import struct
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 
 import msgspec
 from zlib_ng.zlib_ng import crc32
@@ -21,12 +21,13 @@ from zlib_ng.zlib_ng import crc32
 from retinue.core.collection import HASH, decode_patch
 from retinue.core.entries import Entry, Kind, RichValue, Slice, check_batch, cut_slices, decode_migrated
 from retinue.core.log import decode_configuration
-from retinue.core.messages import Message, Snapshot
+from retinue.core.messages import Append, Message, Snapshot
+from retinue.core.sizes import announcing
 from retinue.core.table import TableSnapshot
 from retinue.links.network import NetworkPatch
 
-# The largest frame holds all writes that a leader with a slow disk batches together (64 MiB), plus overhead.
-FRAME_LIMIT_BYTES = 80 * 2**20
+# The largest frame holds one entry with three of the largest values. Before peer protocol 10, a node takes 80 MiB.
+FRAME_LIMIT_BYTES = 256 * 2**20
 
 # Appends and snapshot chunks are split at this size: a ping behind one waits 10 ms on a 1 Gbit/s link.
 CHUNK_BYTES = 2**20
@@ -189,15 +190,24 @@ def append_frame(epoch: int, start: int, commit: int, entries: list[msgspec.Raw]
 
 def append_frames(epoch: int, start: int, commit: int, entries: list[msgspec.Raw]) -> Iterator[bytes]:
     """`Append` frames with these entries, of at most `CHUNK_BYTES` each unless a single entry is larger."""
-    first, size = 0, 0
-    for at, entry in enumerate(entries):
-        length = len(entry)
-        if size and size + length > CHUNK_BYTES:
-            yield append_frame(epoch, start, commit, entries[first:at])
-            first, size = at, 0
-        size += length
-    if entries:
-        yield append_frame(epoch, start, commit, entries[first:])
+    return (append_frame(epoch, start, commit, entries[run]) for run in _runs(map(len, entries)))
+
+
+def split_append(message: Append) -> list[Append]:
+    """The same entries in appends of about `CHUNK_BYTES`. A larger entry is alone, so that it fits into a frame."""
+    runs = _runs(entry.size_bytes for entry in message.entries)
+    return [msgspec.structs.replace(message, entries=message.entries[run]) for run in runs]
+
+
+def _runs(sizes: Iterable[int]) -> Iterator[slice]:
+    first, total = 0, 0
+    for at, size in enumerate(sizes):
+        if total and total + size > CHUNK_BYTES:
+            yield slice(first, at)
+            first, total = at, 0
+        total += size
+    if total:
+        yield slice(first, None)
 
 
 class FrameReader:
@@ -205,6 +215,7 @@ class FrameReader:
 
     def __init__(self, limit_bytes: int) -> None:
         self.limit_bytes = limit_bytes  # may be raised once the peer is authenticated
+        self.awaited_bytes = 0  # the size of the frame that has partly arrived; 0 if that is not known
         self._partial = bytearray()
 
     def feed(self, data: bytes) -> Iterable[bytes | memoryview]:
@@ -218,7 +229,8 @@ class FrameReader:
         at, size = 0, len(data)
         view = memoryview(data)
         while self._partial:
-            missing = self._frame_size(self._partial, 0) - len(self._partial)
+            self.awaited_bytes = self._frame_size(self._partial, 0)
+            missing = self.awaited_bytes - len(self._partial)
             self._partial += view[at : at + missing]
             at = min(at + missing, size)
             if len(self._partial) < LENGTH_BYTES:
@@ -228,11 +240,12 @@ class FrameReader:
                     return
                 continue
             payload = memoryview(self._partial)[LENGTH_BYTES:]
-            self._partial = bytearray()
+            self._partial, self.awaited_bytes = bytearray(), 0
             yield payload
         while size - at >= LENGTH_BYTES:
             end = at + self._frame_size(view, at)
             if end > size:
+                self.awaited_bytes = end - at
                 break
             yield view[at + LENGTH_BYTES : end]
             at = end
@@ -249,12 +262,14 @@ class FrameReader:
         return LENGTH_BYTES + length
 
 
-def snapshot_frames(stream: int, head: Snapshot, state: Slice) -> Generator[bytes, None, None]:
-    """Lazily encode a snapshot as a head, snapshot chunks and an end frame."""
+def snapshot_frames(
+    stream: int, head: Snapshot, state: Slice, announce: Callable[[], None] = lambda: None
+) -> Generator[bytes, None, None]:
+    """Lazily encode a snapshot as a head, snapshot chunks and an end frame. `announce` precedes a large row."""
     crc, count = 0, 0
     yield encode_frame(SnapshotHead(stream, head))
     rows = state.rows.drain() if isinstance(state.rows, TableSnapshot) else state.rows.items()
-    for part in cut_slices(rows, state.requests, CHUNK_BYTES):
+    for part in cut_slices(announcing(rows, announce), state.requests, CHUNK_BYTES):
         encoded = _encoder.encode(part)
         crc = crc32(encoded, crc)
         count += 1

@@ -22,6 +22,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from retinue.core.messages import LongStep
 from retinue.links.frames import FrameError
 
 
@@ -186,7 +187,15 @@ class InquiryResponse(msgspec.Struct, frozen=True, array_like=True, tag="report"
     proof: bytes = b""
 
 
-HandshakeFrame = Challenge | Hello | Offer | RosterOffer | Welcome | Refusal | Inquiry | InquiryResponse
+class Bypass(msgspec.Struct, frozen=True, array_like=True, tag="bypass"):
+    """The dialer's only frame if it announces a long step past its full link; see `announcements.py`."""
+
+    name: str
+    step: LongStep
+    proof: bytes
+
+
+HandshakeFrame = Challenge | Hello | Offer | RosterOffer | Welcome | Refusal | Inquiry | InquiryResponse | Bypass
 
 _decoder: msgspec.msgpack.Decoder[HandshakeFrame] = msgspec.msgpack.Decoder(HandshakeFrame)
 _encoder = msgspec.msgpack.Encoder()

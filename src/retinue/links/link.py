@@ -6,7 +6,8 @@ about nodes: it reports to its `Peers`, and passes received messages straight to
 `send_now` writes immediately, after any frames already queued. `enqueue` defers the write to the end of the loop
 iteration, so that frames are batched. While the transport's buffer is full, frames stay queued; the queue is bounded,
 and delayed entries count towards it. Snapshot chunks are encoded one at a time, each after the previous one was
-written, so that other frames interleave with them.
+written, so that other frames interleave with them. A large frame goes to the transport in chunks, so that all links
+share one copy of it even with TLS.
 """
 
 from __future__ import annotations
@@ -22,8 +23,10 @@ from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, Any, cast, get_args
 
 from retinue.core.events import Received, SnapshotArriving
-from retinue.core.messages import Append
+from retinue.core.messages import Append, LongStep
+from retinue.core.sizes import LARGE_BYTES, SMALL_BYTES
 from retinue.core.table import TableReplaced
+from retinue.links.announcements import Announcements
 from retinue.links.encryption import ONLY_REMOTE_HAS_TLS, TLS_HELLO, tls_refusal
 from retinue.links.frames import (
     CHUNK_BYTES,
@@ -60,7 +63,7 @@ TRANSPORT_BUFFER_BYTES = 2**20
 
 _logger = logging.getLogger("retinue.links.peers")
 
-LinkFrame = Ping | Pong | RotationRequest | RotationReply | SnapshotHead | SnapshotSlice | SnapshotEnd
+LinkFrame = Ping | Pong | LongStep | RotationRequest | RotationReply | SnapshotHead | SnapshotSlice | SnapshotEnd
 # A set of types: `isinstance` calls the metaclass of every class that does not match.
 _LINK_FRAMES = frozenset(get_args(LinkFrame))
 _DATA_FRAMES = frozenset((Append, SnapshotHead, SnapshotSlice, SnapshotEnd))
@@ -73,6 +76,7 @@ class Link(asyncio.Protocol):
         loop = asyncio.get_running_loop()
         self.peer = peer  # the other node's name; empty until an inbound peer is authenticated
         self.remote = "an unknown address"  # the other node's host
+        self.remote_port = 0
         self.dialed = bool(peer)
         self.is_open = False
         self.is_closed = False
@@ -89,12 +93,15 @@ class Link(asyncio.Protocol):
         self.sent_bytes = self.received_bytes = 0
         self.delayed_bytes = 0  # entries held back by a simulated delay
         self.delayed_until_s = 0.0  # with in-order delivery: when the last delayed entry is due
+        self.announcements = Announcements(self, peers)
         self._loop = loop
         self._peers = peers
         self._transport: asyncio.Transport | None = None
         self._reader = FrameReader(HANDSHAKE_LIMIT_BYTES)
         self._queue: deque[bytes] = deque()
         self._queue_bytes = 0
+        self._large_bytes = 0  # the largest of the large frames since the queue was empty
+        self._begun: deque[bytes | memoryview] = deque()  # the rest of a large frame, which nothing may interrupt
         self._urgent = b""  # a ping or pong, which skips the queue
         self._dirty = False
         self._paused = False
@@ -115,7 +122,12 @@ class Link(asyncio.Protocol):
     def queued_bytes(self) -> int:
         """Unsent bytes, including the transport's buffer and delayed entries."""
         buffered = self._transport.get_write_buffer_size() if self._transport is not None and not self.is_closed else 0
-        return self._queue_bytes + self.delayed_bytes + buffered
+        return self._queue_bytes + self.delayed_bytes + sum(map(len, self._begun)) + buffered
+
+    @property
+    def is_backed_up(self) -> bool:
+        """Whether as much as a large entry is still waiting for the peer to read it."""
+        return self.queued_bytes - self.delayed_bytes >= LARGE_BYTES
 
     @property
     def protocol(self) -> int | None:
@@ -155,6 +167,7 @@ class Link(asyncio.Protocol):
         if self.is_closed:
             return
         self.is_closed = True
+        self._begun.clear()
         self.drop_queue()
         if not self.opened.done():
             self.opened.set_result(False)
@@ -212,11 +225,19 @@ class Link(asyncio.Protocol):
     def send_now(self, frame: bytes) -> None:
         """Send a frame, after those already queued, without waiting for the end of the loop iteration."""
         blocked, network = self._queue or self._urgent or self._paused or self.is_closed, self._peers.network
-        if blocked or len(frame) > FRAME_LIMIT_BYTES or (not network.quiet and network.cut(self.peer)):
+        if blocked or len(frame) >= LARGE_BYTES or (not network.quiet and network.cut(self.peer)):
             self.enqueue(frame)
             self.flush()
         else:
             self._write(frame)
+
+    def send_first(self, frame: bytes) -> bool:
+        """Send a small frame ahead of the queue, even under backpressure. Returns whether the socket has taken it."""
+        if self._begun:
+            self._begun.append(frame)
+            return False
+        self._write(frame)
+        return self.queued_bytes == self._queue_bytes + self.delayed_bytes
 
     def ping(self) -> None:
         """Send a ping ahead of all queued frames."""
@@ -232,7 +253,6 @@ class Link(asyncio.Protocol):
             return
         if self._peers.network.cut(self.peer):
             self.drop_queue()
-            return
         if self._urgent:
             self._queue.appendleft(self._urgent)
             self._queue_bytes += len(self._urgent)
@@ -257,8 +277,10 @@ class Link(asyncio.Protocol):
 
     def _fits(self, size: int, *, alone: bool = True) -> bool:
         held = self._queue_bytes + self.delayed_bytes
+        # One large frame does not count, or the heartbeat behind it would overflow the queue.
+        self._large_bytes = max(self._large_bytes if held else 0, size if size >= LARGE_BYTES else 0)
         # A single entry or frame above the limit is allowed if the queue is empty.
-        return held + size <= self._peers.queue_limit_bytes or (alone and held == 0)
+        return held + size - self._large_bytes <= self._peers.queue_limit_bytes or (alone and held == 0)
 
     def _schedule_flush(self) -> None:
         if not self._dirty:
@@ -266,8 +288,15 @@ class Link(asyncio.Protocol):
             self._peers.mark_dirty(self)
 
     def _write_queue(self) -> None:
-        while self._queue and not self._paused and not self.is_closed:
-            self._write(self._next_batch())
+        while (self._begun or self._queue) and not self._paused and not self.is_closed:
+            if self._begun:
+                self._write(self._begun.popleft())
+            elif len(self._queue[0]) < LARGE_BYTES:
+                self._write(self._next_batch())
+            else:
+                frame = memoryview(self._queue.popleft())
+                self._queue_bytes -= len(frame)
+                self._begun += [frame[at : at + CHUNK_BYTES] for at in range(0, len(frame), CHUNK_BYTES)]
 
     def _next_batch(self) -> bytes:
         if len(self._queue) == 1:
@@ -275,13 +304,13 @@ class Link(asyncio.Protocol):
             return self._queue.popleft()
         frames: list[bytes] = []
         size = 0
-        while self._queue and size < CHUNK_BYTES:
+        while self._queue and size < CHUNK_BYTES and len(self._queue[0]) < LARGE_BYTES:
             frames.append(self._queue.popleft())
             size += len(frames[-1])
         self._queue_bytes -= size
         return b"".join(frames)
 
-    def _write(self, data: bytes) -> None:
+    def _write(self, data: bytes | memoryview) -> None:
         assert self._transport is not None, "nothing is sent before the connection is made"
         try:
             self._transport.write(data)
@@ -309,6 +338,8 @@ class Link(asyncio.Protocol):
         if frame is None:
             self._end_stream(whole=True)
             return
+        if len(frame) >= LARGE_BYTES:
+            self._peers.before_long_step()
         self.send_now(frame)
         self._schedule_pump()
 
@@ -330,7 +361,7 @@ class Link(asyncio.Protocol):
         self.connected_s = self.last_received_s = time.monotonic()
         self._transport.set_write_buffer_limits(high=TRANSPORT_BUFFER_BYTES)
         if address := transport.get_extra_info("peername"):
-            self.remote = str(address[0])
+            self.remote, self.remote_port = str(address[0]), address[1]
         raw_socket = transport.get_extra_info("socket")
         if raw_socket is not None:
             with contextlib.suppress(OSError):  # macOS refuses options on a connection that was already reset
@@ -347,6 +378,8 @@ class Link(asyncio.Protocol):
         cut = not network.quiet and network.cut(self.peer)
         if not cut:
             self.last_received_s = time.monotonic()
+            if self._reader.awaited_bytes >= LARGE_BYTES:
+                self.announcements.large_frame_arriving()
         is_held_back = network.is_held_back and not self.dialed  # A candidate still fetches what it lacks.
         received: list[Received] = []
         problem = ""
@@ -362,6 +395,8 @@ class Link(asyncio.Protocol):
                 kind = type(frame := decode_frame(payload))
                 if is_held_back and kind in _DATA_FRAMES:
                     continue
+                if len(payload) >= SMALL_BYTES:
+                    self._peers.on_entries(getattr(frame, "entries", ()))
                 if kind in _LINK_FRAMES:
                     self._handle_link_frame(frame, received)  # type: ignore[arg-type]  # mypy does not narrow by a set
                 else:
@@ -406,6 +441,9 @@ class Link(asyncio.Protocol):
             self.round_trip_ms = (time.monotonic_ns() - frame.sent_ns) / 1e6
             self.redis_port = frame.redis_port
             self.acked_ping_ns = frame.sent_ns
+        elif isinstance(frame, LongStep):
+            if self.announcements.accept(frame):
+                received.append(Received(self.peer, frame))
         elif isinstance(frame, RotationRequest):
             if not self.dialed and self._peers.on_rotation is not None:
                 self._peers.on_rotation(self, frame)

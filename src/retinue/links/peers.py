@@ -5,7 +5,7 @@ candidate. Requests (append, seal, ...) go out on the connection that this node 
 the requester dialed. Replicated entries pass through the simulated network, see `delays.py`.
 
 Liveness is checked per link: the dialer sends a ping every heartbeat, the acceptor responds, and a link that is silent
-for the peer timeout is closed. None of this depends on the replication protocol. An idle node, whose links carry the
+for the peer timeout is closed, unless its peer has announced a long step. An idle node, whose links carry the
 leader's heartbeats anyway, pings and checks less often (`set_idle`).
 """
 
@@ -15,11 +15,11 @@ import asyncio
 import logging
 import random
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from types import MappingProxyType
 
-from retinue.core.entries import Slice
+from retinue.core.entries import Entry, Slice
 from retinue.core.events import Event, InboundLinkDown, LinkDown, LinkFull, LinkUp, Received, SnapshotLeft
 from retinue.core.messages import (
     Ack,
@@ -27,6 +27,7 @@ from retinue.core.messages import (
     Confirmed,
     Diverged,
     Fetched,
+    LongStep,
     Message,
     PreVoteResponse,
     Promise,
@@ -45,6 +46,7 @@ from retinue.links.handshake import (
     PROTOCOLS,
     SECRETS_DIFFER,
     SUPERSEDED,
+    Bypass,
     Challenge,
     HandshakeFrame,
     Hello,
@@ -204,6 +206,8 @@ class Peers:
         self.common_protocol = 0  # sent with pings; `node/driver/features.py` sets this and the next two
         self.on_protocols: Callable[[], None] = lambda: None  # `spoken` or the members have changed
         self.on_common_protocol: Callable[[str, int], None] = lambda sender, version: None
+        self.before_long_step: Callable[[], None] = lambda: None  # `node/driver/announcer.py` sets this and the next
+        self.on_entries: Callable[[Iterable[Entry]], None] = lambda entries: None  # received, and maybe large
         self._unauthenticated: dict[Link, None] = {}  # an ordered set, oldest first
         self.refused = RefusedCallers()
         self._dirty: list[Link] = []
@@ -347,6 +351,17 @@ class Peers:
         if link is not None and (self.network.quiet or not self.network.lost(to)):
             (link.enqueue if more else link.send_now)(encode_frame(message))
 
+    def announce(self, step: LongStep) -> None:
+        """Send the announcement of a long step, or its end, on all links before this returns."""
+        for link in list(self._links):
+            link.announcements.send(step)
+
+    def is_backed_up(self, name: str, *, is_response: bool) -> bool:
+        """Whether a member has yet to read a large entry, or as many bytes."""
+        peer = self._peers.get(name)
+        link = peer and (peer.accepted if is_response else peer.dialed)
+        return link is not None and link.is_backed_up
+
     def replicate(self, to: list[str], message: Append, since_s: float | None = None) -> dict[str, list[float]] | None:
         """Replicate new entries, each with its own delay per follower from `since_s` (`time.monotonic`) or from now.
 
@@ -377,12 +392,14 @@ class Peers:
             self._loop.call_soon(end, True)
             return
         self._snapshots += 1
-        link.stream(snapshot_frames(self._snapshots, head, state), end)
+        link.stream(snapshot_frames(self._snapshots, head, state, self.before_long_step), end)
 
     def _route(self, to: str, message: Message) -> Link | None:
         peer = self._peers.get(to)
         if peer is None:
             return None
+        if type(message) is Promise and self.is_backed_up(to, is_response=True):
+            return None  # The seal was repeated, and the first response is still on its way.
         if type(message) in _RESPONSES or (type(message) is Snapshot and message.start == 0):
             return peer.accepted
         if type(message) is RolledBack and peer.dialed is not None and (peer.dialed.protocol or 0) < INQUIRY_PROTOCOL:
@@ -455,6 +472,11 @@ class Peers:
         """Handle the next handshake frame of a link."""
         if not link.dialed and isinstance(frame, Inquiry):
             self._handle_inquiry(link, frame)
+        elif not link.dialed and isinstance(frame, Bypass):
+            link.abort()
+            peer = self._peers.get(frame.name)
+            if peer is not None and peer.accepted is not None and not self.network.cut(frame.name):
+                peer.accepted.announcements.accept_bypass(frame)
         elif not link.dialed:
             self._handle_hello(link, frame)
         elif (dialer := self._peer(link.peer).dialer) is not None:
@@ -619,7 +641,8 @@ class Peers:
             if late_s > OWN_STALL_S:
                 link.connected_s += late_s
                 link.last_received_s += late_s
-            if link.is_open and now_s - link.last_received_s > self._peer_timeout_s:
+            is_silent = now_s - link.last_received_s > self._peer_timeout_s
+            if link.is_open and is_silent and now_s >= link.announcements.busy_until_s:
                 link.abort(f"peer timeout, no data for {now_s - link.last_received_s:.1f} s")
             elif link.is_open and link.dialed:
                 link.ping()

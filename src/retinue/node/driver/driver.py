@@ -13,7 +13,8 @@ Writes bypass the inbox. After the inbox's events, the executor (`executor.py`) 
 gets their entries in the same step.
 
 The request timeout (`write_timeout_ms`) is a deadline on each request. `Executor.tick` enforces it until a write has a
-version, then the core does, and `Requests.expire` while a slow disk stalls the core.
+version, then the core does, and `Requests.expire` while a slow disk stalls the core. Deadlines wait during a long step
+(`announcer.py`).
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ import msgspec
 
 from retinue.core.containers import free_garbage, garbage
 from retinue.core.events import (
+    Announce,
     CloseLinks,
     DiskLow,
     Effect,
@@ -57,11 +59,14 @@ from retinue.core.events import (
 )
 from retinue.core.messages import Ack, Append, Fetched, Heartbeat
 from retinue.core.replica import Limits, Replica
+from retinue.core.sizes import LARGE_BYTES, SMALL_BYTES
 from retinue.errors import DiskFull, RetinueError, SettingsError, StorageError, StoreDamaged
 from retinue.links.delays import DrawnDelays
+from retinue.links.frames import split_append
 from retinue.links.network import LinkConditions, Network, NetworkPatch, fixed_delays
 from retinue.links.peers import Peers
 from retinue.node.driver.addresses import identity_of, members_at_start
+from retinue.node.driver.announcer import Announcer
 from retinue.node.driver.commits import GroupCommit
 from retinue.node.driver.conflicts import ClusterConflicts
 from retinue.node.driver.directory import Directory
@@ -93,6 +98,9 @@ READ_GAP_S = 0.001
 
 RANGE_LIMIT_BYTES = 4 << 20
 
+LONG_STEP_FACTOR, MIN_LONG_STEP_MS = 1.5, 10_000.0
+"""An announcement holds for this multiple of `step_limit_ms`, but long enough for the largest entry."""
+
 # Looked up by type: `isinstance` calls the metaclass of every class that does not match.
 _SAVES = frozenset(get_args(Save))
 
@@ -121,6 +129,7 @@ class Driver:
         self.jobs = Jobs()
         self.expiry = Expiry(self.executor, self.jobs.run)
         self.ticker = Ticker(self.replica, self.peers, self._on_tick, self._is_busy)
+        self._announcer = Announcer(self.replica, self.peers, self.ticker)
         self.is_loading = False  # The core is not stepped while a snapshot is loaded.
         self.started = False  # Set by the core's first step.
         self.drawn: dict[int, DrawnDelays] = {}  # The simulated delays of the versions in flight.
@@ -280,6 +289,11 @@ class Driver:
         """The clock of all deadlines, in milliseconds."""
         return time.monotonic() * 1000
 
+    @property
+    def due_ms(self) -> float:
+        """The time up to which deadlines have passed. It is behind `now_ms` during a long step."""
+        return self.replica.long_steps.due_ms(self.now_ms)
+
     async def synced(self) -> None:
         """Wait until all that this node exposes as committed is durable. Raises `NotServing` while the disk is full.
 
@@ -313,6 +327,8 @@ class Driver:
         try:
             events, self._inbox = iter(self._inbox), []
             for event in chain(events, self._writes(others)) if self.executor.pending else events:
+                if self._announcer.large_version:
+                    self._announcer.before_event(event)
                 # Each event gets its own timestamp, so that earlier events do not count towards a write's latency.
                 now_ms = time.monotonic() * 1000
                 effects = self.replica.step(event, now_ms)
@@ -452,6 +468,8 @@ class Driver:
             self._send_range(effect)
         elif isinstance(effect, SendSnapshot):
             self.peers.send_snapshot(effect.to, effect.head, effect.state)
+        elif isinstance(effect, Announce):
+            self.peers.announce(effect.message)
         elif isinstance(effect, OpenLinks):
             self.directory.sync()
             self.peers.open_links()
@@ -461,12 +479,17 @@ class Driver:
             self.peers.reset_links()
 
     def _replicate(self, effect: Replicate, assigned_ms: float) -> None:
-        drawn = self.peers.replicate(effect.to, effect.message, assigned_ms / 1000)
-        if drawn is None:
-            return
-        for index, entry in enumerate(effect.message.entries):
-            delays_ms = {peer: delays[index] for peer, delays in drawn.items()}
-            self.drawn[entry.version] = DrawnDelays(assigned_ms / 1000, delays_ms)
+        size_bytes = 0
+        for entry in effect.message.entries:
+            size_bytes += len(entry.value)
+        if size_bytes >= SMALL_BYTES:
+            self._announcer.before_entries(effect.message.entries)
+        for message in split_append(effect.message) if size_bytes >= LARGE_BYTES else (effect.message,):
+            drawn = self.peers.replicate(effect.to, message, assigned_ms / 1000)
+            if drawn is not None:
+                for index, entry in enumerate(message.entries):
+                    delays_ms = {peer: delays[index] for peer, delays in drawn.items()}
+                    self.drawn[entry.version] = DrawnDelays(assigned_ms / 1000, delays_ms)
 
     def _forget_delays(self) -> None:
         """Drop the elapsed delays of writes that had their result at the last tick, so their receipts are built."""
@@ -481,6 +504,9 @@ class Driver:
         self._decided = leadership.pending.decided()
 
     def _send_range(self, effect: SendRange) -> None:
+        if self.peers.is_backed_up(effect.to, is_response=effect.fetched):
+            return  # Most likely these very entries wait there. If not, the range counts as lost and is repeated.
+        self._announcer.before_range(effect)
         try:
             entries = self.store.read_range(effect.after, effect.upto, RANGE_LIMIT_BYTES)
         except StorageError as error:
@@ -529,7 +555,7 @@ class Driver:
         self.replica.compaction.store_is_behind = self.store.is_behind
         self._commits.reclaim(partial(self._committed, []))
         if self._commits.busy or self.is_loading:
-            self.waiting.expire((now_s - TIMEOUT_GRACE_S) * 1000)
+            self.waiting.expire(self.due_ms - TIMEOUT_GRACE_S * 1000)
         if not self.disk_full and not any(isinstance(event, Tick) for event in self._inbox[:8]):
             self._inbox.append(Tick())
             self.schedule()
@@ -648,6 +674,7 @@ def _limits(settings: Settings) -> Limits:
         max_pending_bytes=settings.max_pending_bytes,
         heartbeat_ms=settings.heartbeat_ms,
         failover_ms=settings.failover_ms,
+        long_step_ms=max(MIN_LONG_STEP_MS, LONG_STEP_FACTOR * settings.step_limit_ms),
         leader_returns=settings.leader_returns,
         slice_bytes=0 if settings.memory else Limits().slice_bytes,
     )

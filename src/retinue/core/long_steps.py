@@ -1,0 +1,141 @@
+"""Long steps: a node announces that it may be silent for a while, so that no timeout takes it for dead.
+
+Heartbeats cannot do that: the time goes into single calls, and they would wait behind a large frame. Each node
+announces only its own steps, so a follower that is frozen or cut off is still noticed while its leader is busy.
+
+| during a step of | this waits |
+|---|---|
+| an able leader, or a candidate | the election timeout of the nodes that have promised its epoch |
+| a follower | the leader's check of its quorum |
+| either end of a link | retransmissions, and the timeouts of a take-over |
+| any node | the deadlines of requests |
+
+A step ends once its node runs smoothly again, and on a leader once a write quorum has applied what it has written. It
+also ends with its link, or `Limits.long_step_ms` after the last announcement. Like all timing, this decides only when
+a node acts, never whether it may.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, NamedTuple
+
+from retinue.core.events import Announce
+from retinue.core.messages import LongStep
+
+if TYPE_CHECKING:
+    from retinue.core.replica import Replica
+
+CALM_MS = 300.0
+"""A node runs smoothly after this long without an announcement, and without as long a gap between two ticks."""
+
+DEADLINE_STEPS = 4
+"""A request outlives its deadline by at most this many times `long_step_ms`, however many steps follow each other."""
+
+
+class _PeerStep(NamedTuple):
+    epoch: int
+    until_ms: float
+
+
+class LongSteps:
+    """The long step of one node, and those that its peers have announced."""
+
+    def __init__(self, replica: Replica) -> None:
+        self.replica = replica
+        self.is_active = False
+        """A step is in progress here or on a peer, or has just ended."""
+        self._peers: dict[str, _PeerStep] = {}
+        self._number = 0
+        self._until_ms = 0.0  # when this node's step runs out; 0 without one
+        self._busy_ms = -math.inf  # when that step last kept this node from running
+        self._version: int | None = None  # the last version after that step; `None` until the next tick
+        self._held_ms = self._resume_ms = 0.0  # deadlines wait from the first to the second
+
+    # --- this node's step ---
+
+    def announce(self, now_ms: float) -> LongStep:
+        """Begin or extend a step, and return the message that the driver must send to all peers at once.
+
+        This is no event, because it may be called in the middle of a step of the core.
+        """
+        duration_ms = self.replica.limits.long_step_ms
+        self._until_ms, self._busy_ms, self._version = now_ms + duration_ms, now_ms, None
+        self._hold_deadlines(now_ms, self._until_ms)
+        return self._message(duration_ms)
+
+    def _message(self, duration_ms: float) -> LongStep:
+        leadership, takeover = self.replica.leadership, self.replica.takeover
+        role = leadership if leadership is not None and leadership.able else takeover
+        self._number += 1
+        return LongStep(self._number, 0 if role is None else role.epoch, math.ceil(duration_ms))
+
+    def _end_if_done(self) -> None:
+        replica, now = self.replica, self.replica.now
+        if self._version is None or now >= replica.election.ticked_ms + CALM_MS:
+            self._version, self._busy_ms = replica.log.last, now
+        if now >= self._until_ms or (now >= self._busy_ms + CALM_MS and not self._awaits_quorum(self._version)):
+            self._until_ms = 0.0
+            replica.out.append(Announce(self._message(0)))
+
+    def _awaits_quorum(self, version: int) -> bool:
+        leadership = self.replica.leadership
+        if leadership is None or not leadership.able:
+            return False
+        return sum(each.trusted >= version for each in leadership.reconfiguration.followers) < leadership.quorum
+
+    # --- the steps of peers ---
+
+    def received(self, sender: str, step: LongStep) -> None:
+        """Note a peer's announcement, or the end of its step."""
+        now = self.replica.now
+        self._peers[sender] = _PeerStep(step.epoch, now + step.duration_ms)
+        self._hold_deadlines(now, now + step.duration_ms)
+
+    def link_down(self, peer: str, *, is_inbound: bool) -> None:
+        """End a peer's step with the link that matters: the one that the leader or candidate has opened."""
+        if peer in self._peers and is_inbound == (self._peers[peer].epoch > 0):
+            del self._peers[peer]
+
+    def is_busy(self, peer: str) -> bool:
+        """Whether a peer is in a long step."""
+        return peer in self._peers
+
+    @property
+    def leader_is_busy(self) -> bool:
+        """Whether the owner of the promised epoch is in a long step."""
+        return any(step.epoch == self.replica.promised > 0 for step in self._peers.values())
+
+    # --- timeouts ---
+
+    def grace_ms(self, peer: str | None = None) -> float:
+        """How much longer than usual a response may take, from this peer or from any."""
+        replica = self.replica
+        is_peer_busy = bool(self._peers) if peer is None else peer in self._peers
+        was_busy = replica.now < self._busy_ms + replica.retransmit_ms
+        return replica.limits.long_step_ms if is_peer_busy or was_busy else 0.0
+
+    @property
+    def longest_hold_ms(self) -> float:
+        """How long a request may outlive its deadline."""
+        return DEADLINE_STEPS * self.replica.limits.long_step_ms
+
+    def due_ms(self, now_ms: float) -> float:
+        """The time up to which deadlines have passed. It stands still until the requests behind a step could finish."""
+        return now_ms if now_ms >= self._resume_ms else max(self._held_ms, now_ms - self.longest_hold_ms)
+
+    def _hold_deadlines(self, now_ms: float, until_ms: float) -> None:
+        self.is_active, self._held_ms = True, self.due_ms(now_ms)
+        self._resume_ms = max(self._resume_ms, until_ms + self.replica.retransmit_ms)
+
+    def tick(self) -> None:
+        """End the steps that are over. Call this before `Election.tick`, and only while `is_active`."""
+        replica, now = self.replica, self.replica.now
+        if self._until_ms:
+            self._end_if_done()
+        if self.leader_is_busy:
+            replica.election.reset_timer()
+        self._peers = {name: step for name, step in self._peers.items() if step.until_ms > now}
+        if not (self._until_ms or self._peers):
+            self._resume_ms = min(self._resume_ms, now + replica.retransmit_ms)
+            self.is_active = now < self._resume_ms

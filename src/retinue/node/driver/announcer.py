@@ -1,0 +1,54 @@
+"""Announces a node's long steps (`core/long_steps.py`), and foresees those that large entries cause."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable
+
+from retinue.core.entries import Entry
+from retinue.core.events import Event, Received, SendRange
+from retinue.core.messages import Ack, Append, Fetched, Heartbeat, Promise, Seal, Snapshot
+from retinue.core.replica import Replica
+from retinue.core.sizes import LARGE_BYTES, is_large
+from retinue.links.peers import Peers
+from retinue.node.driver.ticker import Ticker
+
+
+class Announcer:
+    """The long steps of one driver."""
+
+    def __init__(self, replica: Replica, peers: Peers, ticker: Ticker) -> None:
+        self.large_version = max((each.version for each in replica.log.above.values() if is_large(each)), default=0)
+        """The last version of a large entry that may not be applied yet; 0 if there is none."""
+        self._replica, self._peers, self._ticker = replica, peers, ticker
+        replica.before_long_step = peers.before_long_step = self.announce
+        peers.on_entries = self.before_entries
+
+    def announce(self) -> None:
+        """Announce a long step, or extend the one in progress."""
+        if self._ticker.is_idle:
+            self._ticker.wake()
+        self._peers.announce(self._replica.long_steps.announce(time.monotonic() * 1000))
+
+    def before_entries(self, entries: Iterable[Entry]) -> None:
+        """Announce a step if one of these entries, which are about to be sent or saved, is large."""
+        for entry in filter(is_large, entries):
+            self.large_version = max(self.large_version, entry.version)
+            self.announce()
+
+    def before_event(self, event: Event) -> None:
+        """Announce a step if this event may apply a large entry, or have a take-over send or save it."""
+        trusted = self._replica.log.trusted
+        if trusted >= self.large_version:
+            self.large_version = 0
+        elif isinstance(event, Received):
+            match event.message:
+                case Append(commit=version) | Heartbeat(commit=version) | Ack(contiguous=version) if version > trusted:
+                    self.announce()
+                case Seal() | Promise() | Fetched() | Snapshot():
+                    self.announce()
+
+    def before_range(self, effect: SendRange) -> None:
+        """Announce a step if the store may have to read many bytes for one of these versions."""
+        if self._replica.compaction.largest_bytes(effect.after, effect.upto) >= LARGE_BYTES:
+            self.announce()
