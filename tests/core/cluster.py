@@ -14,6 +14,7 @@ from typing import get_args
 import msgspec
 
 from retinue.core.events import (
+    Announce,
     CloseLinks,
     ConfigureRequested,
     Effect,
@@ -43,7 +44,7 @@ from retinue.core.events import (
     Write,
 )
 from retinue.core.leader import Leadership
-from retinue.core.messages import Ack, Append, Message
+from retinue.core.messages import Ack, Append, LongStep, Message
 from retinue.core.replica import Limits, Replica
 from retinue.simulator.disk import SimulatedDisk
 from tests.core.parts import F1, F2, F3, F4, F5, FOLLOWERS, L, names, value, write
@@ -191,6 +192,11 @@ class Cluster:
     def send(self, sender: str, to: str, message: Message) -> None:
         self.in_flight.append((sender, to, message))
 
+    def announce(self, sender: str, step: LongStep) -> None:
+        for to in self.names if sender in self._dialers else sorted(self._dialers):
+            if to != sender:
+                self.send(sender, to, step)
+
     def _link(self, dialer: str, peer: str) -> None:
         if {dialer, peer} & self._cut:
             self._refused.add((dialer, peer))
@@ -230,6 +236,8 @@ class Cluster:
     def _perform(self, name: str, effect: Effect) -> None:
         if isinstance(effect, Send):
             self.send(name, effect.to, effect.message)
+        elif isinstance(effect, Announce):
+            self.announce(name, effect.message)
         elif isinstance(effect, Replicate):
             for to in effect.to:
                 self.send(name, to, effect.message)

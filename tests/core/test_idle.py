@@ -3,8 +3,9 @@
 import pytest
 
 from retinue.core.election import LONGEST_TICK_MS
-from retinue.core.events import DiskLow, InboundLinkDown, SessionRead, StrongRead, Tick
+from retinue.core.events import DiskLow, InboundLinkDown, Received, SessionRead, StrongRead, Tick
 from retinue.core.idle import TIMER_SLACK_MS, idle_ms
+from retinue.core.messages import LongStep
 from retinue.core.replica import Limits
 from tests.core.cluster import Cluster
 from tests.core.parts import F1, F2, L, write
@@ -45,6 +46,7 @@ def test_a_node_is_not_idle_while_a_request_waits_or_something_has_failed():
         (L, DiskLow(True)),
         (F1, SessionRead(call_id=1, key="k", epoch=1, version=9, deadline=1e9)),
         (F1, InboundLinkDown(L)),
+        (F1, Received(L, LongStep(1, 1, 1000))),
     ]:
         nodes = idle_cluster()
         nodes.step(name, event)

@@ -15,6 +15,7 @@ from retinue.links.frames import FrameReader, encode_frame
 from retinue.links.handshake import Hello, Member, PeerIdentity, decode_handshake, make_welcome, new_challenge
 from retinue.links.network import LinkConditions, Network, NetworkPatch
 from retinue.links.peers import Peers
+from retinue.settings import Settings
 from retinue.tls.credentials import Credentials
 from tests.waiting import until
 
@@ -30,6 +31,7 @@ class LinkedNode:
         *,
         cluster_id: str = "",
         secret: bytes = SECRET,
+        tls: bool = False,
         on_event: Callable[[Event], None] | None = None,
         **options: Any,
     ) -> None:
@@ -45,7 +47,7 @@ class LinkedNode:
             **{"host": "127.0.0.1", "port": 0, "heartbeat_ms": 20, **options},
             identity=self._identity,
             network=self.network,
-            credentials=Credentials(secret),
+            credentials=Credentials(secret, Settings(tls=tls)),
             on_event=on_event or self.events.append,
             on_received=self._on_received,
             on_members=self._on_members,

@@ -17,7 +17,7 @@ from retinue.core.replica import Replica
 from retinue.simulator import command as simulate_command
 from retinue.simulator.collection_model import Value, value_of
 from retinue.simulator.disk import SimulatedDisk
-from retinue.simulator.faults import draw_collections, draw_plan, draw_rolled_back, plan_of
+from retinue.simulator.faults import draw_collections, draw_long_steps, draw_plan, draw_rolled_back, plan_of
 from retinue.simulator.member_faults import draw_members
 from retinue.simulator.mutants import MUTANTS
 from retinue.simulator.simulation import Simulation
@@ -34,6 +34,7 @@ KILLED_BY = {
     "acknowledges-before-durable": 7,
     "any-disk-votes": 61,
     "batches-break": 8,
+    "busy-leader-is-missed": 0,
     "changes-stay-in-container": 0,
     "chunks-replace": 0,
     "conditions-on-pending": 0,
@@ -153,6 +154,11 @@ def test_no_seed_with_busy_collections_violates_an_invariant(first: int) -> None
         assert not simulation.run().violations, f"./run.sh retinue simulate --collections --seed {seed} --trace"
         delivered += sum(run.is_blocking and run.result is not None for run in simulation.collections.runs.values())
     assert delivered
+
+
+@pytest.mark.parametrize("seed", [0, 1])
+def test_long_steps_alone_cause_no_election(seed: int) -> None:
+    assert not Simulation(seed, plan=plan_of(seed, draw_long_steps)).run().violations
 
 
 def test_a_worker_whose_pop_is_overdue_leaves_no_receipt_behind() -> None:

@@ -53,6 +53,8 @@ class Announcements:
         is_understood = (link.protocol or 0) >= LONG_STEPS_PROTOCOL
         if not is_understood or link.is_closed or self._peers.network.cut(link.peer) or step.number < last.number:
             return
+        if step.epoch and step.duration_ms and not link.dialed:
+            return  # The peer would not end a leader's step when this link closes.
         self._last = step
         if (step.epoch, step.duration_ms) == (last.epoch, last.duration_ms) and now_s < self._repeat_s:
             return
@@ -75,9 +77,8 @@ class Announcements:
 
     def _proof(self, step: LongStep) -> bytes:
         link = self._link
-        return hmac.digest(
-            link.secret, b"bypass" + link.proof(link.secret, of_dialer=True) + encode_frame(step), "sha256"
-        )
+        signed = b"bypass" + link.proof(link.secret, of_dialer=True) + encode_frame(step)
+        return hmac.digest(link.secret, signed, "sha256")
 
     def accept(self, step: LongStep) -> bool:
         """Note what the peer has announced. False if that or a later one has arrived already."""

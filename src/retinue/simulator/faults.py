@@ -28,6 +28,9 @@ from retinue.simulator.node import SimulatedNode
 SUPERVISION_MS = 150.0
 PROMOTION_DEADLINE_MS = 1000.0
 
+LONG_STEP_MS = 600.0
+"""How long an announcement holds. A step repeats it after up to half of that."""
+
 HEALED_PROMISE_BYTES = 300
 """During faults a promise carries about one entry a message, to stress its reassembly. At that rate a long log needs
 more round trips than fit before the deadline for convergence, so this slowdown ends with the faults."""
@@ -75,6 +78,11 @@ class SeedPlan(msgspec.Struct, frozen=True, kw_only=True):
     def elects(self) -> bool:
         """Whether the nodes elect a leader by themselves."""
         return self.limits.failover_ms > 0
+
+    @property
+    def has_only_long_steps(self) -> bool:
+        """Whether nothing else happens, so that the first leader must stay."""
+        return self.faults.keys() == {"long_step"}
 
     def has(self, *faults: str) -> bool:
         """Whether one of these faults happens."""
@@ -152,6 +160,24 @@ class FaultInjector:
         if node.up and not node.paused:
             node.pause()
             self._later(1500, self._resume, node, node.incarnation)
+
+    def long_step(self) -> None:
+        """A node announces a step and stalls. If that is the only kind of fault, it needs all links to be up."""
+        node = self._any()
+        is_linked = len(self.cluster.network.links) == len(self.names) - 1 and any(
+            all(each.promised for each in leader.leadership.progress.values())
+            for leader in self.nodes.values()
+            if leader.leadership
+        )
+        if node.up and not node.paused and (is_linked or not self.plan.has_only_long_steps):
+            node.pause()
+            self._continue_step(node, node.incarnation)
+
+    def _continue_step(self, node: SimulatedNode, incarnation: int) -> None:
+        if node.incarnation == incarnation and node.paused:
+            node.announce_long_step()
+            then = self._continue_step if self.time.chance(0.75) else self._resume
+            self.time.after(self.time.random.uniform(0, LONG_STEP_MS / 2), self._do, then, node, incarnation)
 
     def _resume(self, node: SimulatedNode, incarnation: int) -> None:
         if node.incarnation == incarnation and node.paused:
@@ -429,11 +455,14 @@ _ONE_ROLLBACK = {"wipe": 0, "reconfigure": 0, "roll_back": 1}
 
 
 COLLECTIONS_SHARE = 0.25
+LONG_STEPS_SHARE = 0.25
 
 
 def plan_of(seed: int, draw: Callable[[random.Random], SeedPlan]) -> SeedPlan:
-    """The plan that a seed draws. Some also get collections, unless a flush would delete their jobs."""
+    """The plan that a seed draws. Some also get long steps, or collections unless a flush would delete their jobs."""
     plan = draw(rng := random.Random(f"plan {seed}"))
+    if random.Random(f"long steps {seed}").random() < LONG_STEPS_SHARE:
+        plan = _changed(plan, {"long_step": 6})
     if rng.random() >= COLLECTIONS_SHARE or plan.flushes or plan.collection_clients:
         return plan
     return _with_collections(plan, rng, think_ms=rng.choice((50.0, 120.0)))
@@ -509,6 +538,7 @@ def _draw_limits(rng: random.Random, compacting: bool, failover_ms: float) -> Li
         snapshot_retry_ms=200.0,
         bootstrap_wait_ms=200.0,
         failover_ms=failover_ms,
+        long_step_ms=LONG_STEP_MS,
         state_save_ms=rng.choice((20.0, 200.0, 5000.0)),
     )
 
@@ -679,6 +709,17 @@ def draw_elected(rng: random.Random) -> SeedPlan:
     )
 
 
+def draw_long_steps(rng: random.Random) -> SeedPlan:
+    """Long steps on a healthy cluster with elections."""
+    plan = draw_elected(rng)
+    return msgspec.structs.replace(
+        plan,
+        faults={"long_step": rng.choice((4, 12))},
+        limits=msgspec.structs.replace(plan.limits, failover_ms=rng.choice((300.0, 500.0))),
+        network_faults=msgspec.structs.replace(plan.network_faults, straggler=0.0, loss=0.0),
+    )
+
+
 def draw_pipelined(rng: random.Random) -> SeedPlan:
     """Pipelines, transactions and TTLs on a few keys; in half of the runs with few faults, so that much commits."""
     plan = draw_mixed(rng)
@@ -749,7 +790,8 @@ _PROFILES = (
     (0.38, draw_disaster),
     (0.45, draw_replaced),
     (0.52, draw_damaged),
-    (0.65, draw_elected),
+    (0.62, draw_elected),
+    (0.65, draw_long_steps),
     (0.78, draw_mixed),
     (0.84, draw_pipelined),
     (0.86, draw_stale_leaders),

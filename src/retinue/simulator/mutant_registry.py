@@ -14,6 +14,7 @@ from retinue.core.election import Election
 from retinue.core.follower import Follower
 from retinue.core.leader import Leadership
 from retinue.core.log import Log
+from retinue.core.long_steps import LongSteps
 from retinue.core.member_changes import MemberChanges
 from retinue.core.membership import Membership
 from retinue.core.reconfiguration import Reconfiguration
@@ -56,6 +57,7 @@ _OWNERS: dict[type, tuple[type, str]] = {
     Leadership: (Replica, "leadership_class"),
     Follower: (Replica, "follower_class"),
     Election: (Replica, "election_class"),
+    LongSteps: (Replica, "long_steps_class"),
     CommitOrder: (Leadership, "commit_order_class"),
     LeadershipTransfer: (Leadership, "transfer_class"),
     Log: (Replica, "log_class"),

@@ -26,6 +26,7 @@ from retinue.core.events import (
 )
 from retinue.core.follower import Follower
 from retinue.core.leader import Leadership
+from retinue.core.long_steps import LongSteps
 from retinue.core.messages import PreVoteResponse, Promise, Request
 from retinue.core.progress import Progress
 from retinue.core.reconfiguration import Reconfiguration
@@ -41,6 +42,7 @@ from retinue.simulator.faults import (
     draw_elected,
     draw_impatient,
     draw_injected,
+    draw_long_steps,
     draw_rebootstrapped,
     draw_replaced,
     draw_rolled_back,
@@ -317,6 +319,13 @@ class _ReplacedDisksCampaign(Election):
 @mutant("a promoted node lets the leader finish its pending writes")
 class _NoHandOver(Takeover):
     def leader_is_finishing(self) -> bool:
+        return False
+
+
+@mutant("the election timeout waits for a leader's long step", draw_long_steps)
+class _BusyLeaderIsMissed(LongSteps):
+    @property
+    def leader_is_busy(self) -> bool:
         return False
 
 

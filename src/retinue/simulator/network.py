@@ -21,6 +21,7 @@ from retinue.core.messages import (
     Confirm,
     Fetch,
     Heartbeat,
+    LongStep,
     Message,
     PreVote,
     RolledBack,
@@ -77,6 +78,10 @@ class _Link(msgspec.Struct, eq=False):
     """The sender has got `LinkFull`, because the peer is not reading."""
     latest_ms: float = 0.0
     """Arrival time of the last entry that later entries must not overtake."""
+    busy_until_ms: float = 0.0
+    """The peer has announced that it may be silent until then."""
+    announced: dict[str, int] = {}
+    """The number of the last `LongStep` from each end."""
 
 
 class _Assigned(NamedTuple):
@@ -205,6 +210,22 @@ class SimulatedNetwork:
                 link.full = True
                 self.nodes[sender].deliver(LinkFull(to))
 
+    def announce(self, sender: str, step: LongStep) -> None:
+        """Send a `LongStep` as `links/announcements.py` does: ahead of other messages, and lost only with its link."""
+        for pair, link in self.links.items():
+            if sender == pair[0] or (sender == pair[1] and not (step.epoch and step.duration_ms)):
+                self.time.after(self.network_faults.latency_ms[0], self._announced, sender, pair, link, step)
+
+    def _announced(self, sender: str, pair: tuple[str, str], link: _Link, step: LongStep) -> None:
+        dialer, peer = pair
+        to = peer if sender == dialer else dialer
+        is_open = self.links.get(pair) is link and self.nodes[peer].incarnation == link.incarnation
+        if is_open and (sender, to) not in self.cuts and step.number > link.announced.get(sender, 0):
+            link.announced[sender] = step.number
+            if sender == peer:
+                link.busy_until_ms = self.time.now_ms + step.duration_ms
+            self.nodes[to].deliver(Received(sender, step))
+
     # --- links ---
 
     def open_links(self, dialer: str) -> None:
@@ -283,7 +304,7 @@ class SimulatedNetwork:
             link.silent_since = self.time.now_ms
         if (
             node.incarnation != link.incarnation
-            or self.time.now_ms - link.silent_since > self.network_faults.silence_ms
+            or self.time.now_ms - max(link.silent_since, link.busy_until_ms) > self.network_faults.silence_ms
         ):
             self._close(dialer, peer)
             self.nodes[dialer].deliver(LinkDown(peer))

@@ -17,6 +17,7 @@ import msgspec
 
 from retinue.core.entries import Entry, Kind
 from retinue.core.events import (
+    Announce,
     CloseLinks,
     Effect,
     Event,
@@ -224,6 +225,12 @@ class SimulatedNode:
         self.paused = True
         self.time.note(self.name, "pauses")
 
+    def announce_long_step(self) -> None:
+        """Announce a long step on all links. A pause stands in for the step itself."""
+        assert self.replica is not None
+        self.time.note(self.name, "announces a long step")
+        self.cluster.network.announce(self.name, self.replica.long_steps.announce(self.time.now_ms))
+
     def resume(self) -> None:
         """Continue after a pause."""
         self.paused = False
@@ -371,6 +378,8 @@ class SimulatedNode:
             elif isinstance(effect, SendSnapshot):
                 left_ms = SNAPSHOT_MS * self.time.random.random()
                 self.time.after(left_ms, self._end_snapshot, self.incarnation, effect)
+            elif isinstance(effect, Announce):
+                network.announce(self.name, effect.message)
             elif isinstance(effect, OpenLinks):
                 network.open_links(self.name)
             elif isinstance(effect, CloseLinks):

@@ -142,6 +142,8 @@ class Simulation:
             self._lose_disks()
         self.faults.schedule()
         self.time.run_until(self.time.now_ms + self.plan.duration_ms)
+        if self.plan.has_only_long_steps and self.oracle.take_overs > 1:
+            self.oracle.report("an announced step causes no election", f"{self.oracle.take_overs} take-overs")
 
     def _lose_disks(self) -> None:
         """Lose disks, and accept the loss until the cluster can write again. Then one of the disks comes back."""

@@ -1,0 +1,86 @@
+"""Announcements of long steps, and the large frames that they precede."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from retinue.core.events import FrameArriving, LinkDown, LinkFull
+from retinue.core.messages import Heartbeat, LongStep
+from retinue.core.sizes import LARGE_BYTES
+from retinue.links.frames import encode_frame, split_append
+from retinue.links.handshake import LONG_STEPS_PROTOCOL, Bypass, Protocols
+from retinue.links.network import LinkConditions
+from tests.links.linking import append, impostor, linked
+from tests.waiting import in_loop, until
+
+STEP, BEAT = LongStep(2, 1, 30_000), Heartbeat(1, 1, 0, 0)
+
+
+@in_loop
+async def test_an_announcement_is_sent_once_and_is_never_delayed_lost_or_ended_by_an_older_step():
+    conditions = LinkConditions(min_delay_ms=60_000, max_delay_ms=60_000, loss=1.0)
+    async with linked("leader", "follower1", conditions=conditions) as (leader, follower):
+        for step in STEP, LongStep(4, 1, 30_000), LongStep(3, 1, 0), (end := LongStep(5, 1, 0)):
+            leader.peers.announce(step)
+        await until(lambda: end in follower.messages)
+        assert follower.messages == [STEP, end]
+
+
+@in_loop
+async def test_an_older_node_gets_no_announcement():
+    async with linked("leader", "follower1", protocols=Protocols(6, LONG_STEPS_PROTOCOL - 1)) as (leader, follower):
+        leader.peers.announce(STEP)
+        leader.peers.send("follower1", BEAT)
+        await until(lambda: follower.messages)
+        assert follower.messages == [BEAT]
+
+
+@pytest.mark.parametrize("tls", [False, True])
+@in_loop
+async def test_an_announcement_passes_a_full_link(tls):
+    async with linked("leader", "follower1", tls=tls, queue_limit_bytes=1000) as (leader, follower):
+        (inbound,) = follower.peers._links
+        inbound._transport.pause_reading()
+        first, second = append(1, size=4 * LARGE_BYTES), append(2, size=LARGE_BYTES)
+        for message in first, second, BEAT:
+            leader.peers.send("follower1", message)
+        assert leader.peers.is_backed_up("follower1", is_response=False)
+        leader.peers.announce(STEP)
+        await until(lambda: follower.messages)
+        inbound._transport.resume_reading()
+        await until(lambda: BEAT in follower.messages)
+        assert follower.messages == [STEP, first, second, BEAT]
+        assert follower.events_of(FrameArriving)
+        assert not leader.events_of(LinkFull)
+
+
+@pytest.mark.parametrize("name", ["leader", "nobody"])
+@in_loop
+async def test_a_bypass_without_the_proof_of_a_link_is_ignored(name):
+    async with linked("leader", "follower1") as (_, follower):
+        reader, writer = await asyncio.open_connection("127.0.0.1", follower.peers.port)
+        writer.write(encode_frame(Bypass(name, STEP, bytes(32))))
+        await reader.read()
+        writer.close()
+        assert not follower.events
+
+
+@in_loop
+async def test_the_link_of_a_busy_peer_outlives_that_of_a_silent_one():
+    async with (
+        impostor("follower1", encode_frame(STEP)) as (busy, _),
+        impostor("follower2") as (silent, _),
+        linked("leader", peer_timeout_ms=200) as (leader,),
+    ):
+        leader.peers.set_members((leader.member, busy, silent))
+        leader.peers.open_links()
+        await until(lambda: len(leader.events_of(LinkDown)) >= 2)
+        assert set(leader.events_of(LinkDown)) == {LinkDown("follower2")}
+
+
+def test_a_large_entry_gets_a_frame_of_its_own():
+    message = append(1, 2)
+    message.entries.extend(append(3, 4, size=LARGE_BYTES).entries + append(5).entries)
+    assert [[entry.version for entry in part.entries] for part in split_append(message)] == [[1, 2], [3], [4], [5]]
