@@ -6,6 +6,7 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
+from pathlib import Path
 from typing import Any
 
 from retinue.core.entries import Entry, Kind
@@ -47,7 +48,7 @@ class LinkedNode:
             **{"host": "127.0.0.1", "port": 0, "heartbeat_ms": 20, **options},
             identity=self._identity,
             network=self.network,
-            credentials=Credentials(secret, Settings(tls=tls)),
+            credentials=Credentials(secret, Settings(tls=True, peer_secret_file=Path("unused")) if tls else None),
             on_event=on_event or self.events.append,
             on_received=self._on_received,
             on_members=self._on_members,

@@ -154,6 +154,7 @@ class Peers:
     * `is_leader(name)` tells whether that member leads now. Another disk of its name must not displace its link.
     * `on_rotation(link, request)` must respond with `link.reply`.
     * `on_hello(hello)` sees every authenticated dialer first, also one of another cluster. It returns a refusal, or "".
+    * `before_long_step` is called before a large frame, and `on_entries` with received entries that may be large.
     """
 
     inquiries: Inquiries | None = None
@@ -161,6 +162,8 @@ class Peers:
     on_rotation: Callable[[Link, RotationRequest], None] | None = None
     on_roster: Callable[[str, str, tuple[Member, ...]], str] | None = None
     is_leader: Callable[[str], bool] | None = None
+    before_long_step: Callable[[], None] = staticmethod(lambda: None)
+    on_entries: Callable[[Iterable[Entry]], None] = staticmethod(lambda entries: None)
     _addresses: Mapping[str, str] = MappingProxyType({})  # of the nodes to dial
     _has_roster = False
 
@@ -206,8 +209,6 @@ class Peers:
         self.common_protocol = 0  # sent with pings; `node/driver/features.py` sets this and the next two
         self.on_protocols: Callable[[], None] = lambda: None  # `spoken` or the members have changed
         self.on_common_protocol: Callable[[str, int], None] = lambda sender, version: None
-        self.before_long_step: Callable[[], None] = lambda: None  # `node/driver/announcer.py` sets this and the next
-        self.on_entries: Callable[[Iterable[Entry]], None] = lambda entries: None  # received, and maybe large
         self._unauthenticated: dict[Link, None] = {}  # an ordered set, oldest first
         self.refused = RefusedCallers()
         self._dirty: list[Link] = []
@@ -358,8 +359,8 @@ class Peers:
 
     def is_backed_up(self, name: str, *, is_response: bool) -> bool:
         """Whether a member has yet to read a large entry, or as many bytes."""
-        peer = self._peers.get(name)
-        link = peer and (peer.accepted if is_response else peer.dialed)
+        peer = self._peers.get(name) or Peer()
+        link = peer.accepted if is_response else peer.dialed
         return link is not None and link.is_backed_up
 
     def replicate(self, to: list[str], message: Append, since_s: float | None = None) -> dict[str, list[float]] | None:

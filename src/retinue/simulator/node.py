@@ -442,7 +442,7 @@ class _Host:
         return True
 
     def announce_long_step(self) -> None:
-        """Make the cluster wait for this node, which is about to be busy."""
+        self._node.announce_long_step()
 
     def request_flag(self, flag: Mapping[str, str]) -> bool:
         node = self._node

@@ -430,6 +430,7 @@ class Driver:
 
     def announce_long_step(self) -> None:
         """Make the cluster wait for this node, which is about to be busy."""
+        self._announcer.announce()
 
     def request_flag(self, flag: Mapping[str, str]) -> bool:
         """Begin to commit a flag. False if a member rules it out."""
