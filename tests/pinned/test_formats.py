@@ -17,6 +17,7 @@ from retinue.core.messages import (
     Fetch,
     Fetched,
     Heartbeat,
+    LongStep,
     PreVote,
     PreVoteResponse,
     Promise,
@@ -97,6 +98,7 @@ FRAMES = [
         problem="s2", proof=b"b3", node_id="s4", signing=b"b5", new=b"b6", recipients={"s7": "s8"}, public_key=b"b9"
     ),
     RolledBack(epoch=2, node_id="s3", last=4),
+    LongStep(number=2, epoch=3, duration_ms=4),
 ]
 
 

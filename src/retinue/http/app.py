@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from starlette.responses import Response
 
-from retinue.errors import MethodNotAllowed, NotFound, Overloaded, RetinueError
+from retinue.errors import MethodNotAllowed, NotFound, NotLeader, Overloaded, RetinueError
 from retinue.http.access import Guard
 from retinue.http.connection import ConnectionLimits, HttpConnection
 from retinue.http.fast_path import explained
@@ -190,6 +190,8 @@ def _index_routes(routes: tuple[HttpRoute, ...]) -> dict[str, dict[str, HttpRout
 
 def _error_response(request: NodeRequest, error: RetinueError) -> Response:
     """Build an error response; for a write it includes whether anything was written."""
+    if isinstance(error, NotLeader) and request.node.cluster.leader_is_busy:
+        error.fields["leader_is_busy"] = True
     if request.route is None or not request.route.writes:
         return problem(error)
     write: dict[str, object] = {"required_quorum": request.node.cluster.write_quorum}

@@ -479,6 +479,7 @@ class ProblemBody(msgspec.Struct):
     lag: Maybe[Lag] = UNSET
     shut_out: Maybe[str | None] = UNSET
     damaged: Maybe[bool] = UNSET
+    leader_is_busy: Maybe[bool] = UNSET
     allow: Maybe[list[str]] = UNSET
     busy: Maybe[bool] = UNSET
     leads: Maybe[str | None] = UNSET

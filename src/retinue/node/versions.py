@@ -87,7 +87,7 @@ async def wait_until_trusted(driver: Driver, version: int) -> None:
     """Wait until the trusted prefix includes `version`. Raises `NotServing` on timeout, and as `check_assigned`."""
     deadline_ms = driver.now_ms + driver.settings.write_timeout_ms
     while driver.replica.log.trusted < version:
-        if driver.now_ms >= deadline_ms:
+        if driver.due_ms >= deadline_ms:
             raise NotServing(f"This node does not have version {version} yet: use another node, or try again.")
         await check_assigned(driver, version, deadline_ms)
         await asyncio.sleep(POLL_S)

@@ -172,6 +172,15 @@ class ClusterView:
         return self._replica.led_by
 
     @property
+    def leader_is_busy(self) -> bool:
+        """Whether another node leads, and is in a long step."""
+        return self._replica.long_steps.leader_is_busy
+
+    def is_due(self, deadline_ms: float) -> bool:
+        """Whether a deadline on the monotonic clock has passed. Deadlines wait during a long step."""
+        return self._driver.due_ms >= deadline_ms
+
+    @property
     def misses_leader(self) -> bool:
         """Whether this node has lost contact with a leader that can write."""
         return self._replica.election.misses_leader

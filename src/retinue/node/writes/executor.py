@@ -38,6 +38,7 @@ from retinue.core.entries import COLLECTIONS_FLAG, ROW_BYTES, Content, Row
 from retinue.core.events import Outcome, Reason, Reply, Result, Write
 from retinue.core.leader import Leadership
 from retinue.core.replica import Replica
+from retinue.core.sizes import LARGE_BYTES
 from retinue.core.table import KEY_OVERHEAD_BYTES
 from retinue.links.handshake import FLUSH_PROTOCOL, SHARED_IDS_PROTOCOL
 from retinue.node.limits import JSON_BYTES_PER_BYTE, LONG_BYTES, LONG_ITEMS, StepLimits
@@ -61,6 +62,8 @@ STEP_BYTES = 1 << 20
 
 STEP_KEYS = 8192
 """A step runs commands for about this many keys, so that it does not block the event loop."""
+
+LARGE_PENDING_BYTES = 32 << 20
 
 _OVERLOADED = Result(Outcome.NOT_WRITTEN, Reason.OVERLOADED)
 _UPDATE_BYTES = 2048  # More than a new counter with the longest key adds to the data.
@@ -316,7 +319,7 @@ class Executor:
         for batch in (*self._closed, self._open):
             if batch is not None:
                 self._owners.update(dict.fromkeys(batch.contents, batch))
-        self._step_bytes, self._step_keys = self._byte_budget(lanes), STEP_KEYS
+        self._step_bytes, self._step_keys = self._byte_budget(lanes, leadership), STEP_KEYS
         now_ms, is_separate = self.host.wall_ms(), self.separates_writes
         reachable, quorum = leadership.reachable, leadership.quorum
         refusal = leadership.reason_to_refuse(None, reachable, quorum)
@@ -343,9 +346,15 @@ class Executor:
         """Rule 1: the core would hold the entry back, and its keys would not count as undecided."""
         return bool(leadership.transfer.transferee)
 
-    def _byte_budget(self, lanes: list[Lane]) -> int:
-        """Bytes to run in this step. Above `max_pending_bytes` the core gets everything, and refuses the excess."""
-        waiting_bytes = sum([first.size_bytes for lane in lanes if isinstance(first := lane.commands[0], SoloWrite)])
+    def _byte_budget(self, lanes: list[Lane], leadership: Leadership) -> int:
+        """Bytes to run in this step. Above `max_pending_bytes` the core gets everything, and refuses the excess.
+
+        Large entries wait instead: a step has one, and nothing runs while `LARGE_PENDING_BYTES` of them are pending.
+        """
+        if leadership.pending.large_bytes >= LARGE_PENDING_BYTES and leadership.able:
+            return 0
+        sizes = [first.size_bytes for lane in lanes if isinstance(first := lane.commands[0], SoloWrite)]
+        waiting_bytes = sum(filter(LARGE_BYTES.__gt__, sizes))
         takes_all = self.host.commits_are_slow or waiting_bytes > self.replica.limits.max_pending_bytes
         return STEP_BYTES + waiting_bytes if takes_all else STEP_BYTES
 
@@ -634,7 +643,7 @@ class Executor:
         self._confirmations.tick()
         leadership, now_ms = self.replica.leadership, self.host.now_ms
         is_leading = leadership is not None and leadership.recovered and not leadership.transfer.transferee
-        self.refuse(Reason.EXPIRED if is_leading else Reason.RECOVERING, now_ms)
+        self.refuse(Reason.EXPIRED if is_leading else Reason.RECOVERING, self.replica.long_steps.due_ms(now_ms))
 
     def refuse(self, reason: Reason, until_ms: float) -> None:
         """Refuse all writes without a version whose deadline is at most `until_ms`. None of them is written."""

@@ -120,7 +120,7 @@ class PopReceipts:
         self._follow_leadership()
         if self._held:
             hold_ms = min(self.hold_ms, DRAIN_HOLD_MS) if self.is_draining else self.hold_ms
-            before_ms = self._executor.host.now_ms - hold_ms
+            before_ms = self._replica.long_steps.due_ms(self._executor.host.now_ms) - hold_ms
             for client, _ in list(itertools.takewhile(lambda item: item[1][1] <= before_ms, self._held.items())):
                 self.drop(client)
         if self._due:
