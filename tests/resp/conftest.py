@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 
 import pytest
+import redis
 
 from tests.resp.serving import Connect, Raw
 from tests.serving import Cluster, Host, Served
@@ -44,6 +46,13 @@ def connect(alone: Served) -> Iterator[Connect]:
     yield open_one
     for raw in opened:
         raw.close()
+
+
+@pytest.fixture
+def open_client() -> Iterator[Callable[[Served], redis.Redis]]:
+    """After its default timeout of 5 s, redis-py sends a command again, and hides the first reply."""
+    with ExitStack() as stack:
+        yield lambda served: stack.enter_context(redis.Redis(port=served.resp.port, protocol=2, socket_timeout=60))
 
 
 @pytest.fixture

@@ -153,7 +153,7 @@ def test_the_replies_of_pipelined_writes_wait_until_the_client_reads(start_leade
 
 
 def test_writes_are_refused_if_their_replies_outgrow_the_estimate_by_far(host, start_leader, connect):
-    served = start_leader()
+    served = start_leader(entry_limit_bytes="8MiB")
     [conn], [reader] = clients(served, connect, 1)
 
     async def grow_the_value_meanwhile():

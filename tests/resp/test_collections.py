@@ -5,8 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import Counter
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from collections.abc import Callable
 
 import pytest
 import redis
@@ -20,13 +19,6 @@ from tests.waiting import until, wait_until
 Open = Callable[[Served], redis.Redis]
 
 MANY = 10_000
-
-
-@pytest.fixture
-def open_client() -> Iterator[Open]:
-    """After its default timeout of 5 s, redis-py sends a command again, and hides the first reply."""
-    with ExitStack() as stack:
-        yield lambda served: stack.enter_context(redis.Redis(port=served.resp.port, protocol=2, socket_timeout=60))
 
 
 @pytest.fixture

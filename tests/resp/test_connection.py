@@ -50,7 +50,8 @@ def test_kinds_of_commands_in_one_pipeline_take_effect_in_order(conn: Raw) -> No
     assert [conn.reply().decode().removesuffix("\r\n") for _ in PIPELINE] == [reply for _, reply in PIPELINE]
 
 
-def test_an_oversized_argument_is_refused_and_the_connection_goes_on(conn: Raw) -> None:
+def test_an_oversized_argument_is_refused_and_the_connection_goes_on(start_leader, connect) -> None:
+    conn = connect(start_leader(value_limit_bytes="1MiB"))
     refusal = b"-ERR an argument has at most 1048576 bytes (value_limit_bytes)"
     inside = encoded("SET", "oversized", "inside")
     conn.send(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$%d\r\n" % (len(inside) + (8 << 20)))
@@ -129,7 +130,7 @@ def pass_time(monkeypatch: pytest.MonkeyPatch) -> Callable[[float], None]:
 def test_a_client_that_never_reads_costs_little_and_is_closed(
     start_leader: StartLeader, connect: Connect, pass_time: Callable[[float], None]
 ) -> None:
-    served = start_leader(idle_timeout_s=300)
+    served = start_leader(idle_timeout_s=300, entry_limit_bytes="3MiB")
     conn, other = connect(served), connect(served)
     conn.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
     assert other("SET", "large", "x" * 1_000_000) == b"+OK"
@@ -150,6 +151,8 @@ def test_a_client_that_never_reads_costs_little_and_is_closed(
         assert other("STRLEN", "large") == b":1000000"
     assert connection.transport.get_write_buffer_size() < 4_000_000
     assert connection.parser.buffered_bytes + sum(len(each) for each in connection.backlog) < 2_000_000
+    wait_until(lambda: not connection.transport.is_reading())
+    assert sum(map(len, served.resp.spools[connection.id])) < 13 << 20
     # The timeout starts again whenever the kernel takes more of the replies.
     wait_until(lambda: pass_time(301) or connection.id not in served.resp.connections)
     assert refused.wait(20)
@@ -253,7 +256,7 @@ def test_a_pipeline_of_reads_does_not_starve_other_clients(start_leader: StartLe
 
 
 def test_all_unread_replies_together_have_a_limit(start_leader: StartLeader, connect: Connect) -> None:
-    served = start_leader()
+    served = start_leader(entry_limit_bytes="8MiB")
     other = connect(served)
     assert other("SET", "large", "x" * 1_000_000) == b"+OK"
     greedy = [connect(served) for _ in range(6)]
@@ -271,7 +274,7 @@ def test_all_unread_replies_together_have_a_limit(start_leader: StartLeader, con
 def test_values_that_are_too_large_together_are_refused_before_the_rest_is_read(conn: Raw) -> None:
     assert conn("MSET", "large", "x" * 1_000_000, "other", "") == b"+OK"
     no_key = ""
-    assert conn("MGET", *["large"] * 100, no_key).endswith(b"request fewer keys at once")
+    assert b"request fewer keys at once" in conn("MGET", *["large"] * 1000, no_key)
 
 
 @pytest.mark.parametrize("value", [encoded("GET", "k"), encoded("SET", "k", "v")])

@@ -13,10 +13,6 @@ from retinue.resp.parser import Oversized, RequestParser, lone_command, lone_get
 from tests.resp.serving import encoded
 
 PING = b"*1\r\n$4\r\nPING\r\n"
-TOO_BIG = (
-    "too big request: the limit is {} bytes (value_limit_bytes plus batch_limit_bytes), and each argument counts 64 "
-    "more than its size. Send fewer keys at once"
-)
 
 words = st.binary(max_size=40) | st.sampled_from([b"\r\n", b"*1\r\n$4\r\n", b"+\r\n", b"+", b"", b"$0\r\n\r\n", PING])
 requests = st.lists(st.lists(words, min_size=1, max_size=6), min_size=1, max_size=8)
@@ -59,7 +55,7 @@ def test_an_oversized_argument_is_skipped_and_marks_its_request(commands: list[l
         (b"*1\r\n$-1\r\n", 0, "invalid bulk length"),
         (b"*1\r\n$abc\r\n", 0, "invalid bulk length"),
         (b"*1\r\n$04\r\n", 0, "invalid bulk length"),
-        (b"*1000000000\r\n", 0, "invalid multibulk length"),
+        (b"*3000000000\r\n", 0, "invalid multibulk length"),
         (PING + b"*99999999999999999999\r\n", 1, "invalid multibulk length"),
         (b"*x\r\n", 0, "invalid multibulk length"),
         (b"*2\r\n:1\r\n", 0, "expected '$', got ':'"),
@@ -69,7 +65,6 @@ def test_an_oversized_argument_is_skipped_and_marks_its_request(commands: list[l
         (b"x" * 70_000, 0, "too big inline request"),
         (b"*" + b"1" * 70_000, 0, "too big mbulk count string"),
         (b"*1\r\n$" + b"1" * 70_000, 0, "too big bulk count string"),
-        (b"*20\r\n" + b"$1000\r\n%b\r\n" % bytes(1000) * 11, 0, TOO_BIG.format(10_000)),
     ],
 )
 def test_malformed_input_ends_the_connection_with_the_error_of_redis(sent: bytes, commands: int, error: str) -> None:
@@ -101,12 +96,11 @@ def test_inline_commands_may_stand_between_others() -> None:
 def test_a_partial_request_is_bounded_by_the_limit() -> None:
     reading = parser(request_limit=2000)
     reading.feed(b"*9999\r\n")
-    for _ in range(20):
-        reading.feed(b"$1\r\nx\r\n")
-    assert not reading.error
-    for _ in range(20):
-        reading.feed(b"$1\r\nx\r\n")
-    assert reading.error == f"Protocol error: {TOO_BIG.format(2000)}"
+    for _ in range(9998):
+        assert reading.feed(b"$1\r\nx\r\n") == []
+        assert reading.buffered_bytes <= 2000
+    refused, following = reading.feed(b"$1\r\nx\r\n" + PING)
+    assert (refused.is_too_long, following, reading.error) == (True, [b"PING"], "")
 
 
 def test_a_number_of_elements_takes_no_memory_before_they_come() -> None:

@@ -220,12 +220,12 @@ def test_only_the_last_run_of_a_script_publishes(cluster: Cluster, connect: Conn
 
 
 def test_work_that_is_aborted_publishes_nothing(start_leader: StartLeader, connect: Connect) -> None:
-    served = start_leader(batch_limit=1)
+    served = start_leader(batch_limit=1, batch_limit_bytes="3MiB")
     listener, publisher = subscribed(connect(served), "c"), connect(served)
     assert b"batch_limit" in send(publisher, "MULTI", "PUBLISH c 1", "SET a 1", "SET b 1", "EXEC")[-1]
     assert b"read-only" in publisher("EVAL_RO", "return redis.call('publish', 'c', 1)", 0)
     flood = "for _ = 1, 5 do redis.pcall('publish', 'c', ARGV[1]) end"
-    assert b"publishes at most 4194304 bytes" in publisher("EVAL", flood, 0, "x" * 1_000_000)
+    assert b"publishes at most 3145728 bytes" in publisher("EVAL", flood, 0, "x" * 1_000_000)
     assert received(listener) == []
 
 
@@ -315,8 +315,8 @@ def counters(conn: Raw) -> list[bytes]:
 def test_a_slow_subscriber_is_closed_and_holds_up_nobody(
     start_leader: StartLeader, connect: Connect, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(pubsub, "UNREAD_LIMIT_BYTES", 2 << 20)
-    served, payload = start_leader(), "x" * 500_000
+    monkeypatch.setattr(pubsub, "UNREAD_LIMIT_BYTES", (2 << 20) - 1_500_000)
+    served, payload = start_leader(value_limit_bytes=500_000), "x" * 500_000
     slow, fast, publisher = subscribed(connect(served), "c"), subscribed(connect(served), "c"), connect(served)
     slow.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65_536)
     counts = []
@@ -337,7 +337,7 @@ def test_many_subscriptions_are_counted_and_released(start_leader: StartLeader, 
     conn.send(pipeline("PUNSUBSCRIBE", end))
     wait_until(lambda: counters(observer) == [b"pubsub_clients:0", b"pubsub_channels:0", b"pubsub_patterns:0"])
     wait_until(lambda: not served.resp.pubsub._tasks)
-    assert (served.resp.pubsub._size_bytes, served.resp.pubsub.comparisons(b"c")) == (0, 0)
+    assert (served.resp.pubsub._size_bytes, served.resp.pubsub._wildcard_bytes) == (0, 0)
 
 
 def test_a_client_that_leaves_while_it_subscribes_leaves_nothing(start_leader: StartLeader, connect: Connect) -> None:
@@ -376,10 +376,10 @@ def test_a_channel_is_as_long_as_a_key_at_most(conn: Raw) -> None:
         assert conn(*request).endswith(b"at most 1024 bytes")
 
 
-def test_matching_is_capped_for_a_transaction_but_not_for_a_pipeline(start_leader: StartLeader) -> None:
-    served = start_leader()
+def test_matching_counts_towards_the_cpu_time_of_a_step(start_leader: StartLeader) -> None:
+    served = start_leader(step_limit_ms=100)
     with closing(Raw(served.resp.port)) as listener, closing(Raw(served.resp.port)) as conn:
-        subscribed(listener, *[f"{number}*" + "a" * 1000 for number in range(8)], word="PSUBSCRIBE")
+        subscribed(listener, *[f"*{'a' * 500}{number}" for number in range(8)], word="PSUBSCRIBE")
         publish = f"PUBLISH {'a' * 1024} 1"
-        assert b"too much work" in send(conn, "MULTI", publish, publish, "EXEC")[-1]
+        assert b"step_limit_ms" in send(conn, "MULTI", *[publish] * 400, "EXEC")[-1]
         assert send(conn, publish, publish) == [b":0\r\n"] * 2

@@ -168,7 +168,7 @@ def test_a_transaction_has_the_limits_of_a_batch(start_leader: StartLeader, conn
 
 
 def test_the_reply_to_a_transaction_is_bounded(start_leader: StartLeader, connect: Connect) -> None:
-    conn = connect(start_leader())
+    conn = connect(start_leader(entry_limit_bytes="8MiB"))
     assert conn("MSET", "large", "x" * 1_000_000, "other", "v") == b"+OK"
     for key in ("large", "other"):
         reads = [("GET", "large")] * 70

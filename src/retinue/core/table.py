@@ -25,7 +25,7 @@ from typing import Any, TypeVar
 import msgspec
 from zlib_ng.zlib_ng import crc32
 
-from retinue.core.collection import HASH
+from retinue.core.collection import HASH, LIST
 from retinue.core.entries import CollectionRow, Content, Entry, Kind, Row, patched_row
 from retinue.core.names import INTERNAL_NAMES, MARK_START, PREFIX_LENGTH
 from retinue.core.sorted_keys import SortedKeys, shrink
@@ -104,7 +104,7 @@ class Table(_Rows):
     def __init__(self) -> None:
         self.size_bytes = 0
         """The length of all keys and strings, and the size of all collections."""
-        self.collection_count = 0
+        self.collection_count = self.list_count = 0
         self.ttl_count = 0
         """The number of rows with a TTL."""
         self.prefix_counts: dict[str, int] = {}
@@ -313,6 +313,7 @@ class Table(_Rows):
         self._put(rows, key, row)
         self.size_bytes += row.size_bytes
         self.collection_count += 1
+        self.list_count += row.encoding == LIST
 
     def _put(self, rows: dict[str, _Stored], key: str, stored: _Stored) -> None:
         old = rows.get(key)
@@ -361,6 +362,7 @@ class Table(_Rows):
         else:
             self.size_bytes -= old.size_bytes
             self.collection_count -= 1
+            self.list_count -= old.encoding == LIST
         if old.expires_ms and key not in INTERNAL_NAMES:
             self.ttl_count -= 1
             if key[:1] == MARK_START:

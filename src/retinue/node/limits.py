@@ -7,6 +7,7 @@ so that whatever can be pushed can be popped, recorded and put back.
 from __future__ import annotations
 
 import math
+import time
 
 from retinue.settings import ENTRY_BYTES_MAX, ENTRY_BYTES_PER_VALUE_BYTE, KEY_LIMIT_BYTES, MIB, Settings
 
@@ -33,6 +34,11 @@ JSON_BYTES_PER_BYTE = 6
 """JSON escapes a control character with six."""
 
 
+def with_envelope(size_bytes: int) -> int:
+    """The size of a job at most, once a worker has wrapped it."""
+    return size_bytes * 17 // 16 + 256
+
+
 class StepLimits:
     """The limits in force on one node."""
 
@@ -40,6 +46,8 @@ class StepLimits:
         self._settings = settings
         self.returnable_bytes = 0
         """The largest element that a client has taken, with room for an envelope. No limit refuses its return."""
+        self.taken_count, self.taken_at_s = 0, -math.inf
+        """How many elements clients have taken, and when the last."""
         self.scale(1 << 40, has_old_member=False)
 
     def scale(self, memory_bytes: int, *, has_old_member: bool) -> None:
@@ -50,8 +58,9 @@ class StepLimits:
 
     def note_taken(self, element: bytes) -> None:
         """A client gets an element that it may have to record or put back, whatever the limits were at its push."""
-        size_bytes = len(element) * 17 // 16 + 256
-        if size_bytes > self.returnable_bytes:
+        self.taken_count += 1
+        self.taken_at_s = time.monotonic()
+        if (size_bytes := with_envelope(len(element))) > self.returnable_bytes:
             self.returnable_bytes = size_bytes
             self._derive()
 
@@ -63,6 +72,8 @@ class StepLimits:
             self.value_bytes = min(
                 self.value_bytes, fitting_bytes, settings.entry_limit_bytes // ENTRY_BYTES_PER_VALUE_BYTE
             )
+        self.small_request_bytes = min(self.value_bytes, MIN_VALUE_BYTES)
+        """A request up to this size is neither long nor refused for its size."""
         self.argument_bytes = max(self.value_bytes, self.returnable_bytes, KEY_LIMIT_BYTES)
 
         job_bytes = ENTRY_BYTES_PER_VALUE_BYTE * max(self.value_bytes, self.returnable_bytes)
@@ -84,10 +95,10 @@ class StepLimits:
         # By default these two bound only the batches of HTTP.
         self.batch_keys = settings.batch_limit if settings.is_given("batch_limit") else math.inf
         self.batch_bytes = settings.batch_limit_bytes if settings.is_given("batch_limit_bytes") else math.inf
-        if self.returnable_bytes:
-            self.batch_bytes = max(self.batch_bytes, self.returnable_bytes + WORKER_BYTES)
-        self.request_bytes = int(min(self.step_bytes, self.argument_bytes + self.batch_bytes))
-        self.transaction_bytes = int(min(self.step_bytes, self.batch_bytes))
+        self.worker_bytes = self.returnable_bytes + WORKER_BYTES if self.returnable_bytes else 0
+        """They do not refuse a step of this size on a few collections."""
+        self.request_bytes = int(min(self.step_bytes, max(self.argument_bytes + self.batch_bytes, self.worker_bytes)))
+        self.transaction_bytes = int(min(self.step_bytes, max(self.batch_bytes, self.worker_bytes)))
 
     def setting_of(self, limit_bytes: int) -> str:
         """The setting that decides `request_bytes` or `transaction_bytes`."""

@@ -19,7 +19,7 @@ from retinue.core.containers import garbage
 from retinue.core.entries import CollectionRow, Row
 from retinue.core.events import Outcome, Result
 from retinue.core.names import INTERNAL_NAMES
-from retinue.node.limits import ITEM_BYTES, JSON_BYTES_PER_BYTE, WORKER_KEYS
+from retinue.node.limits import ITEM_BYTES, WORKER_KEYS
 from retinue.node.ttl import alive
 from retinue.node.writes.batch import State
 from retinue.node.writes.commands import Lane, Writes
@@ -110,24 +110,13 @@ class Draft(View):
         if garbage and self.clock.is_long:
             garbage.clear()  # No job frees it until the work ends.
         limits = self.limits
-        if self._held_bytes > limits.step_bytes:
+        held_bytes = self._key_bytes + self._changed_bytes + ITEM_BYTES * self.changed_elements
+        if held_bytes + self.outbox.size_bytes > limits.step_bytes:
             raise StepTooLarge(f"ERR {limits.memory_error}")
         if (keys := len(self._changed)) > 1 or self.changed_elements > 1:
-            # Under an operator's `batch_limit`, a collection counts half, and a worker's step is always possible.
-            is_worker = self.changed_elements and limits.returnable_bytes and keys <= WORKER_KEYS
-            check_batch(self.client, 1 if is_worker else keys - self._patched_keys // 2, self._changed_bytes)
-
-    @property
-    def _held_bytes(self) -> int:
-        return self._key_bytes + self._changed_bytes + ITEM_BYTES * self.changed_elements + self.outbox.size_bytes
-
-    @property
-    def has_room(self) -> bool:
-        """Whether a `Repeated` removal may delete another key in this step."""
-        limits = self.limits
-        names_bytes = self._key_bytes - (ITEM_BYTES - 2) * len(self.used)  # Each name comes with a dozen characters.
-        fits_entry = 2 * JSON_BYTES_PER_BYTE * names_bytes < limits.entry_bytes
-        return fits_entry and 2 * self._held_bytes < limits.step_bytes and len(self._changed) < limits.batch_keys
+            is_worker = self.changed_elements and 1 < keys <= WORKER_KEYS and self._changed_bytes < limits.worker_bytes
+            if not is_worker:  # Under an operator's `batch_limit`, a collection counts half.
+                check_batch(self.client, keys - self._patched_keys // 2, self._changed_bytes)
 
     # --- reading ---
 
@@ -265,14 +254,13 @@ class AtomicCommand(Slot):
 
 
 class RepeatedCommand(AtomicCommand):
-    """A `Repeated` removal. Its replies are summed if they are integers; later commands must wait for it."""
+    """A `Repeated` removal. Its replies are summed, and later commands must wait for it."""
 
-    __slots__ = ("_lane", "_named_keys", "_replies")
+    __slots__ = ("_lane", "_replies")
 
     def __init__(self, connection: RespConnection, repeated: Repeated, lane: Lane) -> None:
         super().__init__(connection, repeated)
         self._lane = lane
-        self._named_keys = self.keys
         self._replies: list[bytes] = []
 
     def finish(self, result: Result) -> None:
@@ -285,7 +273,6 @@ class RepeatedCommand(AtomicCommand):
             self.fill(error(f"{reply[1:].split()[0].decode()} {PARTLY_REMOVED}") if self._replies else reply)
         elif self._is_unfinished:
             self._replies.append(reply)
-            self.keys = self._named_keys
             self.connection.node.submit(self._lane, self, is_limited=False)
         else:
-            self.resolve(result, sum_of([*self._replies, reply]) if reply[:1] == b":" else reply)
+            self.resolve(result, sum_of([*self._replies, reply]))

@@ -9,6 +9,7 @@ import msgspec
 
 from retinue.core.collection import CONTAINER_BYTES, ELEMENT_BYTES, ZSET, Changes, Collection, Patch, size_of
 from retinue.core.entries import CollectionRow
+from retinue.node.limits import ITEM_BYTES
 from retinue.resp.draft import Draft
 from retinue.resp.keys import key_of, key_to_find
 from retinue.resp.replies import WRONG_TYPE, CommandError
@@ -19,6 +20,12 @@ def _elements(edit: Edit, spans: Sequence[range]) -> Changes:
     """The fields with these ranks, and their values."""
     order, step = edit.open().order, -1 if edit.base.type == ZSET else 1
     return dict([pair[::step] for span in spans for pair in order[span.start : span.stop]])
+
+
+def _length(edit: Edit, spans: Sequence[range]) -> int:
+    """The bytes of the elements with these ranks."""
+    elements = _elements(edit, spans)
+    return size_of(edit.base.type, elements) - len(elements) * ELEMENT_BYTES[edit.base.type]
 
 
 class Edit(Patch):
@@ -74,22 +81,23 @@ class Edits:
         if not (removed := sum(map(len, spans))):
             return
         kept = edit.count - removed
-        rest = list(map(range, [0, *[span.stop for span in spans]], [*[span.start for span in spans], edit.count]))
         self.draft.expect(min(kept, removed))
-        elements = _elements(edit, rest if kept < removed else spans)
         if kept < removed or type_ == ZSET:
-            all_bytes, found_bytes = edit.collection.size_bytes - CONTAINER_BYTES, size_of(type_, elements)
-            kept_bytes = found_bytes if kept < removed else all_bytes - found_bytes
+            rest = list(map(range, [0, *[span.stop for span in spans]], [*[span.start for span in spans], edit.count]))
+            all_bytes = edit.collection.size_bytes - CONTAINER_BYTES - edit.count * ELEMENT_BYTES[type_]
+            kept_bytes = _length(edit, rest) if kept < removed else all_bytes - _length(edit, spans)
             # Only the removals of a sorted set name their elements in the log.
-            removal_bytes = all_bytes - kept_bytes if type_ == ZSET else removed * ELEMENT_BYTES[type_]
-            fits = kept_bytes - kept * ELEMENT_BYTES[type_] + CONTAINER_BYTES <= self.draft.limits.batch_bytes
-            if kept_bytes < removal_bytes and (fits or kept <= 1):
+            removed_bytes = all_bytes - kept_bytes if type_ == ZSET else 0
+            if self._cost(kept, kept_bytes + CONTAINER_BYTES) < self._cost(removed, removed_bytes):
                 self.store(raw_key, type_, _elements(edit, rest), edit.expires_ms)
                 return
-        if kept < removed:
             self.draft.expect(removed)
-            elements = _elements(edit, spans)
-        edit.update(dict.fromkeys(elements))
+        edit.update(dict.fromkeys(_elements(edit, spans)))
+
+    def _cost(self, count: int, size_bytes: int) -> tuple[bool, int]:
+        """Whether writing so many elements would exceed `batch_limit_bytes`, and the memory that it takes."""
+        is_refused = count > 1 and size_bytes > self.draft.limits.batch_bytes
+        return is_refused, count * ITEM_BYTES + size_bytes
 
     def pop(self, raw_key: bytes, type_: int, most: int, *, is_first: bool) -> list[tuple[Any, bytes]]:
         """Remove up to so many elements at one end. Returns their pairs in the container's `order`, from that end."""

@@ -23,6 +23,7 @@ from retinue.resp.replies import CommandError, error
 from retinue.resp.scheduler import Scheduler
 from retinue.resp.scripts import Scripts
 from retinue.resp.sentinel import SentinelEvents
+from retinue.resp.spool import Spools
 from retinue.tls.layer import TlsPort
 from retinue.tokens import Authenticator, Role
 
@@ -78,6 +79,7 @@ class RespServer(Collector):
         self.view = View(node)
         self.scripts = Scripts(find_for_script)
         self.scheduler = Scheduler(self)
+        self.spools = Spools(node.limits)
         self.pubsub = PubSub(self)
         self.sentinel_events = SentinelEvents(self)
         self.connections: dict[int, RespConnection] = {}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from retinue.core.events import Result
+from retinue.core.events import Outcome, Result
 from retinue.node.limits import LONG_BYTES
 from retinue.node.writes.watched_keys import WatchedKeys
 from retinue.resp.draft import Atomic, AtomicCommand, Draft
@@ -50,6 +50,11 @@ class TransactionState:
     def unwatch(self) -> None:
         """Unwatch all keys."""
         self._node.unwatch_keys(self._watched)
+
+    def note_refusal(self) -> None:
+        """The transaction was refused. If it records a popped job in a hash, as Celery does, the job goes back."""
+        values = [arguments[-1] for command, arguments in self._commands if command.name == "hset"]
+        self._node.give_back_recorded(values)
 
     def _hold(self, arguments: list[bytes], limit_bytes: int) -> None:
         size_bytes = sum(map(len, arguments)) + ARGUMENT_OVERHEAD_BYTES * len(arguments)
@@ -101,4 +106,6 @@ class ExecCommand(AtomicCommand):
     def finish(self, result: Result) -> None:
         """Reply."""
         self._transaction.unwatch()
+        if result.outcome is not Outcome.COMMITTED:
+            self._transaction.note_refusal()
         super().finish(result)

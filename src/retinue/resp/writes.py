@@ -71,10 +71,6 @@ def content_for(stored: StoredValue | None) -> Content:
         return None
     if stored.patch is not None:
         return patch_content(stored.patch, stored.expires_ms)
-    return _string_content(stored)
-
-
-def _string_content(stored: StoredValue | Change) -> Content:
     if len(stored.value) >= LARGE_BYTES:  # As text it would be copied twice, and JSON could make it six times as long.
         return RichValue("", stored.value, stored.encoding, stored.expires_ms)
     return content_of(stored.value, stored.encoding, stored.expires_ms)
@@ -104,7 +100,9 @@ class PutCommand(Slot):
         self.connection = connection
         self.reply = None
         self.keys = [change.key for change in changes]
-        self._writes = [(each.key, _string_content(each)) for each in changes]
+        self._writes = [
+            (each.key, content_for(StoredValue(each.value, each.encoding, each.expires_ms))) for each in changes
+        ]
 
     def run(self, state: State) -> Writes:
         """Return the values."""

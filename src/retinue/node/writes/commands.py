@@ -192,7 +192,7 @@ def _unmet(condition: Condition, current: int) -> Reason | None:
 class Lane:
     """The queue of one connection's commands that have not run yet."""
 
-    __slots__ = ("commands", "deadline", "is_active", "needs_own_batch", "waiter_keys")
+    __slots__ = ("commands", "deadline", "is_active", "needs_own_batch", "reserve_bytes", "reserve_jobs", "waiter_keys")
 
     def __init__(self) -> None:
         self.commands: deque[Command | SoloWrite] = deque()
@@ -202,6 +202,8 @@ class Lane:
         """The first command is refused if it has not run by then."""
         self.needs_own_batch = False
         """The first command writes too much to share an entry."""
+        self.reserve_bytes = self.reserve_jobs = 0
+        """What the connection has used of its share of the reserve (`reserve.py`)."""
         self.waiter_keys: Sequence[str] = ()
         """The keys of a deferred waiter that has stopped this lane. The first command waits as if it read them."""
 

@@ -73,15 +73,16 @@ class DataLimit:
         self._sizes.clear()
         self._request_ids.clear()
 
-    def admit(self, writes: Writes, size_bytes: int) -> bool:
+    def admit(self, writes: Writes, size_bytes: int, reserve_bytes: int = 0) -> bool:
         """Charge the writes of one command, of at most `size_bytes`. False if they add data and there is no room.
 
-        Moving elements to their receipts and back is free, or a full queue could not be emptied.
+        Moving elements to their receipts and back is free, or a full queue could not be emptied. The writes may
+        exceed the limit by `reserve_bytes`.
         """
         if self._admit_as_new(len(writes), size_bytes):
             return True
         sizes = {key: _size_of_content(key, content) for key, content in writes}
-        return POP_RECEIPTS_NAME in sizes or self._admit_exactly(sizes)
+        return POP_RECEIPTS_NAME in sizes or self._admit_exactly(sizes, reserve_bytes)
 
     def admit_solo(self, write: SoloWrite) -> bool:
         """Like `admit`. The retry of a write that this step has admitted is free: the core returns the first result."""
@@ -106,7 +107,7 @@ class DataLimit:
             self.spare_bytes = spare_bytes
         return spare_bytes >= 0
 
-    def _admit_exactly(self, sizes: dict[str, _Size]) -> bool:
+    def _admit_exactly(self, sizes: dict[str, _Size], reserve_bytes: int = 0) -> bool:
         added_bytes = added_ttls = 0
         for key, (size_bytes, has_ttl) in sizes.items():
             old_bytes, had_ttl = self._sizes.get(key) or _size_of_row(key, self._replica.read_local(key))
@@ -114,7 +115,7 @@ class DataLimit:
             added_ttls += has_ttl - had_ttl
         charge = added_bytes + TTL_OVERHEAD_BYTES * added_ttls
         grace_bytes = 0 if added_bytes > 0 else int(self.max_bytes * TTL_FRACTION)
-        if charge > max(0, self.spare_bytes + self._near_bytes + grace_bytes):
+        if charge > max(0, self.spare_bytes + self._near_bytes + max(grace_bytes, reserve_bytes)):
             return False
         self.spare_bytes -= charge
         self._sizes |= sizes

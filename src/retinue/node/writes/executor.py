@@ -51,6 +51,7 @@ from retinue.node.writes.data_limit import DataLimit
 from retinue.node.writes.host import Host
 from retinue.node.writes.linger import Linger
 from retinue.node.writes.pop_receipts import PopReceipts
+from retinue.node.writes.reserve import admit_from_reserve
 from retinue.node.writes.waiters import Waiters
 from retinue.node.writes.watched_keys import WatchedKeys, Watchers
 from retinue.settings import Settings
@@ -405,7 +406,7 @@ class Executor:
             lane.needs_own_batch = size_bytes > PIPELINE_BYTES and len(writes) == 1 and bool(batch.contents)
             if lane.needs_own_batch or (needs_flag and self.host.request_flag(COLLECTIONS_FLAG)):
                 break
-            if reason := Reason.NO_COLLECTIONS if needs_flag else self._admit(command, writes, size_bytes):
+            if reason := Reason.NO_COLLECTIONS if needs_flag else self._admit(lane, command, writes, size_bytes):
                 self.host.on_refused(1)
                 command = FailedCommand(command, reason)
             else:
@@ -420,7 +421,7 @@ class Executor:
                 break
         self._end_turn(lane, ran, state, leadership)
 
-    def _admit(self, command: Command, writes: Writes, size_bytes: int) -> Reason | None:
+    def _admit(self, lane: Lane, command: Command, writes: Writes, size_bytes: int) -> Reason | None:
         """Announce the writes of a command if they are large. Returns the limit that refuses them, if any."""
         if size_bytes > LONG_BYTES:
             self.host.announce_long_step()
@@ -428,6 +429,8 @@ class Executor:
         may_exceed = JSON_BYTES_PER_BYTE * size_bytes > limit_bytes and command is not self.pop_receipts
         is_too_large = may_exceed and encoded_bytes(writes) > limit_bytes
         if not is_too_large and self.data_limit.admit(writes, size_bytes):
+            return None
+        if not is_too_large and command.reads and admit_from_reserve(self, lane, writes, size_bytes):
             return None
         for _, content in writes:
             if isinstance(content, PatchContent):

@@ -11,10 +11,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
 
+from retinue.core.entries import ROW_BYTES
 from retinue.core.events import Outcome, Result
 from retinue.core.names import INTERNAL_NAMES
 from retinue.core.table import Table
 from retinue.core.ttl_index import TtlIndex
+from retinue.node.limits import JSON_BYTES_PER_BYTE
 from retinue.node.writes.batch import State
 from retinue.node.writes.commands import Lane, Writes
 from retinue.node.writes.executor import Executor
@@ -101,9 +103,12 @@ class Expiry:
         while self._has_backlog and self._in_flight < self._window:
             keys = index.take(now_ms, COMMAND_KEYS)
             self._has_backlog = len(keys) == COMMAND_KEYS
-            if keys:
-                self._in_flight += len(keys)
-                self._executor.submit(Lane(), _DeleteExpired(keys, index, self._on_result), is_limited=False)
+            self._in_flight += len(keys)
+            key_bytes = JSON_BYTES_PER_BYTE * max(map(len, keys), default=0) + ROW_BYTES
+            per_entry = max(self._executor.limits.entry_bytes // key_bytes, 1)
+            for start in range(0, len(keys), per_entry):
+                command = _DeleteExpired(keys[start : start + per_entry], index, self._on_result)
+                self._executor.submit(Lane(), command, is_limited=False)
 
     def _on_result(self, command: _DeleteExpired, result: Result) -> None:
         """Put the keys that still need a delete back into the index, and continue with a backlog."""

@@ -3,7 +3,8 @@
 A leader can die after it has replicated a pop and before it has replied. So the pop's entry also stores the element in
 an internal hash. The leader gives it back if the client has gone or the outcome is unknown, and a new leader
 gives back all that it finds. Otherwise the receipt is dropped at the client's next blocking pop, or after `hold_ms`.
-Having sent the reply is not enough: Celery records a job in a second write, which a failover can break.
+Having sent the reply is not enough: Celery records a job in a second write, which a failover can break. If
+that write is refused, the job is given back too.
 
 Before a planned transfer or stop the receipts are *drained*: no pop takes anything, and each receipt is dropped
 `DRAIN_HOLD_MS` after its reply. So the next leader finds none.
@@ -15,6 +16,7 @@ from __future__ import annotations
 
 import itertools
 import struct
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -23,6 +25,7 @@ from retinue.core.collection import HASH, LIST, Collection, Patch
 from retinue.core.entries import CollectionRow, Content
 from retinue.core.events import Outcome, Result
 from retinue.core.names import POP_RECEIPTS_NAME
+from retinue.node.limits import WORKER_KEYS, with_envelope
 from retinue.node.writes.batch import PIPELINE_BYTES, State, patch_content
 from retinue.node.writes.commands import Lane, Writes
 
@@ -34,6 +37,9 @@ DRAIN_HOLD_MS = 500.0
 
 COMMAND_RECEIPTS = 1000
 """One command drops or gives back at most so many."""
+
+MIN_JOB_BYTES = 64
+"""A shorter element, such as an id, may be part of a value that is not its record."""
 
 _PAST_MS = 1
 _ID = struct.Struct(">QQ")  # the last version before the pop, and a counter
@@ -109,6 +115,26 @@ class PopReceipts:
         """The client does not get these elements. If the pop has not happened, there is no such receipt."""
         self._due[receipt] = True
         self._submit()
+
+    def recorded_in(self, values: Sequence[bytes]) -> list[object]:
+        """The clients whose last job is inside one of these values. A worker may record it on another connection."""
+        row = self._replica.read_committed(POP_RECEIPTS_NAME) if self._held and self._replica.serving else None
+        if not isinstance(row, CollectionRow) or not 0 < len(values) <= WORKER_KEYS:
+            return []
+        stored, clients = row.collection.open().items, []
+        for client, (receipt, _) in self._held.items():
+            if receipt in stored and (popped := _decode(stored[receipt])).type == LIST:
+                job = popped.elements[0]
+                if any(
+                    MIN_JOB_BYTES <= len(job) <= len(each) <= with_envelope(len(job)) and job in each for each in values
+                ):
+                    clients.append(client)
+        return clients
+
+    def give_back_recorded(self, values: Sequence[bytes]) -> None:
+        """A write of these values has failed. If it was the record of a job, its worker drops that job."""
+        for client in self.recorded_in(values):
+            self.give_back(self._held.pop(client)[0])
 
     def inherited(self) -> list[bytes]:
         """The receipts that earlier leaders have left."""

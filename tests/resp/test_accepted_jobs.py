@@ -1,0 +1,126 @@
+"""Whatever was pushed can be popped, recorded and put back: under any limits, and in a full store."""
+
+import os
+from contextlib import suppress
+
+import pytest
+import redis
+
+from retinue.core.events import DiskLow
+from retinue.settings import MIB
+from tests.serving import lone_leader
+from tests.waiting import wait_until
+
+
+def record(client, job):
+    """These three functions send what kombu sends."""
+    client.pipeline().zadd("unacked_index", {"tag": 1}).hset("unacked", "tag", b'[%b, "", "celery"]' % job).execute()
+
+
+def acknowledge(transaction):
+    return transaction.zrem("unacked_index", "tag").hdel("unacked", "tag")
+
+
+def put_back(client):
+    with client.pipeline() as transaction:
+        transaction.watch("unacked")
+        job = transaction.hget("unacked", "tag")[1:-15] + b', "redelivered": true' * 2
+        transaction.multi()
+        acknowledge(transaction).rpush("queue", job).execute()
+    return job
+
+
+def fill(write):
+    """Write ever smaller values until none fits."""
+    for size in 20_000, 1000, 100:
+        with suppress(redis.OutOfMemoryError):
+            while True:
+                write(os.urandom(size))
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {},
+        {"value_limit_bytes": 2000, "batch_limit": 1, "batch_limit_bytes": 1},
+        {"value_limit_bytes": "1MiB", "batch_limit_bytes": "64KiB", "max_pending_bytes": 1},
+        {"entry_limit_bytes": "1MiB", "max_data_bytes": 352_000},
+        {"entry_limit_bytes": "1MiB", "max_data_bytes": 352_000, "pop_receipt_ms": 0},
+        pytest.param({"value_limit_bytes": "64MiB"}, marks=pytest.mark.long),
+    ],
+    ids=str,
+)
+def test_the_largest_job_can_be_popped_recorded_and_put_back(start_leader, open_client, settings):
+    client = open_client(start_leader(**settings))
+    largest = job = bytes(int(client.config_get("proto-max-bulk-len")["proto-max-bulk-len"]))
+    client.zadd("delayed", {job: 1})
+    assert client.bzpopmin("delayed")[1] == job
+    assert client.brpop("queue", 0.01) is None  # It drops the receipt.
+    client.lpush("queue", job)
+    for _ in range(2):
+        assert client.brpop("queue")[1] == job
+        record(client, job)
+        job = put_back(client)
+    for write in client.lpush, client.set:
+        with pytest.raises(redis.ResponseError, match=r"value_limit_bytes|proto-max-bulk-len"):
+            write("other", largest + b"x")
+
+
+def test_jobs_are_finished_after_the_limits_were_lowered(host, start_leader, open_client, tmp_path):
+    job, served = os.urandom(2 * MIB), lone_leader(host, data_dir=tmp_path, memory=False)
+    record(open_client(served), job)
+    open_client(served).lpush("queue", job, job)
+    host.stop(served)
+    client = open_client(start_leader(data_dir=tmp_path, memory=False, entry_limit_bytes=MIB, max_data_bytes=MIB))
+    put_back(client)
+    for _ in range(3):
+        record(client, client.brpop("queue")[1])
+        assert acknowledge(client.pipeline()).execute() == [1, 1]
+
+
+@pytest.mark.parametrize("filler", ["queue", "strings", "hash"])
+def test_a_new_worker_drains_a_full_store_while_others_keep_it_full(start_leader, open_client, filler):
+    served = start_leader(max_data_bytes=MIB)
+    producer, worker = open_client(served), open_client(served)
+    write = {
+        "queue": lambda value: producer.lpush("another", value),
+        "strings": lambda value: producer.set(value[:8].hex(), value),
+        "hash": lambda value: producer.hset("hash", value[:8], value),
+    }[filler]
+    producer.lpush("queue", *[os.urandom(5000) for _ in range(30)])
+    fill(write)
+    assert served.node.memory.data_bytes <= MIB + (64 << 10 if filler == "hash" else 0)
+    assert worker.sadd("workers", "one")
+    assert worker.set("mutex", "one", nx=True, px=10_000)
+    for number in range(30):
+        job = worker.brpop("queue")[1]
+        fill(write)
+        with pytest.raises(redis.OutOfMemoryError):
+            producer.lpush("queue", job)
+        record(worker, job)
+        worker.pipeline().set(f"result:{number}", bytes(3000), ex=100).publish("results", number).execute()
+        assert acknowledge(worker.pipeline()).execute() == [1, 1]
+    assert served.node.memory.data_bytes < 1.5 * MIB
+
+
+def test_a_store_without_jobs_has_no_reserve(start_leader, open_client):
+    served = start_leader(max_data_bytes=MIB)
+    client = open_client(served)
+    assert (client.lpush("queue", "job"), client.lpush("queue", "job"), client.delete("queue")) == (1, 2, 1)
+    fill(lambda value: client.hset("hash", value[:8], value))
+    assert served.node.memory.data_bytes <= MIB
+
+
+def test_a_job_goes_back_if_its_record_is_refused(host, start_leader, open_client):
+    async def set_disk_low(is_low):
+        served.node.driver.post(DiskLow(is_low))
+
+    served, jobs = start_leader(memory=True, pop_receipt_ms=60_000), [os.urandom(500), os.urandom(500)]
+    client = open_client(served)
+    client.lpush("queue", *jobs)
+    assert [open_client(served).brpop("queue")[1] for _ in jobs] == jobs
+    host.run(set_disk_low(True))
+    with pytest.raises(redis.ResponseError, match="MISCONF"):
+        record(client, jobs[1])
+    host.run(set_disk_low(False))
+    wait_until(lambda: client.lrange("queue", 0, -1) == jobs[1:])
