@@ -29,10 +29,10 @@ pytestmark = pytest.mark.parametrize("release", ["f916ec0", pytest.param("a01881
 
 
 class MixedCluster(Cluster):
-    """Three nodes, which lead only when they are told to."""
+    """Three nodes, each of today's code or of a release."""
 
-    def __init__(self, folder: Path, release: str) -> None:
-        super().__init__(folder / "cluster", free_ports(3), {"write_quorum": "1", "failover_ms": "0"})
+    def __init__(self, folder: Path, release: str, **settings: str) -> None:
+        super().__init__(folder / "cluster", free_ports(3), {"write_quorum": "1", **settings})
         self.old_source = source_of(release, folder)
 
     @contextmanager
@@ -60,7 +60,7 @@ class MixedCluster(Cluster):
 
 @pytest.fixture
 def cluster(release: str, tmp_path: Path) -> Iterator[MixedCluster]:
-    made = MixedCluster(tmp_path, release)
+    made = MixedCluster(tmp_path, release, failover_ms="0")
     yield made
     made.stop()
 

@@ -128,7 +128,7 @@ def test_an_upgrade_under_load_loses_nothing_and_is_linearizable(
                 cluster.start([name])
             wait_until(lambda: led(cluster) == "leader" and is_whole(), "the configured leader has returned")
             load.wait_for_writes(50)
-        assert [each["link"]["protocol"] for each in status(cluster, "leader")["followers"]] == [9, 9]
+        assert [each["link"]["protocol"] for each in status(cluster, "leader")["followers"]] == [10, 10]
         verify(cluster, history)
     finally:
         cluster.stop()

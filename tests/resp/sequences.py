@@ -41,7 +41,7 @@ CONDITIONS = "[NX|XX|GT|LT] [NX|XX|GT|LT]"
 SYNTAX = {
     **dict.fromkeys(["get", "strlen", "type", "ttl", "pttl", "expiretime", "pexpiretime"], "<any_key>"),
     **dict.fromkeys(["getdel", "persist"], "<any_key>"),
-    **dict.fromkeys(["mget", "exists", "del", "unlink"], "<any_key> [<any_key>] [<any_key>]"),
+    **dict.fromkeys(["mget", "exists", "touch", "del", "unlink"], "<any_key> [<any_key>] [<any_key>]"),
     **dict.fromkeys(["setnx", "getset", "append"], "<key> <value>"),
     **dict.fromkeys(["mset", "msetnx"], "<key> <value> [<key> <value>] [<key> <value>]"),
     **dict.fromkeys(["incr", "decr"], "<key>"),
@@ -60,6 +60,8 @@ SYNTAX = {
     "incrbyfloat": "<float_key> <fraction>",
     "delifeq": "<any_key> <value>",
     "copy": "<any_key> <key> [DB <database>] [REPLACE]",
+    "move": "<any_key> <database>",
+    "select": "<database>",
     "expire": f"<any_key> <s> {CONDITIONS}",
     "pexpire": f"<any_key> <ms> {CONDITIONS}",
     "expireat": f"<any_key> <at_s> {CONDITIONS}",
@@ -154,7 +156,7 @@ COLLECTIONS = {
         "xread": "(|COUNT <count>) (||BLOCK 1) STREAMS (<stream> <after>|<stream> <stream> <after> <after>)",
     },
 }
-WEIGHTS = {"set": 12, "mset": 3, "get": 2, "flushall": 0.2, "flushdb": 0.2}
+WEIGHTS = {"set": 12, "mset": 3, "get": 2, "flushall": 0.2, "flushdb": 0.5, "select": 3, "move": 2}
 WEIGHTS |= {"hset": 4, "sadd": 8, "zadd": 14, "lpush": 4, "rpush": 4, "xadd": 4}
 
 TYPES = [None, *COLLECTIONS, "zset", None, "list"]
@@ -169,11 +171,12 @@ NOT_COMPARABLE_IN_SCRIPTS = {"randomkey", "object", "memory", *WHOLE_KEYSPACE, *
 NOT_COMPARABLE_IN_SCRIPTS |= UNORDERED | RANDOM
 
 KEYS = [b"a", b"b", b"c", b"a:1", "k\u00e9y \U0001f511".encode(), b"[*]\0\r\n"]
-UNSTORABLE_KEYS = [b"", b"\xff", b"k" * 1025]
+ODD_KEYS = [b"", b"\xff", b"a\xff", b"k\xc3", b"k" * 1025, b"\x7fa", "\uffffpop receipts".encode()]
+DATABASES = [b"0", b"1", b"15"]
 INTEGERS = b"0 1 -1 7 41 -300 9223372036854775807 9223372036854775806 -9223372036854775808".split()
 NO_INTEGERS = [b"", b"x", b"1.5", b"01", b"+1", b"-0", b" 1", b"1 ", b"1e3", b"9223372036854775808", b"1\0"]
 TEXTS = [b"", b"v", b"hello", b"\0", b"\xff\xfe\r\n", "gr\u00fc\u00df".encode(), b'"quoted"', b'{"a":[1]}', b"null"]
-PATTERNS = rb"* a* ? ?:? [ab] [^a] [a-c]* [c-a] *1 \[* *\** k??y* *[ [] [^] a\ **a** b".split()
+PATTERNS = [*rb"* a* ? ?:? [ab] [^a] [a-c]* [c-a] *1 \[* *\** k??y* *[ [] [^] a\ **a** b".split(), b"k\xc3*"]
 MEMBERS = [b"a", b"a", b"b", b"c", b"ab", b"1", b"", b"\xff\r\n"]
 SCORES = b"0 1 1 2 3 -1 2.5 0.1 -.25 1e3 +7 inf -inf 1e-7 1e22 1798378968.769123 12345.1234567 9007199254740993".split()
 NO_SCORES = [b"", b"x", b"nan", b" 1", b"1 ", b"1e", b"1_0", b"1e999", b"1e-999"]
@@ -227,6 +230,8 @@ class Commands:
         return [*arguments, b"extra"] if self.chance(0.03) else arguments
 
     def key(self) -> bytes:
+        if self.chance(0.1):
+            return self.rng.choice(ODD_KEYS)
         return self._key_of(self._type) if self._type and self.chance(0.7) else self.rng.choice(KEYS)
 
     def _key_of(self, type_: str) -> bytes:
@@ -276,8 +281,8 @@ class Commands:
         return self.rng.choice([b"$", b"+", b"0", self.id(), self.id(), self.id(), self.id(), b">"])
 
     def any_key(self) -> bytes:
-        """A key that gets no value, so it may be one that retinue cannot store."""
-        return self.rng.choice([*UNSTORABLE_KEYS, b"float"]) if self.chance(0.08) else self.key()
+        """A key that gets no value, so it may be that of `float_key`."""
+        return b"float" if self.chance(0.02) else self.key()
 
     def float_key(self) -> bytes:
         """Its values stay small, where decimal and binary sums are equal."""
@@ -302,7 +307,7 @@ class Commands:
         return self.integer() if self.chance(0.15) else b"%d" % self.rng.randrange(-7, 9)
 
     def database(self) -> bytes:
-        return self.rng.choice([b"0", b"0", b"0", b"-1", b"99", b"x", b"4294967296"])
+        return self.rng.choice(DATABASES if self.chance(0.8) else [b"-1", b"16", b"x", b"4294967296"])
 
     def pattern(self) -> bytes:
         return self.rng.choice(PATTERNS)
@@ -482,7 +487,9 @@ class Sequence:
 
     def rounds(self, steps: int) -> list[Round]:
         """After each step, no connection is inside MULTI or watches a key."""
-        turns = [turn for _ in range(steps) for turn in self._step(self._rng.randrange(CONNECTIONS - 1))]
+        first = self._rng.choice(DATABASES)
+        turns = [Round(connection, [[b"SELECT", first]]) for connection in range(CONNECTIONS)]
+        turns += [turn for _ in range(steps) for turn in self._step(self._rng.randrange(CONNECTIONS - 1))]
         return [part for turn in turns for part in _cut_after_blocking(turn)]
 
     def _step(self, connection: int) -> Iterator[Round]:

@@ -215,8 +215,8 @@ def test_a_receipt_is_no_key_and_goes_at_the_next_blocking_pop(lone, connect):
     assert [conn("DBSIZE"), conn("KEYS", "*"), conn("RANDOMKEY")] == [b":0", b"*0", b"$-1"]
     assert conn("EXISTS", POP_RECEIPTS_NAME) == b":0"
     for name, *words in [("SET", "x"), ("HSET", "f", "v"), ("MSET", "x")]:
-        assert b"reserved" in conn(name, POP_RECEIPTS_NAME, *words)
-    assert (conn("DEL", POP_RECEIPTS_NAME), has_receipts(served)) == (b":0", True)
+        assert conn(name, POP_RECEIPTS_NAME, *words) in (b"+OK", b":1")
+        assert (conn("DEL", POP_RECEIPTS_NAME), has_receipts(served)) == (b":1", True)
     assert conn("BLPOP", "q", 0.001) == b"*-1"
     wait_until(lambda: not has_receipts(served))
     assert elements(served) == []

@@ -24,7 +24,10 @@ CONVERSATION: list[tuple[str, str]] = [
     ("ping hello", "$5\r\nhello"),
     ("ECHO a", "$1\r\na"),
     ("SELECT 0", "+OK"),
-    ("SELECT 1", "-ERR DB index is out of range"),
+    ("SELECT 16", "-ERR DB index is out of range"),
+    ("MOVE absent 0", "-ERR source and destination objects are the same"),
+    ("MOVE absent 1", ":0"),
+    ("TOUCH absent", ":0"),
     ("SELECT x", f"-{INT}"),
     ("GET c:a", "$-1"),
     ("SET c:a 1", "+OK"),
@@ -153,7 +156,8 @@ CONVERSATION: list[tuple[str, str]] = [
     ("OBJECT FOO k", "-ERR unknown subcommand 'FOO'. Try OBJECT HELP."),
     ("CLIENT FOO", "-ERR unknown subcommand 'FOO'. Try CLIENT HELP."),
     ("CONFIG GET save", "*2\r\n$4\r\nsave\r\n$0\r\n"),
-    ("CONFIG GET appendonly databases", "*4\r\n$10\r\nappendonly\r\n$2\r\nno\r\n$9\r\ndatabases\r\n$1\r\n1"),
+    ("CONFIG GET appendonly", "*2\r\n$10\r\nappendonly\r\n$2\r\nno"),
+    ("CONFIG GET databases nothing", "*2\r\n$9\r\ndatabases\r\n$2\r\n16"),
     ("CONFIG SET a b", "-ERR unknown subcommand 'SET'. Try CONFIG HELP."),
     ("WAIT 0 0", ":0"),
     ("WAIT x 0", f"-{INT}"),
@@ -210,10 +214,8 @@ def test_a_long_conversation(conn: Raw) -> None:
 
 # Replies that differ from those of Valkey on purpose.
 OUR_OWN = {
-    "SELECT 1": "one database",
     "INCRBYFLOAT c:i 1.5": "more digits",
     "MEMORY USAGE c:a": "other memory",
-    "CONFIG GET appendonly databases": "one database",
     "CONFIG SET a b": "not there",
     "SCAN 18446744073709551615": "cursors of our own",
 }
@@ -264,7 +266,7 @@ def test_values_are_bytes(conn: Raw) -> None:
     assert conn("GET", "bytes") == b"$256\r\n" + value
 
 
-@pytest.mark.parametrize("key", [b"", b"x" * 1025, b"\xff", b"\xed\xa0\x80"])
+@pytest.mark.parametrize("key", [b"x" * 65537, b"\xff" * 65537], ids=["text", "binary"])
 def test_invalid_keys_are_refused(conn: Raw, key: bytes) -> None:
     for command in (
         (b"SET", key, b"v"),
@@ -272,11 +274,11 @@ def test_invalid_keys_are_refused(conn: Raw, key: bytes) -> None:
         (b"RENAME", b"k", key),
         (b"MSET", b"k", b"v", key, b"v"),
     ):
-        assert conn(*command) == b"-ERR a key has 1 to 1024 bytes of UTF-8"
+        assert conn(*command) == b"-ERR a key has at most 65536 bytes, not 65537: use its digest instead"
     assert conn("SET", "x" * 1024, "v") == b"+OK"
 
 
-@pytest.mark.parametrize("key", [b"", b"x" * 1025, b"\xff", b"\xed\xa0\x80"])
+@pytest.mark.parametrize("key", [b"x" * 65537, b"\xff" * 65537], ids=["text", "binary"])
 def test_a_key_that_cannot_be_stored_is_absent(conn: Raw, key: bytes) -> None:
     reads = ["GET", "MGET", "EXISTS", "TTL", "TYPE", "STRLEN", "GETRANGE 0 1", "WATCH"]
     for command in [*reads, "DEL", "GETDEL", "GETEX EX 1", "EXPIRE 1", "PERSIST", "DELIFEQ v", "COPY to", "RENAME to"]:

@@ -23,6 +23,7 @@ from tests.resp.psync import VALKEY, external_server, port_of
 from tests.resp.sequences import (
     CLOCK_READS,
     CONNECTIONS,
+    DATABASES,
     FAR_S,
     RANDOM,
     UNORDERED,
@@ -42,7 +43,7 @@ LONG_SEEDS = [range(45, 90), *(range(first, first + 500) for first in range(1000
 CLOCK_TOLERANCE_S = 100
 
 NOT_DATA_COMMANDS = {
-    *("auth", "client", "command", "config", "echo", "hello", "info", "ping", "quit", "reset", "select", "time"),
+    *("auth", "client", "command", "config", "echo", "hello", "info", "ping", "quit", "reset", "time"),
     *("cluster", "psync", "readonly", "readwrite", "replconf", "role", "sentinel", "sync", "wait", "waitaof"),
     *("psubscribe", "publish", "pubsub", "punsubscribe", "subscribe", "unsubscribe"),  # in test_pubsub.py
 }
@@ -50,7 +51,7 @@ NOT_DATA_COMMANDS = {
 # The rows of the table in docs/redis.md, each with examples whose last reply shows the difference.
 # The sequences avoid them, or `agree` allows for them.
 DIFFERENCES = {
-    "data": ["SELECT 1", "SET '' v", "SETRANGE k 20000000 v"],
+    "data": ["SWAPDB 0 1", "SETRANGE k 70000000 v"],
     "where Redis 7 and Valkey 9 disagree": [
         "MULTI; MULTI",
         "MULTI; WATCH k",
@@ -200,9 +201,11 @@ def compare(cluster: Cluster, valkey_port: int, rounds: list[Round], protocols: 
             if found := list(disagreements(turn, ours.send(turn), theirs.send(turn), queued[turn.connection])):
                 return found
             time.sleep(turn.pause_ms / 1000)
-        [(_, keys)] = theirs.send(Round(0, [[b"KEYS", b"*"]]))
-        reads = [[name, key[1:], *rest] for _, key in keys for name, *rest in map(bytes.split, DUMP)]
-        dump = Round(0, [[b"KEYS", b"*"], *reads])
+        dump = Round(0, [])
+        for listing in ([[b"SELECT", db], [b"KEYS", b"*"]] for db in DATABASES):
+            _, (_, keys) = theirs.send(Round(0, listing))
+            reads = [[name, key[1:], *rest] for _, key in keys for name, *rest in map(bytes.split, DUMP)]
+            dump.requests.extend(listing + reads)
         nodes = [ours, *[Server(stack, follower.resp.port, protocols[:1]) for follower in cluster.followers]]
         expected = theirs.send(dump)
         return [found for node in nodes for found in disagreements(dump, node.send(dump), expected, [])]
@@ -238,12 +241,14 @@ def test_valkey_gives_the_same_replies_and_keeps_the_same_data(
     assert not failures, "\n".join(failures)
 
 
-def beside_blocked_clients(port: int, waiting: list[Request], pipeline: list[Request]) -> list[bytes]:
+def beside_blocked_clients(port: int, db: int, waiting: list[Request], pipeline: list[Request]) -> list[bytes]:
     """The replies to a pipeline, the data that it leaves, and the replies of the clients that were waiting."""
     reads = [*[[b"LRANGE", key, 0, -1] for key in "pqrz"], [b"ZRANGE", b"z", 0, -1], [b"XRANGE", b"s", b"-", b"+"]]
     with ExitStack() as stack:
         conn, *blocked = [stack.enter_context(closing(Raw(port))) for _ in range(len(waiting) + 1)]
         conn("FLUSHALL")
+        for each in conn, *blocked:
+            each("SELECT", db)
         for count, (each, request) in enumerate(zip(blocked, waiting, strict=True), 1):
             each.send(encoded(*request))
             wait_until(lambda count=count: b"\nblocked_clients:%d\r" % count in conn("INFO", "clients"), poll_s=0.001)
@@ -259,10 +264,12 @@ def beside_blocked_clients(port: int, waiting: list[Request], pipeline: list[Req
 def test_valkey_serves_the_same_blocked_clients_beside_a_pipeline(
     cluster: Cluster, valkey_port: int, seeds: range
 ) -> None:
-    assert compare(cluster, valkey_port, [Round(0, [[b"SADD", b"first", b"collection"]])], [2]) == []
+    assert compare(cluster, valkey_port, [Round(0, [[b"SELECT", b"1"], [b"SADD", b"first", b"collection"]])], [2]) == []
     for seed in seeds:
         requests = waiting_and_pipeline(seed)
-        ours, theirs = [beside_blocked_clients(port, *requests) for port in (cluster.leader.resp.port, valkey_port)]
+        ours, theirs = [
+            beside_blocked_clients(port, seed % 2, *requests) for port in (cluster.leader.resp.port, valkey_port)
+        ]
         assert ours == theirs, f"seed {seed}: {requests}"
 
 
@@ -310,7 +317,10 @@ FAST_REQUESTS = [
 ]
 
 
-def test_the_fast_paths_are_taken_and_give_the_same_replies(host: Host, cluster: Cluster, valkey_port: int) -> None:
+@pytest.mark.parametrize("db", [b"0", b"1"])
+def test_the_fast_paths_are_taken_and_give_the_same_replies(
+    host: Host, cluster: Cluster, valkey_port: int, db: bytes
+) -> None:
     taken = set()
 
     def note_success(frame, event, returned):
@@ -326,7 +336,10 @@ def test_the_fast_paths_are_taken_and_give_the_same_replies(host: Host, cluster:
     host.run(profile(note_success))
     try:
         for protocol in 2, 3:
-            assert compare(cluster, valkey_port, [Round(0, step) for step in steps], [protocol]) == []
+            assert (
+                compare(cluster, valkey_port, [Round(0, step) for step in [[[b"SELECT", db]], *steps]], [protocol])
+                == []
+            )
     finally:
         host.run(profile(None))
     paths = ("_try_get", "_try_put", "_begin_sets")

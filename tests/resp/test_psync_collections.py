@@ -16,7 +16,7 @@ import redis
 
 from retinue.core.collection import HASH, LIST, SET, ZSET
 from retinue.core.entries import Row
-from retinue.core.names import POP_RECEIPTS_NAME
+from retinue.core.names import POP_RECEIPTS_NAME, Names
 from retinue.resp import rdb
 from retinue.resp.translation import Translator
 from tests.collection_rows import collection_row, patch_row, stream_row
@@ -67,8 +67,8 @@ def test_a_server_loads_every_type_at_the_borders_of_the_encodings(server: redis
         "list": collection_row(LIST, {at: b"%d" % at for at in range(-1000, 1000)}),
         POP_RECEIPTS_NAME: collection_row(HASH, {b"id": b"job"}, expires_ms=1),
     }
-    translator = Translator()
-    content = b"".join(rdb.rdb_chunks(rows.items(), translator))
+    translator = Translator(Names())
+    content = b"".join(rdb.rdb_chunks(rows.items(), Names(), translator))
     assert POP_RECEIPTS_NAME.encode() not in content
     reload(server, content)
     with closing(Raw(port_of(server))) as conn:
@@ -88,7 +88,7 @@ def test_a_server_loads_every_type_at_the_borders_of_the_encodings(server: redis
 
 def test_a_file_alone_has_every_stream_as_valkey_reads_it(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     words = [bytes(16_378), bytes(2_097_146)]
-    chunks = rdb.rdb_chunks([("x", stream_row({(1, 1): words}, (1, 1)))], None)
+    chunks = rdb.rdb_chunks([("x", stream_row({(1, 1): words}, (1, 1)))], Names(), None)
     with external_server(VALKEY, tmp_path, **STRICT) as server:
         reload(server, b"".join(chunks))
         assert server.xrange("x") == [(b"1-1", {words[0]: words[1]})]
@@ -101,11 +101,11 @@ def test_a_large_collection_is_encoded_in_small_steps() -> None:
         "stream": stream_row({(1, number): [b"f", b"v"] for number in range(10_000)}, (2, 0)),
     }
     for row, least in zip(rows.items(), (20, 40), strict=True):
-        assert len([*rdb.rdb_chunks([row], None)]) > least
+        assert len([*rdb.rdb_chunks([row], Names(), None)]) > least
 
 
 def test_any_patch_of_a_list_is_translated(server: redis.Redis) -> None:
-    rng, translator, model = random.Random(1), Translator(), {}
+    rng, translator, model = random.Random(1), Translator(Names()), {}
     with closing(Raw(port_of(server))) as conn:
         for version in range(1, 250):
             changes = {rng.randrange(-12, 12): rng.choice((None, None, b"a", b"b", b"%d" % version)) for _ in range(9)}
@@ -122,7 +122,7 @@ def test_any_patch_of_a_list_is_translated(server: redis.Redis) -> None:
 
 
 def test_a_queue_needs_only_pushes_and_trims() -> None:
-    translator = Translator()
+    translator = Translator(Names())
     translator.add_positions("q", [0, 1, 2])
     changes = [("q", patch_row(LIST, {-1: b"a", -2: b"b", 2: None, 3: None}))]
     commands = [("MULTI",), ("LTRIM", "q", 0, -2), ("LPUSH", "q", "a", "b"), ("PERSIST", "q"), ("EXEC",)]

@@ -46,9 +46,9 @@ class ChosenCluster:
     home: Home | None = None
     """The home that gave the CA."""
 
-    def client(self, urls: Sequence[str] = (), *, retry: bool = True) -> Client:
+    def client(self, urls: Sequence[str] = (), *, retry: bool = True, db: int = 0) -> Client:
         """A client of these nodes of the cluster (default: all)."""
-        return Client(urls or self.urls, token=self.token, ca=self.ca, retry=retry)
+        return Client(urls or self.urls, token=self.token, ca=self.ca, retry=retry, db=db)
 
 
 def resolve(parsed: argparse.Namespace) -> ChosenCluster:

@@ -60,6 +60,8 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     )
     promote = add_subcommand(subcommands, "promote", _promote, "make a node the leader")
     promote.add_argument("--accept-loss", action="store_true", help=ACCEPT_LOSS)
+    for parser in (get, scan, watch):
+        _add_db_option(parser)
     for parser in (get, scan, watch, status, config, promote):
         add_url_option(parser)
 
@@ -79,7 +81,12 @@ def _register_writes(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
         parser.add_argument("--id", metavar="ID", default="", help="idempotency key: a retry with it is applied once")
         parser.add_argument("--w", metavar="N", help="followers that must acknowledge: a number, majority or all")
         parser.add_argument("--timeout-ms", metavar="MS", type=float, help="deadline of the write")
+        _add_db_option(parser)
         add_url_option(parser)
+
+
+def _add_db_option(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--db", metavar="N", type=int, default=0, help="the database, from 0 to 15 (default: 0)")
 
 
 def _client(parsed: argparse.Namespace, *, retry: bool = False, any_node: bool = True) -> Client:
@@ -88,7 +95,7 @@ def _client(parsed: argparse.Namespace, *, retry: bool = False, any_node: bool =
     Without `any_node` the request is meant for the first address, even if that is silent.
     """
     to = destination.resolve(parsed)
-    return to.client(_responsive_first(to.urls, to.ca) if any_node else (), retry=retry)
+    return to.client(_responsive_first(to.urls, to.ca) if any_node else (), retry=retry, db=getattr(parsed, "db", 0))
 
 
 def _responsive_first(urls: tuple[str, ...], ca: str | None = None) -> tuple[str, ...]:

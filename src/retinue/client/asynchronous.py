@@ -13,6 +13,7 @@ from typing import Any, Self, TypeVar, Unpack
 from retinue.client.admission import Admission
 from retinue.client.arguments import Duration, whole_number
 from retinue.client.cluster_url import destination
+from retinue.client.databases import router_for
 from retinue.client.deadlines import DeadlinePassed
 from retinue.client.exchange import (
     NotSent,
@@ -24,7 +25,7 @@ from retinue.client.lease import LockStep, LockSteps, Pause, Read
 from retinue.client.locks import DEFAULT_TTL_S, AsyncLock, finish_releases
 from retinue.client.loops import PerLoop
 from retinue.client.pool import AsyncEventStream, Pools
-from retinue.client.router import KeyValue, Listing, Router, Steps, WriteOptions, WriteReceipt
+from retinue.client.router import KeyValue, Listing, Steps, WriteOptions, WriteReceipt
 from retinue.client.trust import Ca, Trust
 from retinue.client.wakeup import Wakeup
 from retinue.client.watching import ClientClosed, KeyChange, Watching
@@ -51,13 +52,14 @@ class AsyncClient:
         ca: Ca = None,
         timeout_s: float = 10.0,
         retry: bool = True,
+        db: int = 0,
         max_in_flight: int = DEFAULT_MAX_IN_FLIGHT,
     ) -> None:
         to = destination(nodes, token, ca)
         token, limit = checked(to.token), whole_number(max_in_flight, "max_in_flight")
         if limit < 1:
             raise SettingsError(f"max_in_flight must be 1 or more, not {limit}.")
-        self._router = Router(
+        self._router = router_for(db)(
             to.nodes, has_token=bool(token), timeout_s=timeout_s, retry=retry, has_cluster_ca=to.has_cluster_ca
         )
         self._loops = PerLoop(partial(_LoopState, token, to.trust, limit, self._router.timeout_s))

@@ -12,6 +12,7 @@ from retinue.client.arguments import Duration
 from retinue.client.blocking_pool import Connections as Connections
 from retinue.client.blocking_pool import EventStream as EventStream
 from retinue.client.cluster_url import destination
+from retinue.client.databases import router_for
 from retinue.client.deadlines import DeadlinePassed
 from retinue.client.exchange import (
     JSON_LINES,
@@ -25,7 +26,7 @@ from retinue.client.exchange import (
 )
 from retinue.client.lease import LockStep, LockSteps, Pause, Read
 from retinue.client.locks import DEFAULT_TTL_S, Lock
-from retinue.client.router import KeyValue, Listing, Router, WriteOptions, WriteReceipt
+from retinue.client.router import KeyValue, Listing, WriteOptions, WriteReceipt
 from retinue.client.trust import Ca, Trust
 from retinue.client.wakeup import Wakeup
 from retinue.client.watching import ClientClosed, KeyChange, Watching
@@ -53,6 +54,8 @@ class Client:
 
     `retry`: if false, the client still searches for the leader, but tries each node only once.
 
+    `db`: the database of all keys, locks and watches, from 0 to 15.
+
     Errors are those of `retinue.errors`. After `QuorumTimeout` the write may have been applied; after any other error
     it has not.
     """
@@ -65,9 +68,10 @@ class Client:
         ca: Ca = None,
         timeout_s: float = DEFAULT_TIMEOUT_S,
         retry: bool = True,
+        db: int = 0,
     ) -> None:
         to = destination(nodes, token, ca)
-        self._router = Router(
+        self._router = router_for(db)(
             to.nodes, has_token=bool(to.token), timeout_s=timeout_s, retry=retry, has_cluster_ca=to.has_cluster_ca
         )
         self._connections = Connections(to.token, to.trust)

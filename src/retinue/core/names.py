@@ -39,7 +39,8 @@ MARK_START = "\x7f"
 MARK_LENGTH = 11
 PREFIX_LENGTH = MARK_LENGTH + 2
 
-_PREFIX = re.compile(MARK_START + r"[\w-]{10}[0-9a-f][:=]", re.ASCII)
+seems_marked = re.compile(MARK_START + r"[\w-]{10}[0-9a-f][:=]", re.ASCII).match
+"""Whether a name has the form of a marked one, with any mark."""
 
 
 def new_mark(random_bytes: Callable[[int], bytes]) -> str:
@@ -49,7 +50,7 @@ def new_mark(random_bytes: Callable[[int], bytes]) -> str:
 
 def likely_mark(names: Iterable[str]) -> str | None:
     """The mark that most of these names seem to have, for a reader that lacks the flag."""
-    marks = Counter(name[:MARK_LENGTH] for name in names if _PREFIX.match(name))
+    marks = Counter(name[:MARK_LENGTH] for name in names if seems_marked(name))
     return marks.most_common(1)[0][0] if marks else None
 
 
@@ -152,7 +153,7 @@ class Names:
 
     def number_of(self, name: str) -> int:
         """The database of a key's name. It is 0 if that is damaged, as it may be in a salvage."""
-        return int(name[MARK_LENGTH], 16) if name.startswith(self.mark) and _PREFIX.match(name) else 0
+        return int(name[MARK_LENGTH], 16) if name.startswith(self.mark) and seems_marked(name) else 0
 
     def key_of(self, name: str) -> bytes:
         """The key with this name."""

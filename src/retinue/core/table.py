@@ -27,7 +27,7 @@ from zlib_ng.zlib_ng import crc32
 
 from retinue.core.collection import HASH, LIST
 from retinue.core.entries import CollectionRow, Content, Entry, Kind, Row, patched_row
-from retinue.core.names import INTERNAL_NAMES, MARK_START, PREFIX_LENGTH
+from retinue.core.names import INTERNAL_NAMES, MARK_START, PREFIX_LENGTH, Database
 from retinue.core.sorted_keys import SortedKeys, shrink
 from retinue.core.ttl_index import TtlIndex
 
@@ -202,7 +202,7 @@ class Table(_Rows):
             if len(rows) <= wanted and end - place == 1 << shift:
                 keys, place = list(rows), end
             else:
-                keys, place = _from_place(rows, place, end, wanted)
+                keys, place = from_place(rows, place, end, wanted)
             found += keys
         return place % (1 << PLACE_BITS), found
 
@@ -238,6 +238,16 @@ class Table(_Rows):
             else:
                 keys = chain([start] if start in self else (), self.sorted_keys("", start))
             yield from filterfalse(INTERNAL_NAMES.__contains__, keys if end is None else takewhile(end.__gt__, keys))
+
+    def keys_of(self, database: Database, prefix: bytes = b"") -> Iterator[str]:
+        """The names of a database, at least those of keys with `prefix`. Without the index, this passes over all."""
+        if self.is_sorted:
+            return self.keys_in(database.ranges(prefix))
+        return chain.from_iterable(map(database.among, self.key_pages() if self.count_of(database) else ()))
+
+    def count_of(self, database: Database) -> int:
+        """The number of keys in a database."""
+        return database.count(len(self), self.prefix_counts)
 
     # --- writing ---
 
@@ -396,8 +406,8 @@ class Table(_Rows):
             yield from self._order.release()
 
 
-def _from_place(keys: Iterable[str], place: int, end: int, count: int) -> tuple[list[str], int]:
-    """The first `count` keys of a shard from `place` on, and the next place. Keys with one place stay together."""
+def from_place(keys: Iterable[str], place: int, end: int, count: int) -> tuple[list[str], int]:
+    """The first `count` of these keys from `place` on, and the next place. Keys with one place stay together."""
     ordered = sorted(keys, key=place_of)
     first = bisect_left(ordered, place, key=place_of)
     if first + count >= len(ordered):

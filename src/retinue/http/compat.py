@@ -19,7 +19,17 @@ from retinue.http.collections import count_of, digests, type_of
 from retinue.http.expiry import ttl_ms
 from retinue.http.keys import delete_one, read_one, read_response, write_one
 from retinue.http.responses import JsonResponse, encode_json, streamed
-from retinue.http.schemas import KeyAndValue, KeyQuery, Maybe, PutQuery, ReadQuery, ReplicatedEntry, RowAnswer, validate
+from retinue.http.schemas import (
+    DumpQuery,
+    KeyAndValue,
+    KeyQuery,
+    Maybe,
+    PutQuery,
+    ReadQuery,
+    ReplicatedEntry,
+    RowAnswer,
+    validate,
+)
 from retinue.http.values import json_from_stored, without_fraction
 from retinue.node.node import Node, next_page
 
@@ -75,7 +85,8 @@ async def get_dump(request: NodeRequest) -> Response:
 
 
 async def _all_rows(request: NodeRequest, opening: bytes, closing: bytes) -> Response:
-    chunks = _chunks(request.node, opening, await request.node.dump(), closing)
+    db = request.query(DumpQuery).get("db", 0)
+    chunks = _chunks(request.node, opening, await request.node.dump(None if db == "all" else db), closing)
     return await streamed(request, chunks, "application/json")
 
 
@@ -107,7 +118,7 @@ def _encode_row(row: Row, digest: str) -> RowAnswer:
 
 async def replicate(request: NodeRequest) -> Response:
     """Accept one replicated entry (compatibility route). It is provisional until the leader sends its own."""
-    request.query(Struct)  # It has no parameters, and must refuse `ttl`.
+    request.query(Struct)  # It has no parameters, and must refuse `ttl` and `db`.
     document = await request.read_object_with_value()
     without_fraction(document, "version")
     entry = validate(document, ReplicatedEntry, BadRequest)

@@ -16,7 +16,8 @@ from retinue.node.ttl import now_ms
 
 if TYPE_CHECKING:
     from retinue.core.entries import Change
-    from retinue.node.node import Node, Receipt
+    from retinue.http.requests import NodeRequest
+    from retinue.node.node import Receipt
 
 EXPIRES_HEADER = "retinue-expires-ms"
 
@@ -35,12 +36,12 @@ def stamped(changes: Iterable[Change]) -> tuple[Change, ...]:
     )
 
 
-def fingerprint(changes: Iterable[Change]) -> int:
+def fingerprint(changes: Iterable[Change], db: int = 0) -> int:
     """CRC-32 of a request whose changes are not stamped yet."""
-    return zlib.crc32(b"".join(change.fingerprint().to_bytes(4) for change in changes))
+    return zlib.crc32(b"".join(change.fingerprint().to_bytes(4) for change in changes), db)
 
 
-def first_expiry(node: Node, receipt: Receipt, changes: Iterable[Change]) -> int | UnsetType:
+def first_expiry(request: NodeRequest, receipt: Receipt, changes: Iterable[Change]) -> int | UnsetType:
     """The `expires_ms` of a receipt: the earliest of these stamped changes.
 
     A retry has not stored its own timestamps. It gets the one of the first attempt, unless that value is gone.
@@ -50,5 +51,6 @@ def first_expiry(node: Node, receipt: Receipt, changes: Iterable[Change]) -> int
         return UNSET
     if not receipt.result.replayed:
         return first.expires_ms
-    row = None if node.is_loading else node.replica.log.newest(first.key)
+    node = request.node
+    row = None if node.is_loading else node.replica.log.newest(request.name_of(first.key))
     return (row.expires_ms or UNSET) if row is not None and row.version == receipt.result.version else UNSET

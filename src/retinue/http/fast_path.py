@@ -28,7 +28,7 @@ LENGTH_DIGITS = 5
 HEAD_BYTES = 2048
 """A longer head is left to uvicorn: `parse_headers` caches its result, which may be thirty times as large."""
 
-FIRST_LINE = re.compile(rb"(GET|PUT) (/kv/[!$->@-~]+)(?:\?([!$-~]*))? HTTP/1\.1\r\n")
+FIRST_LINE = re.compile(rb"(GET|PUT) (?:/db)?(/kv/[!$->@-~]+)(?:\?([!$-~]*))? HTTP/1\.1\r\n")
 
 _IDEMPOTENCY_KEY = re.compile(rb"\r\n[Ii]dempotency-[Kk]ey: ([!-~]+)(?=\r\n[^ \t])")
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable
+from functools import partial
 from typing import TYPE_CHECKING, Any, Literal
 
 import msgspec
@@ -86,14 +87,15 @@ async def renew_key(request: NodeRequest) -> Response:
         key,
         stamped.expires_ms,
         condition=_condition_on_existing(request, "renewal"),
+        db=query.get("db", 0),
         request_id=request.request_id(),
-        fingerprint=expiry.fingerprint(renewal),
+        fingerprint=expiry.fingerprint(renewal, query.get("db", 0)),
         acks=_acks(request, query),
         timeout_ms=query.get("timeout_ms"),
         traced=query.get("trace") == 1,
     )
     body = _receipt_body(receipt, "Renewal")
-    body.key, body.expires_ms = key, expiry.first_expiry(request.node, receipt, (stamped,))
+    body.key, body.expires_ms = key, expiry.first_expiry(request, receipt, (stamped,))
     return _receipt_response(body)
 
 
@@ -105,7 +107,7 @@ async def get_key(request: NodeRequest) -> Response:
         is_uncertain = not found.session and not request.node.cluster.serving
         if is_uncertain and (found.row.version, None) in parse_tags(request.headers[b"if-match"]):
             # The tag is of a committed version, and this node does not know yet whether its row is that one.
-            found = await request.node.read(found.key, "local", session=(0, found.row.version))
+            found = await request.node.read(found.key, "local", db=request.db, session=(0, found.row.version))
         if not _matches_header(request, found, b"if-match"):
             raise _condition_failed(found)
     if b"if-none-match" in request.headers and _matches_header(request, found, b"if-none-match"):
@@ -180,6 +182,7 @@ def _write(
     """Submit a write with the options from the query and the headers."""
     return request.node.write(
         changes,
+        db=query.get("db", 0),
         request_id=request.request_id(),
         acks=_acks(request, query) if query else None,
         timeout_ms=query.get("timeout_ms"),
@@ -193,10 +196,10 @@ async def _write_with_ttl(
 ) -> ReceiptAnswer:
     """Write changes whose `expires_ms` is still a TTL."""
     stamped = expiry.stamped(changes)
-    fingerprint = expiry.fingerprint(changes) if b"idempotency-key" in request.headers else None
+    fingerprint = expiry.fingerprint(changes, query.get("db", 0)) if b"idempotency-key" in request.headers else None
     receipt = await _write(request, query, stamped, fingerprint=fingerprint, **options)
     body = _receipt_body(receipt, operation)
-    body.expires_ms = expiry.first_expiry(request.node, receipt, stamped)
+    body.expires_ms = expiry.first_expiry(request, receipt, stamped)
     return body
 
 
@@ -253,7 +256,9 @@ async def read_one(request: NodeRequest, key: str, schema: type[ReadQuery]) -> R
     """Read a key at the read level and session of the query. Raises `KeyNotFound` and `NotLeader`."""
     node, query = request.node, request.query(schema)
     session = _session(query["min_version"]) if "min_version" in query else None
-    return await node.read(key, query.get("read"), session=session, timeout_ms=query.get("timeout_ms"))
+    return await node.read(
+        key, query.get("read"), db=query.get("db", 0), session=session, timeout_ms=query.get("timeout_ms")
+    )
 
 
 def _session(token: str) -> tuple[int, int]:
@@ -301,7 +306,8 @@ def _read_headers(found: ReadResponse) -> dict[str, str]:
 async def list_keys(request: NodeRequest) -> Response:
     """List keys and values in key order: one page, or all of them as newline-delimited JSON."""
     query = request.query(ListQuery)
-    scan, prefix, limit, level = request.node.scan, query.get("prefix", ""), query.get("limit"), query.get("read")
+    scan = partial(request.node.scan, db=request.db)
+    prefix, limit, level = query.get("prefix", ""), query.get("limit"), query.get("read")
     if "min_version" in query:
         if level == "committed":
             request.node.check_committed_list()
@@ -337,7 +343,7 @@ async def _lines(
             return
         # Yield to other requests, even if this client reads fast.
         await asyncio.sleep(0)
-        page = await request.node.scan(prefix, page.next, limit or PAGE_LIMIT, level)
+        page = await request.node.scan(prefix, page.next, limit or PAGE_LIMIT, level, request.db)
 
 
 async def batch(request: NodeRequest) -> Response:
@@ -381,7 +387,7 @@ async def write_state(request: NodeRequest) -> Response:
         version = msgspec.convert(request.tail, Version, strict=False)
     except msgspec.ValidationError:
         raise BadRequest("The version must be an integer from 1 to 2^63 - 1, as in /writes/42.") from None
-    return JsonResponse(request.node.write_state(version))
+    return JsonResponse(request.node.write_state(version, request.db))
 
 
 async def _value_of_put(request: NodeRequest) -> tuple[bytes, Encoding, int]:

@@ -14,6 +14,7 @@ from urllib.parse import unquote_to_bytes
 
 import msgspec
 
+from retinue.client.databases import DATABASE_PATH
 from retinue.core.entries import Encoding
 from retinue.core.events import Condition
 from retinue.core.names import INTERNAL_NAMES
@@ -63,6 +64,8 @@ class NodeRequest:
         self.node = app.node
         self.settings = app.settings
         path: str = scope["raw_path"].decode("ascii")
+        if path.startswith(DATABASE_PATH):
+            path = path[len(DATABASE_PATH) - 1 :]
         self.path_prefix = path[: path.find("/", 1) + 1] or path
         """The path up to and including its second slash, if it has one: `/kv/` of `/kv/a%2Fb`."""
         self.tail = path[len(self.path_prefix) :]
@@ -93,7 +96,7 @@ class NodeRequest:
         return self.key
 
     def query(self, schema: type[msgspec.Struct]) -> dict[str, Any]:
-        """Parse the query parameters that `schema` declares; others are ignored, except `ttl`."""
+        """Parse the query parameters that `schema` declares; others are ignored, except `ttl` and `db`."""
         raw: bytes = self.scope["query_string"]
         if not raw:
             return {}
@@ -106,12 +109,24 @@ class NodeRequest:
                 found[name] = value
             elif name == "ttl":
                 raise BadRequest("The parameter ttl has no meaning here: omit it, or use PUT or PATCH /kv/{key}.")
+            elif name == "db":
+                raise BadRequest("The parameter db has no meaning here: omit it.")
         try:
             parameters: dict[str, Any] = msgspec.to_builtins(msgspec.convert(found, schema, strict=False))
         except msgspec.ValidationError as error:
             hint = _TTL_HINT if "ttl`" in str(error) else "see /openapi.json"
             raise BadRequest(f"Invalid query ({error}): {hint}.") from None
         return parameters
+
+    @property
+    def db(self) -> int:
+        """The database of a request for keys."""
+        assert self.route is not None
+        return int(self.query(self.route.query or msgspec.Struct).get("db", 0))
+
+    def name_of(self, key: str) -> str:
+        """The name of a key in that database."""
+        return self.node.names.databases[self.db].name_of_text(key)
 
     async def read_body(self, limit_bytes: int) -> bytes:
         """Read the whole body, at most `limit_bytes`. It counts against `max_pending_bytes` until the response.
@@ -211,7 +226,7 @@ class NodeRequest:
             return Condition(present=True)
         if not TAG_LIST.fullmatch(must_match.strip()):
             raise BadRequest('If-Match must be * or versions in quotes, such as "42" or "41", "42".')
-        replica, key = self.node.replica, self.key or ""
+        replica, key = self.node.replica, self.name_of(self.key or "")
         return Condition(
             versions=tuple(
                 version

@@ -11,6 +11,7 @@ from typing import Annotated, Any, Literal, TypeAlias, TypeVar, get_type_hints
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
+from retinue.core.names import DATABASES
 from retinue.errors import BadRequest, InvalidValue
 from retinue.links.network import LinkPatch, NetworkPatch
 from retinue.parsing import TTL_LIMIT_S, TTL_MIN_S
@@ -79,9 +80,24 @@ Session = Annotated[
 ClusterId = Annotated[
     str, Meta(description="The `Retinue-Cluster` header of an earlier response: a node of another cluster returns 409.")
 ]
+Db = Annotated[int, Meta(ge=0, lt=DATABASES, description="The database; by default 0.")]
 
 
-class WriteQuery(msgspec.Struct):
+class DatabaseQuery(msgspec.Struct, kw_only=True):
+    """The database of a request."""
+
+    db: Maybe[Db] = UNSET
+
+
+class DumpQuery(msgspec.Struct):
+    """Options of a dump."""
+
+    db: Maybe[Annotated[Db | Literal["all"], Meta(description="A database, or `all` keys by their stored names.")]] = (
+        UNSET
+    )
+
+
+class WriteQuery(DatabaseQuery):
     """Options of a write."""
 
     w: Maybe[Acknowledgements] = UNSET
@@ -101,7 +117,7 @@ class RenewQuery(WriteQuery, kw_only=True):
     ttl: Annotated[Ttl | Literal["none"], Meta(description="The new TTL in seconds; `none` removes the TTL.")]
 
 
-class ReadQuery(msgspec.Struct):
+class ReadQuery(DatabaseQuery):
     """Options of a read."""
 
     read: Maybe[ReadLevel] = UNSET
@@ -115,7 +131,7 @@ class KeyQuery(ReadQuery, kw_only=True):
     key: Key
 
 
-class ListQuery(msgspec.Struct):
+class ListQuery(DatabaseQuery):
     """Options of a list. It starts after the key `after`, which is `next` of the previous page."""
 
     prefix: Maybe[str] = UNSET
@@ -132,7 +148,7 @@ class BackupQuery(msgspec.Struct):
     min_version: Maybe[Session] = UNSET
 
 
-class WatchQuery(msgspec.Struct):
+class WatchQuery(DatabaseQuery):
     """Options of a watch."""
 
     prefix: Maybe[str] = UNSET

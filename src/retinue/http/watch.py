@@ -58,7 +58,7 @@ async def _events(request: NodeRequest, prefix: str, since: int, cluster: str) -
     """
     has_begun = False
     try:
-        async for update in request.node.watches.follow(prefix, since):
+        async for update in request.node.watches.follow(prefix, since, request.db):
             request.app.guard.check_role(Role.READ, request)
             if not cluster and (cluster := request.node.cluster.cluster_id):
                 yield b"cluster: %b\n\n" % cluster.encode()

@@ -25,6 +25,7 @@ from retinue.checking.diagnosis import Facts, counted, diagnose
 from retinue.checking.history import Operation, load_history
 from retinue.checking.replicas import Settled, known_from, node_facts
 from retinue.cluster.lookup import DEFAULT_URL, addresses
+from retinue.core.names import Names, likely_mark
 from retinue.errors import EXIT_DONE, EXIT_FAILED, EXIT_VIOLATION, ClusterError, SettingsError
 from retinue.lab.options import ExperimentSettings
 from retinue.lab.reports.text import print_lines, print_table
@@ -194,7 +195,7 @@ def differences_table(settled: Settled) -> ResultTable:
         rows=[
             [
                 node,
-                each.key,
+                _described(each.key),
                 each.state.value,
                 _shortened(each.leader.value) if each.leader else None,
                 (each.leader.version or None) if each.leader else None,
@@ -205,6 +206,12 @@ def differences_table(settled: Settled) -> ResultTable:
         ],
         notes=[f"The first {SHOWN_DIFFERENCES} of {len(found)}."] if len(found) > SHOWN_DIFFERENCES else [],
     )
+
+
+def _described(name: str) -> str:
+    """A key with its database. A dump has names, and not the flag with their mark."""
+    mark = likely_mark([name])
+    return name if mark is None else Names(mark).describe(name)
 
 
 def _shortened(text: str) -> str:
@@ -222,7 +229,7 @@ def _as_json(findings: Findings, violations: Sequence[str]) -> dict[str, object]
         "differences": [
             {
                 "node": node,
-                "key": each.key,
+                "key": _described(each.key),
                 "state": each.state.value,
                 "leader": each.leader._asdict() if each.leader else None,
                 "here": each.node._asdict() if each.node else None,

@@ -136,7 +136,7 @@ class Traces:
         event = WriteEvent(
             v=version,
             t=wall_ms(sent_ms),
-            key=key,
+            key=self.leadership.log.names.describe(key),
             cell=self.canvas.cells.get(key),
             value=shade_at(version, chosen.change),
             k=self.leadership.quorum,

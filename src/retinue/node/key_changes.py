@@ -65,7 +65,7 @@ class KeyChanges:
             changed = before.union(self._untrusted_keys, *[keys & each.contents() for each in self._newly_trusted])
             self._log_state = log_state
             self._newly_trusted.clear()
-        node_state = self.is_readable, self._driver.exclusion.verdict, bool(log.flushes)
+        node_state = self.is_readable, self._driver.exclusion.verdict, bool(log.flushes), log.names.mark
         if log.rows is not self._rows or node_state != self._node_state:
             self._rows, self._node_state = log.rows, node_state
             return keys

@@ -2,10 +2,13 @@
 
 A request becomes an event for the core; its result becomes a receipt or one of the errors of `retinue.errors`. The
 request timeout of writes and reads is `write_timeout_ms`, unless the request has its own.
+
+A method with `db` takes and returns text keys of that database. All others work on names (`core/names.py`).
 """
 
 from __future__ import annotations
 
+import asyncio
 import time
 import uuid
 from collections.abc import Callable, Iterator
@@ -21,15 +24,17 @@ from retinue.core.entries import Change, Kind, Row, content_of
 from retinue.core.events import (
     Condition,
     Injected,
+    Outcome,
     ReadResult,
     Reason,
     Result,
     SessionRead,
     StrongRead,
 )
-from retinue.core.names import INTERNAL_NAMES
+from retinue.core.names import MARK_START, Database
 from retinue.errors import (
     ConditionFailed,
+    Conflict,
     KeyNotFound,
     NotFound,
     RetinueError,
@@ -48,6 +53,8 @@ from retinue.node.key_changes import KeyChanges
 from retinue.node.memory import MemoryMonitor
 from retinue.node.reads import Reads
 from retinue.node.refusals import (
+    missing_flag,
+    no_flag,
     not_leader,
     read_error,
     replicate_error,
@@ -105,10 +112,16 @@ def next_page(rows: Iterator[tuple[str, Row]], limit: int) -> list[tuple[str, Ro
     return page
 
 
-def _without_expired(is_alive: Callable[[str, Row], bool], page: list[tuple[str, Row]]) -> list[tuple[str, Row]]:
+def _shown(
+    key_of: Callable[[str], str | None], is_alive: Callable[[str, Row], bool], page: list[tuple[str, Row]]
+) -> list[tuple[str, Row]]:
     """Filter in place: a second list would keep rows in memory that the reader has let go."""
-    page[:] = [item for item in page if is_alive(*item)]
+    page[:] = [(key, row) for name, row in page if is_alive(name, row) and (key := key_of(name))]
     return page
+
+
+def _named(changes: tuple[Change, ...], database: Database) -> tuple[Change, ...]:
+    return tuple([msgspec.structs.replace(each, key=database.name_of_text(each.key)) for each in changes])
 
 
 class Page(msgspec.Struct, frozen=True):
@@ -158,6 +171,7 @@ class Node:
         self.config, self.configure, self.promote = control.config, control.configure, control.promote
         self.leaders = self.driver.leaders
         self.jobs = self.driver.jobs
+        self._indexing: asyncio.Future[None] | None = None
         self.started_s = time.monotonic()
         # Bound methods instead of wrappers: these run for each request, and a lone SET or GET must gain no call.
         self.try_put = self.executor.try_put
@@ -225,6 +239,7 @@ class Node:
         self,
         changes: tuple[Change, ...],
         *,
+        db: int = 0,
         batch: bool = False,
         condition: Condition | None = None,
         request_id: str = "",
@@ -244,9 +259,11 @@ class Node:
         Raises `NotLeader`, `NoLeader`, `NoQuorum`, `Overloaded`, `DiskLowError`, `DataLimitReached`, `KeyNotFound`,
         `ConditionFailed`, `WrongType` and `RequestIdReused` when nothing was written, else `QuorumTimeout`.
         """
-        driver = self.driver
+        driver, key = self.driver, changes[0].key
         if self.exclusion.verdict:
             raise self.exclusion.refusal()
+        if db or batch or key[0] == MARK_START:
+            changes = _named(changes, self.names.databases[db])
         traced = traced and driver.observer is not None
         if not batch and changes[0].kind == _DELETE and condition is None:
             condition = Condition(present=True)
@@ -271,7 +288,7 @@ class Node:
         result = await future
         assert isinstance(result, Result)
         if result.reason is not _OK:
-            raise self._write_error(result, "" if batch else changes[0].key)
+            raise self._write_error(result, "" if batch else key, changes[0].key)
         drawn = driver.drawn.get(result.version)
         return Receipt(result, driver.now_ms - begun_ms, None if drawn is None else drawn.delays_ms or None)
 
@@ -284,10 +301,26 @@ class Node:
             options["fingerprint"] = change.fingerprint()
         return await self.write((change,), condition=condition, solo_class=Renewal, **options)
 
-    def submit_flush(self, lane: Lane, finish: Finish) -> None:
-        """Delete all keys, after the earlier commands of `lane`."""
+    def submit_flush(self, lane: Lane, finish: Finish, database: Database | None, *, is_rest: bool = False) -> None:
+        """Delete the keys of a database, or all, after the earlier commands of `lane`. Later ones must wait."""
+
+        def finish_part(result: Result) -> None:
+            del flush.finish  # Without the GC, this cycle would keep the entry in memory.
+            if result.outcome is Outcome.COMMITTED and flush.is_partial:
+                self.submit_flush(lane, finish, database, is_rest=True)
+            elif result.outcome is Outcome.NOT_WRITTEN and is_rest:
+                finish(Result(Outcome.UNKNOWN, result.reason))
+            else:
+                finish(result)
+
         begun_ms = self.driver.now_ms
-        self.submit(lane, Flush(finish, begun_ms, begun_ms + self.settings.write_timeout_ms))
+        deadline = begun_ms + self.settings.write_timeout_ms
+        flush = Flush(finish_part, begun_ms, deadline, database, self.limits.entry_bytes)
+        self.submit(lane, flush)
+
+    def explain_missing_flag(self, reason: Reason) -> str:
+        """Which members keep this node from committing a flag, and what to do."""
+        return no_flag(reason, self.cluster.lacking_flag(missing_flag(reason, self.names)), self.naming)
 
     def submit_alone(self, lane: Lane, changes: tuple[Change, ...], finish: Finish) -> None:
         """Write `changes` as a log entry of their own, after the earlier commands of `lane`."""
@@ -314,15 +347,17 @@ class Node:
         fingerprint = change.fingerprint() if fingerprint is None else fingerprint
         return self.executor.try_put_once(key, content, size_bytes, finish, request_id, fingerprint)
 
-    def _write_error(self, result: Result, key: str) -> RetinueError:
+    def _write_error(self, result: Result, key: str, name: str) -> RetinueError:
         """The error of a failed write. A failed condition reveals the state of `key`, so it has a session token."""
+        if result.reason is Reason.NO_DATABASES:
+            return Conflict(self.explain_missing_flag(result.reason))
         error = write_error(result, key, self.leader_url(), self.naming)
         if key and isinstance(error, ConditionFailed | KeyNotFound):
-            epoch, version = self.replica.session(key)
+            epoch, version = self.replica.session(name)
             error.fields["session"] = f"{epoch}.{version}"
         return error
 
-    def write_state(self, version: int) -> dict[str, object]:
+    def write_state(self, version: int, db: int = 0) -> dict[str, object]:
         """The state of a version: `committed`, `pending`, or `unknown` on a follower that does not know yet.
 
         `kind`, `keys` and `idempotency_keys` identify the write: a take-over may have given the version to another
@@ -349,7 +384,7 @@ class Node:
             "version": version,
             "state": state,
             "kind": None if entry is None else Kind(entry.kind).name.lower(),
-            "keys": [] if entry is None else [key for key in entry.contents() if key not in INTERNAL_NAMES],
+            "keys": [] if entry is None else [*filter(None, map(self.names.databases[db].text_of, entry.contents()))],
             "idempotency_key": request_ids[0] if len(request_ids) == 1 else None,
             "idempotency_keys": request_ids,
             "acks": len(holders),
@@ -365,18 +400,25 @@ class Node:
         Version 0 is the next one. Raises `NotFollower` on the leader, `WindowExceeded` for a version too far ahead.
         """
         self.refuse_if_shut_out()
-        change = Change(Kind.DELETE, key) if delete else Change(Kind.PUT, key, value, encoding)
+        name = self.names.databases[0].name_of_text(key)
+        change = Change(Kind.DELETE, name) if delete else Change(Kind.PUT, name, value, encoding)
         result = await self.driver.call(Injected(0, version, change))
         if result.reason is not _OK:
             raise replicate_error(result, key)
-        row, version = self.replica.log.newest(key), result.version
+        row, version = self.replica.log.newest(name), result.version
         current = None if row is None else row.version
         return {"status": "success", "key": key, "version": version, "current_version": current, "node": self.name}
 
     # --- reads ---
 
     async def read(
-        self, key: str, level: str | None, *, session: tuple[int, int] | None = None, timeout_ms: float | None = None
+        self,
+        key: str,
+        level: str | None,
+        *,
+        db: int = 0,
+        session: tuple[int, int] | None = None,
+        timeout_ms: float | None = None,
     ) -> ReadResponse:
         """Read a key: `committed` (default on the leader), `strong`, or `local` (default elsewhere).
 
@@ -396,19 +438,22 @@ class Node:
             raise not_leader(f"a {level} read", self.leader_url())
         if self.is_syncing():
             await self.driver.synced()
+        name, mark = self.names.databases[db].name_of_text(key), self.names.mark
         if session is None and level != "strong":
             if level == "committed":
                 self._refuse_unrecovered()
-            return self._read_response(key, replica.read_now(key, local=level == "local"))
+            return self._read_response(key, name, replica.read_now(name, local=level == "local"))
         deadline = self.driver.now_ms + (self.settings.write_timeout_ms if timeout_ms is None else timeout_ms)
+        at_ms = None
         if session is not None:
             await check_session(self.driver, *session, deadline)
-            result = await self._reads.submit(SessionRead(0, key, session[0], session[1], deadline))
-            if level != "strong":
-                return self._read_response(key, result, session)
-        at_ms = read_time(replica, key, now_ms())
-        result = await self._reads.submit(StrongRead(0, key, deadline))
-        return self._read_response(key, result, session, at_ms)
+            result = await self._reads.submit(SessionRead(0, name, session[0], session[1], deadline))
+        if level == "strong":
+            at_ms = read_time(replica, name, now_ms())
+            result = await self._reads.submit(StrongRead(0, name, deadline))
+        if mark != self.names.mark:  # The databases flag has arrived meanwhile.
+            return await self.read(key, level, db=db, session=session, timeout_ms=timeout_ms)
+        return self._read_response(key, name, result, session, at_ms)
 
     def when_synced(self, callback: Callable[[], None]) -> None:
         """While `is_syncing`: call `callback` as soon as that ends, before the next write. It must not raise."""
@@ -418,10 +463,10 @@ class Node:
     """The earlier name."""
 
     def _read_response(
-        self, key: str, result: ReadResult, given: tuple[int, int] | None = None, at_ms: int | None = None
+        self, key: str, name: str, result: ReadResult, given: tuple[int, int] | None = None, at_ms: int | None = None
     ) -> ReadResponse:
         """Build the response of a read. The client keeps its `given` session token if that is newer than the row."""
-        row, session = alive(self.replica, key, result.row, at_ms), result.session
+        row, session = alive(self.replica, name, result.row, at_ms), result.session
         if session is not None and given is not None and given[1] > session[1]:
             session = given
         token = "" if session is None else f"{session[0]}.{session[1]}"
@@ -440,13 +485,19 @@ class Node:
             raise not_leader("a committed list", self.leader_url())
         self._refuse_unrecovered()
 
+    def start_index(self) -> None:
+        """Have a job build the table's ordered index, unless that is done or in progress."""
+        rows = self.replica.log.rows
+        if not (rows.is_sorted or self.is_loading) and (self._indexing is None or self._indexing.done()):
+            self._indexing = self.jobs.run(rows.sort())
+
     async def _sort_keys(self) -> None:
         """Build the table's ordered index, if this is the first list. Raises `NotServing` if no list is allowed."""
         self.refuse_if_shut_out()
         while not self.replica.log.rows.is_sorted:
             await self.jobs.run(self.replica.log.rows.sort())
 
-    async def scan(self, prefix: str, after: str | None, limit: int, level: str | None) -> Page:
+    async def scan(self, prefix: str, after: str | None, limit: int, level: str | None, db: int = 0) -> Page:
         """Up to `limit` keys with `prefix`, above `after`: a consistent snapshot at the page's version.
 
         Large values (`PAGE_BYTES`) and expired keys make the page shorter.
@@ -458,8 +509,10 @@ class Node:
             self.check_committed_list()
         items: list[tuple[str, Row]] = []
         size_bytes = expired = 0
-        for key, row in self.replica.scan(prefix, after):
-            if alive(self.replica, key, row) is None:
+        rows, database = self.replica.log.rows, self.names.databases[db]
+        for name in rows.keys_in(database.text_ranges(prefix), after and database.name_of_text(after)):
+            key, row = database.text_of(name) or name, rows[name]
+            if alive(self.replica, name, row) is None:
                 expired += 1
                 if expired >= PAGE_EXPIRED_KEYS:
                     return Page(items, key, self.replica.log.trusted)
@@ -470,18 +523,19 @@ class Node:
                 size_bytes += len(row.value)
         return Page(items, None, self.replica.log.trusted)
 
-    async def dump(self) -> Iterator[list[tuple[str, Row]]]:
+    async def dump(self, db: int | None = 0) -> Iterator[list[tuple[str, Row]]]:
         """All keys in order, in pages that may be empty: the committed state on the leader, else the newest rows.
 
         The pages show the state at the end of this call. Raises `NotServing` on a leader that is still recovering, and
-        `Overloaded` if `MAX_SNAPSHOTS` stay open.
+        `Overloaded` if `MAX_SNAPSHOTS` stay open. If `db` is `None`, they have the names of all keys.
         """
         await self._sort_keys()
         await self.wait_for_snapshot(self._sort_keys)
         if self.replica.leadership is not None:
             self._refuse_unrecovered()
         is_alive, pages = alive_now(self.replica), self.replica.all_rows().sorted_pages()
-        return map(partial(_without_expired, is_alive), pages)
+        hidden, key_of = self.replica.log.hidden_names(), str if db is None else self.names.databases[db].text_of
+        return map(partial(_shown, lambda name: None if name in hidden else key_of(name), is_alive), pages)
 
     # --- role and addresses ---
 

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from retinue.core.entries import COLLECTIONS_FLAG
 from retinue.core.events import Outcome, Reach, Reason, Result
+from retinue.core.names import Names
 from retinue.core.takeover import Takeover
 from retinue.errors import (
     ConditionFailed,
@@ -47,9 +49,21 @@ def lack_of_followers(reach: Reach, required: int, naming: Naming = UNLABELLED) 
     return " ".join(parts)
 
 
-def no_collections(lacking: Mapping[str, int], naming: Naming = UNLABELLED) -> str:
-    """Explain why the first collection was refused. `lacking` has each member's peer protocol, or 0 if unknown."""
-    parts = ["Nothing was written: the first hash, list, set, sorted set or stream needs this release on all members."]
+NEEDS_FLAG = {
+    Reason.NO_COLLECTIONS: "hash, list, set, sorted set or stream",
+    Reason.NO_DATABASES: "key outside database 0, or that is not 1 to 1024 bytes of UTF-8,",
+}
+"""The reasons that stand for a missing flag, each with what needs it."""
+
+
+def missing_flag(reason: Reason, names: Names) -> Mapping[str, str]:
+    """The flag that one of those reasons stands for."""
+    return names.flag if reason is Reason.NO_DATABASES else COLLECTIONS_FLAG
+
+
+def no_flag(reason: Reason, lacking: Mapping[str, int], naming: Naming = UNLABELLED) -> str:
+    """Explain why a flag cannot be committed. `lacking` has each member's peer protocol, or 0 if unknown."""
+    parts = [f"Nothing was written: the first {NEEDS_FLAG[reason]} needs this release on all members."]
     if older := tuple(name for name, protocol in lacking.items() if protocol):
         parts.append(f"Upgrade and start {naming.names(older)}, last seen with an older release.")
     if unknown := tuple(name for name, protocol in lacking.items() if not protocol):

@@ -133,13 +133,15 @@ class Watches:
             if self.count == 0:
                 self._end_reading()
 
-    async def follow(self, prefix: str, since: int, *, with_patches: bool = False) -> AsyncGenerator[WatchUpdate, None]:
+    async def follow(self, prefix: str, since: int, db: int | None = 0) -> AsyncGenerator[WatchUpdate, None]:
         """Yield an empty update at `since`, then the later changes of keys with `prefix`, until the node stops.
 
-        A collection's row has an empty value, unless `with_patches` is set.
+        They are text keys of `db`, and a collection's row has an empty value. If `db` is `None`, all keys come by
+        their names, and with patches.
         Raises `Compacted` for a watcher that is too slow or at a large flush, and `NotServing` in quarantine.
         """
         yield WatchUpdate(since, [])
+        key_of = str if db is None else self._driver.replica.log.names.databases[db].text_of
         reached, quiet_until_s = since, time.monotonic() + self._bookmark_s
         while True:
             await self._turns.wait()
@@ -151,10 +153,10 @@ class Watches:
             if chunk:
                 reached = chunk[-1].version
             changes = [
-                (key, row if row.encoding < HASH or with_patches else replace(row, value=b""))
+                (key, row if row.encoding < HASH or db is None else replace(row, value=b""))
                 for part in chunk
-                for key, row in part.rows
-                if key.startswith(prefix)
+                for name, row in part.rows
+                if (key := key_of(name)) and key.startswith(prefix)
             ]
             if changes or time.monotonic() >= quiet_until_s:
                 yield WatchUpdate(reached, changes)

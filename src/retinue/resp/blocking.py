@@ -110,6 +110,7 @@ class BlockedRead:
     def __init__(self, connection: RespConnection, blocking: Blocking, read: Callable[[], Job]) -> None:
         self._connection = connection
         self._keys = blocking.keys
+        self._raw_keys = [*map(connection.view.key_of, blocking.keys)]
         loop = connection.server.loop
         self._woken: asyncio.Future[None] = loop.create_future()
         self._timer = loop.call_later(blocking.timeout_s, self.give_up) if blocking.timeout_s else None
@@ -122,11 +123,20 @@ class BlockedRead:
             while client.blocked is self and not client.input_closed:
                 yield self._woken
                 self._woken = client.server.loop.create_future()
+                self._follow_mark()
                 if not client.closing and (reply := (yield from read())):
                     return reply
             return b"" if client.closing else NO_LIST[client.protocol]
         finally:
             self.give_up()
+
+    def _follow_mark(self) -> None:
+        """The names change if the databases flag arrives during the wait."""
+        client = self._connection
+        if client.blocked is self and (keys := [*map(client.view.name_of, self._raw_keys)]) != self._keys:
+            client.node.key_changes.remove(self._keys, self._wake)
+            client.node.key_changes.add(keys, self._wake)
+            self._keys = keys
 
     def _wake(self) -> None:
         if not self._woken.done():

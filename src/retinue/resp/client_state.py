@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from retinue.resp.slots import Slot
 
 # redis-py 5 cannot parse CLIENT INFO without these fields, which are not tracked here.
-_UNTRACKED = "idle=0 db=0 ssub=0 qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 obl=0 oll=0 omem=0 tot-mem=0 events=r"
+_UNTRACKED = "idle=0 ssub=0 qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 obl=0 oll=0 omem=0 tot-mem=0 events=r"
 
 
 class ClientState(ABC):
@@ -58,7 +58,7 @@ class ClientState(ABC):
     node: Node
     """The node that runs the commands."""
     view: View
-    """The keys as reads see them. While a transaction runs, this includes its own changes."""
+    """The selected database as reads see it. While a transaction runs, this includes its own changes."""
     limits: StepLimits
     """The node's limits on a value and a step."""
     id: int
@@ -106,7 +106,6 @@ class ClientState(ABC):
     def __init__(self, server: RespServer, client_id: int) -> None:
         self.server = server
         self.node = server.node
-        self.view = server.view
         self.id = client_id
         self.address = self.local_address = ""
         self.connected_at_s = time.monotonic()
@@ -123,6 +122,7 @@ class ClientState(ABC):
     def reset(self) -> None:
         """Reset the client's state to that of a new connection."""
         self.protocol = 2
+        self.view = self.server.view
         self.token = b""
         self.name = ""
         self.reset_at_s = time.monotonic()
@@ -155,7 +155,8 @@ class ClientState(ABC):
         return (
             f"id={self.id} addr={self.address} laddr={self.local_address} name={self.name} "
             f"age={int(time.monotonic() - self.connected_at_s)} flags={flags} sub={len(self.subscriptions) - patterns} "
-            f"psub={patterns} multi={queued} {_UNTRACKED} cmd={self.last_command} user={user} "
+            f"psub={patterns} multi={queued} db={self.view.database.number} {_UNTRACKED} "
+            f"cmd={self.last_command} user={user} "
             f"resp={self.protocol} lib-name={self.library['LIB-NAME']} lib-ver={self.library['LIB-VER']}\n"
         )
 

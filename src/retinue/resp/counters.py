@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from retinue.core.names import MARK_START
 from retinue.node.writes.batch import State
 from retinue.node.writes.commands import Writes
 from retinue.resp.commands.arithmetic import incr
@@ -13,6 +14,7 @@ if TYPE_CHECKING:
     from retinue.resp.connection import RespConnection
 
 _ARITIES = {b"INCR": 2, b"incr": 2, b"INCRBY": 3, b"incrby": 3}
+_MARK_START = ord(MARK_START)
 _DIGITS = 18
 """The sum of two numbers of this length fits into 64 bits."""
 
@@ -29,7 +31,7 @@ class Increment(StepsCommand):
     def __init__(self, connection: RespConnection, arguments: list[bytes], amount: int) -> None:
         self.connection = connection
         self.reply = None
-        self.key = arguments[1].decode()
+        self.key = connection.view.database.prefix + arguments[1].decode()
         self.keys = [self.key]
         self.commit_reply = b""
         self._arguments = arguments
@@ -54,6 +56,8 @@ class Increment(StepsCommand):
 def increment_of(connection: RespConnection, arguments: list[bytes]) -> Increment | None:
     """Build the command if this request from `lone_command` qualifies for the fast path."""
     if _ARITIES.get(arguments[0]) != len(arguments) or not arguments[1] or not arguments[1].isascii():
+        return None
+    if arguments[1][0] == _MARK_START:
         return None
     if len(arguments) == 2:
         return Increment(connection, arguments, 1)

@@ -18,8 +18,7 @@ from retinue.core.collection import ELEMENT_BYTES
 from retinue.core.containers import garbage
 from retinue.core.entries import CollectionRow, Row
 from retinue.core.events import Outcome, Result
-from retinue.core.names import INTERNAL_NAMES
-from retinue.node.limits import ITEM_BYTES, WORKER_KEYS
+from retinue.node.limits import ITEM_BYTES, LONG_ITEMS, WORKER_KEYS
 from retinue.node.ttl import alive
 from retinue.node.writes.batch import State
 from retinue.node.writes.commands import Lane, Writes
@@ -65,7 +64,7 @@ class Draft(View):
     """
 
     def __init__(self, client: ClientState, state: State | None = None) -> None:
-        super().__init__(client.node)
+        super().__init__(client.node, client.view.database)
         self.client = client
         self.used: dict[str, None] = {}
         """The keys that were read or changed."""
@@ -136,17 +135,14 @@ class Draft(View):
         """The stored value of a key."""
         return stored_value_of(self.find(key))
 
-    def start_index(self) -> bool:
-        """Whether the ordered index of keys is ready. If not, a job builds it."""
+    def candidates(self, prefix: bytes) -> Iterable[str]:
+        """Every key with `prefix` that may exist, perhaps twice. Until the index is built, this passes over all."""
         if not self._rows.is_sorted:
-            self._node.jobs.run(self._rows.sort())
-        return self._rows.is_sorted
-
-    def candidates(self, prefix: str) -> Iterable[str]:
-        """Every key with `prefix` that may exist, perhaps twice. Without the index, this passes over all keys."""
-        rows = self._rows
-        keys = chain(rows.sorted_keys(prefix) if rows.is_sorted else rows, self._untrusted())
-        return (key for key in keys if key.startswith(prefix))
+            self._node.start_index()
+            if len(self._rows) > LONG_ITEMS:
+                self.clock.announce()
+        keys = chain(self._rows.keys_of(self.database, prefix), self._untrusted())
+        return (key for key in keys if self.key_of(key).startswith(prefix))
 
     def _row(self, key: str) -> Row | None:
         if key in self._changed:
@@ -159,7 +155,7 @@ class Draft(View):
     def _untrusted(self) -> list[str]:
         self.has_listed_keys = True
         batch = self._state.batch.contents if self._state else ()
-        return list({*super()._untrusted(), *self._changed, *batch} - INTERNAL_NAMES)
+        return self.database.among({*super()._untrusted(), *self._changed, *batch})
 
     # --- writing ---
 

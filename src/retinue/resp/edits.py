@@ -11,7 +11,6 @@ from retinue.core.collection import CONTAINER_BYTES, ELEMENT_BYTES, ZSET, Change
 from retinue.core.entries import CollectionRow
 from retinue.node.limits import ITEM_BYTES
 from retinue.resp.draft import Draft
-from retinue.resp.keys import key_of, key_to_find
 from retinue.resp.replies import WRONG_TYPE, CommandError
 from retinue.resp.writes import StoredValue
 
@@ -58,7 +57,7 @@ class Edits:
     def of(self, raw_key: bytes, type_: int) -> Edit:
         """The edit of a key's collection, which is empty if it has none. Raises `CommandError` for another type."""
         if (edit := self._edits.get(raw_key)) is None:
-            if (row := self.draft.find(key_to_find(raw_key))) is None:
+            if (row := self.draft.find(self.draft.name_of(raw_key))) is None:
                 return self.replace(raw_key, type_)
             if row.encoding != type_ or not isinstance(row, CollectionRow):
                 raise CommandError(WRONG_TYPE)
@@ -116,11 +115,11 @@ class Edits:
         changed: dict[str, StoredValue | None] = {}
         for raw_key, edit in self._edits.items():
             if not edit.count:
-                if draft.find(key := key_to_find(raw_key)) is not None:
+                if draft.find(key := self.draft.name_of(raw_key)) is not None:
                     draft.changed_elements += len(edit.changes)
                     changed[key] = None
             elif edit.changes:
-                changed[key_of(raw_key)] = StoredValue(b"", edit.base.type, edit.expires_ms, edit)
+                changed[self.draft.name_to_write(raw_key)] = StoredValue(b"", edit.base.type, edit.expires_ms, edit)
         for key, stored in changed.items():
             draft.put(key, stored)
 

@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 import psutil
 
 from retinue import __version__
+from retinue.core.names import DATABASES
 from retinue.platforms import IS_MACOS
 from retinue.resp.replies import array, integer, leader_address, strings, text
 
@@ -172,8 +173,11 @@ def _cpu(server: RespServer) -> Section:
 
 
 def _keyspace(server: RespServer) -> Section:
-    keys = server.view.count() if _knows_keys(server) else 0
-    return {"db0": f"keys={keys},expires={len(server.node.expiry)},avg_ttl=0"} if keys else {}
+    return {
+        f"db{number}": f"keys={keys},expires={view.ttl_count()},avg_ttl=0"
+        for number, view in enumerate(server.views if _knows_keys(server) else ())
+        if (keys := view.count())
+    }
 
 
 _SECTIONS: dict[str, Callable[[RespServer], Section]] = {
@@ -209,7 +213,7 @@ def redis_settings(server: RespServer) -> dict[str, str]:
         "appendonly": "no" if settings.memory else "yes",
         "bind": settings.host,
         "cluster-enabled": "no",
-        "databases": "1",
+        "databases": str(DATABASES),
         "dir": "" if settings.memory else str(settings.data_dir),
         "maxclients": str(settings.max_connections),
         "maxmemory": str(server.node.memory.max_data_bytes),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 import re
 import secrets
 import time
@@ -13,12 +14,13 @@ from typing import TYPE_CHECKING, TypeVar
 
 from retinue.core.collection import HASH, TYPE_NAMES, Collection
 from retinue.core.entries import CollectionRow, Row
-from retinue.core.names import INTERNAL_NAMES, POP_RECEIPTS_NAME
-from retinue.core.table import PLACE_BITS, Table, TableReplaced, place_of
+from retinue.core.names import KEY_BYTES, MARK_START, TEXT_KEY_BYTES, Database
+from retinue.core.table import PLACE_BITS, SMALL_SCAN_KEYS, Table, TableReplaced, from_place, place_of
 from retinue.errors import NotServing
 from retinue.node.jobs import Pause
 from retinue.node.limits import ITEM_BYTES, LONG_BYTES, LONG_ITEMS, StepLimits
 from retinue.node.ttl import alive, alive_now, now_ms
+from retinue.node.writes.commands import LONG_SEARCH_KEYS
 from retinue.resp.replies import (
     LOADING,
     WRONG_TYPE,
@@ -29,10 +31,8 @@ from retinue.resp.replies import (
     integer,
     reply_too_large,
     shut_out,
-    strings,
     text,
 )
-from retinue.settings import KEY_LIMIT_BYTES
 
 if TYPE_CHECKING:
     from retinue.node.node import Node
@@ -49,22 +49,13 @@ RANDOM_AMONG, RANDOM_PAGES = 16, 100
 
 LOADING_SNAPSHOT = "LOADING this node is loading a snapshot: use another node, or retry shortly"
 
-# As long as the longest key. Compiling a longer pattern would block other clients for too long.
-PATTERN_LIMIT_BYTES = KEY_LIMIT_BYTES
+# Compiling a longer pattern would block other clients for too long.
+PATTERN_LIMIT_BYTES = TEXT_KEY_BYTES
 
-_RESERVED_KEY = POP_RECEIPTS_NAME.encode()
+PASSED_KEYS = 20_000
+"""One page of a scan passes at most so many keys, most of them of other databases."""
 
-
-def key_of(raw: bytes) -> str:
-    """Decode a key that may get a value. Raises `CommandError` for an invalid one."""
-    if raw == _RESERVED_KEY:
-        raise CommandError("ERR this key is reserved for pop receipts: use another one")
-    try:
-        if 0 < len(raw) <= KEY_LIMIT_BYTES:
-            return raw.decode()
-    except UnicodeDecodeError:
-        pass
-    raise CommandError(f"ERR a key has 1 to {KEY_LIMIT_BYTES} bytes of UTF-8")
+_MARK_START = ord(MARK_START)
 
 
 def key_to_find(raw: bytes) -> str:
@@ -76,13 +67,17 @@ def key_to_find(raw: bytes) -> str:
 
 
 class View:
-    """The committed state on the leader, the newest rows on a follower, without values that have expired.
+    """One database: the committed state on the leader, the newest rows on a follower, without expired values.
 
     Each method raises `CommandError` on a leader that does not know yet what is committed, while a snapshot is
     loaded, and on a node that is shut out.
     """
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, database: Database) -> None:
+        self.database = database
+        self.name_of = database.name_of
+        """The name of a key that is only read or deleted. A `key` that is a `str` is such a name."""
+        self.key_of = node.names.key_of
         self.now_ms: Callable[[], int] = now_ms
         self.now_ns: Callable[[], int] = time.time_ns
         """The wall clock of commands."""
@@ -90,8 +85,26 @@ class View:
         self._node = node
         self._replica = node.replica
         self._exclusion = node.exclusion
-        self._long_read: asyncio.Future[None] | None = None
-        """Done when the read that has its turn ends; see `in_turn`."""
+        self._long_reads: list[asyncio.Future[None]] = []
+        """At most one, which is done when the read that has its turn ends; see `in_turn`."""
+
+    def select(self, database: Database) -> None:
+        """Show another database."""
+        self.database, self.name_of = database, database.name_of
+
+    def of(self, database: Database) -> View:
+        """A view of another database. The long reads of both take turns."""
+        view = copy.copy(self)
+        view.select(database)
+        return view
+
+    def name_to_write(self, raw_key: bytes) -> str:
+        """The name of a key that may get a value. Raises `CommandError` if it is too long."""
+        if 0 < len(raw_key) <= TEXT_KEY_BYTES and raw_key.isascii() and raw_key[0] != _MARK_START:  # the fast path
+            return self.database.prefix + raw_key.decode()
+        if len(raw_key) > KEY_BYTES:
+            raise CommandError(f"ERR a key has at most {KEY_BYTES} bytes, not {len(raw_key)}: use its digest instead")
+        return self.name_of(raw_key)
 
     def expect(self, count: int, size_bytes: int = 0) -> None:
         """Announce work on so many keys or elements if it is long. Raises `StepTooLarge` if it needs too much."""
@@ -102,23 +115,23 @@ class View:
 
     def row(self, raw_key: bytes) -> Row | None:
         """The row of a key; `None` for a key without a value."""
-        return self.find(key_to_find(raw_key))
+        return self.find(self.name_of(raw_key))
 
     def find(self, key: str) -> Row | None:
-        """Like `row`, for a decoded key."""
+        """Like `row`, for a name."""
         row = self._row(key)
         return row if row is None or not row.expires_ms else alive(self._replica, key, row)
 
     def string(self, raw_key: bytes) -> Row | None:
         """Like `row`. Raises `CommandError` for a collection."""
-        row = self.find(key_to_find(raw_key))
+        row = self.find(self.name_of(raw_key))
         if row is not None and row.encoding >= HASH:
             raise CommandError(WRONG_TYPE)
         return row
 
     def collection(self, raw_key: bytes, type_: int) -> Collection:
         """The collection of a key; an empty one if it has no value. Raises `CommandError` for another type."""
-        row = self.find(key_to_find(raw_key))
+        row = self.find(self.name_of(raw_key))
         if row is None:
             return Collection(type_)
         if row.encoding != type_ or not isinstance(row, CollectionRow):
@@ -156,7 +169,8 @@ class View:
             raise CommandError(shut_out(self._node))
         if self._replica.leadership is not None and not self._replica.serving:
             raise CommandError(LOADING)
-        return [key for key in self._replica.log.versions_of if key not in INTERNAL_NAMES]
+        hidden = self._replica.log.hidden_names()
+        return [key for key in self.database.among(self._replica.log.versions_of) if key not in hidden]
 
     def _exists(self, key: str) -> bool:
         return self.find(key) is not None
@@ -164,21 +178,20 @@ class View:
     @property
     def is_reading(self) -> bool:
         """Whether a long read has its turn."""
-        return self._long_read is not None
+        return bool(self._long_reads)
 
     def in_turn(self, read: Generator[Pause, None, _T]) -> Generator[Pause, None, _T]:
         """Run a long read, whose first step copies what it reads, after all earlier ones.
 
         Together they could fill the memory with copies and replies, and each snapshot slows every write.
         """
-        while self._long_read is not None:
-            yield self._long_read
-        ended = self._long_read = asyncio.get_running_loop().create_future()
+        while self._long_reads:
+            yield self._long_reads[0]
+        self._long_reads.append(asyncio.get_running_loop().create_future())
         try:
             return (yield from read)
         finally:
-            self._long_read = None
-            ended.set_result(None)
+            self._long_reads.pop().set_result(None)
 
     def until_durable(self) -> Iterable[Pause]:
         """The pauses of a job until the state that reads show now is durable."""
@@ -203,7 +216,7 @@ class View:
             yield from self.until_durable()
             for start in range(0, len(raw_keys), KEYS_PER_SLICE):
                 found = [
-                    (key, snapshot.find(key)) for key in map(key_to_find, raw_keys[start : start + KEYS_PER_SLICE])
+                    (key, snapshot.find(key)) for key in map(self.name_of, raw_keys[start : start + KEYS_PER_SLICE])
                 ]
                 take([row if row is not None and is_alive(key, row) else None for key, row in found])
                 yield None
@@ -213,44 +226,72 @@ class View:
     def count(self) -> int:
         """How many keys there are. An expired value counts until it is deleted, as in Redis."""
         rows = self._rows
-        return len(rows) + sum([(self._row(key) is not None) - (key in rows) for key in self._untrusted()])
+        return rows.count_of(self.database) + sum(
+            [(self._row(key) is not None) - (key in rows) for key in self._untrusted()]
+        )
+
+    def ttl_count(self) -> int:
+        """How many trusted keys have a TTL."""
+        return self.database.count(self._rows.ttl_count, self._rows.prefix_ttl_counts)
+
+    def index_if_small(self) -> None:
+        """Have the ordered index built if most keys are of other databases, so that a next flush need not pass them."""
+        rows = self._replica.log.rows
+        if 0 < 2 * rows.count_of(self.database) < len(rows) - PASSED_KEYS:
+            self._node.start_index()
 
     def any_key(self) -> str | None:
         """A key that exists, at random as far as that is cheap."""
         cursor, has_wrapped = secrets.randbits(PLACE_BITS), False
         for _ in range(RANDOM_PAGES):
-            cursor, keys = self.page(cursor, RANDOM_AMONG)
+            cursor, keys = self.page(cursor, RANDOM_AMONG, len(self._rows))
             if keys or (has_wrapped and not cursor):
                 return secrets.choice(keys) if keys else None
             has_wrapped = has_wrapped or not cursor
         return None
 
-    def pages(self, prefix: str) -> Generator[list[str], None, None]:
-        """Each key with `prefix` once, in pages. They are empty while the ordered index is built."""
-        untrusted = dict.fromkeys(key for key in self._untrusted() if key.startswith(prefix) and self._exists(key))
+    def pages(self, prefix: bytes) -> Generator[list[str], None, None]:
+        """Each key with `prefix` once, and some others, in pages. They are empty while the ordered index is built."""
+        untrusted = dict.fromkeys(filter(self._exists, self._untrusted()))
         yield list(untrusted)
         after: str | None = None
         while True:
             while not self._rows.is_sorted:
                 yield from ([] for _ in self._rows.sort())
-            page = list(islice(self._rows.sorted_keys(prefix, after), KEYS_PER_SLICE))
+            page = list(islice(self._rows.keys_in(self.database.ranges(prefix), after), KEYS_PER_SLICE))
             if not page:
                 return
             after = page[-1]
             yield [key for key in page if key not in untrusted and self._exists(key)]
 
-    def page(self, cursor: int, count: int) -> tuple[int, list[str]]:
+    def page(self, cursor: int, count: int, most_passed: int = PASSED_KEYS) -> tuple[int, list[str]]:
         """Return the next cursor (0 at the end), and about `count` keys from `cursor` on.
 
         A cursor is a position in a key order that is the same on every node and never changes. So it stays valid while
         others scan, after a restart, and on another node.
         """
         untrusted = self._untrusted()
-        following, found = self._rows.page(cursor, count)
+        following, found = self._trusted_page(cursor, count, most_passed)
         end = following or 1 << PLACE_BITS
         known = set(found)
         found += [key for key in untrusted if key not in known and cursor <= place_of(key) < end]
         return following, list(filter(self._exists, found))
+
+    def _trusted_page(self, cursor: int, count: int, most_passed: int) -> tuple[int, list[str]]:
+        """A small database beside a large one is found by the ordered index, once that is built."""
+        rows = self._rows
+        own, total = rows.count_of(self.database), len(rows)
+        if own == total:
+            return rows.page(cursor, count)
+        if own <= SMALL_SCAN_KEYS:
+            if rows.is_sorted or not own or total <= PASSED_KEYS:
+                found, following = from_place(rows.keys_of(self.database), cursor, 0, count)
+                return following % (1 << PLACE_BITS), found
+            self._node.start_index()
+        if (passed := min(count * total // own, most_passed)) > LONG_SEARCH_KEYS:
+            self._node.announce_long_step()
+        following, found = rows.page(cursor, passed)
+        return following, self.database.among(found)
 
 
 # --- patterns ---
@@ -272,7 +313,7 @@ class Pattern:
             raise CommandError(f"ERR a pattern has at most {PATTERN_LIMIT_BYTES} bytes")
         self.matches_all = pattern == b"*"
         self.size = max(len(pattern), 1)
-        self.prefix = _LITERAL_PREFIX.match(pattern)[0].decode("utf-8", "ignore")  # type: ignore[index]
+        self.prefix = _LITERAL_PREFIX.match(pattern)[0]  # type: ignore[index]
         """Every matching key begins with this."""
         segments = [b""]
         for stars, any_byte, negated, listed, literal in _TOKEN.findall(pattern):
@@ -291,13 +332,13 @@ class Pattern:
         """Whether the whole key matches."""
         return self._regex.fullmatch(key) is not None
 
-    def among(self, keys: list[str]) -> Generator[None, None, list[str]]:
+    def among(self, keys: list[bytes]) -> Generator[None, None, list[bytes]]:
         """Return the matching keys. Yields at least once, and more often for a long pattern."""
-        matching: list[str] = []
+        matching: list[bytes] = []
         per_slice = KEYS_PER_SLICE if self.matches_all else max(KEYS_PER_SLICE // self.size, 1)
         for start in range(0, len(keys) or 1, per_slice):
             part = keys[start : start + per_slice]
-            matching += part if self.matches_all else [key for key in part if self.matches(key.encode())]
+            matching += part if self.matches_all else [key for key in part if self.matches(key)]
             yield
         return matching
 
@@ -356,8 +397,8 @@ def find_all(view: View, pattern: Pattern) -> Job:
     encoded: list[bytes] = []
     count = size_bytes = 0
     for page in view.pages(pattern.prefix):
-        matching = yield from pattern.among(page)
-        encoded.append(b"".join(map(text, matching)))
+        matching = yield from pattern.among([*map(view.key_of, page)])
+        encoded.append(b"".join(map(bulk, matching)))
         count += len(matching)
         size_bytes += sum(map(len, matching))
         if size_bytes > view.limits.reply_bytes:
@@ -367,13 +408,14 @@ def find_all(view: View, pattern: Pattern) -> Job:
 
 def find_some(view: View, cursor: int, pattern: Pattern, count: int, type_name: str | None = None) -> Job:
     """The reply to SCAN: the next cursor, and the keys that match, and have this type, among the next `count`."""
-    matching: list[str] = []
+    matching: list[bytes] = []
     size_bytes = 0
     while True:
         cursor, found = view.page(cursor, min(count, KEYS_PER_SLICE))
-        more = yield from pattern.among([key for key in found if type_name is None or view.type_of(key) == type_name])
+        typed = [view.key_of(key) for key in found if type_name is None or view.type_of(key) == type_name]
+        more = yield from pattern.among(typed)
         matching += more
         count -= len(found)
         size_bytes += sum(map(len, more))
         if not cursor or count <= 0 or size_bytes > SCAN_LIMIT_BYTES:
-            return array([text(str(cursor)), strings(matching)])
+            return array([text(str(cursor)), array([*map(bulk, matching)])])

@@ -45,7 +45,7 @@ class PsyncReplica:
         replica_log = client.node.replica.log
         self._rows = (Table() if client.rdb_without_keys else replica_log.rows).snapshot()
         self._version = replica_log.trusted
-        self._translator = Translator()
+        self._translator = Translator(client.node.names)
         if with_offset:
             # A random replication id, so that no partial resynchronization can ever continue from this stream.
             client.send_reply(b"+FULLRESYNC %b 0\r\n" % secrets.token_hex(20).encode())
@@ -79,7 +79,8 @@ class PsyncReplica:
     async def _send_rdb(self) -> None:
         eof_marker = secrets.token_hex(20).encode()
         await self._send(b"$EOF:%b\r\n%b" % (eof_marker, rdb.HEAD))
-        for chunk in rdb.rdb_chunks(self._rows.drain(), None if self._client.rdb_only else self._translator):
+        translator = None if self._client.rdb_only else self._translator
+        for chunk in rdb.rdb_chunks(self._rows.drain(), self._client.node.names, translator):
             await self._send(chunk)
         self._rows = Table().snapshot()
         await self._send(rdb.END + eof_marker)
@@ -91,7 +92,7 @@ class PsyncReplica:
         with watches.watcher():
             for commands in self._translator.postponed():
                 await self._send(commands)
-            async for update in watches.follow("", since, with_patches=True):
+            async for update in watches.follow("", since, db=None):
                 for commands in self._translator.translate(update.changes):
                     await self._send(commands or _PING)
 

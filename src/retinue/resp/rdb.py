@@ -19,7 +19,7 @@ from retinue.core.collection import (
     element_bytes,
 )
 from retinue.core.entries import CollectionRow, Row
-from retinue.core.names import INTERNAL_NAMES
+from retinue.core.names import INTERNAL_NAMES, Names
 from retinue.core.streams import decode_words
 from retinue.resp.translation import Translator
 
@@ -38,6 +38,7 @@ _DISPUTED_LENGTHS = ((1 << 14) - 6, (1 << 21) - 6)
 """Valkey 9.1 and Redis 7 lay out a listpack's strings of these lengths differently, and cannot read each other's."""
 
 _EXPIRES_MS = b"\xfc"
+_SELECT = b"\xfe"
 _STRING = b"\x00"
 _TYPES = {LIST: b"\x01", SET: b"\x02", HASH: b"\x04", ZSET: b"\x05", STREAM: b"\x0f"}
 
@@ -56,14 +57,14 @@ _ELEMENTS: dict[int, Callable[[Any, Any], bytes]] = {
 }
 
 
-def rdb_chunks(rows: Iterable[tuple[str, Row]], translator: Translator | None) -> Iterator[bytes]:
+def rdb_chunks(rows: Iterable[tuple[str, Row]], names: Names, translator: Translator | None) -> Iterator[bytes]:
     """What stands between `HEAD` and `END`, in chunks that each take a few milliseconds to make; some are empty.
 
     `translator` is that of the commands that will follow, if any do.
     """
     parts: list[bytes] = []
     held = 0
-    for part, size_bytes in _parts(rows, translator):
+    for part, size_bytes in _parts(rows, names, translator):
         parts.append(part)
         held += size_bytes
         if held > CHUNK_BYTES:
@@ -73,25 +74,32 @@ def rdb_chunks(rows: Iterable[tuple[str, Row]], translator: Translator | None) -
     yield b"".join(parts)
 
 
-def _parts(rows: Iterable[tuple[str, Row]], translator: Translator | None) -> _Parts:
+def _parts(rows: Iterable[tuple[str, Row]], names: Names, translator: Translator | None) -> _Parts:
+    selected = 0
     for key, row in rows:
+        if (database := names.number_of(key)) != selected:
+            selected = database
+            yield _SELECT + _length(database), 0
+        raw_key = names.key_of(key)
         if not isinstance(row, CollectionRow):
-            part = b"".join((_head(key, _STRING, row.expires_ms), _length(len(row.value)), row.value))
+            part = b"".join((_head(raw_key, _STRING, row.expires_ms), _length(len(row.value)), row.value))
             yield part, len(part)
         elif key not in INTERNAL_NAMES:
             encode = _stream if row.encoding == STREAM else _collection
-            parts = encode(key, row.collection.detached(), row.expires_ms, translator)
+            parts = encode(key, raw_key, row.collection.detached(), row.expires_ms, translator)
             del row  # It would keep all later changes in memory, for as long as the replica takes.
             yield from parts
 
 
-def _head(key: str, type_: bytes, expires_ms: int) -> bytes:
-    return (_EXPIRES_MS + expires_ms.to_bytes(8, "little") if expires_ms else b"") + type_ + _string(key.encode())
+def _head(raw_key: bytes, type_: bytes, expires_ms: int) -> bytes:
+    return (_EXPIRES_MS + expires_ms.to_bytes(8, "little") if expires_ms else b"") + type_ + _string(raw_key)
 
 
-def _collection(key: str, collection: Collection, expires_ms: int, translator: Translator | None) -> _Parts:
+def _collection(
+    key: str, raw_key: bytes, collection: Collection, expires_ms: int, translator: Translator | None
+) -> _Parts:
     type_ = collection.type
-    yield _head(key, _TYPES[type_], expires_ms) + _length(collection.count), len(key) + CONTAINER_BYTES
+    yield _head(raw_key, _TYPES[type_], expires_ms) + _length(collection.count), len(key) + CONTAINER_BYTES
     for page, size_bytes in _pages(type_, collection.elements(), CHUNK_BYTES):
         if type_ == LIST and translator is not None:
             translator.add_positions(key, [position for position, _ in page])
@@ -128,7 +136,7 @@ def _string(raw: bytes) -> bytes:
 # --- streams ---
 
 
-def _stream(key: str, stream: Collection, expires_ms: int, translator: Translator | None) -> _Parts:
+def _stream(key: str, raw_key: bytes, stream: Collection, expires_ms: int, translator: Translator | None) -> _Parts:
     """The number of nodes, which takes a pass of its own; the nodes; the length, the last id, and no groups."""
 
     def nodes() -> Iterator[tuple[_Page, int]]:
@@ -143,8 +151,10 @@ def _stream(key: str, stream: Collection, expires_ms: int, translator: Translato
         if translator is not None:
             translator.postpone(key, stream, expires_ms)
             return
-        log.warning("The RDB file needs Valkey 9.1 or newer, because of the length of a value in the stream %r.", key)
-    yield _head(key, _TYPES[STREAM], expires_ms) + _length(count), len(key) + CONTAINER_BYTES
+        log.warning(
+            "The RDB file needs Valkey 9.1 or newer, because of the length of a value in the stream %r.", raw_key
+        )
+    yield _head(raw_key, _TYPES[STREAM], expires_ms) + _length(count), len(key) + CONTAINER_BYTES
     for entries, size_bytes in nodes():
         yield _string(entries[0][0]) + _string(_listpack(entries)), size_bytes
     _, last_id = next(iter(stream.elements()))

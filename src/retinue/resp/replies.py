@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from retinue.core.entries import COLLECTIONS_FLAG
 from retinue.core.events import Outcome, Reason, Result
 from retinue.node.limits import StepLimits
-from retinue.node.refusals import no_collections, write_error
+from retinue.node.refusals import NEEDS_FLAG, write_error
 
 if TYPE_CHECKING:
     from retinue.node.node import Node
@@ -157,8 +156,8 @@ def refusal(node: Node, result: Result) -> bytes:
         return error(f"ERR {node.limits.entry_error}")
     if reason is Reason.OLD_MEMBER:
         return error(OLD_MEMBER)
-    if reason is Reason.NO_COLLECTIONS:
-        return error(f"ERR {no_collections(node.cluster.lacking_flag(COLLECTIONS_FLAG), node.naming)}")
+    if reason in NEEDS_FLAG:
+        return error(f"ERR {node.explain_missing_flag(reason)}")
     if reason is Reason.INTERNAL_ERROR:
         return error(INTERNAL_ERROR)
     failure = write_error(result, "", None, node.naming)

@@ -9,10 +9,9 @@ import hashlib
 from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
-from retinue.node.limits import LONG_ITEMS
 from retinue.resp.draft import Aborted, Draft
 from retinue.resp.keys import Pattern
-from retinue.resp.replies import CommandError, StepTooLarge, error, read_only, strings
+from retinue.resp.replies import CommandError, StepTooLarge, array, bulk, error, read_only
 from retinue.tokens import Role
 
 if TYPE_CHECKING:
@@ -79,13 +78,15 @@ class Scripts:
 
         source = self._sources[sha] = self._sources.pop(sha)
         call = partial(self._call, draft, is_read_only or "no-writes" in flags_of(source))
-        protocol = draft.client.protocol
+        protocol, database = draft.client.protocol, draft.database
         try:
             return self._sandbox.run(sha.decode(), source, keys, args, call, protocol, draft.budget)
         except CommandError as past_limit:
             raise Aborted(str(past_limit)) from None
         finally:
             draft.client.protocol = protocol
+            if draft.database is not database:
+                draft.select(database)
 
     def _call(self, draft: Draft, is_read_only: bool, arguments: list[bytes], protocol: int) -> bytes:
         """`redis.call`. An error that this raises, rather than returns, ends the script."""
@@ -113,11 +114,9 @@ class Scripts:
 
 def _keys(draft: Draft, pattern: Pattern) -> bytes:
     """The reply to `KEYS`, which a script cannot get in slices."""
-    if not draft.start_index() and draft.count() > LONG_ITEMS:
-        draft.clock.announce()
     found = set()
     for key in draft.candidates(pattern.prefix):
-        if pattern.matches(key.encode()) and draft.find(key) is not None:
-            found.add(key)
+        if pattern.matches(raw_key := draft.key_of(key)) and draft.find(key) is not None:
+            found.add(raw_key)
         draft.check()
-    return strings(sorted(found))
+    return array([*map(bulk, sorted(found))])

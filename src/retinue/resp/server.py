@@ -76,7 +76,8 @@ class RespServer(Collector):
     def __init__(self, node: Node, settings: Settings, registry: CollectorRegistry) -> None:
         self.node = node
         self.settings = settings
-        self.view = View(node)
+        self.view = View(node, node.names.databases[0])
+        self.views = [self.view.of(database) for database in node.names.databases]
         self.scripts = Scripts(find_for_script)
         self.scheduler = Scheduler(self)
         self.spools = Spools(node.limits)

@@ -5,10 +5,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from retinue.core.events import Outcome, Result
+from retinue.core.names import Database
 from retinue.node.limits import LONG_BYTES
 from retinue.node.writes.watched_keys import WatchedKeys
 from retinue.resp.draft import Atomic, AtomicCommand, Draft
-from retinue.resp.keys import View, key_to_find
+from retinue.resp.keys import View
 from retinue.resp.parser import ARGUMENT_OVERHEAD_BYTES
 from retinue.resp.replies import NO_LIST, CommandError, array, reply_too_large
 from retinue.tokens import Role
@@ -30,6 +31,12 @@ class TransactionState:
         self.writes = False
         """One of the commands may write."""
         self.buffered_bytes = 0
+        self.selects = False
+        """One of the commands is `SELECT`."""
+        self._selected: Database | None = None
+        """The database at the end of the last run, if that was complete."""
+        self._mark = ""
+        """That of the first marked name among the watched keys."""
         self._node = node
         self._commands: list[tuple[CommandSpec, list[bytes]]] = []
         self._watched = WatchedKeys()
@@ -38,13 +45,16 @@ class TransactionState:
         """Queue a command. Raises `CommandError`."""
         self._hold(arguments, limit_bytes)
         self._commands.append((command, arguments))
+        self.selects |= command.name == "select"
         self.writes |= command.role is Role.WRITE
 
     def watch(self, raw_key: bytes, view: View, limit_bytes: int) -> None:
         """Watch a key. Raises `CommandError`."""
-        key = key_to_find(raw_key)
+        key = view.name_of(raw_key)
         if key not in self._watched.versions:
             self._hold([raw_key], limit_bytes)
+            if not self._mark and key.startswith(view.database.mark):
+                self._mark = view.database.mark
             self._node.watch_key(self._watched, key, view.row(raw_key))
 
     def unwatch(self) -> None:
@@ -73,16 +83,17 @@ class TransactionState:
         """The number of arguments of all queued commands."""
         return sum([len(arguments) for _, arguments in self._commands])
 
-    def keys(self) -> list[str]:
-        """The keys that are watched, or named by a command."""
-        named = [key_to_find(raw) for command, arguments in self._commands for raw in command.keys_in(arguments)]
+    def keys(self, view: View) -> list[str]:
+        """The keys that are watched, or named by a command. Those after a `SELECT` are found by running it."""
+        named = [view.name_of(raw) for command, arguments in self._commands for raw in command.keys_in(arguments)]
         return [*self._watched.versions, *named]
 
     def run(self, draft: Draft) -> bytes:
         """Run the commands unless a watched key has changed, and return the reply of EXEC."""
         if self.buffered_bytes > LONG_BYTES:
             draft.clock.announce()
-        if self._watched.is_broken(self._node.cluster.epoch, draft.find):
+        self._selected = None
+        if self._mark not in ("", draft.database.mark) or self._watched.is_broken(self._node.cluster.epoch, draft.find):
             return NO_LIST[draft.client.protocol]
         replies, size_bytes = [], 0
         for command, arguments in self._commands:
@@ -91,7 +102,13 @@ class TransactionState:
             size_bytes += len(replies[-1])
             if size_bytes > draft.limits.reply_bytes:
                 raise reply_too_large(draft.limits, "split the transaction")
+        self._selected = draft.database
         return array(replies)
+
+    def keep_database(self, connection: RespConnection) -> None:
+        """The last run counts, and so does its `SELECT`."""
+        if self._selected is not None:
+            connection.view = connection.server.views[self._selected.number]
 
 
 class ExecCommand(AtomicCommand):
@@ -100,12 +117,14 @@ class ExecCommand(AtomicCommand):
     __slots__ = ("_transaction",)
 
     def __init__(self, connection: RespConnection, transaction: TransactionState) -> None:
-        super().__init__(connection, Atomic(transaction.keys(), transaction.run))
+        super().__init__(connection, Atomic(transaction.keys(connection.view), transaction.run))
         self._transaction = transaction
 
     def finish(self, result: Result) -> None:
         """Reply."""
         self._transaction.unwatch()
-        if result.outcome is not Outcome.COMMITTED:
+        if result.outcome is Outcome.COMMITTED:
+            self._transaction.keep_database(self.connection)
+        else:
             self._transaction.note_refusal()
         super().finish(result)

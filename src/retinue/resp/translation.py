@@ -17,6 +17,7 @@ from sortedcontainers import SortedList
 from retinue.core.collection import HASH, LIST, SET, STREAM, ZSET, Changes, Collection, decode_patch
 from retinue.core.containers import SMALL_ELEMENTS, garbage
 from retinue.core.entries import Row
+from retinue.core.names import Names
 from retinue.core.streams import LAST_ID, decode_words, id_text
 from retinue.resp.replies import array, bulk
 
@@ -43,7 +44,10 @@ def command(*words: bytes) -> bytes:
 class Translator:
     """Translates for one replica."""
 
-    def __init__(self) -> None:
+    def __init__(self, names: Names) -> None:
+        self._names = names
+        self._database = 0
+        """The one that the replica has selected."""
         self._positions: defaultdict[str, Any] = defaultdict(SortedList)
         self._marker = secrets.token_hex(20).encode()
         """Stands in for an element within a transaction. No element has this value."""
@@ -61,7 +65,8 @@ class Translator:
         """The commands that make those streams, a part at a time. They precede all changes."""
         while self._postponed:
             key, stream, expires_ms = self._postponed.pop()
-            raw_key, last_id = key.encode(), None
+            raw_key, last_id = self._names.key_of(key), None
+            yield self._select(key)
             for chunk in stream.chunks(POSTPONED_BYTES):
                 entries: Changes = decode_patch(chunk)[1]
                 last_id = entries.pop(LAST_ID, last_id)
@@ -76,7 +81,7 @@ class Translator:
     def translate(self, changes: Sequence[tuple[str, Row]]) -> Iterator[bytes]:
         """The commands for the changes of a `WatchUpdate`, in one or more parts; with a patch, a transaction."""
         if all(row.encoding < HASH for _, row in changes):
-            yield b"".join([self._string(key, row) for key, row in changes])
+            yield b"".join([self._select(key) + self._string(key, row) for key, row in changes])
             return
         commands = self._transaction(changes)
         while part := b"".join(islice(commands, STEP_COMMANDS)):
@@ -85,17 +90,25 @@ class Translator:
     def _transaction(self, changes: Sequence[tuple[str, Row]]) -> Iterator[bytes]:
         yield command(b"MULTI")
         for key, row in changes:
+            if select := self._select(key):
+                yield select
             yield from [self._string(key, row)] if row.encoding < HASH else self._patch(key, row)
         yield command(b"EXEC")
 
+    def _select(self, key: str) -> bytes:
+        """The command that changes to the database of a key; empty if that is selected."""
+        before, self._database = self._database, self._names.number_of(key)
+        return b"" if before == self._database else command(b"SELECT", b"%d" % self._database)
+
     def _string(self, key: str, row: Row) -> bytes:
         self._positions.pop(key, None)
+        raw_key = self._names.key_of(key)
         if row.deleted:
-            return command(b"DEL", key.encode())
-        return command(b"SET", key.encode(), row.value, *((b"PXAT", b"%d" % row.expires_ms) if row.expires_ms else ()))
+            return command(b"DEL", raw_key)
+        return command(b"SET", raw_key, row.value, *((b"PXAT", b"%d" % row.expires_ms) if row.expires_ms else ()))
 
     def _patch(self, key: str, row: Row) -> Iterator[bytes]:
-        raw_key, (is_fresh, changes) = key.encode(), decode_patch(row.value)
+        raw_key, (is_fresh, changes) = self._names.key_of(key), decode_patch(row.value)
         if is_fresh:
             self._positions.pop(key, None)
             yield command(b"DEL", raw_key)

@@ -10,6 +10,7 @@ import msgspec
 from retinue.core.collection import HASH, Patch
 from retinue.core.entries import Change, CollectionRow, Content, Encoding, RichValue, Row, content_of
 from retinue.core.events import Result
+from retinue.core.names import Database
 from retinue.node.writes.batch import State, patch_content
 from retinue.node.writes.commands import LARGE_BYTES, Writes
 from retinue.resp.replies import WRONG_TYPE, CommandError, error, integer
@@ -52,8 +53,10 @@ class KeySteps(msgspec.Struct, frozen=True):
 WRONG_TYPE_REPLY = error(WRONG_TYPE)
 
 
-class FlushAll:
-    """A command that deletes all keys."""
+class FlushAll(msgspec.Struct, frozen=True):
+    """A command that deletes all keys, or all of one database."""
+
+    database: Database | None = None
 
 
 def stored_value_of(row: Row | None) -> StoredValue | None:

@@ -9,6 +9,7 @@ from retinue.core.collection import LIST, Collection, Patch
 from retinue.core.entries import Change, Kind, RichValue
 from retinue.core.events import Condition, DiskLow, Outcome, Proposed, Reason, Received
 from retinue.core.messages import Confirm, Rejected, TransferRequest
+from retinue.core.names import Names
 from retinue.core.replica import Limits
 from retinue.node.requests import Requests
 from retinue.node.ttl import alive, read_time
@@ -75,6 +76,9 @@ class Harness:
     @property
     def now_ms(self):
         return self.cluster.now
+
+    def announce_long_step(self):
+        pass
 
     def wall_ms(self):
         return int(self.cluster.now)
@@ -540,3 +544,13 @@ def test_a_flush_lists_the_keys_that_its_step_writes_and_not_those_that_it_reads
     harness.solo("solo")
     harness.submit(Flush(lambda result: None, 0, harness.now_ms + TIMEOUT_MS))
     assert harness.step()[-1] == [("shared", None), ("solo", None)]
+
+
+def test_a_command_whose_mark_was_not_committed_writes_nothing():
+    harness, results = Harness(cluster := Cluster()), []
+    command = harness.submit(incr(cluster[L].log.names.databases[1].name_of(b"a")))
+    command.finish = results.append
+    cluster.step(L, flag_request(cluster[L], 1, cluster.now + TIMEOUT_MS, Names("\x7fabcdefghij").flag))
+    cluster.run()
+    assert harness.step() == []
+    assert [(each.outcome, each.reason) for each in results] == [(Outcome.NOT_WRITTEN, Reason.RECOVERING)]

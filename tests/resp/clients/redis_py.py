@@ -98,6 +98,7 @@ def keys(client: Any, key: str) -> None:
     equal(client.pexpiretime(f"{key}:a"), until_s * 1000 + 1)
     equal(client.persist(f"{key}:a"), True)
     equal(client.copy(f"{key}:a", f"{key}:c"), True)
+    equal(client.touch(f"{key}:c"), 1)
     equal(client.renamenx(f"{key}:c", f"{key}:b"), False)
     equal(client.rename(f"{key}:c", f"{key}:b"), True)
     equal(client.unlink(f"{key}:a"), 1)

@@ -53,7 +53,7 @@ RESTORE_POLL_S = 0.2
 _NAME_THEM = "give the followers' addresses as they are reached from here with --followers URL,URL,..."
 _REFUSED = (401, 403)
 _CANONICAL = DIALECTS["canonical"]
-_DUMP = Route("GET", "/dump")
+_DUMP = Route("GET", "/dump?db=all")
 
 
 def _network_in(config: Mapping[str, object]) -> dict[str, object]:

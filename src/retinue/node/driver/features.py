@@ -14,7 +14,6 @@ from collections.abc import Mapping
 from contextlib import ExitStack
 from typing import TYPE_CHECKING
 
-from retinue.core.entries import COLLECTIONS_FLAG
 from retinue.errors import DiskFull, StorageError
 from retinue.node.driver.directory import protocol_of_flags
 from retinue.node.writes.host import flag_request
@@ -56,10 +55,6 @@ class Features:
         replica, lacking = self._driver.replica, self.lacking(protocol_of_flags(flag))
         voted = replica.first_node_ids.keys() | replica.trusted_configuration.members.keys()
         return {name: spoken for name, spoken in lacking.items() if spoken or name in voted or not replica.bootstrapped}
-
-    def request_collections(self) -> bool:
-        """Begin to commit the collections flag."""
-        return self.request_flag(COLLECTIONS_FLAG)
 
     def request_flag(self, flag: Mapping[str, str]) -> bool:
         """Begin to commit a flag, unless a change is in flight. False if a member rules it out."""

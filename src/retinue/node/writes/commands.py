@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from itertools import chain
 from typing import Protocol
 
 import msgspec
 
 from retinue.core.collection import Patch
-from retinue.core.entries import Change, CollectionRow, Content, Kind, merge_changes
+from retinue.core.entries import Change, CollectionRow, Content, Kind, encode_batch, merge_changes
 from retinue.core.events import Condition, Outcome, Reason, Result, Write
+from retinue.core.log import Log
+from retinue.core.names import Database
+from retinue.node.limits import ITEM_BYTES, LONG_ITEMS
 from retinue.node.writes.batch import Batch, Finish, State
 
 LARGE_BYTES = 16 << 10
@@ -19,6 +22,10 @@ LARGE_BYTES = 16 << 10
 
 LISTED_KEYS, LISTED_BYTES = 10_000, 1 << 20
 """A flush of up to so many keys, with names of this total length, reaches watchers as a delete of each."""
+
+LONG_SEARCH_KEYS = 200_000
+"""Passing over so many keys to find those of one database is a long step."""
+
 
 Writes = Sequence[tuple[str, Content]]
 """Keys with their new contents, in order; `None` deletes."""
@@ -161,16 +168,48 @@ class Renewal(SoloWrite):
 
 
 class Flush(SoloWrite):
-    """Deletes all keys."""
+    """Deletes all keys, or as many of `database` as fit into `limit_bytes`.
 
-    __slots__ = ()
+    A flush entry replaces the whole table. A database that shares the table gets a batch of deletes instead.
+    """
 
-    def __init__(self, finish: Finish, since_ms: float, deadline: float) -> None:
+    __slots__ = ("_limit_bytes", "database", "is_partial")
+
+    def __init__(
+        self, finish: Finish, since_ms: float, deadline: float, database: Database | None = None, limit_bytes: int = 0
+    ) -> None:
         super().__init__([Change(Kind.FLUSH, "")], finish, since_ms, deadline)
         self.keys = []
+        self.database = database
+        self.is_partial = False
+        """Whether it leaves keys for another flush."""
+        self._limit_bytes = limit_bytes
+
+    def prepare(self, log: Log, unproposed: Sequence[Collection[str]], announce_long_step: Callable[[], None]) -> None:
+        """Make the entry, from all keys that may exist before it."""
+        rows, database, pending = log.rows, self.database, [*chain(log.versions_of, *unproposed)]
+        if database is None or not (database.number or log.names.is_committed):
+            self.list_keys(rows, pending)
+            return
+        own_pending = database.among(pending)
+        count = rows.count_of(database) + len(own_pending)
+        if 0 < count == len(rows) + rows.internal_count + len(pending):
+            self.list_keys(rows, pending)
+            return
+        if count > LONG_ITEMS or (count and not rows.is_sorted and len(rows) > LONG_SEARCH_KEYS):
+            announce_long_step()
+        deletes: dict[str, None] = {}
+        free_bytes = self._limit_bytes
+        for name in chain(rows.keys_of(database), own_pending):
+            free_bytes -= ITEM_BYTES + len(msgspec.json.encode(name))
+            if free_bytes < 0 and deletes:
+                self.is_partial = True
+                break
+            deletes[name] = None
+        self._set_change(encode_batch(deletes))
 
     def list_keys(self, *sources: Collection[str]) -> None:
-        """List the keys that may exist before the flush, unless they are too many."""
+        """Make a flush entry. It lists these keys, unless they are too many."""
         keys = dict.fromkeys(chain(*sources)) if sum(map(len, sources)) <= LISTED_KEYS else None
         is_listed = keys is not None and sum(map(len, keys)) <= LISTED_BYTES
         self._set_change(Change(Kind.FLUSH, "", msgspec.json.encode(keys) if is_listed else b""))
@@ -192,7 +231,16 @@ def _unmet(condition: Condition, current: int) -> Reason | None:
 class Lane:
     """The queue of one connection's commands that have not run yet."""
 
-    __slots__ = ("commands", "deadline", "is_active", "needs_own_batch", "reserve_bytes", "reserve_jobs", "waiter_keys")
+    __slots__ = (
+        "commands",
+        "deadline",
+        "is_active",
+        "mark",
+        "needs_own_batch",
+        "reserve_bytes",
+        "reserve_jobs",
+        "waiter_keys",
+    )
 
     def __init__(self) -> None:
         self.commands: deque[Command | SoloWrite] = deque()
@@ -200,6 +248,8 @@ class Lane:
         """The lane is in the executor's queue, or waits for the result of its entry."""
         self.deadline = 0.0
         """The first command is refused if it has not run by then."""
+        self.mark = ""
+        """The mark with which the names of the commands were made; empty if they cannot outlast it."""
         self.needs_own_batch = False
         """The first command writes too much to share an entry."""
         self.reserve_bytes = self.reserve_jobs = 0

@@ -17,7 +17,7 @@ The rules, each with a mutant in `simulator/executor_mutants.py` or `collection_
 7. A put marks the transactions that watch its key (`watched_keys.py`).
 8. A value that a command read as present does not expire before that command's entry is trusted (`ttl.py`).
 9. No entry overtakes an earlier one that it would split for a reader (`core/commit_order.py`).
-10. No patch gets a version before the collections flag is trusted. The first command with one requests it, and waits.
+10. No patch or marked name gets a version before its flag is trusted. The first such command requests it, and waits.
 11. A write that has no entry, because it changes nothing, waits for a confirmed leadership (`confirmations.py`).
 
 A flush counts as a write of every key. A command that exceeds an entry, or that `max_data_bytes` has no room for
@@ -34,14 +34,16 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from operator import itemgetter
 
-from retinue.core.entries import COLLECTIONS_FLAG, ROW_BYTES, Content, Row
+from retinue.core.entries import ROW_BYTES, Content, Row
 from retinue.core.events import Outcome, Reason, Reply, Result, Write
 from retinue.core.leader import Leadership
+from retinue.core.names import MARK_START
 from retinue.core.replica import Replica
 from retinue.core.sizes import LARGE_BYTES
 from retinue.core.table import KEY_OVERHEAD_BYTES
 from retinue.links.handshake import FLUSH_PROTOCOL, SHARED_IDS_PROTOCOL
 from retinue.node.limits import JSON_BYTES_PER_BYTE, LONG_BYTES, LONG_ITEMS, StepLimits
+from retinue.node.refusals import missing_flag
 from retinue.node.requests import CoreResult, Requests
 from retinue.node.ttl import is_pinned
 from retinue.node.writes.batch import PIPELINE_BYTES, Batch, Finish, PatchContent, State, content_bytes, encoded_bytes
@@ -91,6 +93,7 @@ class Executor:
         self.limits = StepLimits(Settings())
         self.pop_receipts = self.pop_receipts_class(self)
         self.waiters = self.waiters_class(self)
+        self._names = replica.log.names
         self._requests = requests
         self._confirmations = Confirmations(host, replica, requests)
         self._max_pending = replica.limits.max_pending_writes
@@ -119,6 +122,8 @@ class Executor:
         spare_bytes = self.data_limit.spare_bytes - size_bytes - KEY_OVERHEAD_BYTES
         if (self._held and key in self._held) or self.pending >= self._max_pending or spare_bytes < 0:
             return False
+        if key[0] == MARK_START and not self._names.is_committed:
+            return False
         self.data_limit.spare_bytes = spare_bytes
         batch = self._open
         if batch is None or size_bytes > batch.free_bytes or key in (batch.contents if exclusive else batch.exclusive):
@@ -145,7 +150,8 @@ class Executor:
             taken = self._held, self.watchers, () if self._open is None else self._open.exclusive
             if any(key in keys for keys in taken for key, _, _ in puts):
                 return False
-        self.try_put(*puts[0], finish)
+        if not self.try_put(*puts[0], finish):  # All are marked, or none.
+            return False
         self.data_limit.spare_bytes = spare_bytes
         batch = self._open
         assert batch is not None
@@ -174,6 +180,8 @@ class Executor:
         """Run a command without a lane if possible. The caller has the same obligations as with `try_put`."""
         spare_bytes = self.data_limit.spare_bytes - _UPDATE_BYTES
         if self.pending >= self._max_pending or spare_bytes < 0 or not self.replica.serving:
+            return False
+        if command.keys[0][0] == MARK_START and not self._names.is_committed:
             return False
         self.data_limit.spare_bytes = spare_bytes
         self.pending += 1
@@ -245,6 +253,8 @@ class Executor:
             command.finish(_OVERLOADED)
             return
         self.pending += 1
+        if not lane.commands:
+            lane.mark = self._names.mark
         lane.commands.append(command)
         if not lane.is_active:
             self._enqueue(lane)
@@ -328,6 +338,8 @@ class Executor:
             first = lane.commands[0]
             if self._step_bytes <= 0 or self._step_keys <= 0:
                 self.hold(lane)
+            elif lane.mark and lane.mark != self._names.mark:  # The take-over has found another leader's flag.
+                self._refuse_lane(lane, Result(Outcome.NOT_WRITTEN, Reason.RECOVERING))
             elif isinstance(first, SoloWrite):
                 if isinstance(first, Flush):
                     self._run_flush(lane, first, leadership, now_ms)
@@ -386,8 +398,7 @@ class Executor:
                 self.host.announce_long_step()
             try:
                 writes = command.run(state)
-            except Exception:
-                # This is a step of the driver: an exception would stop the node.
+            except Exception:  # This is a step of the driver: an exception would stop the node.
                 log.exception("a command failed and wrote nothing")
                 command, writes = FailedCommand(command), ()
             used_keys = len(command.keys)
@@ -398,15 +409,17 @@ class Executor:
             # The first command of a lane has either held its keys since before the wake, or is behind the waiter.
             if ran and waiters.deferred and waiters.is_deferred(command.keys):
                 break
-            size_bytes, needs_flag = 0, False
+            size_bytes, no_flag = 0, None
             for key, content in writes:
                 size_bytes += ROW_BYTES + len(key) + (0 if content is None else content_bytes(content))
-                needs_flag |= type(content) is PatchContent and not self.allows_collections()
+                if type(content) is PatchContent and not self.allows_collections():
+                    no_flag = no_flag or Reason.NO_COLLECTIONS
+                no_flag = Reason.NO_DATABASES if key[0] == MARK_START and self._lacks_databases(key) else no_flag
             # Alone in its entry, a value needs no base64.
             lane.needs_own_batch = size_bytes > PIPELINE_BYTES and len(writes) == 1 and bool(batch.contents)
-            if lane.needs_own_batch or (needs_flag and self.host.request_flag(COLLECTIONS_FLAG)):
+            if lane.needs_own_batch or (no_flag and self.host.request_flag(missing_flag(no_flag, self._names))):
                 break
-            if reason := Reason.NO_COLLECTIONS if needs_flag else self._admit(lane, command, writes, size_bytes):
+            if reason := no_flag or self._admit(lane, command, writes, size_bytes):
                 self.host.on_refused(1)
                 command = FailedCommand(command, reason)
             else:
@@ -465,6 +478,9 @@ class Executor:
         """Rule 10."""
         return self.replica.trusted_configuration.allows_collections
 
+    def _lacks_databases(self, name: str) -> bool:
+        return not self._names.is_committed and name.startswith(self._names.mark)
+
     def _append(self, writes: Writes, size_bytes: int, state: State) -> None:
         """Add the writes of a command to the batch."""
         batch, watchers = state.batch, self.watchers
@@ -502,6 +518,12 @@ class Executor:
                 confirm = failure.reason is Reason.NOT_FOUND and wants_quorum and self.may_be_replaced(leadership)
                 self._reply(lane, [lane.commands.popleft()], failure, confirm=confirm)
                 return
+            if any(self._lacks_databases(key) for key in write.keys if key[0] == MARK_START):
+                if self.host.request_flag(self._names.flag):
+                    self.hold(lane)
+                else:
+                    self._reply(lane, [lane.commands.popleft()], Result(Outcome.NOT_WRITTEN, Reason.NO_DATABASES))
+                return
             is_too_large = write.size_bytes > self.limits.entry_bytes and len(write.changes) > 1
             if is_too_large or not self.data_limit.admit_solo(write):
                 self.host.on_refused(1)
@@ -523,11 +545,12 @@ class Executor:
         if not self.host.members_speak(FLUSH_PROTOCOL):
             self._reply(lane, [lane.commands.popleft()], Result(Outcome.NOT_WRITTEN, Reason.OLD_MEMBER))
             return
-        if leadership.log.flushes:  # Else a stream of flushes would starve the commands that wait for them.
+        # A stream of flushes would starve the commands that wait for them, and a take-over may yet find the mark.
+        if leadership.log.flushes or (flush.database is not None and not leadership.recovered):
             self.hold(lane)
             return
         unproposed = [batch.written_keys() for batch in (*self._closed, self._open) if batch is not None]
-        flush.list_keys(leadership.log.rows, leadership.log.versions_of, *unproposed)
+        flush.prepare(leadership.log, unproposed, self.host.announce_long_step)
         self._step_keys = 0  # The next step finds the flush in the log.
         self._join(flush, State(self.replica, flush, now_ms), lane, [lane.commands.popleft()])
         self._close()

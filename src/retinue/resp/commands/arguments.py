@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
+from retinue.core.names import DATABASES
 from retinue.resp.replies import CommandError
 
 if TYPE_CHECKING:
@@ -72,7 +73,8 @@ def limited(client: ClientState, value: bytes) -> bytes:
     return value
 
 
-def check_database(raw: bytes) -> None:
-    """Raise `CommandError` unless this is the number of the only database."""
-    if integer_between(raw, -(1 << 31), (1 << 31) - 1) != 0:
+def database_of(raw: bytes) -> int:
+    """Parse the number of a database. Raises `CommandError`."""
+    if not 0 <= (number := integer_between(raw, -(1 << 31), (1 << 31) - 1)) < DATABASES:
         raise CommandError("ERR DB index is out of range")
+    return number

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 from retinue.resp.commands.arguments import INTEGER_MAX, INTEGER_MIN, integer_of, limited
 from retinue.resp.commands.table import ONE_KEY, WRITE, command
 from retinue.resp.floats import add_floats, parse_float
-from retinue.resp.keys import key_of
 from retinue.resp.replies import CommandError, bulk, error, integer
 from retinue.resp.writes import KeySteps, StoredValue
 
@@ -36,7 +35,7 @@ def incr(client: ClientState, arguments: list[bytes]) -> KeySteps:
         # A number that was written as JSON stays one.
         return integer(number), StoredValue(b"%d" % number, before.encoding, before.expires_ms)
 
-    return KeySteps([key_of(arguments[1])], step, needs_string=True)
+    return KeySteps([client.view.name_to_write(arguments[1])], step, needs_string=True)
 
 
 @command("incrbyfloat", 3, WRITE, ONE_KEY)
@@ -51,4 +50,4 @@ def incrbyfloat(client: ClientState, arguments: list[bytes]) -> KeySteps:
             return error(str(failed)), stored
         return bulk(value), StoredValue(value, before.encoding, before.expires_ms)
 
-    return KeySteps([key_of(arguments[1])], step, needs_string=True)
+    return KeySteps([client.view.name_to_write(arguments[1])], step, needs_string=True)

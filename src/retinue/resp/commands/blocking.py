@@ -19,7 +19,7 @@ from retinue.resp.commands.table import NO_KEY, READ, TWO_KEYS, WRITE, command, 
 from retinue.resp.draft import Draft
 from retinue.resp.edits import Edits
 from retinue.resp.floats import parse_score, score_reply
-from retinue.resp.keys import Job, key_to_find
+from retinue.resp.keys import Job
 from retinue.resp.replies import NO_LIST, NULLS, CommandError, array, bulk
 from retinue.resp.writes import check_batch
 
@@ -39,7 +39,12 @@ def _timeout_s(client: ClientState, raw: bytes) -> float:
 
 
 def _blocking(
-    raw_keys: list[bytes], type_: int, timeout_s: float, attempt: Attempt, null: dict[int, bytes] = NO_LIST
+    client: ClientState,
+    raw_keys: list[bytes],
+    type_: int,
+    timeout_s: float,
+    attempt: Attempt,
+    null: dict[int, bytes] = NO_LIST,
 ) -> Blocking:
     """`null` is the reply in a transaction or script that finds nothing."""
 
@@ -47,7 +52,7 @@ def _blocking(
         taken = attempt(draft)
         return null[draft.client.protocol] if taken is None else taken[0]
 
-    return Blocking(list(dict.fromkeys(map(key_to_find, raw_keys))), work, attempt, type_, timeout_s)
+    return Blocking(list(dict.fromkeys(map(client.view.name_of, raw_keys))), work, attempt, type_, timeout_s)
 
 
 def _keep(edits: Edits, popped: Popped, reply: bytes) -> Taken:
@@ -65,7 +70,7 @@ def _pop_list(wanted: MultiPop, is_single: bool, draft: Draft) -> Taken | None:
         return None
     raw_key, elements = found
     reply = array([bulk(raw_key), bulk(elements[0])]) if is_single else lists.popped_reply(draft, elements, raw_key)
-    return _keep(edits, Popped(raw_key.decode(), LIST, elements, wanted.is_first), reply)
+    return _keep(edits, Popped(draft.name_of(raw_key), LIST, elements, wanted.is_first), reply)
 
 
 def _pop_sorted_set(wanted: MultiPop, is_single: bool, draft: Draft) -> Taken | None:
@@ -77,35 +82,39 @@ def _pop_sorted_set(wanted: MultiPop, is_single: bool, draft: Draft) -> Taken | 
         reply = array([bulk(raw_key), bulk(pairs[0][1]), score_reply(edits.protocol, pairs[0][0])])
     else:
         reply = sorted_sets.popped_reply(draft, raw_key, pairs)
-    return _keep(edits, Popped(raw_key.decode(), ZSET, pairs), reply)
+    return _keep(edits, Popped(draft.name_of(raw_key), ZSET, pairs), reply)
 
 
 @command("blpop brpop", -3, WRITE, _KEYS_BEFORE_TIMEOUT)
 def blpop(client: ClientState, arguments: list[bytes]) -> Blocking:
     """BLPOP key [key ...] timeout: LPOP from the first of these lists that has elements, or gets some. BRPOP: RPOP."""
     wanted = MultiPop(arguments[1:-1], word_of(arguments[0]) == "BLPOP", 1)
-    return _blocking(wanted.keys, LIST, _timeout_s(client, arguments[-1]), partial(_pop_list, wanted, True))
+    return _blocking(client, wanted.keys, LIST, _timeout_s(client, arguments[-1]), partial(_pop_list, wanted, True))
 
 
 @command("blmpop", -5, WRITE, NO_KEY, movable_keys=counted_keys(2), in_scripts=True, reads_keyspace=True)
 def blmpop(client: ClientState, arguments: list[bytes]) -> Blocking:
     """BLMPOP timeout numkeys key [key ...] LEFT | RIGHT [COUNT count]: LMPOP that waits for elements."""
     wanted = multi_pop_of(arguments[2:], lists.ENDS)
-    return _blocking(wanted.keys, LIST, _timeout_s(client, arguments[1]), partial(_pop_list, wanted, False))
+    return _blocking(client, wanted.keys, LIST, _timeout_s(client, arguments[1]), partial(_pop_list, wanted, False))
 
 
 @command("bzpopmin bzpopmax", -3, WRITE, _KEYS_BEFORE_TIMEOUT)
 def bzpop(client: ClientState, arguments: list[bytes]) -> Blocking:
     """BZPOPMIN key [key ...] timeout: ZPOPMIN from the first of these keys that has members. BZPOPMAX: ZPOPMAX."""
     wanted = MultiPop(arguments[1:-1], word_of(arguments[0]) == "BZPOPMIN", 1)
-    return _blocking(wanted.keys, ZSET, _timeout_s(client, arguments[-1]), partial(_pop_sorted_set, wanted, True))
+    return _blocking(
+        client, wanted.keys, ZSET, _timeout_s(client, arguments[-1]), partial(_pop_sorted_set, wanted, True)
+    )
 
 
 @command("bzmpop", -5, WRITE, NO_KEY, movable_keys=counted_keys(2), in_scripts=True, reads_keyspace=True)
 def bzmpop(client: ClientState, arguments: list[bytes]) -> Blocking:
     """BZMPOP timeout numkeys key [key ...] MIN | MAX [COUNT count]: ZMPOP that waits for members."""
     wanted = multi_pop_of(arguments[2:], sorted_sets.ENDS)
-    return _blocking(wanted.keys, ZSET, _timeout_s(client, arguments[1]), partial(_pop_sorted_set, wanted, False))
+    return _blocking(
+        client, wanted.keys, ZSET, _timeout_s(client, arguments[1]), partial(_pop_sorted_set, wanted, False)
+    )
 
 
 @command("brpoplpush", 4, WRITE, TWO_KEYS)
@@ -120,7 +129,7 @@ def blmove(client: ClientState, arguments: list[bytes]) -> Blocking:
         edits.keep()
         return None if element is None else (bulk(element), None)  # The element stays in the store.
 
-    return _blocking(arguments[1:2], LIST, _timeout_s(client, arguments[-1]), attempt, NULLS)
+    return _blocking(client, arguments[1:2], LIST, _timeout_s(client, arguments[-1]), attempt, NULLS)
 
 
 @command("xread", -4, READ, NO_KEY, movable_keys=stream_keys, in_scripts=True, reads_keyspace=True)
@@ -138,11 +147,12 @@ def xread(client: ClientState, arguments: list[bytes]) -> bytes | Blocking | Non
         job = read_streams(draft, client.protocol, wanted)
         return None if job is None else (finish(draft, job), None)
 
-    blocking = _blocking(stream_keys(arguments), STREAM, wanted.block_ms / 1000, attempt)
+    blocking = _blocking(client, stream_keys(arguments), STREAM, wanted.block_ms / 1000, attempt)
 
     def read() -> bytes | Job:
         # A key that gets another type does not end the wait.
-        if client.node.key_changes.is_readable and "stream" in map(client.view.type_of, blocking.keys):
+        names = map(client.view.name_of, stream_keys(arguments))
+        if client.node.key_changes.is_readable and "stream" in map(client.view.type_of, names):
             return read_streams(client.view, client.protocol, wanted) or b""
         return b""
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from retinue.resp import info
-from retinue.resp.commands.arguments import SYNTAX_ERROR, check_database, integer_of, options_of, printable, word_of
+from retinue.resp.commands.arguments import SYNTAX_ERROR, database_of, integer_of, options_of, printable, word_of
 from retinue.resp.commands.table import PUBLIC, READ, WRITE, command, container
+from retinue.resp.draft import Draft
 from retinue.resp.replies import NULLS, OK, CommandError, array, bulk, integer, mapping, page, text
 
 if TYPE_CHECKING:
@@ -31,8 +32,12 @@ def echo(client: ClientState, arguments: list[bytes]) -> bytes:
 
 @command("select", 2, READ, in_scripts=True)
 def select(client: ClientState, arguments: list[bytes]) -> bytes:
-    """SELECT 0: chooses the only database."""
-    check_database(arguments[1])
+    """SELECT index: chooses a database, from 0 to 15."""
+    view = client.server.views[database_of(arguments[1])]
+    if isinstance(client.view, Draft):
+        client.view.select(view.database)
+    else:
+        client.view = view
     return OK
 
 

@@ -28,7 +28,7 @@ from retinue.resp.commands.table import COMMANDS, ONE_KEY, READ, WRITE, command
 from retinue.resp.draft import Atomic, Draft
 from retinue.resp.edits import Edits
 from retinue.resp.floats import score_reply, score_text
-from retinue.resp.keys import KEYS_PER_SLICE, SCAN_LIMIT_BYTES, Job, Pattern, View, key_to_find
+from retinue.resp.keys import KEYS_PER_SLICE, SCAN_LIMIT_BYTES, Job, Pattern, View
 from retinue.resp.replies import NULLS, CommandError, bulk, reply_too_large
 
 if TYPE_CHECKING:
@@ -69,7 +69,7 @@ def editing(names: str, arity: int, keys: Keys = ONE_KEY, **fields: Any) -> Call
         @wraps(editor)
         def run(client: ClientState, arguments: list[bytes]) -> Atomic:
             named = COMMANDS[arguments[0].lower()].keys_in(arguments)
-            return Atomic(list(map(key_to_find, named)), partial(run_editor, editor, arguments))
+            return Atomic(list(map(client.view.name_of, named)), partial(run_editor, editor, arguments))
 
         command(names, arity, WRITE, keys, in_scripts=True, **fields)(run)
         return editor

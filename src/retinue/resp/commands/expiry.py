@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 from retinue.node.ttl import now_ms
 from retinue.resp.commands.arguments import INTEGER_MAX, INTEGER_MIN, integer_of, printable, word_of
 from retinue.resp.commands.table import ONE_KEY, READ, WRITE, command
-from retinue.resp.keys import key_to_find
 from retinue.resp.replies import ONE, ZERO, CommandError, integer
 from retinue.resp.writes import KeySteps, StoredValue
 
@@ -80,7 +79,7 @@ def expire(client: ClientState, arguments: list[bytes]) -> KeySteps:
         )
         return (ZERO, stored) if refused else (ONE, with_expiry(stored, timestamp))
 
-    return KeySteps([key_to_find(arguments[1])], step)
+    return KeySteps([client.view.name_of(arguments[1])], step)
 
 
 @command("persist", 2, WRITE, ONE_KEY)
@@ -90,4 +89,4 @@ def persist(client: ClientState, arguments: list[bytes]) -> KeySteps:
     def step(stored: StoredValue | None) -> tuple[bytes, StoredValue | None]:
         return (ZERO, stored) if stored is None or not stored.expires_ms else (ONE, with_expiry(stored, 0))
 
-    return KeySteps([key_to_find(arguments[1])], step)
+    return KeySteps([client.view.name_of(arguments[1])], step)

@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from retinue.core.collection import TYPE_NAMES
-from retinue.resp.commands.arguments import SYNTAX_ERROR, check_database, each_option, integer_of, options_of, word_of
+from retinue.resp.commands.arguments import SYNTAX_ERROR, database_of, each_option, integer_of, options_of, word_of
 from retinue.resp.commands.table import ALL_KEYS, ONE_KEY, READ, TWO_KEYS, WRITE, command, container
 from retinue.resp.draft import Atomic, Draft
 from retinue.resp.edits import copy_of
-from retinue.resp.keys import KEYS_PER_SLICE, Job, Pattern, count_many, find_all, find_some, key_of, key_to_find
-from retinue.resp.replies import NULLS, OK, ONE, ZERO, CommandError, array, integer, status, text
+from retinue.resp.keys import KEYS_PER_SLICE, Job, Pattern, count_many, find_all, find_some
+from retinue.resp.replies import NULLS, OK, ONE, ZERO, CommandError, array, bulk, integer, status, text
 from retinue.resp.writes import FlushAll, KeySteps
 
 if TYPE_CHECKING:
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 def is_long(client: ClientState, arguments: list[bytes]) -> bool:
     """Whether a read has too many keys for one step. In a transaction, which has its own view, it must be one."""
-    return len(arguments) > 2 * KEYS_PER_SLICE and client.view is client.server.view
+    return len(arguments) > 2 * KEYS_PER_SLICE and not isinstance(client.view, Draft)
 
 
 def start_read(client: ClientState, job: Job) -> None:
@@ -28,9 +28,9 @@ def start_read(client: ClientState, job: Job) -> None:
     client.start_job(job)
 
 
-@command("exists", -2, READ, ALL_KEYS)
+@command("exists touch", -2, READ, ALL_KEYS)
 def exists(client: ClientState, arguments: list[bytes]) -> bytes | None:
-    """EXISTS key [key ...]: how many of these keys exist; a key that is given twice counts twice."""
+    """EXISTS key [key ...]: how many of these keys exist, each as often as it is given; TOUCH is the same."""
     if is_long(client, arguments):
         start_read(client, count_many(client.view, arguments[1:]))
         return None
@@ -40,7 +40,7 @@ def exists(client: ClientState, arguments: list[bytes]) -> bytes | None:
 @command("type", 2, READ, ONE_KEY)
 def type_(client: ClientState, arguments: list[bytes]) -> bytes:
     """TYPE key: the type of a value."""
-    return status(client.view.type_of(key_to_find(arguments[1])))
+    return status(client.view.type_of(client.view.name_of(arguments[1])))
 
 
 container("object")
@@ -121,14 +121,14 @@ def dbsize(client: ClientState, arguments: list[bytes]) -> bytes:
 def randomkey(client: ClientState, arguments: list[bytes]) -> bytes:
     """RANDOMKEY: any key."""
     key = client.view.any_key()
-    return NULLS[client.protocol] if key is None else text(key)
+    return NULLS[client.protocol] if key is None else bulk(client.view.key_of(key))
 
 
 @command("del unlink", -2, WRITE, ALL_KEYS)
 def delete(client: ClientState, arguments: list[bytes]) -> KeySteps:
     """DEL key [key ...]: deletes keys; UNLINK is the same."""
     return KeySteps(
-        list(map(key_to_find, arguments[1:])), lambda stored: (ZERO, None) if stored is None else (ONE, None)
+        list(map(client.view.name_of, arguments[1:])), lambda stored: (ZERO, None) if stored is None else (ONE, None)
     )
 
 
@@ -136,7 +136,7 @@ def delete(client: ClientState, arguments: list[bytes]) -> KeySteps:
 def delifeq(client: ClientState, arguments: list[bytes]) -> KeySteps:
     """DELIFEQ key value: deletes a key if this is its value."""
     return KeySteps(
-        [key_to_find(arguments[1])],
+        [client.view.name_of(arguments[1])],
         lambda stored: (ONE, None) if stored is not None and stored.value == arguments[2] else (ZERO, stored),
         needs_string=True,
     )
@@ -145,7 +145,11 @@ def delifeq(client: ClientState, arguments: list[bytes]) -> KeySteps:
 @command("rename renamenx", 3, WRITE, TWO_KEYS)
 def rename(client: ClientState, arguments: list[bytes]) -> Atomic:
     """RENAME key newkey: moves a value with its TTL. RENAMENX: only if newkey has no value."""
-    source, target, replaces = key_to_find(arguments[1]), key_of(arguments[2]), word_of(arguments[0]) == "RENAME"
+    source, target, replaces = (
+        client.view.name_of(arguments[1]),
+        client.view.name_to_write(arguments[2]),
+        word_of(arguments[0]) == "RENAME",
+    )
 
     def work(draft: Draft) -> bytes:
         if (stored := draft.get(source)) is None:
@@ -162,22 +166,34 @@ def rename(client: ClientState, arguments: list[bytes]) -> Atomic:
 
 @command("copy", -3, WRITE, TWO_KEYS)
 def copy(client: ClientState, arguments: list[bytes]) -> Atomic:
-    """COPY source destination [DB 0] [REPLACE]: copies a value with its TTL."""
-    replaces = False
+    """COPY source destination [DB index] [REPLACE]: copies a value with its TTL."""
+    replaces, target_view = False, client.view
     for word, raw in each_option(arguments[3:], ("REPLACE",), ("DB",)):
         if word == "DB":
-            check_database(raw)
+            target_view = client.server.views[database_of(raw)]
         else:
             replaces = True
-    if arguments[1] == arguments[2]:
+    return _copying(client.view.name_of(arguments[1]), target_view.name_to_write(arguments[2]), replaces=replaces)
+
+
+@command("move", 3, WRITE, ONE_KEY)
+def move(client: ClientState, arguments: list[bytes]) -> Atomic:
+    """MOVE key index: moves a value with its TTL to another database, unless the key has one there."""
+    target = client.server.views[database_of(arguments[2])].name_of(arguments[1])
+    return _copying(client.view.name_of(arguments[1]), target, deletes_source=True)
+
+
+def _copying(source: str, target: str, *, replaces: bool = False, deletes_source: bool = False) -> Atomic:
+    if source == target:
         raise CommandError("ERR source and destination objects are the same")
-    source, target = key_to_find(arguments[1]), key_of(arguments[2])
 
     def work(draft: Draft) -> bytes:
         stored = draft.get(source)
         if stored is None or (not replaces and draft.find(target) is not None):
             return ZERO
         draft.put(target, copy_of(draft, stored))
+        if deletes_source:
+            draft.put(source, None)
         return ONE
 
     return Atomic([source, target], work)
@@ -185,7 +201,10 @@ def copy(client: ClientState, arguments: list[bytes]) -> Atomic:
 
 @command("flushall flushdb", -1, WRITE, in_multi=False)
 def flushall(client: ClientState, arguments: list[bytes]) -> FlushAll:
-    """FLUSHALL [SYNC | ASYNC]: deletes all keys; FLUSHDB is the same."""
+    """FLUSHALL [SYNC | ASYNC]: deletes all keys. FLUSHDB: those of the selected database."""
     if len(options_of(arguments[1:], ("SYNC", "ASYNC"), ())) > 1:
         raise CommandError(SYNTAX_ERROR)
-    return FlushAll()
+    if word_of(arguments[0]) == "FLUSHALL":
+        return FlushAll()
+    client.view.index_if_small()
+    return FlushAll(client.view.database)

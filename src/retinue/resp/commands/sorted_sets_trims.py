@@ -15,7 +15,6 @@ from retinue.resp.commands.sorted_sets_ranges import FINDERS, Finder
 from retinue.resp.commands.table import ONE_KEY, WRITE, command
 from retinue.resp.draft import Atomic, Draft, Repeated
 from retinue.resp.edits import Edits
-from retinue.resp.keys import key_to_find
 from retinue.resp.replies import integer
 
 if TYPE_CHECKING:
@@ -64,7 +63,7 @@ def _remove_what_fits(edits: Edits, arguments: list[bytes]) -> bytes:
 @command("zremrangebyscore zremrangebylex", 4, WRITE, ONE_KEY)
 def zremrangebyscore(client: ClientState, arguments: list[bytes]) -> Atomic:
     """ZREMRANGEBYSCORE key min max: removes the members with these scores. ZREMRANGEBYLEX: those in this range."""
-    keys = [key_to_find(arguments[1])]
+    keys = [client.view.name_of(arguments[1])]
     row = None if isinstance(client.view, Draft) else client.view.find(keys[0])
     # Queues clear their registries with this command, so no size may refuse it.
     if row is not None and row.size_bytes > min(_room_bytes(client.limits), ITEM_BYTES * _room_members(client.limits)):

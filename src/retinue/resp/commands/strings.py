@@ -12,7 +12,7 @@ from retinue.resp.commands.expiry import EXPIRY_OPTIONS, timestamp_of, with_expi
 from retinue.resp.commands.keyspace import is_long, start_read
 from retinue.resp.commands.table import ALL_KEYS, ONE_KEY, PAIRS, READ, WRITE, command
 from retinue.resp.draft import Atomic, Draft
-from retinue.resp.keys import MgetReply, get_many, key_of, key_to_find
+from retinue.resp.keys import MgetReply, get_many
 from retinue.resp.replies import NULLS, OK, ONE, ZERO, CommandError, bulk, error, integer
 from retinue.resp.writes import Changes, KeySteps, StoredValue, check_batch
 
@@ -66,7 +66,7 @@ def _old(client: ClientState, stored: StoredValue | None) -> bytes:
 @command("set", -3, WRITE, ONE_KEY)
 def set_(client: ClientState, arguments: list[bytes]) -> Changes | KeySteps:
     """SET key value [NX | XX | IFEQ value] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]: sets a value."""
-    key, value = key_of(arguments[1]), limited(client, arguments[2])
+    key, value = client.view.name_to_write(arguments[1]), limited(client, arguments[2])
     if len(arguments) == 3:
         return (Change(_PUT, key, value),)
     words = arguments[3:]
@@ -112,7 +112,7 @@ def _set_if(
 def setex(client: ClientState, arguments: list[bytes]) -> Changes:
     """[P]SETEX key time value: sets a value that expires after some seconds or milliseconds."""
     expires_ms = timestamp_of(arguments[2], word_of(arguments[0]), arguments[0], client.view.now_ms)
-    return (Change(_PUT, key_of(arguments[1]), limited(client, arguments[3]), _RAW, expires_ms),)
+    return (Change(_PUT, client.view.name_to_write(arguments[1]), limited(client, arguments[3]), _RAW, expires_ms),)
 
 
 @command("mset", -3, WRITE, PAIRS)
@@ -140,7 +140,7 @@ def _pairs(client: ClientState, arguments: list[bytes]) -> dict[str, bytes]:
     if len(arguments) % 2 == 0:
         raise CommandError(f"ERR wrong number of arguments for '{word_of(arguments[0]).lower()}' command")
     pairs = zip(arguments[1::2], arguments[2::2], strict=True)
-    wanted = {key_of(raw): limited(client, value) for raw, value in pairs}
+    wanted = {client.view.name_to_write(raw): limited(client, value) for raw, value in pairs}
     check_batch(client, len(wanted), sum(map(len, arguments)))
     return wanted
 
@@ -149,20 +149,24 @@ def _pairs(client: ClientState, arguments: list[bytes]) -> dict[str, bytes]:
 def setnx(client: ClientState, arguments: list[bytes]) -> KeySteps:
     """SETNX key value: sets the value of a key that has none."""
     after = StoredValue(limited(client, arguments[2]))
-    return KeySteps([key_of(arguments[1])], lambda stored: (ONE, after) if stored is None else (ZERO, stored))
+    return KeySteps(
+        [client.view.name_to_write(arguments[1])], lambda stored: (ONE, after) if stored is None else (ZERO, stored)
+    )
 
 
 @command("getset", 3, WRITE, ONE_KEY, returns_value=True)
 def getset(client: ClientState, arguments: list[bytes]) -> KeySteps:
     """GETSET key value: sets a value and returns the one before."""
     after = StoredValue(limited(client, arguments[2]))
-    return KeySteps([key_of(arguments[1])], lambda stored: (_old(client, stored), after), needs_string=True)
+    return KeySteps(
+        [client.view.name_to_write(arguments[1])], lambda stored: (_old(client, stored), after), needs_string=True
+    )
 
 
 @command("getdel", 2, WRITE, ONE_KEY, returns_value=True)
 def getdel(client: ClientState, arguments: list[bytes]) -> KeySteps:
     """GETDEL key: deletes a key and returns its value."""
-    return KeySteps([key_to_find(arguments[1])], lambda stored: (_old(client, stored), None), needs_string=True)
+    return KeySteps([client.view.name_of(arguments[1])], lambda stored: (_old(client, stored), None), needs_string=True)
 
 
 @command("getex", -2, WRITE, ONE_KEY, returns_value=True)
@@ -181,7 +185,7 @@ def getex(client: ClientState, arguments: list[bytes]) -> KeySteps:
             return _old(client, stored), stored
         return bulk(stored.value), with_expiry(stored, timestamps[0])
 
-    return KeySteps([key_to_find(arguments[1])], step, needs_string=True)
+    return KeySteps([client.view.name_of(arguments[1])], step, needs_string=True)
 
 
 @command("append", 3, WRITE, ONE_KEY)
@@ -196,7 +200,7 @@ def append(client: ClientState, arguments: list[bytes]) -> KeySteps:
             return error(str(failed)), stored
         return integer(len(value)), StoredValue(value, _RAW, before.expires_ms)
 
-    return KeySteps([key_of(arguments[1])], step, needs_string=True)
+    return KeySteps([client.view.name_to_write(arguments[1])], step, needs_string=True)
 
 
 @command("setrange", 4, WRITE, ONE_KEY)
@@ -215,4 +219,4 @@ def setrange(client: ClientState, arguments: list[bytes]) -> KeySteps:
         value = before.value[:offset].ljust(offset, b"\0") + part + before.value[offset + len(part) :]
         return integer(len(value)), StoredValue(value, _RAW, before.expires_ms)
 
-    return KeySteps([key_of(arguments[1])], step, needs_string=True)
+    return KeySteps([client.view.name_to_write(arguments[1])], step, needs_string=True)

@@ -1,0 +1,47 @@
+"""The requests of a client whose database is not 0."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from retinue.client.arguments import whole_number
+from retinue.client.exchange import Address, Response
+from retinue.client.interruptions import reraise_interruption
+from retinue.client.router import Router, Steps
+from retinue.core.names import DATABASES
+from retinue.errors import NotFound, NotServing, SettingsError
+
+DATABASE_PATH = "/db/"
+"""A node ignores this before a path. One of a release without databases refuses it, where it would ignore `db`."""
+
+_is_about_keys = re.compile(r"/(kv|batch|watch)\b").match
+
+
+def router_for(db: object) -> Callable[..., Router]:
+    """What makes the router of a client of this database. Raises `SettingsError` and `BadRequest`."""
+    if not 0 <= (number := whole_number(db, "db")) < DATABASES:
+        raise SettingsError(f"There is no database {number}: give db as a number from 0 to {DATABASES - 1}.")
+    return partial(DatabaseRouter, number) if number else Router
+
+
+class DatabaseRouter(Router):
+    """Adds the database to each request for keys."""
+
+    def __init__(self, db: int, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self._db = db
+
+    def _send(self, address: Address, method: str, path: str, *arguments: Any, **options: Any) -> Steps[Response]:
+        if not _is_about_keys(path):
+            return (yield from super()._send(address, method, path, *arguments, **options))
+        path = f"{DATABASE_PATH}{path[1:]}{'&' if '?' in path else '?'}db={self._db}"
+        try:
+            return (yield from super()._send(address, method, path, *arguments, **options))
+        except NotFound as error:
+            reraise_interruption(error)
+            if type(error) is not NotFound:
+                raise
+            raise NotServing(f"The release at {address.url} has no database {self._db}: upgrade all nodes.") from None

@@ -1,0 +1,68 @@
+"""The names of keys in databases, and how the table counts and finds them."""
+
+import os
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from retinue.core.entries import Entry, HardState, Image, Kind
+from retinue.core.log import Log
+from retinue.core.names import INTERNAL_NAMES, POP_RECEIPTS_NAME, Names, likely_mark, new_mark
+from retinue.core.table import Table
+
+NAMES = Names("\x7fabcdefghij")
+MARK = NAMES.mark.encode()
+PARTS = [MARK, MARK[:4], b"\x7f", b"0:", b"1:", b"0=", b"g", b"a", b"\xc3", b"\xa9", b"k" * 1024, "\U0010ffff".encode()]
+keys = st.lists(st.sampled_from([*PARTS, POP_RECEIPTS_NAME.encode()]), max_size=3).map(b"".join)
+places = st.tuples(st.sampled_from([0, 1, 15]), keys)
+
+
+@given(places)
+def test_a_name_has_one_database_and_key(place):
+    number, key = place
+    name = NAMES.databases[number].name_of(key)
+    assert (NAMES.number_of(name), NAMES.key_of(name)) == place
+    assert [each.number for each in NAMES.databases if each.among([name, *INTERNAL_NAMES])] == [number]
+    assert NAMES.needs_databases([name]) == (NAMES.databases[0].text_of(name) is None)
+
+
+@given(st.sets(places), keys)
+def test_the_table_counts_and_finds_the_keys_of_each_database(stored, prefix):
+    table, names = Table(), [NAMES.databases[number].name_of(key) for number, key in stored]
+    for name in names:
+        table.apply(Entry(1, 1, Kind.PUT, name, expires_ms=9))
+    unsorted = [sorted(table.keys_of(database)) for database in NAMES.databases]
+    for database, expected in zip(NAMES.databases, unsorted, strict=True):
+        own = {key for number, key in stored if number == database.number}
+        assert table.count_of(database) == database.count(table.ttl_count, table.prefix_ttl_counts) == len(own)
+        assert list(table.keys_in(database.ranges(b""))) == expected
+        for index, after in enumerate(expected, 1):
+            assert list(table.keys_in(database.ranges(b""), after)) == expected[index:]
+        found = set(map(NAMES.key_of, table.keys_of(database, prefix)))
+        assert {key for key in own if key.startswith(prefix)} <= found <= own
+        texts = [database.text_of(name) for name in table.keys_in(database.text_ranges(""))]
+        assert texts == sorted(filter(None, map(database.text_of, names)))
+    for name in names:
+        table.apply(Entry(2, 1, Kind.DELETE, name))
+    assert table.prefix_counts == table.prefix_ttl_counts == {}
+
+
+def test_stored_names_stay():
+    zero, last = NAMES.databases[0], NAMES.databases[15]
+    names = [zero.name_of(b"a"), zero.name_of(b""), last.name_of("\xe9".encode()), last.name_of(b"\xe9")]
+    assert names == ["a", "\x7fabcdefghij0=", "\x7fabcdefghijf:\xe9", "\x7fabcdefghijf=\xe9"]
+    assert [*map(NAMES.describe, names)] == ["a", "", "\xe9 (database 15)", "\\xe9 (database 15)"]
+    assert (NAMES.flag, POP_RECEIPTS_NAME) == ({"feature/databases": "\x7fabcdefghij"}, "\uffffpop receipts")
+    assert (likely_mark(names), likely_mark(["a"])) == (NAMES.mark, None)
+
+
+def test_a_name_that_overtakes_the_flag_is_hidden_until_that_is_trusted():
+    log, leaders = Log(Image(HardState(""), {}, ())), Names(new_mark(os.urandom))
+    name = leaders.databases[1].name_of(b"a")
+    log.accept(Entry(2, 1, Kind.PUT, name))
+    assert name in log.hidden_names()
+    flag = b'{"write_quorum":1,"metadata":{"feature/databases":"%b"}}' % leaders.mark.encode()
+    log.accept(Entry(1, 1, Kind.CONFIG, value=flag))
+    assert name in log.hidden_names()
+    log.trust_next()
+    assert (log.hidden_names(), log.names.databases[1].name_of(b"a")) == (INTERNAL_NAMES, name)
