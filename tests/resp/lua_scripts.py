@@ -5,9 +5,27 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable, Sequence
 
+from retinue.node.limits import StepLimits
 from retinue.resp.lua import Sandbox
 from retinue.resp.replies import CommandError, bulk, error
-from retinue.resp.script_budget import ScriptBudget
+from retinue.resp.step_clock import StepClock
+from retinue.settings import Settings
+
+
+def new_sandbox(**sizes: int) -> Sandbox:
+    """A sandbox with the default limits, except for these fields of `StepLimits`."""
+    limits = StepLimits(Settings())
+    vars(limits).update(sizes)
+    return Sandbox(limits)
+
+
+def new_clock(cpu_s: float = 20, announce: Callable[[], None] = lambda: None, *, is_for_reader=False) -> StepClock:
+    """The clock of a step that begins now."""
+    limits = StepLimits(Settings())
+    limits.cpu_s = cpu_s
+    clock = StepClock(limits, announce)
+    clock.is_for_reader = is_for_reader
+    return clock
 
 
 def echo(arguments: list[bytes], _version: int) -> bytes:
@@ -22,11 +40,11 @@ def evaluate(
     keys: Sequence[bytes] = (),
     call: Callable[[list[bytes], int], bytes] = echo,
     protocol: int = 2,
-    budget: ScriptBudget | None = None,
+    clock: StepClock | None = None,
 ) -> bytes:
     """The reply that a client would get."""
     source = script.encode() if isinstance(script, str) else script
     try:
-        return sandbox.run(hashlib.sha1(source).hexdigest(), source, keys, args, call, protocol, budget)
+        return sandbox.run(hashlib.sha1(source).hexdigest(), source, keys, args, call, protocol, clock or new_clock())
     except CommandError as refused:
         return error(str(refused))

@@ -2,22 +2,21 @@
 
 from __future__ import annotations
 
-import gc
 import logging
 import random
-import time
 
+import psutil
 import pytest
 from lupa import lua51
 
-from retinue.resp.lua import Sandbox, ScriptAborted
+from retinue.resp.lua import Sandbox
 from retinue.resp.lua.bytecode import without_tail_calls
-from retinue.resp.lua.sandbox import INPUT_LIMIT, MEMORY_LIMIT_BYTES, SOURCE_LIMIT_BYTES
+from retinue.resp.lua.sandbox import SOURCE_LIMIT_BYTES
 from retinue.resp.replies import CommandError, array, bulk
-from retinue.resp.script_budget import GUARANTEED_WORK, ScriptBudget
-from tests.resp.lua_scripts import evaluate
+from tests.resp.lua_scripts import evaluate, new_clock, new_sandbox
 
-WORK, TIME, MEMORY = b"units of work", b"CPU time", b"of memory"
+HEAP_BYTES = 16 << 20
+TIME, MEMORY = b"CPU time", b"memory"
 FOREVER = "function() while true do end end"
 SPARSE = "local t = {" + ", ".join(f"[{2**power}] = 1" for power in range(30)) + "} "
 
@@ -80,97 +79,130 @@ RUNAWAYS = [
     "local s = ('1'):rep(2e6) while true do cjson.decode(s) end",
     "local t = {} for _ = 1, 90 do t = {t, t} end return t",
     "local s, t = ('\\n'):rep(5e5), {} for i = 1, 1e3 do t[i] = {big_number = s} end return t",
+    "local t = {} for _ = 1, 16 do t = {t, t, t, t, t, t} end cmsgpack.pack(t)",
+    "local s = '\\220\\255\\255' .. ('\\144'):rep(65535) while true do cmsgpack.unpack(s) end",
+    "local t = {} for i = 1, 5e5 do t[i] = i end while true do table.maxn(t) end",
+    "local t = {} for i = 1, 1e5 do t[i] = i end while true do table.sort(t) end",
+    "local s = '\\0' while s <= s do s = #s < 3e7 and s .. s or s local _ = s:sub(-1e5) .. math.random() end",
+    "local s = ('\\0'):rep(6e7) while s <= s do end",
     "local a return " + "a or " * 26000 + "function() end, (" + FOREVER + ")()",
 ]
 
 
 @pytest.fixture(scope="module")
 def sandbox() -> Sandbox:
-    return Sandbox()
+    return new_sandbox(script_bytes=HEAP_BYTES, reply_bytes=4 << 20)
 
 
 @pytest.mark.parametrize("script", RUNAWAYS, ids=lambda script: script[-60:])
-@pytest.mark.parametrize("limit", [{"limit": 40_000}, pytest.param({}, marks=pytest.mark.long)], ids=["small", "real"])
-def test_a_runaway_is_stopped(sandbox: Sandbox, script: str, limit: dict) -> None:
-    reply = evaluate(sandbox, script, budget=ScriptBudget(**limit))
-    assert reply.startswith(b"-ERR The script ")
-    assert b"Nothing was written" in reply
+def test_a_runaway_is_stopped(sandbox: Sandbox, script: str) -> None:
+    assert b"Nothing was written" in evaluate(sandbox, script, clock=new_clock(0.06))
     assert evaluate(sandbox, "return redis.call('echo', 'well')") == bulk(b"well")
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("script", RUNAWAYS, ids=lambda script: script[-60:])
+def test_a_runaway_of_a_reader_is_stopped(script: str) -> None:
+    reply = evaluate(new_sandbox(), script, clock=new_clock(is_for_reader=True))
+    assert TIME in reply or MEMORY in reply
+
+
 @pytest.mark.parametrize(
-    ("script", "cap"),
+    ("script", "advice"),
     [
-        ("while true do end", "more than 200000 units of work"),
-        ("local s = ('\\0'):rep(3e6) while s <= s do end", "far more CPU time"),
-        ("return ('x'):rep(2^25)", "more than 16 MiB of memory"),
-        ("local s = ('x'):rep(2^20) return {s, s, s, s, s}", "a reply of more than 4 MiB"),
-        ("local s = ('x'):rep(2^20) pcall(redis.call, s, s, s, s, s)", "more than 4 MiB of arguments"),
-        ("local t = {} t[1] = t return t", "nested more than 100 deep"),
+        ("while true do end", b"step_limit_ms"),
+        ("return ('x'):rep(2^25)", b"entry_limit_bytes"),
+        ("local s = ('x'):rep(2^20) return {s, s, s, s, s}", b"entry_limit_bytes"),
+        ("local s = ('x'):rep(2^22) pcall(redis.call, s, s, s, s, s)", b"entry_limit_bytes"),
+        ("local t = {} t[1] = t return t", b"nested more than 100 deep"),
     ],
 )
-def test_the_error_names_the_cap(script: str, cap: str) -> None:
-    with pytest.raises(ScriptAborted, match=cap):
-        Sandbox().run("sha", script.encode(), [], [], lambda *_: b":1\r\n", 2)
+def test_the_error_names_the_cap(sandbox: Sandbox, script: str, advice: bytes) -> None:
+    assert advice in evaluate(sandbox, script, clock=new_clock(0.3))
 
 
-def test_the_work_of_a_script_is_the_same_however_long_its_commands_take() -> None:
-    def slow(_arguments: list[bytes], _version: int) -> bytes:
-        ends_s = time.thread_time() + 100e-6
-        while time.thread_time() < ends_s:
-            pass
+def test_a_write_token_gets_the_heap_that_a_reader_lacks() -> None:
+    sandbox, script = new_sandbox(), "return #('x'):rep(2^20):rep(65)"
+    assert b"memory: handle less data in it, or use a write token" in evaluate(
+        sandbox, script, clock=new_clock(is_for_reader=True)
+    )
+    assert evaluate(sandbox, script) == b":%d\r\n" % (65 << 20)
+
+
+@pytest.mark.parametrize("making", ["ARGV[1]:rep(16)", "ARGV[1] for _ = 1, 4 do s = s .. s end"])
+def test_a_step_is_announced_before_it_can_use_a_very_long_string(making: str) -> None:
+    events = []
+
+    def call(_arguments: list[bytes], _version: int) -> bytes:
+        events.append("used")
         return b":1\r\n"
 
-    script, budgets = "for i = 1, 1000 do redis.call('incr', 'k' .. i) end return 1", (ScriptBudget(), ScriptBudget())
-    for call, budget in zip((slow, lambda *_: b":1\r\n"), budgets, strict=True):
-        assert evaluate(Sandbox(), script, call=call, budget=budget) == b":1\r\n"
-    assert budgets[0].work == budgets[1].work
+    clock = new_clock(announce=lambda: events.append("announced"))
+    evaluate(new_sandbox(), f"local s = {making} redis.call('ping')", bytes(1 << 20), call=call, clock=clock)
+    assert events[0] == "announced"
 
 
-def test_slow_commands_do_not_run_on_until_the_next_report() -> None:
-    calls = []
-
-    def slow(arguments: list[bytes], _version: int) -> bytes:
-        calls.append(arguments)
-        ends_s = time.thread_time() + 0.02
-        while time.thread_time() < ends_s:
-            pass
-        return b":1\r\n"
-
-    assert TIME in evaluate(Sandbox(), "while true do pcall(redis.pcall, 'dbsize') end", call=slow)
-    assert len(calls) <= 8
+def test_a_second_collection_frees_a_known_share_of_the_longest_concatenation() -> None:
+    """`limits.lua` relies on this to distinguish a long string from a large table."""
+    freed_kib = lua51.LuaRuntime().execute("""
+        collectgarbage() collectgarbage('stop')
+        local s = 'x' for _ = 1, 20 do s = s .. s end
+        collectgarbage() local before = gcinfo() collectgarbage() return before - gcinfo()""")
+    assert freed_kib == pytest.approx(1024 * 3 / 16, abs=4)
 
 
-def test_the_hook_may_run_at_any_instruction_of_a_look() -> None:
+@pytest.mark.parametrize("count", [100_000, pytest.param(1_100_000, marks=pytest.mark.long)])
+def test_many_arguments_and_elements(count: int) -> None:
+    words = [b"job:%d" % number for number in range(count)]
+    reply = array([bulk(word) for word in words])
+    script = """
+        local all = cmsgpack.unpack(cmsgpack.pack(redis.call('lrange')))
+        table.insert(all, 1, table.remove(all, 1))
+        return table.concat(KEYS) == table.concat(all) and ARGV"""
+    assert evaluate(new_sandbox(), script, *words, keys=words, call=lambda *_: reply) == reply
+
+
+@pytest.mark.parametrize("mib", [2, pytest.param(20, marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    "same",
+    [
+        "redis.call('echo', s .. redis.sha1hex(s)):sub(1, -41)",
+        "cjson.decode(cjson.encode({s}))[1]",
+        "cmsgpack.unpack(cmsgpack.pack(s))",
+        "s:upper():reverse():lower():reverse()",
+        "table.concat({string.format('%s', s:sub(1, 1024):rep(#s / 1024))})",
+        "(s:gsub('\\n', '%0')):match('^(.*)$')",
+    ],
+)
+def test_a_large_value_needs_a_few_times_its_size(same: str, mib: int) -> None:
+    value = (b"x" * 1023 + b"\n") * (mib << 10)
+    assert evaluate(new_sandbox(script_bytes=10 * len(value)), f"local s = ARGV[1] return {same}", value) == bulk(value)
+
+
+def test_the_heap_goes_back_to_the_system() -> None:
+    sandbox, before = new_sandbox(), psutil.Process().memory_info().rss
+    script = "local t = {} for i = 1, 4e5 do t[i] = {i, i .. ''} end local s = 'x' for _ = 1, 25 do s = s .. s end"
+    assert evaluate(sandbox, script) == b"$-1\r\n"
+    assert psutil.Process().memory_info().rss - before < 20 << 20
+
+
+def test_the_hook_may_run_at_any_instruction_of_a_check() -> None:
     for delay in range(30):
         script = f"for i = 1, {delay} do end string.format('%s%s', ARGV[1], ARGV[1]) for i = 1, 500 do end return 1"
-        assert evaluate(Sandbox(), script, b"x" * 3000) == b":1\r\n", delay
-
-
-def test_ordinary_numbers_are_cheap_to_format(sandbox: Sandbox) -> None:
-    script = "for i = 1, 2500 do string.format('%d %d %d %d %d %d %d %d', i, i, i, i, i, i, i, i) end return 1"
-    assert evaluate(sandbox, script) == b":1\r\n"
-
-
-def test_only_the_guaranteed_work_is_done_when_an_election_is_near(sandbox: Sandbox) -> None:
-    budget = ScriptBudget(failover_ms=1e-3)
-    assert b"raise that setting" in evaluate(sandbox, "while true do end", budget=budget)
-    assert GUARANTEED_WORK < budget.work < GUARANTEED_WORK * 1.02
+        assert evaluate(new_sandbox(), script, b"x" * 3000) == b":1\r\n", delay
 
 
 def test_input_that_is_too_large(sandbox: Sandbox) -> None:
-    huge = b"x" * (MEMORY_LIMIT_BYTES + 1)
+    huge = b"x" * (HEAP_BYTES + 1)
     assert MEMORY in evaluate(sandbox, "return 1", huge)
     assert MEMORY in evaluate(sandbox, "pcall(redis.call, 'get')", call=lambda *_: bulk(huge))
-    assert b"keys and arguments" in evaluate(sandbox, "return 1", *[b""] * (INPUT_LIMIT + 1))
-    assert evaluate(sandbox, "return #ARGV", *[b""] * 9000) == b":9000\r\n"
     with pytest.raises(CommandError, match="pass data as arguments"):
-        sandbox.check(b" " * (SOURCE_LIMIT_BYTES + 1))
+        sandbox.check(b" " * (SOURCE_LIMIT_BYTES + 1), new_clock())
 
 
 def test_arguments_with_one_hash_count_as_time(sandbox: Sandbox) -> None:
-    similar = [b"a" * 33 + b"aaa".join(bytes([digit]) for digit in b"%05d" % n) + b"a" * 47 for n in range(INPUT_LIMIT)]
-    assert TIME in evaluate(sandbox, "return 1", *similar)
+    similar = [b"a" * 33 + b"aaa".join(bytes([digit]) for digit in b"%05d" % n) + b"a" * 47 for n in range(50_000)]
+    assert TIME in evaluate(sandbox, "return 1", *similar, clock=new_clock(0.1))
 
 
 def test_garbage_does_not_count_as_memory(sandbox: Sandbox) -> None:
@@ -183,6 +215,7 @@ ALLOCATORS = [
     "redis.pcall('mget', i, i + 0.5)",
     "{pcall(redis.call, 'fail', i)}",
     "{xpcall(function() error('e' .. i) end, function(e) return {e} end)}",
+    "cmsgpack.unpack(cmsgpack.pack({i, (i .. 'x'):rep(5000)}))",
     "redis.sha1hex(i) .. math.random(9)",
     "cjson.decode(cjson.encode({i, {a = 'b\\n' .. i}}))",
     "{(i .. ' a b'):gsub('%a', function(s) return s .. i end)}",
@@ -200,15 +233,13 @@ def _store(arguments: list[bytes], _version: int) -> bytes:
 @pytest.mark.parametrize("runs", [150, pytest.param(10_000, marks=[pytest.mark.long, pytest.mark.timeout(900)])])
 def test_memory_runs_out_anywhere(runs: int) -> None:
     """The arguments fill the memory up to a random margin, so that each run fails at another allocation."""
-    sandbox, rng, out_of_memory = Sandbox(), random.Random(runs), 0
-    ballast = bytes(MEMORY_LIMIT_BYTES - 2**16)
+    sandbox, rng = new_sandbox(script_bytes=HEAP_BYTES), random.Random(runs)
+    ballast = bytes(HEAP_BYTES - 2**16)
     for run in range(runs):
         script = f"""local kept = {{[0] = {{}}}} for i = 1, 200 do kept[0][i] = i end
             for i = 1, 1e9 do kept[i] = {ALLOCATORS[run % len(ALLOCATORS)]} end"""
         reply = evaluate(sandbox, script, ballast, bytes(2**16 - int(2 ** rng.uniform(0, 16))), call=_store)
-        assert MEMORY in reply or WORK in reply or TIME in reply, script
-        out_of_memory += MEMORY in reply
-    assert out_of_memory > runs / 2
+        assert MEMORY in reply, script
     assert evaluate(sandbox, "return redis.call('echo', 'well')") == bulk(b"well")
 
 
@@ -222,7 +253,7 @@ def test_what_a_command_raises_cannot_be_caught(sandbox: Sandbox, failure: BaseE
 
     script = b"xpcall(function() pcall(redis.pcall, 'a') redis.call('b') end, function() redis.call('c') end) return 1"
     with pytest.raises(type(failure)) as raised:
-        sandbox.run("raises", script, [], [], call, 2)
+        sandbox.run("raises", script, [], [], call, 2, new_clock())
     assert (raised.value, calls) == (failure, [[b"a"]])
     assert evaluate(sandbox, "return 1") == b":1\r\n"
 
@@ -253,7 +284,7 @@ def test_what_redis_lacks_does_not_exist(sandbox: Sandbox, name: str) -> None:
     assert f"nonexistent global variable '{name}'".encode() in evaluate(sandbox, f"return {name}")
 
 
-LEFT_OUT = "loadstring load getfenv setfenv newproxy collectgarbage coroutine os cmsgpack struct string.dump cjson.new"
+LEFT_OUT = "loadstring load getfenv setfenv newproxy collectgarbage coroutine os struct string.dump cjson.new"
 
 
 @pytest.mark.parametrize("name", LEFT_OUT.split())
@@ -264,7 +295,7 @@ def test_what_is_left_out_says_so(sandbox: Sandbox, name: str) -> None:
 def test_bytecode_is_refused(sandbox: Sandbox) -> None:
     for source in (b"\x1bLuaQ\0\1\4\x08\4\x08\0", b"#!lua\n\x1bLuaQ"):
         with pytest.raises(CommandError, match=r"Error compiling script.*unexpected symbol"):
-            sandbox.check(source)
+            sandbox.check(source, new_clock())
 
 
 def test_a_run_leaves_nothing_behind(sandbox: Sandbox) -> None:
@@ -292,19 +323,3 @@ def test_the_log_is_bounded(sandbox: Sandbox, caplog: pytest.LogCaptureFixture) 
     with caplog.at_level(logging.WARNING):
         evaluate(sandbox, "for i = 1, 150 do redis.log(redis.LOG_WARNING, 'a\\nb', i) end")
     assert (len(caplog.messages), caplog.messages[0]) == (100, r"script: 'a\nb 1'")
-
-
-def test_collections_of_the_node_are_not_the_time_of_a_script() -> None:
-    def slow_collection(phase: str, _info: dict[str, int]) -> None:
-        ends_s = time.thread_time() + 0.16
-        while phase == "start" and time.thread_time() < ends_s:
-            pass
-
-    sandbox, thresholds, source = Sandbox(), gc.get_threshold(), b"local a = 1\n" * 100 + b"return 1"
-    gc.callbacks.append(slow_collection)
-    gc.set_threshold(1)
-    try:
-        sandbox.check(source)
-    finally:
-        gc.set_threshold(*thresholds)
-        gc.callbacks.remove(slow_collection)

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 from lupa import lua51
 
-from retinue.resp.lua import Sandbox, flags_of
+from retinue.resp.lua import flags_of
 from retinue.resp.replies import CommandError, bulk
-from tests.resp.lua_scripts import evaluate
+from tests.resp.lua_scripts import evaluate, new_clock, new_sandbox
 from tests.resp.psync import REDIS, VALKEY, external_server, port_of
 from tests.resp.serving import Raw
 
@@ -33,7 +33,7 @@ CASES = [
 @pytest.mark.parametrize("protocol", [2, 3])
 @pytest.mark.parametrize("program", [REDIS, VALKEY])
 def test_replies_are_those_of_a_real_server(program: str, protocol: int, tmp_path: Path) -> None:
-    sandbox = Sandbox()
+    sandbox = new_sandbox()
     mine, other = ("redis: ", "valkey: ") if program == REDIS else ("valkey: ", "redis: ")
     scripts = [case.removeprefix(mine) for case in CASES if not case.startswith(other)]
     with (
@@ -88,7 +88,7 @@ PIECES = [
 
 
 def test_patterns_match_as_in_lua() -> None:
-    sandbox, rng = Sandbox(), random.Random(1)
+    sandbox, rng = new_sandbox(), random.Random(1)
     plain = lua51.LuaRuntime(encoding=None)
     reference = plain.globals()[b"loadstring"](SEARCHES, b"@user_script")
     for _ in range(4000):
@@ -108,7 +108,7 @@ def test_flags() -> None:
 
 
 def test_check_compiles_without_running() -> None:
-    sandbox = Sandbox()
-    sandbox.check(b"#!lua\nwhile true do end")
+    sandbox = new_sandbox()
+    sandbox.check(b"#!lua\nwhile true do end", new_clock())
     with pytest.raises(CommandError, match=r"^ERR Error compiling script \(new function\): user_script:2: "):
-        sandbox.check(b"#!lua\nreturn (")
+        sandbox.check(b"#!lua\nreturn (", new_clock())

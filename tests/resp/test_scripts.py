@@ -6,9 +6,10 @@ import subprocess
 import sys
 
 import pytest
+import redis
 
 from retinue import tokens
-from retinue.resp.scripts import CACHE_BYTES, MAX_KEYS
+from retinue.resp.scripts import CACHE_BYTES
 from tests.resp.serving import encoded, in_threads
 from tests.resp.test_flush import fill
 from tests.waiting import wait_until
@@ -24,8 +25,6 @@ HOSTILE = [
     "local function f() while true do pcall(f) end end f()",
     "while true do redis.pcall('incr', 'n') end",
     "for i = 1, 1e9 do redis.pcall('setrange', 'k' .. i, 1000000, 'x') end",
-    "redis.call('setrange', 'k', 1e6, 'x') redis.pcall('mget', 'k', 'k', 'k', 'k', 'k', 'k', 'k', 'k', 'k')",
-    "for i = 1, 1001 do redis.call('set', 'k' .. i, '') end",
 ]
 
 
@@ -46,30 +45,29 @@ def test_concurrent_scripts_lose_no_update(new_cluster, connect, declared):
     assert conns[0]("GET", "n") == b"$3\r\n100"
 
 
-def test_a_script_past_a_limit_writes_nothing_and_the_leader_stays(new_cluster, connect):
-    conn, epoch = connect(new_cluster.leader), new_cluster.leader.node.replica.epoch
-    conn.send(b"".join(encoded("EVAL", f"redis.call('set', 'first', 1) {script}", 0) for script in HOSTILE * 3))
-    assert [conn.line()[:4] for _ in HOSTILE * 3] == [b"-ERR"] * len(HOSTILE) * 3
+def test_a_script_past_a_limit_writes_nothing(start_leader, connect):
+    conn = connect(start_leader(step_limit_ms=100))
+    for script in HOSTILE:
+        assert b"Nothing was written" in conn("EVAL", f"redis.call('set', 'first', 1) {script}", 0)
     assert conn("DBSIZE") == b":0"
     assert conn("EVAL", SET, 1, "k") == b"+OK"
-    assert new_cluster.leader.node.replica.epoch == epoch
 
 
-FULL_BATCHES = {
-    "counters": ("redis.call('incr', key) redis.call('expire', key, 60) redis.call('pttl', key)", ""),
-    "4 MiB": ("redis.call('get', key) redis.call('set', key, ARGV[1], 'px', 60000)", "x" * 4150),
-    "beside a long string": ("redis.call('incr', key) redis.call('expire', key, 60)", "x" * 2**20),
-    "json": ("redis.call('set', key, cjson.encode(cjson.decode(ARGV[1])))", '{"a": [1, 2, 3], "name": "abc"}'),
-}
+def test_a_script_gets_more_memory_with_the_setting_that_its_error_names(start_leader, connect):
+    script = "return #('x'):rep(2^20):rep(40)"
+    assert b"raise entry_limit_bytes" in connect(start_leader(entry_limit_bytes=4 << 20))("EVAL", script, 0)
+    assert connect(start_leader(entry_limit_bytes=32 << 20))("EVAL", script, 0) == b":%d" % (40 << 20)
 
 
-@pytest.mark.parametrize("case", FULL_BATCHES)
-def test_a_full_batch_needs_only_the_guaranteed_work(start_leader, connect, case):
-    """With this election timeout, no script has time for more."""
-    conn, (body, argument) = connect(start_leader(failover_ms=200)), FULL_BATCHES[case]
-    keys = [f"key/{number}" for number in range(1000)]
-    assert conn("EVAL", f"for _, key in ipairs(KEYS) do {body} end return #KEYS", 1000, *keys, argument) == b":1000"
-    assert conn("DBSIZE") == b":1000"
+@pytest.mark.parametrize("count", [5000, pytest.param(100_000, marks=pytest.mark.long)])
+def test_a_script_makes_several_calls_for_each_of_many_jobs(start_leader, count):
+    script = """
+        for i, key in ipairs(KEYS) do redis.call('set', key, ARGV[i]) redis.call('rpush', 'queue', key) end
+        return redis.call('lrange', 'queue', 0, -1)"""
+    keys = [b"job:%d" % number for number in range(count)]
+    with redis.Redis(port=start_leader().resp.port, socket_timeout=100) as client:
+        assert client.eval(script, count, *keys, *keys) == keys
+        assert client.dbsize() == count + 1
 
 
 def test_time_stands_still_in_a_script_and_a_transaction(conn):
@@ -90,22 +88,27 @@ def test_time_stands_still_in_a_script_and_a_transaction(conn):
 
 
 @pytest.mark.parametrize("scripts", [[HOSTILE[0]], ["for i = 1, 1e5 do end"] * 5000], ids=["one", "many"])
-def test_a_transaction_with_scripts_past_a_limit_writes_nothing(conn, scripts):
+def test_a_transaction_with_scripts_past_a_limit_writes_nothing(start_leader, connect, scripts):
+    conn = connect(start_leader(step_limit_ms=100))
     conn.send(b"MULTI\r\nSET s:tx 1\r\n" + b"".join(encoded("EVAL", script, 0) for script in scripts))
     assert {conn.line() for _ in range(len(scripts) + 2)} == {b"+OK", b"+QUEUED"}
     assert b"othing was written" in conn("EXEC")
     assert conn("EXISTS", "s:tx") == b":0"
 
 
-@pytest.mark.parametrize(("keys", "limit"), [(range(10_000), b"batch_limit_bytes"), (["s:same"] * 10_000, b"256 MiB")])
-def test_a_transaction_stops_as_soon_as_its_values_are_too_large(conn, keys, limit):
+@pytest.mark.parametrize(
+    ("keys", "setting"),
+    [(range(10_000), {"entry_limit_bytes": 4 << 20}), (["s:same"] * 10_000, {"step_limit_ms": 100})],
+)
+def test_a_transaction_stops_as_soon_as_its_values_are_too_large(start_leader, connect, keys, setting):
+    conn = connect(start_leader(**setting))
     conn.send(b"MULTI\r\n" + b"".join(encoded("SETRANGE", key, 1_000_000, "x") for key in keys))
     assert {conn.line() for _ in range(len(keys) + 1)} == {b"+OK", b"+QUEUED"}
-    assert limit in conn("EXEC")
+    assert min(setting).encode() in conn("EXEC")
 
 
 def test_other_requests_pass_waiting_scripts(host, start_leader, connect):
-    served = start_leader()
+    served = start_leader(step_limit_ms=100)
     other, *conns = [connect(served) for _ in range(21)]
     wait_until(lambda: len(served.resp.connections) == 21)
 
@@ -136,6 +139,7 @@ def test_roles_apply_inside_scripts(start_leader, connect, tmp_path):
     conn("AUTH", known["read"])
     assert conn("EVAL", GET, 1, "s:role") == b"$-1"
     assert conn("EVAL", SET, 1, "s:role").startswith(b"-NOPERM")
+    assert b"use a write token" in conn("EVAL", HOSTILE[0], 0)
     assert conn("SCRIPT", "FLUSH").startswith(b"-NOPERM")
     assert b"not allowed from script" in conn("EVAL", "return redis.call('auth', ARGV[1])", 0, known["write"])
     conn("AUTH", known["write"])
@@ -157,30 +161,23 @@ def test_the_cache_drops_the_least_recently_used_script(start_leader, connect):
     assert conn("EVALSHA", shas[1], 0).startswith(b"-NOSCRIPT")
 
 
-def test_keys_in_a_script_sees_its_own_writes_and_is_bounded(start_leader, connect):
+def test_keys_in_a_script_sees_its_own_writes(start_leader, connect):
     conn = connect(start_leader())
     fill(conn, 2)
     script = "redis.call('rename', 'k0', 'k2'); return redis.call('keys', 'k*')"
     assert conn("EVAL", script, 0) == b"*2\r\n$2\r\nk1\r\n$2\r\nk2"
-    fill(conn, MAX_KEYS + 1)
-    assert b"use SCAN" in conn("EVAL", "return redis.call('keys', 'k*none')", 0)
+    fill(conn, 10_001)
+    assert conn("EVAL", "return #redis.call('keys', 'k*')", 0) == b":10001"
     assert conn("EVAL", "redis.call('del', 'k999') return #redis.call('keys', 'k999*')", 0) == b":10"
 
 
-def test_keys_in_a_script_builds_the_index_and_is_cheap_with_it(start_leader, connect):
-    conn = connect(start_leader())
-    fill(conn, 2 * MAX_KEYS)
-    script = "for i = 1, 100 do redis.call('keys', 'x' .. redis.call('incr', 'x') .. '*') end return 1"
-    assert conn("EVAL", script, 0).startswith(b"-LOADING KEYS in a script needs an index")
-    wait_until(lambda: conn("EVAL", script, 0) == b":1", "the index")
-    assert conn("GET", "x") == b"$3\r\n100"
-    assert conn("EVAL", "redis.call('set', 'x1', 1) return redis.call('keys', 'x?')", 0) == b"*1\r\n$2\r\nx1"
-
-
-def test_keys_in_a_script_needs_no_index_for_one_pass(start_leader, connect):
-    conn = connect(start_leader())
-    fill(conn, 2 * MAX_KEYS)
+def test_keys_in_a_script_builds_the_index_and_works_with_it(start_leader, connect):
+    served = start_leader()
+    conn = connect(served)
+    fill(conn, 20_000)
     assert conn("EVAL", "return #redis.call('keys', 'k1999*')", 0) == b":11"
+    wait_until(lambda: served.node.replica.log.rows.is_sorted, "the index")
+    assert conn("EVAL", "redis.call('set', 'x1', 1) return redis.call('keys', 'x?')", 0) == b"*1\r\n$2\r\nx1"
 
 
 def test_a_node_does_not_import_lua_before_the_first_script():

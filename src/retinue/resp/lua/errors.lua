@@ -59,11 +59,17 @@ local function after_pcall(ok, ...)
   return false, type(text) == "string" and text or problem
 end
 
+-- Like `unpack`, also for more values than C's stack holds.
+local function spread(list, first, last)
+  if last - first < 7990 then return unpack(list, first, last) end
+  return rawget(list, first), spread(list, first + 1, last)
+end
+
 function S.pcall(...)
   local count, call = select("#", ...), { ... }
   if count == 0 then bad_argument(1, "pcall", "value expected") end
   if type(call[1]) ~= "function" and not getmetatable(call[1]) then return pcall(call[1]) end -- for its message
-  return after_pcall(xpcall(function() return call[1](unpack(call, 2, count)) end, relocate))
+  return after_pcall(xpcall(function() return call[1](spread(call, 2, count)) end, relocate))
 end
 
 -- The script's handler runs after the stack has unwound: inside a hook's error it would run without hooks.
@@ -109,4 +115,4 @@ function S.leave_out(fields, prefix, names, otherwise)
 end
 
 S.script_line, S.relocate, S.contents = script_line, relocate, contents
-S.bad_argument, S.expected = bad_argument, expected
+S.bad_argument, S.expected, S.spread = bad_argument, expected, spread

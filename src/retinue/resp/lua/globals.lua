@@ -1,9 +1,9 @@
 -- What a script sees: the base functions, `table`, `math`, and read-only views of every library.
 local S = ...
-local type, select, error, unpack = type, select, error, unpack
+local type, select, error = type, select, error
 local rawget, rawset, next, pairs = rawget, rawset, next, pairs
 local concat, insert, remove, sort, floor = table.concat, table.insert, table.remove, table.sort, math.floor
-local spend, writable, read_only, contents = S.spend, S.writable, S.read_only, S.contents
+local writable, read_only, contents = S.writable, S.read_only, S.contents
 local bad_argument, expected, integer_argument = S.bad_argument, S.expected, S.integer_argument
 
 local function pick(from, names)
@@ -24,51 +24,63 @@ local function position(argument, name, value, default)
   return value
 end
 
--- A table with holes can have a length of billions, and a position can lie far before its start.
-local function pay_for_shift(slots)
-  if slots > 100 then spend(slots * 0.03) end
-end
+-- The hook cannot stop C, so longer shifts are made here. A table with holes can have a length of billions.
+local MAX_SHIFT = 2 ^ 20
+local SHORT = 1024 -- bytes of a string that is quick to compare
 
 local tables = pick(table, "getn maxn")
 
 function tables.insert(list, ...)
   if contents[list] then writable(list) end
-  if select("#", ...) == 2 then pay_for_shift(length("insert", list) - position(2, "insert", (...))) end
-  insert(list, ...)
+  if select("#", ...) ~= 2 then return insert(list, ...) end
+  local last, at, item = length("insert", list), position(2, "insert", (...)), select(2, ...)
+  if at >= 1 and last - at < MAX_SHIFT then return insert(list, at, item) end
+  for index = last, at, -1 do rawset(list, index + 1, rawget(list, index)) end
+  rawset(list, at, item)
 end
 
 function tables.remove(list, at)
   local last = length("remove", list)
   writable(list)
   at = position(2, "remove", at, last)
-  if at >= 1 then pay_for_shift(last - at) end
-  return remove(list, at)
+  if at < 1 or last - at < MAX_SHIFT then return remove(list, at) end
+  local item = rawget(list, at)
+  for index = at, last do rawset(list, index, rawget(list, index + 1)) end
+  return item
+end
+
+local function add_items(add, list, separator, first, last)
+  for index = first, last do
+    local item = rawget(list, index)
+    add(type(item) == "string" and item or concat(list, "", index, index)) -- a number, or Lua's own error
+    if index < last then add(separator) end
+  end
 end
 
 function tables.concat(list, separator, first, last)
   local size = length("concat", list)
   separator = separator == nil and "" or S.string_argument(2, "concat", separator)
-  first, last, size = position(3, "concat", first, 1), position(4, "concat", last, size), 0
-  S.trust()
-  for index = first, last do
-    local item = rawget(list, index)
-    if item == nil then break end
-    size = size + #separator + (type(item) == "string" and #item + 8 or 128) -- formatting a number is slow
-  end
-  if size > 4096 then spend(size * 0.004) end
-  local text = concat(list, separator, first, last)
-  S.distrust(#text)
-  return text
+  return S.build(add_items, list, separator, position(3, "concat", first, 1), position(4, "concat", last, size))
 end
 
 local function ascending(left, right) return left < right end
+
+local function is_quick_to_compare(list)
+  for index = 1, #list do
+    local item = rawget(list, index)
+    if type(item) ~= "number" and (type(item) ~= "string" or #item > SHORT) then return false end
+  end
+  return true
+end
 
 -- The hook sees every comparison, because each goes through a Lua function.
 function tables.sort(list, before)
   length("sort", list)
   writable(list)
   if before ~= nil and type(before) ~= "function" then expected(2, "sort", "function", before) end
+  if not before and is_quick_to_compare(list) then S.trust() end
   sort(list, before and function(left, right) return before(left, right) end or ascending)
+  S.distrust(0)
 end
 
 function tables.foreach(list, visit)
@@ -141,19 +153,21 @@ function globals.pairs(target)
   return pairs(target)
 end
 
-function globals.unpack(list, first, last)
+-- As in Redis, the arguments and the results share a stack of 8,000 values.
+function globals.unpack(...)
+  local list, first, last = ...
   local size = length("unpack", list)
   first, last = integer_argument(2, "unpack", first, 1), integer_argument(3, "unpack", last, size)
-  if last - first >= 8000 then error("too many results to unpack") end
-  return unpack(list, position(2, "unpack", first), position(3, "unpack", last))
+  if last - first + select("#", ...) >= 8000 then error("too many results to unpack") end
+  return S.spread(list, position(2, "unpack", first), position(3, "unpack", last))
 end
 
 globals.table, globals.math, globals.string = read_only(tables), read_only(maths), read_only(S.string)
 globals.redis = read_only(S.redis)
 globals.server = globals.redis
-globals.cjson, globals.bit = read_only(S.cjson), read_only(S.bit)
+globals.cjson, globals.cmsgpack, globals.bit = read_only(S.cjson), read_only(S.cmsgpack), read_only(S.bit)
 
-local LEFT_OUT = "cmsgpack collectgarbage coroutine gcinfo getfenv load loadstring newproxy os setfenv struct"
+local LEFT_OUT = "collectgarbage coroutine gcinfo getfenv load loadstring newproxy os setfenv struct"
 S.environment = read_only(S.leave_out(globals, "", LEFT_OUT, function(name)
   if type(name) ~= "string" and type(name) ~= "number" then name = type(name) end
   error("Script attempted to access nonexistent global variable '" .. name .. "'")

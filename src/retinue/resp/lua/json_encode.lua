@@ -1,39 +1,29 @@
 -- `cjson.encode`, with the defaults of lua-cjson. This is trusted code.
 local S = ...
 local type, error, next, rawget, select = type, error, next, rawget, select
-local format, gsub, sub = string.format, string.gsub, string.sub
-local abort, look, MEMORY_LIMIT = S.abort, S.look, S.MEMORY_LIMIT
+local find, format, gsub = string.find, string.format, string.gsub
+local check, add_converted = S.check, S.add_converted
 local MAX_DEPTH, SPARSE_RATIO, SPARSE_SAFE = 1000, 2, 10
-local PIECE, HUGE = 4096, math.huge
+local SHORT, HUGE = 30, math.huge
 
 local null = newproxy(true)
 getmetatable(null).__tostring = function() return "userdata: (nil)" end
 getmetatable(null).__metatable = false
 
 local SPECIAL = '[%z\1-\31"\\/\127]'
+local PLAIN = '^[^%z\1-\31"\\/\127]*$'
 local ESCAPES = {
   ['"'] = '\\"', ["\\"] = "\\\\", ["/"] = "\\/", ["\127"] = "\\u007f",
   ["\b"] = "\\b", ["\f"] = "\\f", ["\n"] = "\\n", ["\r"] = "\\r", ["\t"] = "\\t",
 }
 for code = 0, 31 do ESCAPES[string.char(code)] = ESCAPES[string.char(code)] or format("\\u%04x", code) end
 
-local parts, count, size
-S.after_run[#S.after_run + 1] = function() parts = nil end
-
-local function add(text)
-  count, size = count + 1, size + #text
-  parts[count] = text
-  if size > MEMORY_LIMIT then abort("memory") end
-end
-
 local function refuse(value, why) error("Cannot serialise " .. type(value) .. ": " .. why) end
 
-local function add_string(text)
+local function add_string(add, text)
+  if #text < SHORT and find(text, PLAIN) then return add('"' .. text .. '"') end
   add('"')
-  for at = 1, #text, PIECE do
-    if at > 1 then look() end
-    add((gsub(sub(text, at, at + PIECE - 1), SPECIAL, ESCAPES)))
-  end
+  add_converted(add, text, gsub, SPECIAL, ESCAPES)
   add('"')
 end
 
@@ -56,14 +46,14 @@ end
 
 local add_value
 
-local function add_table(value, depth)
+local function add_table(add, value, depth)
   if depth > MAX_DEPTH then error("Cannot serialise, excessive nesting (" .. depth .. ")") end
   local length = array_length(value)
-  look() -- `next` may have crossed many empty slots
+  check() -- `next` may have crossed many empty slots
   if length > 0 then
     for index = 1, length do
       add(index == 1 and "[" or ",")
-      add_value(rawget(value, index), depth)
+      add_value(add, rawget(value, index), depth)
     end
     return add("]")
   end
@@ -73,25 +63,25 @@ local function add_table(value, depth)
     if type(key) == "number" then
       add('"' .. number_text(key) .. '"')
     elseif type(key) == "string" then
-      add_string(key)
+      add_string(add, key)
     else
       refuse(key, "table key must be a number or string")
     end
     add(":")
-    add_value(item, depth)
+    add_value(add, item, depth)
     before = ","
   end
   add(before == "{" and "{}" or "}")
 end
 
-function add_value(value, depth)
+function add_value(add, value, depth)
   local kind = type(value)
   if kind == "string" then
-    add_string(value)
+    add_string(add, value)
   elseif kind == "number" then
     add(number_text(value))
   elseif kind == "table" then
-    add_table(value, depth + 1)
+    add_table(add, value, depth + 1)
   elseif kind == "boolean" then
     add(value and "true" or "false")
   elseif value == nil or value == null then
@@ -103,13 +93,7 @@ end
 
 local function encode(...)
   if select("#", ...) ~= 1 then S.bad_argument(1, "encode", "expected 1 argument") end
-  S.trust()
-  parts, count, size = {}, 0, 0
-  add_value(..., 0)
-  local text = S.join(parts, size)
-  parts = nil
-  S.distrust(size)
-  return text
+  return S.build(add_value, (...), 0)
 end
 
 S.cjson = S.leave_out({ encode = encode, null = null, _NAME = "cjson", _VERSION = "2.1.0" }, "cjson.", [[new

@@ -1,24 +1,26 @@
--- The caps on work and memory. Work is counted here, and reported to the budget (`script_budget.py`) now and then.
+-- The caps on time and memory. A count hook polls the step's clock, and runs the collector.
 --
--- A count hook charges for instructions, but one can be slow: comparing strings costs up to 6 ns a byte. So the hook
--- fires, and reports, more often the longer a string may be. Only `..` makes strings unseen, at most four times as long
--- every five instructions. The collector runs only when we say so, so the heap's growth between two looks bounds them.
+-- One instruction can be slow: comparing strings costs up to 6 ns a byte. So the hook fires more often the longer a
+-- string may be. Only `..` makes strings unseen, at most four times as long every five instructions. The collector runs
+-- only when we say so, so the heap's growth between two checks bounds them.
 local S = ...
 local sethook, collectgarbage, gcinfo, error = debug.sethook, collectgarbage, gcinfo, error
-local floor, log, max, min, concat = math.floor, math.log, math.max, math.min, table.concat
-local host_spend, arm = S.host_spend, S.host_arm
+local floor, log, max, min = math.floor, math.log, math.max, math.min
+local host_is_over, now_s, arm = S.host_is_over, S.host_now_s, S.host_arm
 
-local INSTRUCTION, LOOK, REPORT, TRUST = 0.01, 0.2, 3, 2 -- prices
-local REPORT_WORK, REPORT_KIB = 1000, 8192 -- a report is due after this work, or if this much may have been read
-local SLOW_KIB = 1024 -- with strings this long, every instruction is followed by a look
 local GROWTH = log(4) / 5
 local TRUSTED_STEP = 500
+local POLL_KIB, POLL_S = 8192, 0.001 -- a poll is due if this much may have been read, and this time has passed
 local SLACK_KIB = 512 -- garbage that is not worth a collection
+local COLLECTION_SHARE = 0.1 -- of the time, for collections that the memory cap does not need
 
 local aborted -- the cap that the script went past
-local work, read_kib = 0, 0 -- since the last report
-local heap, collect_at, ceiling -- KiB
-local longest, step -- KiB of the longest string that may exist; instructions between two looks
+local read_kib, peak_kib = 0, 0
+local slow_kib -- with strings this long, every instruction is followed by a check
+local heap, live, collect_at, ceiling -- KiB
+local poll_at_s, collect_at_s
+local longest, step -- KiB of the longest string that may exist; instructions between two checks
+local confirmed -- `longest` without the growth since the last collection, which may be that of a table
 local trusted = false
 local hook
 
@@ -28,63 +30,85 @@ local function abort(cap)
 end
 
 local function set_longest(kib)
-  longest, step = kib, max(1, floor(log(SLOW_KIB / kib) / GROWTH))
+  longest, step, poll_at_s = kib, max(1, floor(log(slow_kib / kib) / GROWTH)), 0
 end
+
+local function set_hook() sethook(hook, "", trusted and TRUSTED_STEP or step) end
 
 local function next_collection() return heap + max(SLACK_KIB, min(heap, (ceiling - heap) / 4)) end
 
-local function collect()
+-- Returns the KiB that were freed.
+local function free_garbage()
+  local before = gcinfo()
   collectgarbage("collect")
   collectgarbage("stop")
-  heap = gcinfo()
-  collect_at = next_collection()
+  heap, peak_kib = gcinfo(), max(peak_kib, before)
+  return before - heap
 end
 
-local function report()
-  local is_spent = host_spend(work + REPORT) == 1
-  work, read_kib = 0, 0
-  if is_spent then abort("budget") end
-end
-
--- Charges for work before it is done.
-local function spend(units)
-  work = work + units
-  if work >= REPORT_WORK then report() end
-end
-
--- Charges for the last instructions, and sees what they have allocated. Where a library calls this, the hook can run
--- between any two instructions and change `heap`, so the growth is computed only once.
-local function look(instructions)
-  local now = gcinfo()
-  if now ~= heap then
-    local grown = now - heap
-    if grown > longest and not trusted then
-      set_longest(grown)
-      sethook(hook, "", step)
-    end
-    heap = now
-    if now > collect_at then collect() end
+-- `..` builds its result in a buffer, of which each collection leaves a quarter. So a second collection frees 3/16 of
+-- the longest such string, which shows whether it was a string that made the heap grow.
+local function collect()
+  sethook(hook, "", TRUSTED_STEP) -- so that it does not fire in between
+  local begun_s = now_s()
+  free_garbage()
+  if longest > confirmed then
+    confirmed = max(confirmed, min(longest, free_garbage() * 16 / 3))
+    set_longest(confirmed)
   end
-  instructions = instructions or 1
-  work, read_kib = work + LOOK + instructions * INSTRUCTION, read_kib + instructions * longest
-  if work >= REPORT_WORK or read_kib >= REPORT_KIB then report() end
+  live, collect_at = heap, next_collection()
+  collect_at_s = begun_s + (now_s() - begun_s) / COLLECTION_SHARE
+  set_hook()
 end
 
-function hook() look(trusted and TRUSTED_STEP or step) end
+-- Lua hashes only 32 bytes of a string, so dead strings slow down the making of similar ones: time is a reason to
+-- collect, too.
+local function poll()
+  read_kib = 0
+  local time_s = now_s()
+  if time_s < poll_at_s then return end
+  poll_at_s = time_s + POLL_S
+  if host_is_over(longest * 1024) then abort("time") end
+  if heap > live + SLACK_KIB and time_s > collect_at_s then collect_at = 0 end
+end
 
--- Our own loops do nothing slow unannounced, so they run with fewer looks. They must not run a script's code.
+-- Sees what the last instructions have allocated. Where a library calls this, the hook can run between any two
+-- instructions and change `heap`, so the growth is computed only once.
+local function check(instructions)
+  local now = gcinfo()
+  local grown = now - heap
+  heap = now
+  if grown > longest and not trusted then
+    set_longest(grown)
+    set_hook()
+    if grown > max(SLACK_KIB, now / 32) then collect_at = 0 end -- a table need not slow the script down
+  end
+  read_kib = read_kib + (instructions or 1) * (longest + now / 16) -- `next` may cross a table as large as the heap
+  if read_kib >= POLL_KIB then poll() end
+  if now > collect_at then collect() end
+end
+
+function hook()
+  check(trusted and TRUSTED_STEP or step)
+  sethook(hook, "", trusted and TRUSTED_STEP or step + 1) -- Lua counts the hook's own instructions, such as its return
+end
+
+-- Our own loops call `check` after anything slow, so the hook fires less often. They must not run a script's code.
 function S.trust()
   sethook(hook, "", TRUSTED_STEP)
   local grown = gcinfo() - heap
   if grown > longest then set_longest(grown) end
-  trusted, work = true, work + TRUST
+  trusted = true
 end
 
--- Back to the script's pace. `bytes` is the length of the longest string that was made meanwhile.
+-- Back to the script's pace. `bytes` is the length of the longest string that the script gets.
 function S.distrust(bytes)
-  look(step) -- setting the hook resets its count, so a loop around us would never be looked at
+  if bytes > confirmed * 1024 then
+    confirmed = bytes / 1024
+    set_longest(max(longest, confirmed))
+  end
+  check(step) -- setting the hook resets its count, so a loop around us would never be checked
   trusted = false
-  if bytes > longest * 1024 then set_longest(bytes / 1024) end
   sethook(hook, "", step)
 end
 
@@ -101,23 +125,18 @@ function S.rethrow_cap(problem)
   if type(problem) == "userdata" and getmetatable(problem) then abort("host") end -- such as KeyboardInterrupt
 end
 
--- Joins strings of this size in all.
-function S.join(parts, bytes)
-  if bytes > 4096 then spend(#parts * 0.03 + bytes * 0.002) end
-  return concat(parts)
-end
-
 S.after_run = {} -- functions that drop what a library still holds of a script's data
 
 local resting -- KiB after the last collection between two scripts
 
 -- Called on the script's coroutine. No constant or argument of the script is longer than `bytes`.
 function S.begin(bytes)
-  aborted, trusted, work, read_kib = nil, false, 0, 0
-  ceiling = resting + S.MEMORY_LIMIT / 1024
+  aborted, trusted, collect_at_s, ceiling = nil, false, 0, resting + S.memory_limit / 1024
+  slow_kib = min(S.memory_limit / 1024 / 16, POLL_KIB)
+  set_longest(longest)
   arm()
   heap = gcinfo()
-  collect_at = next_collection()
+  live, collect_at = heap, next_collection()
   S.distrust(bytes)
 end
 
@@ -128,16 +147,14 @@ function S.aborted(problem)
 end
 
 -- Between scripts. Garbage strings can come back to life without growth, so `longest` holds until they are gone.
+-- Returns the bytes by which the heap has shrunk from its peak.
 function S.collect_if_due()
-  if resting and not aborted and longest <= 16 and gcinfo() < resting + SLACK_KIB then return end
-  ceiling = math.huge
-  collect()
-  resting = heap
-  set_longest(1)
+  if resting and not aborted and longest <= 64 and gcinfo() < resting + SLACK_KIB then return 0 end
+  repeat until free_garbage() < 16 -- the buffer and the table of strings shrink in steps
+  local freed_kib = peak_kib - heap
+  resting, peak_kib, longest, confirmed = heap, 0, 1, 1
+  return freed_kib * 1024
 end
 
--- The work of a script that has ended, since its last report.
-function S.unreported() return work end
-
-S.abort, S.spend, S.look = abort, spend, look
+S.abort, S.check = abort, check
 S.collect_if_due()

@@ -3,17 +3,16 @@
 local S = ...
 local error, setmetatable, unpack = error, setmetatable, unpack
 local byte, char, find, sub = string.byte, string.char, string.find, string.sub
-local spend, look = S.spend, S.look
+local check, find_first = S.check, S.find_first
 local MAX_CAPTURES, OPEN, POSITION = 32, -1, -2
 local LONG = 256
-local SKIP_STEPS = 4e6 -- of C's search for a class, in one call
 local REPEATS = { ["*"] = true, ["+"] = true, ["-"] = true, ["?"] = true }
 
 -- Whether a byte is in a class: asked of C once for each byte.
 local MEMBERS = {
   __index = function(members, code)
     if code == nil then return false end
-    if #members.class > LONG then spend(#members.class * 0.005) end
+    if #members.class > LONG then check() end
     local found = find(char(code), members.class) ~= nil
     members[code] = found
     return found
@@ -94,6 +93,7 @@ end
 
 local function longest(item, at, least)
   local members, last = item.members, at
+  if members.class == "." then last = #subject + 1 end
   while members[byte(subject, last)] do last = last + 1 end
   for stop = last, at + least, -1 do
     local found = match(item.next, stop)
@@ -157,7 +157,7 @@ function steps.same(item, at)
   local start, length = starts[item.capture], lengths[item.capture]
   if item.capture == 0 or item.capture > level or length == OPEN then error("invalid capture index") end
   if length == POSITION or at + length - 1 > #subject then return nil end
-  if length > LONG then look() end
+  if length > LONG then check() end
   if sub(subject, start, start + length - 1) ~= sub(subject, at, at + length - 1) then return nil end
   return match(item.next, at + length)
 end
@@ -168,9 +168,9 @@ local function search(items, text, at, anchored)
   local first = items
   if first and first.kind == "open" then first = first.next end
   local class = not anchored and first and (first.kind == "one" or first.kind == "+") and first.members.class
-  if class and (#class + 4) * #text > SKIP_STEPS then class = nil end
+  if class and #class > LONG then class = nil end
   while at <= #text + 1 do
-    if class then at = find(text, class, at) end
+    if class then at = find_first(text, class, at) end
     if not at then return nil end
     level = 0
     local stop = match(items, at)
@@ -187,7 +187,7 @@ local function capture(index, start, stop)
   end
   local length = lengths[index]
   if length == OPEN then error("unfinished capture") elseif length == POSITION then return starts[index] end
-  if length > LONG then look() end
+  if length > LONG then check() end
   return sub(subject, starts[index], starts[index] + length - 1)
 end
 

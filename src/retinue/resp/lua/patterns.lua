@@ -1,7 +1,7 @@
 -- `string.find`, `match`, `gmatch` and `gsub`, on the matcher in Lua.
 local S = ...
 local type, error, find, sub = type, error, string.find, string.sub
-local abort, spend, trust, distrust = S.abort, S.spend, S.trust, S.distrust
+local find_first, trust, distrust = S.find_first, S.trust, S.distrust
 local string_argument, integer_argument = S.string_argument, S.integer_argument
 local parse, search, capture, captures = S.matcher.parse, S.matcher.search, S.matcher.capture, S.matcher.captures
 local PREFIX = 64 -- bytes of a plain pattern that C may compare at every position
@@ -32,18 +32,16 @@ local function arguments(name, text, pattern, at)
 end
 
 local function find_plain(text, wanted, at)
-  if #wanted <= PREFIX then return find(text, wanted, at, true) end
   local prefix = sub(wanted, 1, PREFIX)
   while true do
-    at = find(text, prefix, at, true)
+    at = find_first(text, prefix, at, true)
     if not at then return nil elseif sub(text, at, at + #wanted - 1) == wanted then return at, at + #wanted - 1 end
     at = at + 1
   end
 end
 
 local function is_plain(pattern)
-  if #pattern > PREFIX then spend(#pattern * 0.03) end
-  local special = find(pattern, "[%z^$*+?.(%[%%-]")
+  local special = find_first(pattern, "[%z^$*+?.(%[%%-]", 1)
   return not special or sub(pattern, special, special) == "\0"
 end
 
@@ -103,7 +101,7 @@ local function expand(add, template, text, start, stop)
 end
 
 -- What a script's function or table gives for a match. Either may run the script's code.
-local function ask(replacement, text, start, stop)
+local function replacement_for(replacement, text, start, stop)
   local value
   if type(replacement) == "function" then
     value = replacement(results(text, captures(start, stop)))
@@ -126,16 +124,19 @@ function library.gsub(text, pattern, replacement, most)
   if kind ~= "string" and kind ~= "function" and kind ~= "table" then
     S.bad_argument(3, "gsub", "string/function/table expected")
   end
-  local parts, used, size = {}, 0, 0
-  local function add(part)
-    if part == "" then return end
-    used, size = used + 1, size + #part
-    parts[used] = part
-    if size > S.MEMORY_LIMIT then abort("memory") end
-  end
   trust()
+  local add, finish = S.buffer()
   local items, anchored = items_of(pattern)
   local count, at, copied = 0, 1, 1
+  local is_one_class = items and items.kind == "one" and not items.next and not anchored
+  if is_one_class and kind == "string" and most > #text and #pattern + #replacement <= PREFIX then -- safe in C
+    S.add_converted(add, text, function(chunk)
+      local replaced, matches = string.gsub(chunk, pattern, replacement)
+      count = count + matches
+      return replaced
+    end)
+    most, copied = 0, #text + 1
+  end
   while count < most do
     local start, stop = search(items, text, at, anchored)
     if not start then break end
@@ -143,13 +144,13 @@ function library.gsub(text, pattern, replacement, most)
     if kind == "string" then
       expand(add, replacement, text, start, stop)
     else
-      add(ask(replacement, text, start, stop))
+      add(replacement_for(replacement, text, start, stop))
     end
     count, at, copied = count + 1, stop == start and stop + 1 or stop, stop
     if anchored then break end
   end
   add(sub(text, copied))
-  text = S.join(parts, size)
+  text = finish()
   return results(text, text, count)
 end
 

@@ -2,10 +2,9 @@
 local S = ...
 local type, select, error, unpack, tonumber, concat = type, select, error, unpack, tonumber, table.concat
 local byte, find, sub = string.byte, string.find, string.sub
-local abort, spend, trust, distrust, from_host = S.abort, S.spend, S.trust, S.distrust, S.from_host
-local decode, number_text, host_command, REPLY_LIMIT = S.decode_reply, S.number_text, S.host_command, S.REPLY_LIMIT
+local abort, trust, distrust, from_host = S.abort, S.trust, S.distrust, S.from_host
+local decode, number_text, host_command, BATCH = S.decode_reply, S.number_text, S.host_command, S.BATCH
 local MINUS = byte("-")
-local CALL, ARGUMENT, BYTE = 13, 2, 0.002 -- prices of a command
 
 local major, minor, patch = string.match(S.REDIS_VERSION, "(%d+)%.(%d+)%.(%d+)")
 local redis = {
@@ -17,7 +16,7 @@ local redis = {
 
 local function failure(text) return { err = "ERR " .. text } end
 
--- Trusted code: the command's reply as a Lua value, whether it is an error, and its size.
+-- Trusted code: the command's reply as a Lua value, whether it is an error, and the length of its longest string.
 local function command(...)
   local count, arguments, size = select("#", ...), { ... }, 0
   if count == 0 then return failure("Please specify at least one argument for this redis lib call"), true, 0 end
@@ -31,11 +30,11 @@ local function command(...)
     end
     size = size + #argument
   end
-  if size > REPLY_LIMIT then abort("command") end
-  spend(CALL + count * ARGUMENT + size * BYTE)
-  local reply = from_host(host_command(S.script_version, unpack(arguments, 1, count)))
-  spend(#reply * BYTE)
-  return decode(reply, 1), byte(reply) == MINUS, #reply
+  if size > S.memory_limit then abort("memory") end
+  if count > BATCH then S.stage(arguments, count) end
+  local reply = from_host(host_command(S.script_version, unpack(arguments, 1, count > BATCH and 0 or count)))
+  local value, longest = decode(reply)
+  return value, byte(reply) == MINUS, longest
 end
 
 function redis.call(...)
@@ -74,9 +73,7 @@ end
 
 function redis.sha1hex(...)
   if select("#", ...) ~= 1 then error(failure("wrong number of arguments")) end
-  local text = text_of((...)) or ""
-  spend(#text * 0.003)
-  return from_host(S.host_sha1(text))
+  return from_host(S.host_sha1(text_of((...)) or ""))
 end
 
 function redis.log(...)

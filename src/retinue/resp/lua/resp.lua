@@ -3,8 +3,8 @@ local S = ...
 local type, rawget, next, tonumber = type, rawget, next, tonumber
 local find, format, gsub, match, rep, sub =
   string.find, string.format, string.gsub, string.match, string.rep, string.sub
-local abort, spend, look, REPLY_LIMIT, NESTING_LIMIT = S.abort, S.spend, S.look, S.REPLY_LIMIT, S.NESTING_LIMIT
-local LONG, HUGE, reverse = 4096, math.huge, string.reverse
+local abort, check, NESTING_LIMIT = S.abort, S.check, S.NESTING_LIMIT
+local HUGE, byte, COLON = math.huge, string.byte, string.byte(":")
 
 -- The shortest text that reads back as the same number, laid out as Valkey does.
 local function number_text(number)
@@ -27,11 +27,14 @@ local function number_text(number)
   return format("%s%s%s%se%+d", sign, first, rest == "" and "" or ".", rest, exponent)
 end
 
+local longest -- of the strings in the reply that is being decoded
+
 -- The value that starts at `at`, and where the next one starts.
 local function decode(reply, at)
   local stop = find(reply, "\r\n", at, true)
   local kind, line = sub(reply, at, at), sub(reply, at + 1, stop - 1)
   at = stop + 2
+  if #line > longest then longest = #line end
   if kind == ":" then return tonumber(line), at end
   if kind == "+" then return { ok = line }, at end
   if kind == "-" then return { err = line }, at end
@@ -41,6 +44,7 @@ local function decode(reply, at)
   if kind == "(" then return { big_number = line }, at end
   local count = tonumber(line)
   if count < 0 then return false, at end
+  if count > longest and (kind == "$" or kind == "=") then longest = count end
   if kind == "$" then return sub(reply, at, at + count - 1), at + count + 2 end
   if kind == "=" then
     local verbatim = { format = sub(reply, at, at + 2), string = sub(reply, at + 4, at + count - 1) }
@@ -60,30 +64,32 @@ local function decode(reply, at)
   return kind == "*" and items or kind == "~" and { set = items } or { map = items }, at
 end
 
+-- A reply as a Lua value, and the length of its longest string.
+function S.decode_reply(reply)
+  if byte(reply) == COLON then return tonumber(sub(reply, 2)), 0 end
+  longest = 0
+  return decode(reply, 1), longest
+end
+
 -- Up to the first zero byte, as C reads it, and with spaces for line ends.
 local function one_line(text)
-  if #text > LONG then spend(#text * 0.05) end
-  local zero = find(text, "\0", 1, true)
-  return (gsub(zero and sub(text, 1, zero - 1) or text, "[\r\n]", " "))
+  local zero, add, finish = find(text, "\0", 1, true), S.buffer()
+  S.add_converted(add, zero and sub(text, 1, zero - 1) or text, gsub, "[\r\n]", " ")
+  return finish()
 end
 
 local function error_reply(text)
   local line = one_line(text)
-  local from_end = find(reverse(sub(text, 1, #line)), "[^\r\n]") -- line ends at the end are dropped
-  return "-" .. sub(line, 1, from_end and -from_end or 0) .. "\r\n"
+  local last = #line
+  while find(sub(text, last, last), "[\r\n]") do last = last - 1 end
+  return "-" .. sub(line, 1, last) .. "\r\n"
 end
 
-local parts, count, size, resp3, booleans -- the reply being built; whether the client and the script speak RESP3
+local add, resp3, booleans -- adds to the reply; whether the client and the script speak RESP3
 local add_value
 
-local function add(text)
-  count, size = count + 1, size + #text
-  parts[count] = text
-  if size > REPLY_LIMIT then abort("reply") end
-end
-
 local function add_bulk(kind, text)
-  add(kind .. #text .. "\r\n")
+  add(format("%s%d\r\n", kind, #text))
   add(text)
   add("\r\n")
 end
@@ -120,25 +126,20 @@ end
 local function add_table(value, depth)
   if depth > NESTING_LIMIT then abort("nesting") end
   if add_scalar_table(value) then return end
-  add("")
-  local header, length, kind = count, 0, "*"
-  local map, set = field(value, "map", "table"), field(value, "set", "table")
+  local length, map, set = 0, field(value, "map", "table"), field(value, "set", "table")
   if map or set then
+    for _ in next, map or set do length = length + 1 end
+    check() -- `next` may have crossed many empty slots
+    add((resp3 and (map and "%" or "~") .. length or "*" .. (map and 2 * length or length)) .. "\r\n")
     for key, item in next, map or set do
       add_value(key, depth)
       if map then add_value(item, depth) end
-      length = length + 1
     end
-    look() -- `next` may have crossed many empty slots
-    if resp3 then kind = map and "%" or "~" elseif map then length = 2 * length end
   else
-    while rawget(value, length + 1) ~= nil do
-      length = length + 1
-      add_value(rawget(value, length), depth)
-    end
+    while rawget(value, length + 1) ~= nil do length = length + 1 end
+    add("*" .. length .. "\r\n")
+    for index = 1, length do add_value(rawget(value, index), depth) end
   end
-  parts[header] = kind .. length .. "\r\n"
-  size = size + #parts[header]
 end
 
 function add_value(value, depth)
@@ -156,12 +157,16 @@ function add_value(value, depth)
   end
 end
 
+local function send(chunk) S.from_host(S.host_reply(chunk)) end
+
+-- Sends the full chunks of a reply to Python, and returns the rest.
 function S.encode_reply(value, client_version, script_version)
-  parts, count, size, resp3, booleans = {}, 0, 0, client_version == 3, script_version == 3
+  local rest
+  resp3, booleans, add, rest = client_version == 3, script_version == 3, S.chunked(send)
   add_value(value, 0)
-  return S.join(parts, size)
+  return rest()
 end
 
-S.after_run[#S.after_run + 1] = function() parts = nil end
+S.after_run[#S.after_run + 1] = function() add = nil end
 
-S.decode_reply, S.error_reply, S.one_line, S.number_text = decode, error_reply, one_line, number_text
+S.error_reply, S.one_line, S.number_text = error_reply, one_line, number_text

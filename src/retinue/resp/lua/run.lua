@@ -2,18 +2,18 @@
 local S = ...
 local create, resume, sethook, dump, sub = coroutine.create, coroutine.resume, debug.sethook, string.dump, string.sub
 local type, rawget, tostring, xpcall, after_run = type, rawget, tostring, xpcall, S.after_run
-local PIECE, PIECE_WORK = 256, 25 -- bytes compiled between two reports: long chains of `or` take quadratic time
+local CHUNK = 256 -- bytes compiled between two polls: long chains of `or` take quadratic time
 
--- The bytecode of a script; or nil and "budget" or the compiler's message.
+-- The bytecode of a script; or nil and "time" or the compiler's message.
 function S.dump(source)
   if sub(source, 1, 1) == "\27" then return nil, "user_script:1: unexpected symbol near 'char(27)'" end
   local at, late = 1, false
   local compiled, problem = load(function()
-    late = late or S.host_spend(PIECE_WORK) == 1
-    at = at + PIECE
-    return not late and sub(source, at - PIECE, at - 1) or nil
+    late = late or S.host_is_over(0)
+    at = at + CHUNK
+    return not late and sub(source, at - CHUNK, at - 1) or nil
   end, "@user_script")
-  if late then return nil, "budget" elseif not compiled then return nil, problem end
+  if late then return nil, "time" elseif not compiled then return nil, problem end
   return dump(compiled), nil
 end
 
@@ -61,24 +61,22 @@ end
 
 local thread -- the hook is set on the script's coroutine alone
 
--- The reply; or nil and the cap that the script went past.
-function S.run(sha, client_version, source_bytes)
+-- The end of the reply, whose chunks have gone to Python; or nil and the cap that the script went past.
+function S.run(sha, client_version, source_bytes, memory_limit)
+  S.memory_limit = memory_limit
   S.reset(keys, arguments)
   thread = create(reply_of)
   local ok, reply = resume(thread, sha, client_version, source_bytes)
-  if ok then
-    if S.host_spend(S.unreported()) == 1 then return nil, "budget" end
-    return reply, nil
-  end
+  if ok then return reply, nil end
   local cap = S.aborted(reply)
   return nil, cap or error(reply, 0)
 end
 
--- After compiling or running, without the memory cap.
+-- After compiling or running, without the memory cap. Returns the bytes that were freed.
 function S.tidy()
   if thread then sethook(thread) end
   thread, keys, arguments, longest = nil, {}, {}, 0
   S.reset()
   for index = 1, #after_run do after_run[index]() end
-  S.collect_if_due()
+  return S.collect_if_due()
 end

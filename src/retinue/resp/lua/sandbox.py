@@ -11,6 +11,7 @@ from __future__ import annotations
 import hashlib
 import logging
 import secrets
+import time
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from importlib import resources
@@ -18,30 +19,35 @@ from typing import NoReturn
 
 from lupa import lua51
 
+from retinue.node.allocator import trim_step
+from retinue.node.limits import StepLimits
+from retinue.resp.collector import without_collections
 from retinue.resp.info import REDIS_VERSION
 from retinue.resp.lua.bytecode import without_tail_calls
 from retinue.resp.lua.shebang import body_of
 from retinue.resp.replies import CommandError
-from retinue.resp.script_budget import WORK_LIMIT, ScriptBudget
+from retinue.resp.step_clock import StepClock
 
 log = logging.getLogger(__name__)
 
-MEMORY_LIMIT_BYTES = 16 << 20
-REPLY_LIMIT_BYTES = 4 << 20  # also of the arguments of one command that a script calls
 NESTING_LIMIT = 100
-INPUT_LIMIT = 50_000  # keys and arguments
 SOURCE_LIMIT_BYTES = 128 << 10
 CACHE_LIMIT_BYTES = 1 << 20  # of bytecode
 
+READER_HEAP_BYTES, READER_HEAP_VALUES = 128 << 20, 6
+"""The heap for a `read` token holds the larger of these. One instruction on a larger heap could take seconds."""
+
 _CACHE_ENTRY_BYTES = 512
-_INPUT_BATCH = 16
-_RUN_WORK, _INPUT_WORK = 30, 0.5
+_INPUT_BATCH = 64
+_SLOW_STRING_BYTES = 8 << 20  # One instruction on such a string can be a long step.
+_TRIM_BYTES = 32 << 20
 _LOG_LINE_BYTES = 1024
 _LOG_LINES_PER_RUN = 100
 _LOG_LEVELS = (logging.DEBUG, logging.DEBUG, logging.INFO, logging.WARNING)
 _MODULES = (
     "limits",
     "errors",
+    "chunks",
     "resp",
     "redis",
     "matcher",
@@ -49,31 +55,22 @@ _MODULES = (
     "strings",
     "json_encode",
     "json_decode",
+    "msgpack_encode",
+    "msgpack_decode",
     "bit",
     "globals",
     "run",
 )
-_CAPS = {
-    b"work": (f"did more than {WORK_LIMIT} units of work", "do less in one script or transaction"),
-    b"time": ("took far more CPU time than its instructions and commands explain", "work on shorter strings"),
-    b"load": ("ran for half of failover_ms, the election timeout,", "do less in one script, or raise that setting"),
-    b"memory": (f"needed more than {MEMORY_LIMIT_BYTES >> 20} MiB of memory", "handle less data in one script"),
-    b"reply": (f"returned a reply of more than {REPLY_LIMIT_BYTES >> 20} MiB", "return less"),
-    b"command": (f"called a command with more than {REPLY_LIMIT_BYTES >> 20} MiB of arguments", "split the command"),
-    b"inputs": (f"got more than {INPUT_LIMIT} keys and arguments", "split the call"),
-    b"nesting": (f"returned tables nested more than {NESTING_LIMIT} deep", "return a flatter table, without cycles"),
-}
+_TOO_DEEP = (
+    f"ERR The script returned tables nested more than {NESTING_LIMIT} deep and was stopped. Nothing was written: "
+    "return a flatter table, without cycles."
+)
 
 Call = Callable[[list[bytes], int], bytes]
 
 
 class ScriptAborted(CommandError):
     """A script went past a cap: its writes must be discarded."""
-
-
-def _aborted(cap: bytes) -> ScriptAborted:
-    what, advice = _CAPS[cap]
-    return ScriptAborted(f"ERR The script {what} and was stopped. Nothing was written: {advice}.")
 
 
 def _no_attributes(_object: object, _name: object, _setting: bool) -> NoReturn:
@@ -83,7 +80,9 @@ def _no_attributes(_object: object, _name: object, _setting: bool) -> NoReturn:
 class Sandbox:
     """Runs one script at a time, on one thread at a time."""
 
-    def __init__(self) -> None:
+    _clock: StepClock  # that of the script that is compiled or run
+
+    def __init__(self, limits: StepLimits) -> None:
         self._lua = lua51.LuaRuntime(
             encoding=None,
             register_eval=False,
@@ -93,8 +92,9 @@ class Sandbox:
         )
         self._cached: OrderedDict[str, int] = OrderedDict()  # sizes of the compiled scripts, which Lua holds
         self._cached_bytes = 0
-        self._budget = ScriptBudget()
-        self._exceeded = b""  # the cap of the budget that has ended this run
+        self._staged: list[bytes] = []
+        self._reply = bytearray()
+        self._limits = limits
         self._memory_limit = 0
         self._log_lines_left = 0
         self._call: Call | None = None
@@ -102,7 +102,11 @@ class Sandbox:
         shared = self._lua.table_from(
             {
                 b"host_arm": self._arm,
-                b"host_spend": self._spend,
+                b"host_now_s": time.monotonic,
+                b"host_is_over": self._is_over,
+                b"host_stage": self._guarded(self._stage),
+                b"host_join": self._guarded(lambda: b"".join(self._take_staged())),
+                b"host_reply": self._guarded(self._add_to_reply),
                 b"host_command": self._guarded(self._command),
                 b"host_sha1": self._guarded(
                     lambda data: hashlib.sha1(data, usedforsecurity=False).hexdigest().encode()
@@ -110,8 +114,6 @@ class Sandbox:
                 b"host_log": self._guarded(self._log),
                 b"host_seed": self._guarded(lambda: b"%d" % secrets.randbits(32)),
                 b"REDIS_VERSION": REDIS_VERSION.encode(),
-                b"MEMORY_LIMIT": MEMORY_LIMIT_BYTES,
-                b"REPLY_LIMIT": REPLY_LIMIT_BYTES,
                 b"NESTING_LIMIT": NESTING_LIMIT,
             }
         )
@@ -121,10 +123,10 @@ class Sandbox:
         self._dump, self._store, self._add_inputs = shared[b"dump"], shared[b"store"], shared[b"add_inputs"]
         self._run, self._tidy = shared[b"run"], shared[b"tidy"]
 
-    def check(self, source: bytes, budget: ScriptBudget | None = None) -> None:
+    def check(self, source: bytes, clock: StepClock) -> None:
         """Raises `CommandError` unless the script compiles."""
-        self._budget, self._exceeded = budget or ScriptBudget(), b""
-        with self._budget.running():
+        self._clock = clock
+        with without_collections():
             try:
                 self._bytecode(source)
             finally:
@@ -138,7 +140,7 @@ class Sandbox:
         args: Sequence[bytes],
         call: Call,
         protocol: int,
-        budget: ScriptBudget | None = None,
+        clock: StepClock,
     ) -> bytes:
         """The reply of a script, which may be an error, for a client that speaks RESP version `protocol`.
 
@@ -146,44 +148,65 @@ class Sandbox:
         here. Raises `ScriptAborted` past a cap, and `CommandError` if the script does not compile.
         """
         assert self._call is None, "a script cannot run a script"
-        self._budget, self._exceeded = budget or ScriptBudget(), b""
-        self._budget.work += _RUN_WORK
-        with self._budget.running():
+        self._clock = clock
+        with without_collections():
             return self._execute(sha, source, keys, args, call, protocol)
 
     def _execute(
         self, sha: str, source: bytes, keys: Sequence[bytes], args: Sequence[bytes], call: Call, protocol: int
     ) -> bytes:
+        heap_bytes = self._limits.script_bytes
+        if self._clock.is_for_reader:
+            heap_bytes = min(heap_bytes, self._reader_heap_bytes)
         try:
             self._compile(sha, source)
             self._call, self._log_lines_left = call, _LOG_LINES_PER_RUN
-            self._memory_limit = self._lua.get_memory_used() + MEMORY_LIMIT_BYTES
+            self._memory_limit = self._lua.get_memory_used() + heap_bytes
             self._pass_inputs(keys, args)
             reply: bytes | None
-            reply, cap = self._run(sha.encode(), protocol, len(source))
+            reply, cap = self._run(sha.encode(), protocol, len(source), heap_bytes)
         except lua51.LuaMemoryError:
             reply, cap = None, b"memory"
         finally:
             self._lua.set_max_memory(0)
             failure, self._failure, self._call = self._failure, None, None
-            self._tidy()
+            chunks, self._reply, self._staged = self._reply, bytearray(), []
+            if self._tidy() > _TRIM_BYTES:
+                while not trim_step():
+                    pass
         if failure is not None:
             raise failure
         if reply is None:
-            raise _aborted(self._exceeded if cap == b"budget" else cap)
-        return reply
+            raise self._aborted(cap)
+        return b"".join((chunks, reply))
+
+    @property
+    def _reader_heap_bytes(self) -> int:
+        return max(READER_HEAP_BYTES, READER_HEAP_VALUES * self._limits.value_bytes)
+
+    def _aborted(self, cap: bytes) -> ScriptAborted:
+        if cap == b"time":
+            return ScriptAborted(self._clock.error)
+        if cap == b"memory" and self._clock.is_for_reader and self._reader_heap_bytes < self._limits.script_bytes:
+            return ScriptAborted(
+                f"ERR a script of a read token takes at most {self._reader_heap_bytes >> 20} MiB of memory: handle "
+                "less data in it, or use a write token."
+            )
+        return ScriptAborted(_TOO_DEEP if cap == b"nesting" else f"ERR {self._limits.memory_error}")
 
     def _pass_inputs(self, keys: Sequence[bytes], args: Sequence[bytes]) -> None:
         """In batches: Lua hashes only some bytes of a long string, so similar ones take quadratic time."""
-        if len(keys) + len(args) > INPUT_LIMIT:
-            raise _aborted(b"inputs")
         inputs = [*keys, *args]
-        if sum(map(len, inputs)) > MEMORY_LIMIT_BYTES:
-            raise _aborted(b"memory")
         for start in range(0, len(inputs), _INPUT_BATCH):
-            if self._spend(_INPUT_BATCH * _INPUT_WORK):
-                raise _aborted(self._exceeded)
-            self._add_inputs(len(keys), start, *inputs[start : start + _INPUT_BATCH])
+            batch = inputs[start : start + _INPUT_BATCH]
+            self._check_caps(sum(map(len, batch)))
+            self._add_inputs(len(keys), start, *batch)
+
+    def _check_caps(self, more_bytes: int) -> None:
+        if self._clock.is_over():
+            raise self._aborted(b"time")
+        if self._lua.get_memory_used() + more_bytes > self._memory_limit:
+            raise self._aborted(b"memory")
 
     def _compile(self, sha: str, source: bytes) -> None:
         if sha in self._cached:
@@ -207,8 +230,8 @@ class Sandbox:
         code, problem = self._dump(body_of(source))
         if code is not None:
             return bytes(code)
-        if problem == b"budget":
-            raise _aborted(self._exceeded)
+        if problem == b"time":
+            raise self._aborted(problem)
         raise CommandError(f"ERR Error compiling script (new function): {problem.decode('utf-8', 'surrogateescape')}")
 
     # --- called from Lua; none of these may raise, or Lua would hold the exception ---
@@ -216,9 +239,10 @@ class Sandbox:
     def _arm(self) -> None:
         self._lua.set_max_memory(self._memory_limit)
 
-    def _spend(self, work: float) -> int:
-        self._exceeded = self._exceeded or self._budget.spend(work)
-        return 1 if self._exceeded else 0
+    def _is_over(self, longest_string_bytes: float) -> bool:
+        if longest_string_bytes >= _SLOW_STRING_BYTES:
+            self._clock.announce()
+        return self._clock.is_over()
 
     def _guarded(self, function: Callable[..., bytes]) -> Callable[..., bytes | None]:
         """Lifts the memory cap for the result. An exception is kept for `run`, and Lua gets nil, on which it aborts."""
@@ -226,21 +250,32 @@ class Sandbox:
         def guarded(*arguments: object) -> bytes | None:
             self._lua.set_max_memory(0)
             try:
-                return function(*arguments)
+                result = function(*arguments)
+                self._check_caps(len(result))
             except BaseException as failure:
                 self._failure = failure
                 return None
+            return result
 
         return guarded
 
     def _command(self, version: int, *arguments: bytes) -> bytes:
         assert self._call is not None
-        reply = self._call(list(arguments), version)
-        if self._spend(0):  # A command can take far longer than its price, and Lua reports only after dozens.
-            raise _aborted(self._exceeded)
-        if self._lua.get_memory_used() + len(reply) > self._memory_limit:
-            raise _aborted(b"memory")
-        return reply
+        return self._call(list(arguments) or self._take_staged(), version)
+
+    def _stage(self, start: int, *strings: bytes) -> bytes:
+        self._staged[start:] = strings
+        return b""
+
+    def _take_staged(self) -> list[bytes]:
+        staged, self._staged = self._staged, []
+        return staged
+
+    def _add_to_reply(self, chunk: bytes) -> bytes:
+        if len(self._reply) + len(chunk) > self._limits.reply_bytes:
+            raise self._aborted(b"reply")
+        self._reply += chunk
+        return b""
 
     def _log(self, level: int, message: bytes) -> bytes:
         if self._log_lines_left:
