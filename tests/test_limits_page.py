@@ -12,7 +12,7 @@ from retinue.core.table import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
 from retinue.http import admin, collections, connection, forwarding, schemas, values
 from retinue.live import feed
 from retinue.node.writes.commands import LISTED_KEYS
-from retinue.resp import draft, edits, keys, parser, psync, pubsub, replies, script_budget, scripts, server
+from retinue.resp import draft, edits, keys, parser, psync, pubsub, replies, scripts, server
 from retinue.resp.commands import keyspace
 from retinue.settings import DEFINITIONS, KEY_LIMIT_BYTES, MIB, TIMEOUT_LIMIT_MS, Settings
 from tests.resp.serving import Raw, encoded
@@ -58,7 +58,6 @@ def test_the_other_values_are_those_of_the_source():
         "page": schemas.PAGE_LIMIT,
         "`COUNT`": keyspace.SCAN_COUNT_MAX,
         "pattern": keys.PATTERN_LIMIT_BYTES,
-        "script": script_budget.WORK_LIMIT,
         "cached scripts": scripts.CACHE_BYTES,
         "keys of a `FLUSHALL`": LISTED_KEYS,
         "reply": replies.REPLY_LIMIT_BYTES,

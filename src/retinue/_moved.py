@@ -398,7 +398,6 @@ NAMES: dict[str, str] = {
     "resp.commands.replication.subscribe": "resp.commands.pubsub.subscribe",
     "resp.commands.replication.unsubscribe": "resp.commands.pubsub.unsubscribe",
     "resp.psync.OutsideReplica": "resp.psync.PsyncReplica",
-    "resp.script_budget.Budget": "resp.script_budget.ScriptBudget",
     "resp.sentinel.SUBSCRIPTIONS_LIMIT": "resp.pubsub.SUBSCRIPTIONS_LIMIT",
     "resp.sentinel.Succession": "resp.sentinel.SentinelEvents",
     "resp.sentinel.ask": "resp.sentinel.query",

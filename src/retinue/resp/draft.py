@@ -26,7 +26,6 @@ from retinue.resp.keys import View
 from retinue.resp.pubsub import EARLIER_WRITE_FAILED, Message, Outbox
 from retinue.resp.replies import OK, WRONG_TYPE, CommandError, StepTooLarge, error, refusal
 from retinue.resp.reply_budget import SMALL_REPLY_BYTES, TOO_MANY_REPLIES, charge_reply
-from retinue.resp.script_budget import ScriptBudget
 from retinue.resp.slots import Slot
 from retinue.resp.step_clock import StepClock
 from retinue.resp.writes import Changes, KeySteps, StoredValue, check_batch, content_for, stored_value_of, sum_of
@@ -69,8 +68,6 @@ class Draft(View):
         self.used: dict[str, None] = {}
         """The keys that were read or changed."""
         self.has_listed_keys = False
-        self.budget = ScriptBudget(client.node.settings.failover_ms)
-        """That of all its scripts."""
         self.clock = StepClock(client.node.limits, client.node.announce_long_step)
         self.outbox = Outbox()
         """The messages to send if the work commits."""

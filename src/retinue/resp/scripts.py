@@ -9,6 +9,7 @@ import hashlib
 from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
+from retinue.node.limits import StepLimits
 from retinue.resp.draft import Aborted, Draft
 from retinue.resp.keys import Pattern
 from retinue.resp.replies import CommandError, StepTooLarge, array, bulk, error, read_only
@@ -32,8 +33,8 @@ NO_SCRIPT = "NOSCRIPT No matching script. Please use EVAL."
 class Scripts:
     """The scripts that clients have sent to this node. Beyond `CACHE_BYTES`, the least recently used are dropped."""
 
-    def __init__(self, look_up: Callable[[list[bytes]], CommandSpec]) -> None:
-        self._look_up = look_up
+    def __init__(self, look_up: Callable[[list[bytes]], CommandSpec], limits: StepLimits) -> None:
+        self._look_up, self._limits = look_up, limits
         self._sources: dict[bytes, bytes] = {}
         self._size_bytes = 0
 
@@ -41,19 +42,20 @@ class Scripts:
     def _sandbox(self) -> Sandbox:
         from retinue.resp.lua import Sandbox  # Most nodes never need Lua.
 
-        return Sandbox()
+        return Sandbox(self._limits)
 
     def __contains__(self, sha: bytes) -> bool:
         return sha.lower() in self._sources
 
     def load(self, source: bytes, draft: Draft) -> bytes:
         """Add a script, and return its SHA-1. Raises `CommandError` if it does not compile, and `Aborted`."""
+        draft.clock.is_for_reader = draft.client.role < Role.WRITE
         sha = hashlib.sha1(source, usedforsecurity=False).hexdigest().encode()
         if sha not in self._sources:
             from retinue.resp.lua import ScriptAborted
 
             try:
-                self._sandbox.check(source, draft.budget)
+                self._sandbox.check(source, draft.clock)
             except ScriptAborted as past_limit:
                 raise Aborted(str(past_limit)) from None
             self._sources[sha] = source
@@ -80,7 +82,7 @@ class Scripts:
         call = partial(self._call, draft, is_read_only or "no-writes" in flags_of(source))
         protocol, database = draft.client.protocol, draft.database
         try:
-            return self._sandbox.run(sha.decode(), source, keys, args, call, protocol, draft.budget)
+            return self._sandbox.run(sha.decode(), source, keys, args, call, protocol, draft.clock)
         except CommandError as past_limit:
             raise Aborted(str(past_limit)) from None
         finally:

@@ -78,7 +78,7 @@ class RespServer(Collector):
         self.settings = settings
         self.view = View(node, node.names.databases[0])
         self.views = [self.view.of(database) for database in node.names.databases]
-        self.scripts = Scripts(find_for_script)
+        self.scripts = Scripts(find_for_script, node.limits)
         self.scheduler = Scheduler(self)
         self.spools = Spools(node.limits)
         self.pubsub = PubSub(self)
