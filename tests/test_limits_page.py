@@ -11,8 +11,9 @@ from retinue.core.replica import Limits
 from retinue.core.table import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
 from retinue.http import admin, collections, connection, forwarding, schemas, values
 from retinue.live import feed
+from retinue.node.limits import StepLimits
 from retinue.node.writes.commands import LISTED_KEYS
-from retinue.resp import draft, edits, keys, parser, psync, pubsub, replies, scripts, server
+from retinue.resp import keys, parser, psync, pubsub, scripts, server
 from retinue.resp.commands import keyspace
 from retinue.settings import DEFINITIONS, KEY_LIMIT_BYTES, MIB, TIMEOUT_LIMIT_MS, Settings
 from tests.resp.serving import Raw, encoded
@@ -45,11 +46,8 @@ def test_the_defaults_are_those_of_the_settings():
 def test_the_other_values_are_those_of_the_source():
     expected = {
         "key,": KEY_LIMIT_BYTES,
+        "memory of a step": StepLimits(DEFAULTS).step_bytes,
         "nesting": values.DEPTH_LIMIT,
-        "Redis request": DEFAULTS.value_limit_bytes + DEFAULTS.batch_limit_bytes,
-        "elements of": edits.MAX_ELEMENTS,
-        "elements that a command": draft.MAX_CHANGES,
-        "elements that a write": edits.MAX_VISITS,
         "collection in": collections.READ_LIMIT_ELEMENTS,
         "inline": parser.INLINE_LIMIT_BYTES,
         "request before": parser.UNAUTHENTICATED_ARGUMENTS_MAX,
@@ -60,7 +58,6 @@ def test_the_other_values_are_those_of_the_source():
         "pattern": keys.PATTERN_LIMIT_BYTES,
         "cached scripts": scripts.CACHE_BYTES,
         "keys of a `FLUSHALL`": LISTED_KEYS,
-        "reply": replies.REPLY_LIMIT_BYTES,
         "unread replies": server.BUFFER_LIMIT_BYTES,
         "watchers": DEFAULTS.max_connections // 2,
         "[forwarded writes]": DEFAULTS.max_connections // 2,
@@ -86,7 +83,7 @@ def batch(count, value):
 
 HTTP = {
     "key,": lambda: ("PUT", "/kv/" + "k" * 1025, {"value": 1}),
-    "value,": lambda: ("PUT", "/kv/k", {"value": "v" * (MIB + 1)}),
+    "value,": lambda: ("PUT", "/kv/k", {"value": "v" * (20 * MIB + 1)}),
     "nesting": lambda: (
         "PUT",
         "/kv/k",
@@ -94,7 +91,7 @@ HTTP = {
         {"Content-Type": "application/json"},
     ),
     "keys written": lambda: ("POST", "/batch", batch(1001, 1)),
-    "size of a batch": lambda: ("POST", "/batch", batch(5, "v" * MIB)),
+    "size of an": lambda: ("POST", "/batch", batch(5, "v" * MIB)),
     "request line": lambda: ("GET", "/kv/k", None, {"X-Long": "x" * 16_384}),
     "body of": lambda: ("PATCH", "/config", {"cut": ["x" * 65_536]}),
     "`Idempotency-Key`": lambda: ("PUT", "/kv/k", {"value": 1}, {"Idempotency-Key": "x" * 256}),
@@ -103,11 +100,8 @@ HTTP = {
 }
 
 REDIS = {
-    "key,": lambda: encoded("SET", "k" * 1025, "v"),
-    "value,": lambda: encoded("SET", "k", "v" * (MIB + 1))[:100],
-    "keys written": lambda: encoded("MSET", *range(2002)),
-    "size of a batch": lambda: encoded("MSET", *[word for key in range(9) for word in (key, "v" * (MIB // 2))]),
-    "Redis request": lambda: encoded("MGET", *range(100_000)),
+    "[key]": lambda: encoded("SET", "k" * 65_537, "v"),
+    "value,": lambda: encoded("SET", "k", "v" * (30 * MIB))[:100],
     "inline": lambda: b"x" * 65_537,
     "pattern": lambda: encoded("KEYS", "*" * 1025),
 }

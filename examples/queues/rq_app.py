@@ -1,18 +1,15 @@
 """RQ with settings that keep jobs through a failover. docs/queues.md has the command of the worker."""
 
 from datetime import timedelta
-from functools import partialmethod
 
 from myapp import work
 from rq import Queue, Retry
 from rq.job import Job
-from rq.registry import ScheduledJobRegistry
 from store import COMMANDS, LOOKUP, NODES, leader
 
 SENTINEL = {"INSTANCES": NODES, "SENTINEL_KWARGS": LOOKUP, "CONNECTION_KWARGS": COMMANDS}  # for the worker
 queue = Queue(connection=leader)
 retry = Retry(max=5)  # without it, an interrupted job counts as failed
-ScheduledJobRegistry.get_jobs_to_schedule = partialmethod(ScheduledJobRegistry.get_jobs_to_schedule, chunk_size=100)
 
 
 def enqueue(argument: object, delay_s: int = 0) -> Job:

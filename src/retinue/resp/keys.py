@@ -58,14 +58,6 @@ PASSED_KEYS = 20_000
 _MARK_START = ord(MARK_START)
 
 
-def key_to_find(raw: bytes) -> str:
-    """Decode a key that is only read or deleted. Bytes that are not UTF-8 become "", which never has a value."""
-    try:
-        return raw.decode()
-    except UnicodeDecodeError:
-        return ""
-
-
 class View:
     """One database: the committed state on the leader, the newest rows on a follower, without expired values.
 

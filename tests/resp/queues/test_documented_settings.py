@@ -231,13 +231,11 @@ def test_dramatiq_stays_within_the_cap_of_scripts_with_many_delayed_jobs(app):
 @pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("app", ["rq"], indirect=True)
-@pytest.mark.parametrize(("chunk_size", "random_bytes"), [(1000, 400), (100, 30_000)])
-def test_rq_schedules_a_thousand_jobs_that_are_due_at_once(app, retinue_cluster, chunk_size, random_bytes):
+@pytest.mark.parametrize("random_bytes", [400, 100_000])
+def test_rq_schedules_a_thousand_jobs_that_are_due_at_once(app, retinue_cluster, random_bytes):
     app.kill_worker()
     for _ in range(1100):
         app.enqueue(secrets.token_urlsafe(random_bytes), delay_s=1)
-    code = app.folder / "rq_app.py"
-    code.write_text(code.read_text().replace("chunk_size=100", f"chunk_size={chunk_size}"))
     app.start_worker()
     with redis.from_url(retinue_cluster.redis_url) as leader:
         wait_until(lambda: not leader.zcard("rq:scheduled:default"), "the scheduler", RECOVERY_TIMEOUT_S, poll_s=0.5)

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 from retinue.resp.commands.arguments import integer_of, word_of
 from retinue.resp.commands.table import READ, WRITE, command, container, counted_keys
 from retinue.resp.draft import Atomic
-from retinue.resp.keys import key_to_find
 from retinue.resp.replies import OK, CommandError, array, bulk, integer
 
 if TYPE_CHECKING:
@@ -28,7 +27,7 @@ def eval_(client: ClientState, arguments: list[bytes]) -> Atomic:
     work = partial(
         client.server.scripts.evaluate, arguments[1], keys, args, is_sha="SHA" in word, is_read_only="_RO" in word
     )
-    return Atomic(list(map(key_to_find, keys)), work)
+    return Atomic(list(map(client.view.name_of, keys)), work)
 
 
 container("script")
