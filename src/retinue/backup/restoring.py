@@ -6,20 +6,37 @@ import os
 import shutil
 import time
 import uuid
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import nullcontext
 from pathlib import Path
+from typing import Protocol
 
 import msgspec
 
 from retinue.backup.format import BackupError, Header
 from retinue.backup.reading import OnProgress, Reader, open_backup
 from retinue.backup.seeding import MAX_BASE_VERSION, STAGING_NAME, seed, staged_store
-from retinue.core.entries import Configuration, Row
+from retinue.core.entries import Configuration, Row, Slice
+from retinue.core.names import Names
 from retinue.core.origin import BASE_STEP, base_version, restored_cluster_id
 from retinue.errors import DataDirError, DiskFull, SettingsError
 from retinue.storage.directory import DATABASE_NAME, DataDirectory
 from retinue.storage.store import Store
+
+
+class Source(Protocol):
+    """Like a `Reader`, for rows that come without a checksum."""
+
+    header: Header
+    names: Names
+    keys: int
+    elements: int
+
+    def rows(self, version: int, progress: OnProgress | None) -> Iterator[tuple[str, Row]]:
+        """See `Reader.rows`."""
+
+    def verify_stored(self, slices: Iterable[Slice]) -> None:
+        """Raise `BackupError` unless the new store, which has these slices, may be used."""
 
 
 class Restored(msgspec.Struct, frozen=True):
@@ -56,7 +73,7 @@ def check_no_partial_restore(data_dir: Path) -> None:
 
 def restore_into(
     data_dir: Path,
-    file: Path | Reader,
+    file: Path | Reader | Source,
     *,
     nodes: int,
     write_quorum: int,
@@ -71,7 +88,7 @@ def restore_into(
     """
     if not 0 <= write_quorum < nodes:
         raise SettingsError(f"write_quorum={write_quorum} is not allowed with {nodes} nodes: use 0 to {nodes - 1}.")
-    with nullcontext(file) if isinstance(file, Reader) else open_backup(file) as reader:
+    with open_backup(file) if isinstance(file, str | Path) else nullcontext(file) as reader:
         directory = DataDirectory(data_dir)
         try:
             if has_data(data_dir):
@@ -96,7 +113,7 @@ def _base_version(header: Header, now_ms: int) -> int:
 
 
 def _fill(
-    store: Store, reader: Reader, name: str, nodes: int, write_quorum: int, progress: OnProgress | None
+    store: Store, reader: Reader | Source, name: str, nodes: int, write_quorum: int, progress: OnProgress | None
 ) -> Restored:
     now_ms, expired = time.time_ns() // 1_000_000, 0
     cluster_id = restored_cluster_id(_base_version(reader.header, now_ms), uuid.uuid4().hex)
@@ -113,4 +130,6 @@ def _fill(
             counted = reader.keys
 
     seed(store, cluster_id, Configuration(write_quorum), alive_rows(), {}, name=name, nodes=nodes, names=reader.names)
+    if not isinstance(reader, Reader):
+        reader.verify_stored(store.stream().slices)
     return Restored(reader.header, reader.keys - expired, expired, cluster_id, base, reader.elements)

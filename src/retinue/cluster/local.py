@@ -24,7 +24,8 @@ from retinue.files import delete_file
 
 if TYPE_CHECKING:
     from retinue.backup.reading import OnProgress, Reader
-    from retinue.backup.restoring import Restored
+    from retinue.backup.restoring import Restored, Source
+    from retinue.settings import Settings
 
 
 class Cluster(FaultInjection, Members):
@@ -75,7 +76,12 @@ class Cluster(FaultInjection, Members):
         except ClusterError as error:
             raise ClusterError(f"{error.detail} It keeps running: `retinue doctor` prints the commands.") from None
 
-    def restore(self, file: Path | Reader, progress: OnProgress | None = None) -> Restored:
+    @property
+    def leader_settings(self) -> Settings:
+        """The settings of the first node."""
+        return self._leader_settings
+
+    def restore(self, file: Path | Reader | Source, progress: OnProgress | None = None) -> Restored:
         """Give this cluster, which must have no data, that of a backup. `start` then starts it.
 
         Raises `SettingsError`, and the errors of `restore_into`.
