@@ -4,7 +4,7 @@
 
 One node that logs to disk without syncing each write, with 32-byte elements. The cost is its CPU time, in pipelines of
 ten commands on one key, the two sizes in turn. Memory is the growth of its resident set, less the elements' own bytes.
-A pause is the longest wait of a client that sends `PING` every 2 ms; commands have as many elements as they may.
+A pause is the longest wait of a client that sends `PING` every 2 ms; commands have 10,000 elements.
 """
 
 from __future__ import annotations
@@ -54,12 +54,13 @@ class Server:
         self._connection = connection
 
     def send(self, requests: bytes) -> None:
-        """Send requests, and discard their replies. Raises `ClusterError` if the first fails."""
+        """Send requests, and discard their replies. Raises `ClusterError` if one fails."""
         self._connection.sendall(requests + command("PING"))
-        if (received := self._connection.recv(1 << 20)).startswith(b"-"):
-            raise ClusterError(f"{requests[:40]!r} has failed: {received[:200]!r}")
+        received = b"\r\n"
         while not received.endswith(b"+PONG\r\n"):
             received = received[-8:] + self._connection.recv(1 << 20)
+            if (at := received.find(b"\r\n-")) >= 0:
+                raise ClusterError(f"{requests[:40]!r} has failed: {received[at + 2 : at + 200]!r}")
 
     def cpu_us(self) -> float:
         """The CPU time of the node's event loop so far."""

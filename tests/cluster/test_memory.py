@@ -1,11 +1,13 @@
 """Node processes under a memory cap, and their memory after deletes."""
 
 import os
+import re
 import resource
 from contextlib import closing
 
 import pytest
 
+from bench.large_steps import STEPS, transaction
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
 from retinue.settings import MIB
@@ -34,10 +36,10 @@ def delete(conn, count):
         assert conn("DEL", *[f"key:{number:012}" for number in range(start, start + 500)]).startswith(b":")
 
 
-def start_capped(cluster):
+def start_capped(cluster, cap_bytes=CAP_BYTES):
     for name in cluster.names:
         cluster.launch([name])
-        resource.prlimit(cluster.pid(name), resource.RLIMIT_AS, (CAP_BYTES, CAP_BYTES))
+        resource.prlimit(cluster.pid(name), resource.RLIMIT_AS, (cap_bytes, cap_bytes))
     cluster.start(timeout_s=120)
 
 
@@ -66,6 +68,39 @@ def test_a_full_cluster_refuses_restarts_and_resumes(tmp_path, size, step, optio
             delete(conn, count // 2)
             assert write(conn, range(step), value, *options) == {b"+OK"}
         assert all(map(cluster.running, cluster.names))
+    finally:
+        cluster.stop()
+
+
+LARGE_STEPS = STEPS | {
+    "transaction of long values": lambda count: transaction(encoded("RPUSH", n, bytes(100 * count)) for n in range(4)),
+    "script that hoards": lambda count: encoded(
+        "EVAL", "local t = {} for n = 1, ARGV[1] * 20 do t[n] = {} end", 0, count
+    ),
+    "reply": lambda count: encoded("MGET", *[f"key:{0:012}"] * (count // 100)),
+}
+
+
+@pytest.mark.timeout(1800)
+def test_ever_larger_steps_work_or_are_refused_in_a_nearly_full_gibibyte(tmp_path):
+    cluster = Cluster(tmp_path, free_ports(3), {"min_free_bytes": "0", "write_quorum": "2"})
+    try:
+        start_capped(cluster, 1024 * MIB)
+        with connect(cluster) as conn:
+            conn.socket.settimeout(300)
+            for start in range(0, 4200, 10):
+                assert write(conn, range(start, start + 10), b"v" * 100_000) == {b"+OK"}
+            assert conn("SELECT", 1) + conn("SET", f"key:{0:012}", b"v" * 100_000) == b"+OK+OK"
+            for name, request in LARGE_STEPS.items():
+                count, errors = 20_000, []
+                while not errors:
+                    conn.send(request(count) + encoded("FLUSHDB") + encoded("PING"))
+                    errors = [reply for reply in iter(conn.reply, b"+PONG\r\n") if reply.startswith(b"-")]
+                    assert write(conn, [0], b"v" * 100_000) == {b"+OK"}
+                    count = count * 5 // 3
+                assert re.search(rb"_limit_(bytes|ms)|max_data_bytes", errors[0]), name
+                assert all(map(cluster.running, cluster.names)), name
+        assert cluster.request("leader", "GET", "/status").json()["epoch"] == 1
     finally:
         cluster.stop()
 

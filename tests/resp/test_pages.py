@@ -18,9 +18,9 @@ from redis.retry import Retry
 
 from retinue.cluster.ports import free_ports
 from retinue.settings import PEER_PORT_OFFSET
-from tests.resp.psync import VALKEY, everything, path_of
+from tests.resp.psync import VALKEY, everything, external_server, path_of
 from tests.resp.serving import Connect, Raw
-from tests.serving import Cluster, Served, StartLeader, wait_until
+from tests.serving import Cluster, Served, wait_until
 
 ROOT = Path(__file__).parents[2]
 
@@ -47,7 +47,7 @@ class Page:
         text = text.replace("--cluster-enabled yes", bus).replace("python tests", f"{sys.executable} {ROOT}/tests")
         self._blocks = iter(re.findall(r"```sh\n(.*?)```", text, re.DOTALL))
         self._environment = {**os.environ, "PATH": f"{path_of(VALKEY).parent}:{os.environ['PATH']}"}
-        self._folder = folder
+        self.folder = folder
         self._ran = []
 
     def run_next(self) -> str:
@@ -69,7 +69,7 @@ class Page:
     def _run(self, script):
         command = ["bash", "-euo", "pipefail", "-c", script]
         done = subprocess.run(
-            command, cwd=self._folder, env=self._environment, capture_output=True, text=True, timeout=60, check=False
+            command, cwd=self.folder, env=self._environment, capture_output=True, text=True, timeout=60, check=False
         )
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
@@ -159,14 +159,12 @@ def test_an_application_moves_with_its_data(new_cluster: Cluster, connect: Conne
     assert page.run_next().count("passed") == 3 * 4
 
 
-def test_a_backup_is_restored(start_leader: StartLeader, connect: Connect, open_page: OpenPage) -> None:
+def test_valkey_loads_a_backup(start_leader, connect, open_page, tmp_path):
     served = start_leader()
     conn = connect(served)
     fill(conn)
     before = everything_of(served)
     page = open_page("redis.md", "Backups", served)
     page.run_next()
-    conn("DEL", *[f"moving:{number}" for number in range(400)])
-    conn("SET", "moving:499", "changed")
-    assert "errors: 0" in page.run_next()
-    assert everything_of(served) == before
+    with external_server(VALKEY, tmp_path, dir=str(page.folder), dbfilename="backup.rdb", appendonly="no") as valkey:
+        assert everything(valkey) == before

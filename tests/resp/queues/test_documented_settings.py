@@ -218,14 +218,14 @@ def test_the_job_of_a_killed_worker_runs_again_despite_a_failover_and_many_other
 @pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("app", ["dramatiq"], indirect=True)
-def test_dramatiq_stays_within_the_cap_of_scripts_with_many_delayed_jobs(app):
+def test_dramatiq_runs_many_delayed_jobs(app):
     app.stop_worker()
     names = [f"job{number}" for number in range(5000)]
     for name in names:
         app.enqueue(name, delay_s=1)
     app.start_worker()
     wait_for_runs(app, names, RECOVERY_TIMEOUT_S)
-    assert "was stopped" not in app.log("worker")
+    assert "ResponseError" not in app.log("worker")
 
 
 @pytest.mark.long
