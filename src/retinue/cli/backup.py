@@ -6,15 +6,17 @@ import argparse
 import os
 import shlex
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from retinue.backup import reading, saving
 from retinue.backup.format import Header
+from retinue.backup.importing.url import PASSWORD_VARIABLES, is_url, parse_url
 from retinue.cli import destination, home, local, output
 from retinue.cli.changes import waiting_for
 from retinue.cli.destination import names_local_cluster
@@ -37,7 +39,8 @@ from retinue.home.addresses import new_identity
 from retinue.home.files import default_home, named_home
 
 if TYPE_CHECKING:
-    from retinue.backup.restoring import Restored
+    from retinue.backup.restoring import Restored, Source
+    from retinue.settings import Settings
 
 START_KEYS_PER_S = 5000
 """A restored cluster gets another second to start for each so many keys or elements."""
@@ -57,9 +60,16 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     )
     add_url_option(backup)
     restore = add_subcommand(
-        subcommands, "restore", _restore, "start a new cluster from a backup: a local one, or in a home"
+        subcommands, "restore", _restore, "start a new cluster from a backup or a running Redis, locally or in a home"
     )
-    restore.add_argument("file", metavar="FILE", help="a backup; - is standard input")
+    restore.add_argument(
+        "file",
+        metavar="FILE",
+        help="a backup; - is standard input; redis://HOST or rediss://HOST imports all databases of a Redis or Valkey",
+    )
+    restore.add_argument(
+        "--ignore-changes", action="store_true", help="import a Redis even if its keys change meanwhile"
+    )
     restore.set_defaults(needs_posix=True, node=None)
     add_home_option(restore, may_be_bare=True)
     home.add_node_options(restore)
@@ -69,6 +79,8 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
 def _file(parsed: argparse.Namespace) -> Path:
     if not parsed.file:
         raise BadRequest("FILE is empty: give a name such as data.jsonl.gz.")
+    if parsed.file.startswith(("redis://", "rediss://")):  # Any other error would quote its password.
+        raise BadRequest("FILE is a URL: give a name such as data.jsonl.gz, or import it with `retinue restore`.")
     return Path(parsed.file)
 
 
@@ -122,48 +134,81 @@ def _restore(parsed: argparse.Namespace) -> int:
         return _restore_home(parsed)
     options = local.read_options(parsed, os.environ)
     cluster = options.cluster()
-    with (
-        key_progress() as stage,
-        interruptible(),
-        waiting_for(f"{_READING}, or for another command in {cluster.data_dir}"),
-        reading.open_backup(_file(parsed)) as reader,
-    ):
-        if options.followers is None and reader.header.nodes == 1:
-            with suppress(SettingsError):  # The settings need followers.
-                cluster = replace(options, followers=0).cluster()
-        restored = cluster.restore(reader, stage("restoring"))
+    if is_url(parsed.file):
+        restored, document = _import(parsed, cluster.leader_settings, len(cluster.names), cluster.restore)
+    else:
+        with (
+            key_progress() as stage,
+            interruptible(),
+            waiting_for(f"{_READING}, or for another command in {cluster.data_dir}"),
+            reading.open_backup(_file(parsed)) as reader,
+        ):
+            if options.followers is None and reader.header.nodes == 1:
+                with suppress(SettingsError):  # The settings need followers.
+                    cluster = replace(options, followers=0).cluster()
+            restored, document = cluster.restore(reader, stage("restoring")), {}
     if default_home().exists():
         place = shlex.quote(str(cluster.data_dir))
         output.note(
             f"This is a local cluster beside this machine's node: `retinue stop --data-dir {place}` ends it. Until "
             "then, give --home to subcommands that are meant for the node."
         )
-    document = _announce(parsed, restored)
+    document = _announce(parsed, restored, document)
     timeout_s = START_TIMEOUT_S + (restored.keys + restored.elements) / START_KEYS_PER_S
     with spinner(f"starting {len(cluster.names)} nodes"), waiting_for("every node to have the data"):
         started = _start(cluster, restored.version, timeout_s)
     return local.show_started(parsed, cluster, started, document)
 
 
-def _announce(parsed: argparse.Namespace, restored: Restored) -> dict[str, object]:
+def _import(
+    parsed: argparse.Namespace,
+    settings: Settings,
+    nodes: int,
+    restore: Callable[[Source, reading.OnProgress | None], Restored],
+) -> tuple[Restored, dict[str, object]]:
+    """Restore from a running Redis. Also returns the JSON fields that only an import has."""
+    from retinue.backup.importing.connection import connect
+    from retinue.backup.importing.source import RedisSource  # not at the top: Windows has no store
+
+    # The nodes must not inherit the password.
+    url = parse_url(parsed.file, {name: os.environ.pop(name, "") for name in PASSWORD_VARIABLES})
+    if url.names_database:
+        output.note("The URL names a database, but all databases are imported, each under its number.")
+    with key_progress() as stage, interruptible(), waiting_for(f"the keys of {url}"), connect(url) as connection:
+        source = RedisSource(connection, settings, nodes, stage, ignores_changes=parsed.ignore_changes)
+        restored = restore(source, stage("copying"))
+    for warning in source.warnings:
+        output.warn(warning)
+    return restored, {"source": str(url), "changed": source.changed, "warnings": source.warnings}
+
+
+def _announce(parsed: argparse.Namespace, restored: Restored, imported: dict[str, object]) -> dict[str, object]:
     """Print what was restored, and return it as JSON fields."""
     if not parsed.json:
         expired = f" Left out {_keys(restored.expired)} whose TTL has passed." if restored.expired else ""
-        output.print_line(f"A new cluster with {_keys(restored.keys)}, as of {_taken(restored.header)}.{expired}")
+        verified = f" Verified against {imported['source']}." if imported and not imported["changed"] else ""
+        output.print_line(
+            f"A new cluster with {_keys(restored.keys)}, as of {_taken(restored.header)}.{expired}{verified}"
+        )
     document = {name: getattr(restored, name) for name in ("keys", "expired", "cluster_id", "version")}
-    return document | {"backup": _header_fields(restored.header)}
+    return document | (imported or {"backup": _header_fields(restored.header)})
 
 
 def _restore_home(parsed: argparse.Namespace) -> int:
-    from retinue.backup.restoring import restore_into  # not at the top: Windows has no store
-    from retinue.home import founding
+    from retinue.home import founding  # not at the top: Windows has no store
 
     others = [*given_settings(parsed).keys() - {"port"}, *(["follower_count"] if parsed.follower_count else [])]
     if others:
         raise SettingsError(f"{min(others)} is for the local cluster: a home has its settings in retinue.toml.")
-    target, file = home.home_of(parsed), _file(parsed)
+    target = home.home_of(parsed)
+    if target.exists() and is_url(parsed.file):
+        raise SettingsError(
+            f"{target.path} has a node, which an import never overwrites: run `retinue leave` first, or choose another "
+            "--home. If an interrupted import has made it, it has all the keys: continue with "
+            f"`retinue init --home {shlex.quote(str(target.path))}`."
+        )
     if target.exists():
-        with waiting_for(_READING), reading.open_backup(file) as reader:
+        with waiting_for(_READING), reading.open_backup(file := _file(parsed)) as reader:
             if _origin(reader.header) != target.identity().backup:
                 raise SettingsError(
                     f"{target.path} has a node, which a restore never overwrites: run `retinue leave` first, or "
@@ -173,22 +218,30 @@ def _restore_home(parsed: argparse.Namespace) -> int:
                 reader.verify()  # The other end of the pipe must not fail.
         output.note("This backup was restored here before. The data stays as it is now.")
         return home.start(parsed, target, lambda: home.initialized(target))
-    with key_progress() as stage, waiting_for(_READING):
-        restored = founding.create_home(
-            target,
-            new_identity(parsed.name, parsed.address, parsed.port),
-            lambda settings, meta: restore_into(
-                settings.data_dir, file, nodes=1, write_quorum=0, progress=stage("restoring"), meta=meta
-            ),
-            lambda done: _origin(done.header),
-        )
-    document = _announce(parsed, restored)
+    identity = new_identity(parsed.name, parsed.address, parsed.port)
+    fill = partial(_fill_home, parsed)
+    restored, document = founding.create_home(target, identity, fill, lambda done: _origin(done[0].header))
+    document = _announce(parsed, restored, document)
 
     def invite() -> home.Report:
         fields, lines = home.first_ticket(target)
         return document | fields, lines
 
     return home.start(parsed, target, invite)
+
+
+def _fill_home(
+    parsed: argparse.Namespace, settings: Settings, meta: Mapping[str, str]
+) -> tuple[Restored, dict[str, object]]:
+    from retinue.backup.restoring import restore_into  # not at the top: Windows has no store
+
+    def restore(source: Path | Source, progress: reading.OnProgress | None) -> Restored:
+        return restore_into(settings.data_dir, source, nodes=1, write_quorum=0, progress=progress, meta=meta)
+
+    if is_url(parsed.file):
+        return _import(parsed, settings, 1, restore)
+    with key_progress() as stage, waiting_for(_READING):
+        return restore(_file(parsed), stage("restoring")), {}
 
 
 def _origin(header: Header) -> str:

@@ -1,0 +1,169 @@
+"""The three passes of an import.
+
+1. Survey: read all of the source, name what cannot be taken, and keep a digest of each key.
+2. Copy: read it again, into the staged store.
+3. Verify: read that store back, and compare it with the digests.
+
+`SCAN` gives no snapshot. But if every key is the same in two passes, the copy is the state between them.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Iterator
+
+import msgspec
+
+from retinue.backup.format import DATABASES_VERSION, FORMAT, BackupError, Header
+from retinue.backup.importing.connection import Connection
+from retinue.backup.importing.keys import CLOCK_SKEW_MS, Content, Key, KeyReader, now_ms
+from retinue.backup.importing.obstacles import describe, listing
+from retinue.backup.importing.server import Server
+from retinue.backup.reading import OnProgress
+from retinue.backup.seeding import SLICE_BYTES
+from retinue.core.collection import CONTAINER_BYTES, HASH, Changes, decode_patch, element_bytes, encode_patch
+from retinue.core.entries import Row, Slice
+from retinue.core.names import Names, new_mark
+from retinue.core.table import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
+from retinue.node.limits import StepLimits
+from retinue.node.memory import default_max_data_bytes, usable_bytes
+from retinue.settings import Settings
+
+TTL_TOLERANCE_MS = 5000
+"""A deadline that comes from a remaining time differs between the passes by their latencies."""
+
+_PROGRESS_KEYS = 500
+
+
+class _Digest(msgspec.Struct, gc=False):
+    """A key as the survey found it."""
+
+    expires_ms: int
+    rest: int = 0
+    """The hash of its content, less that of the rows that are verified."""
+
+
+class RedisSource:
+    """The rows of a running server, for `nodes` nodes on this machine. `stage` gives the progress of each pass."""
+
+    def __init__(
+        self,
+        connection: Connection,
+        settings: Settings,
+        nodes: int,
+        stage: Callable[[str], OnProgress | None],
+        *,
+        ignores_changes: bool,
+    ) -> None:
+        self.header = Header(FORMAT, DATABASES_VERSION, "", 0, now_ms(), str(connection.url))
+        self.names = Names(new_mark(os.urandom))
+        self.keys = self.elements = 0
+        self.changed: list[str] = []
+        """The described keys in which the passes differ."""
+        self.warnings: list[str] = []
+        self._connection, self._stage, self._ignores_changes = connection, stage, ignores_changes
+        self._server = Server(connection)
+        self._digests: dict[str, _Digest] = {}
+        limits = StepLimits(settings)
+        limits.scale(usable_bytes(nodes), has_old_member=False)
+        self._value_bytes = limits.value_bytes
+        max_bytes = settings.max_data_bytes
+        self._max_bytes = default_max_data_bytes(settings, nodes) if max_bytes is None else max_bytes
+        self._data_bytes = 0
+
+    def rows(self, version: int = 0, progress: OnProgress | None = None) -> Iterator[tuple[str, Row]]:
+        """Survey the source, then yield its rows as `Reader.rows` does. Raises `BackupError`."""
+        for name, row in self._read(version, self._stage("checking")):
+            self._digests.setdefault(name, _Digest(row.expires_ms)).rest += _hash(row)
+        self.header = msgspec.structs.replace(self.header, taken_ms=now_ms())
+        yield from self._read(version, progress)
+        after = Server(self._connection)
+        self.warnings = after.warnings()
+        if after.changes > self._server.changes:
+            self.warnings.append(
+                f"{self._connection.url} took writes during the import, and the copy lacks the later ones. For a "
+                "complete copy, stop its writers and import it again."
+            )
+
+    def _read(self, version: int, progress: OnProgress | None) -> Iterator[tuple[str, Row]]:
+        """One pass. Beyond the limit on data, it only adds up the rest."""
+        reader, seen = KeyReader(self._connection, self._value_bytes), set()
+        total = sum(reader.server.databases.values())
+        self.keys = self.elements = self._data_bytes = 0
+        for key, content in reader.read():
+            if (name := self.names.databases[key.database].name_of(key.raw)) in seen:
+                continue
+            for number, value in enumerate(self._values(key, content)):
+                if not number:
+                    self.keys += 1
+                    self._data_bytes += len(name) + KEY_OVERHEAD_BYTES + (TTL_OVERHEAD_BYTES if key.expires_ms else 0)
+                if progress is not None and (len(value) >= SLICE_BYTES or self.keys % _PROGRESS_KEYS == 1):
+                    progress(self.keys, self.keys / max(total, self.keys))
+                if not 0 < self._max_bytes < self._data_bytes:
+                    seen.add(name)
+                    yield name, Row(version, 0, value, key.type, key.expires_ms)
+        sentences = reader.obstacles.sentences()
+        if 0 < self._max_bytes < self._data_bytes:
+            sentences.append(
+                f"The data takes {self._data_bytes} bytes on each node, and max_data_bytes is {self._max_bytes}: raise "
+                "it, run fewer nodes on this machine, or delete keys."
+            )
+        if sentences:
+            start = f"Nothing was imported, because {self._connection.url} has data that the cluster cannot take."
+            raise BackupError(" ".join([start, *sentences]), unsupported=dict(reader.obstacles.keys))
+
+    def _values(self, key: Key, content: Content) -> Iterator[bytes]:
+        """A string, or the chunks of a collection. Adds up their sizes."""
+        if isinstance(content, bytes):
+            self._data_bytes += len(content)
+            yield content
+            return
+        for number, (chunk, size_bytes) in enumerate(_chunks(key.type, content)):
+            self.elements += len(chunk)
+            self._data_bytes += size_bytes + (0 if number else CONTAINER_BYTES)
+            yield encode_patch((not number, chunk))
+
+    def verify_stored(self, slices: Iterable[Slice]) -> None:
+        """Compare the store with the survey. Raises `BackupError`, unless changes are ignored."""
+        digests, self._digests = self._digests, {}
+        progress, rows, different = self._stage("verifying"), 0, set()
+        for part in slices:
+            for name, row in part.rows.items():
+                digest = digests.setdefault(name, _Digest(row.expires_ms))
+                digest.rest -= _hash(row)
+                if abs(digest.expires_ms - row.expires_ms) > TTL_TOLERANCE_MS:
+                    different.add(name)
+            if progress is not None and (rows := min(rows + len(part.rows), self.keys)):
+                progress(rows, rows / self.keys)
+        expired_ms = now_ms() + CLOCK_SKEW_MS
+        different.update(name for name, each in digests.items() if each.rest and not 0 < each.expires_ms <= expired_ms)
+        self.changed = [describe(self.names.number_of(name), self.names.key_of(name)) for name in sorted(different)]
+        if not self.changed:
+            return
+        what = f"Keys of {self._connection.url} changed during the import: {listing(self.changed)}."
+        if not self._ignores_changes:
+            raise BackupError(
+                f"{what} Nothing was imported: stop the writers and repeat the command, or accept an inconsistent copy "
+                "of such keys with --ignore-changes.",
+                changed=self.changed,
+            )
+        self.warnings.append(f"{what} They may be outdated, incomplete or missing.")
+
+
+def _chunks(type_: int, pages: Iterable[Changes]) -> Iterator[tuple[Changes, int]]:
+    """The elements in chunks of about a slice, each with the memory that it takes on a node."""
+    chunk, size_bytes = {}, 0
+    for page in pages:
+        for field, value in page.items():
+            chunk[field] = value
+            if (size_bytes := size_bytes + element_bytes(type_, field, value)) >= SLICE_BYTES:
+                yield chunk, size_bytes
+                chunk, size_bytes = {}, 0
+    if chunk:
+        yield chunk, size_bytes
+
+
+def _hash(row: Row) -> int:
+    """Its sum over a collection's rows does not depend on how the elements are spread over them."""
+    elements = decode_patch(row.value)[1].items() if row.encoding >= HASH else [row.value]
+    return sum([hash(encode_patch((row.encoding, element))) for element in elements])

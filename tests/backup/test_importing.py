@@ -1,0 +1,215 @@
+"""`retinue restore redis://HOST`, from real servers."""
+
+from __future__ import annotations
+
+import json
+import signal
+import subprocess
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from urllib.parse import quote
+
+import psutil
+import pytest
+import redis
+
+from retinue.backup.format import BackupError
+from retinue.backup.importing.connection import PERMISSIONS, connect
+from retinue.backup.importing.source import RedisSource
+from retinue.backup.importing.url import parse_url
+from retinue.backup.restoring import has_data, restore_into
+from retinue.cli import main
+from retinue.cluster.processes import RETINUE
+from retinue.settings import RESP_PORT_OFFSET, Settings
+from tests.backup.test_interrupted import options  # noqa: F401
+from tests.home.test_homes import machines  # noqa: F401
+from tests.home.test_starting import advice
+from tests.resp.psync import REDIS, VALKEY, everything, external_server, port_of
+from tests.serving import ports_in_a_row
+from tests.waiting import wait_until
+
+# ruff: noqa: F811
+
+PASSWORD = "s3cr3t/@:%?#é"
+
+
+@pytest.fixture
+def source(request, tmp_path_factory) -> Iterator[redis.Redis]:
+    with external_server(
+        getattr(request, "param", VALKEY), tmp_path_factory.mktemp("source"), databases="20"
+    ) as client:
+        yield client
+
+
+def url_of(source: redis.Redis, credentials: str = "") -> str:
+    return f"redis://{credentials}127.0.0.1:{port_of(source)}"
+
+
+def imported(
+    url: str, folder: Path, between: Callable[[], object] = lambda: None, *, ignores_changes=False, **settings
+) -> RedisSource:
+    """Import without starting a node. `between` runs once, when the survey has read its first pipeline."""
+    pending = [between]
+    with connect(parse_url(url, {})) as connection:
+        rows = RedisSource(
+            connection,
+            Settings(**settings),
+            1,
+            lambda _: lambda *_: pending and pending.pop()(),
+            ignores_changes=ignores_changes,
+        )
+        restore_into(folder, rows, nodes=1, write_quorum=0)
+    return rows
+
+
+def fill(client: redis.Redis, count: int) -> None:
+    words = [b"\xff%d" % number for number in range(count)]
+    client.mset({"": "empty", b"\xff\0": b"\r\n\xfe", "k" * 5000: "", "count": count, **dict.fromkeys(words[:700], 1)})
+    client.hset("hash", mapping=dict.fromkeys(words, b"v" * 700))
+    client.sadd("set", *words, "")
+    client.zadd("zset", {word: number / 3 for number, word in enumerate(words)} | {"top": "inf", "tiny": 5e-324})
+    client.rpush("list", *words, *words)
+    with client.pipeline() as pipeline:
+        for number in range(1, count + 1):
+            pipeline.xadd("stream", {"n": number}, id=f"7-{number}")
+        pipeline.xadd("emptied", {"n": 1}, id="9-9").xdel("emptied", "9-9").execute()
+    for key in ("count", "hash", "stream"):
+        client.expire(key, 5000)
+
+
+@pytest.mark.parametrize("source", [VALKEY, pytest.param(REDIS, marks=pytest.mark.long)], indirect=True)
+def test_a_read_only_user_imports_everything_and_leaves_no_password(source, options, monkeypatch, capsys) -> None:
+    expected = {}
+    for database, count in ((0, 2000), (1, 3), (15, 1)):
+        with redis.Redis(port=port_of(source), db=database) as client:
+            fill(client, count)
+            expected[database] = everything(client)
+    source.execute_command("ACL", "SETUSER", "reader", "on", f">{PASSWORD}", *PERMISSIONS.split())
+    monkeypatch.setenv("REDISCLI_AUTH", PASSWORD)
+    assert main(["restore", url_of(source, "reader@") + "/1", *options]) == 0
+    printed = "".join(capsys.readouterr())
+    assert f"{sum(map(len, expected.values()))} keys" in printed
+    assert "all databases are imported" in printed
+    assert "Verified against" in printed
+    for database, contents in expected.items():
+        with redis.Redis(port=int(options[3]) - RESP_PORT_OFFSET, db=database) as client:
+            assert everything(client) == contents
+            assert client.xadd("emptied", {"n": 1}, id="9-*") == b"9-10"
+    assert source.acl_log() == []
+    node = psutil.Process(json.loads(Path("data/cluster.json").read_bytes())["nodes"][0]["pid"])
+    assert "s3cr3t" not in printed + str(node.environ())
+    assert not [file for file in Path("data").rglob("*") if file.is_file() and b"s3cr3t" in file.read_bytes()]
+
+
+def test_one_run_names_all_that_cannot_be_taken_and_the_advice_helps(source, tmp_path) -> None:
+    source.xgroup_create("events", "workers", mkstream=True)
+    source.hset("session", "field", 1), source.hexpire("session", 500, "field")
+    source.set("far", 1), source.move("far", 17), source.set("k" * 70_000, 1)
+    source.set("big", bytes(2 << 20)), source.rpush("jobs", *range(2000), bytes(2 << 20))
+    source.mset(dict.fromkeys(range(20), bytes(1 << 19)))
+    with pytest.raises(BackupError) as refused:
+        imported(url_of(source), tmp_path, value_limit_bytes=1 << 20, max_data_bytes=8 << 20)
+    for named in ('"events"', '"session"', '"far" (database 17)', 'kkk..."', '"big"', '"jobs"', "max_data_bytes"):
+        assert named in refused.value.detail
+    assert not has_data(tmp_path)
+    source.xgroup_destroy("events", "workers"), source.hpersist("session", "field"), source.rename("k" * 70_000, "k")
+    with redis.Redis(port=port_of(source), db=17) as far:
+        far.move("far", 2)
+    assert imported(url_of(source), tmp_path, value_limit_bytes=2 << 20, max_data_bytes=20 << 20).keys == 26
+
+
+@pytest.mark.parametrize("change", ["SET a 2", "DEL a", "SET new 1", "EXPIRE a 500", "LMOVE list list LEFT RIGHT"])
+def test_a_change_during_the_import_is_refused_unless_it_is_ignored(source, tmp_path, change) -> None:
+    def run(**choice) -> RedisSource:
+        source.flushall(), source.set("a", 1), source.rpush("list", 1, 2)
+        return imported(url_of(source), tmp_path, lambda: source.execute_command(*change.split()), **choice)
+
+    with pytest.raises(BackupError, match="--ignore-changes"):
+        run()
+    assert not has_data(tmp_path)
+    assert f'"{change.split()[1]}" (database 0). They may be outdated' in run(ignores_changes=True).warnings[-1]
+
+
+def test_a_key_that_expires_meanwhile_is_no_change(source, tmp_path) -> None:
+    source.set("stays", 1), source.set("goes", 1, px=400)
+    done = imported(url_of(source), tmp_path, lambda: wait_until(lambda: not source.exists("goes")))
+    assert (done.keys, done.warnings) == (1, [])
+
+
+def test_a_source_that_dies_leaves_nothing(source, tmp_path) -> None:
+    source.set("a", 1)
+    with pytest.raises(BackupError, match="Nothing was imported"):
+        imported(url_of(source), tmp_path, psutil.Process(source.info()["process_id"]).kill)
+    assert not has_data(tmp_path)
+
+
+def test_a_user_needs_only_the_commands_of_an_old_server_and_all_keys(source, tmp_path) -> None:
+    fill(source, 30), source.move("hash", 3)
+    rules = "on ~count +@read +select -pexpiretime -memory"
+    source.execute_command("ACL", "SETUSER", "reader", f">{PASSWORD}", *rules.split())
+    url = url_of(source, f"reader:{quote(PASSWORD, safe='')}@")
+    with pytest.raises(BackupError, match=r"give the user the permissions `~\*"):
+        imported(url, tmp_path)
+    source.execute_command("ACL", "SETUSER", "reader", "~*")
+    assert imported(url, tmp_path).keys == source.dbsize() + 1
+
+
+def test_a_replica_with_a_private_ca_and_client_certificates(source, certificate, tmp_path) -> None:
+    file, key, port = certificate[0], certificate[0].with_name("key.pem"), ports_in_a_row(1)
+    tls = {"tls-port": str(port), "tls-cert-file": str(file), "tls-key-file": str(key), "tls-ca-cert-file": str(file)}
+    fill(source, 3)
+    with external_server(VALKEY, tmp_path, **tls) as replica:
+        replica.replicaof("127.0.0.1", port_of(source))
+        wait_until(lambda: replica.info()["master_link_status"] == "up")
+        url = f"rediss://127.0.0.1:{port}?"
+        for option, value in (("ssl_ca_certs", file), ("ssl_certfile", f"{file}&ssl_keyfile={key}")):
+            with pytest.raises(BackupError, match=option):
+                imported(url, tmp_path / "data")
+            url += f"&{option}={value}"
+        assert imported(url, tmp_path / "data").keys == source.dbsize()
+
+
+def test_cluster_mode_is_refused_also_without_info(tmp_path) -> None:
+    with external_server(
+        VALKEY, tmp_path, **{"cluster-enabled": "yes", "cluster-port": str(ports_in_a_row(1))}
+    ) as shard:
+        for rule in ("+info", "-info"):
+            shard.execute_command("ACL", "SETUSER", "default", rule)
+            with pytest.raises(BackupError, match="cluster mode"):
+                imported(url_of(shard), tmp_path / "data")
+
+
+def test_no_error_has_the_password(source, options, capsys) -> None:
+    source.config_set("requirepass", "other")
+    starts = ["redis://", "redis://:", "redis://u:", "redis:/:", "http://:", "u:", "redis://u:[", "redis://u:1?"]
+    urls = [f"{start}{word}@127.0.0.1:{port_of(source)}" for start in starts for word in ("s3cr3t", PASSWORD)]
+    for url in (*urls, url_of(source) + "?password=s3cr3t", "redis://u:s3cr3t"):
+        assert main(["restore", url, *options, "--json"])
+    assert main(["backup", "--check", urls[0]])
+    assert main(["restore", url_of(source), *options])
+    printed = "".join(capsys.readouterr())
+    assert "s3cr3t" not in printed
+    assert "put its password into REDISCLI_AUTH" in printed
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT, signal.SIGTERM])
+def test_an_interrupted_import_can_be_repeated(source, options, number, capsys) -> None:
+    source.mset(dict.fromkeys(range(20_000), 1))
+    with subprocess.Popen([*RETINUE, "restore", url_of(source), *options]) as command:
+        wait_until(lambda: source.info("commandstats").get("cmdstat_get", {}).get("calls", 0) > 22_000)
+        command.send_signal(number)
+    assert not has_data(Path("data/leader"))
+    assert main(["restore", url_of(source), *options]) == 0
+    assert "20000 keys" in capsys.readouterr().out
+
+
+@pytest.mark.long
+def test_an_import_into_a_home(source, machines) -> None:
+    source.set("color", "blue")
+    given = machines.options("a")
+    machines.run("a", "restore", url_of(source), *given)
+    machines.kill("a")
+    refusal = machines.run("a", "restore", url_of(source), *given, code=2)
+    assert main([*advice(refusal, "retinue init")[1:], "--background"]) == 0
+    assert "blue" in machines.run("a", "get", "color")
