@@ -103,7 +103,7 @@ def test_conditions_ttls_and_idempotency_keys_are_the_leaders(nodes):
         ("PUT", "/kv/k", b"v", {"Idempotency-Key": "caf\xe9"}),
         ("PUT", "/kv/k", b"v", {"Origin": "http://elsewhere.example"}),
         ("PUT", "/kv/k", b"v", {"Retinue-Cluster": "another"}),
-        pytest.param("PUT", "/kv/k", bytes(MIB + 1), {}, id="large"),
+        pytest.param("PUT", "/kv/k", bytes(20 * MIB + 1), {}, id="large"),
         pytest.param("POST", "/batch", bytes(4 * MIB + 1), {}, id="large batch"),
         ("DELETE", "/kv/absent", None, {}),
     ],

@@ -8,7 +8,7 @@ import redis
 
 from retinue import Client
 from retinue.errors import ClusterError, NotServing
-from tests.cluster.verification import led, status, verify
+from tests.cluster.verification import agree, led, status, verify
 from tests.cluster.workload import Load
 from tests.releases.test_collections import MixedCluster
 from tests.releases.workload import connect
@@ -76,7 +76,7 @@ def test_databases_wait_for_the_last_member_and_old_keys_keep_their_meaning(orde
                 cluster.start(["leader"])
             cluster.start(["leader"])
             wait_until(is_whole, "the configured leader has both followers")
-        verify(cluster, history)
+        wait_until(lambda: agree(cluster), "all logs are equal")
         assert "has backup format 3" in check_backup(cluster, tmp_path / "after")
         for port in cluster.ports:
             with connect(port) as client:
@@ -86,5 +86,6 @@ def test_databases_wait_for_the_last_member_and_old_keys_keep_their_meaning(orde
                 )
                 client.select(1)
                 assert (client.get("a"), client.dbsize()) == (b"one", 20_002)
+        verify(cluster, history)
     finally:
         cluster.stop()

@@ -125,3 +125,12 @@ def test_valkey_replicates_all_databases(start_leader, databases, tmp_path):
         write(b"stream")
         wait_until(lambda: theirs[2].exists("movedstream"))
         wait_until(lambda: [*map(everything, theirs)] == [*map(everything, ours)])
+
+
+def test_long_keys_that_expire_together_are_deleted(start_leader, databases):
+    (client,) = databases(start_leader(entry_limit_bytes=4 << 20).resp.port, 1)
+    with client.pipeline(transaction=False) as writes:
+        for number in range(60):
+            writes.set(b"%d" % number + bytes(60_000), "v", pxat=1)
+        writes.execute()
+    wait_until(lambda: client.dbsize() == 0)

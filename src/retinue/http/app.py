@@ -193,7 +193,7 @@ def _index_routes(routes: tuple[HttpRoute, ...]) -> dict[str, dict[str, HttpRout
 def _check_database(request: NodeRequest) -> None:
     """Refuse to forward `db` to a leader that may be of an older release, which would write to database 0."""
     node = request.node
-    if not node.names.is_committed and request.db and any(node.cluster.lacking_flag(node.names.flag).values()):
+    if not node.names.is_committed and any(node.cluster.lacking_flag(node.names.flag).values()) and request.db:
         raise Conflict(node.explain_missing_flag(Reason.NO_DATABASES))
 
 

@@ -121,8 +121,8 @@ class NodeRequest:
     @property
     def db(self) -> int:
         """The database of a request for keys."""
-        assert self.route is not None
-        return int(self.query(self.route.query or msgspec.Struct).get("db", 0))
+        schema = None if self.route is None else self.route.query
+        return 0 if schema is None else int(self.query(schema).get("db", 0))
 
     def name_of(self, key: str) -> str:
         """The name of a key in that database."""

@@ -325,14 +325,21 @@ class Pattern:
         return self._regex.fullmatch(key) is not None
 
     def among(self, keys: list[bytes]) -> Generator[None, None, list[bytes]]:
-        """Return the matching keys. Yields at least once, and more often for a long pattern."""
+        """Return the matching keys. Yields at least once, and more often for a long pattern or long keys."""
         matching: list[bytes] = []
-        per_slice = KEYS_PER_SLICE if self.matches_all else max(KEYS_PER_SLICE // self.size, 1)
-        for start in range(0, len(keys) or 1, per_slice):
-            part = keys[start : start + per_slice]
+        for part in _in_parts(keys, SCAN_LIMIT_BYTES // self.size):
             matching += part if self.matches_all else [key for key in part if self.matches(key)]
             yield
         return matching
+
+
+def _in_parts(keys: list[bytes], size_bytes: int) -> Iterable[list[bytes]]:
+    """Split keys into parts of at most this total length, or of one key."""
+    if len(keys) > 1 and sum(map(len, keys)) > size_bytes:
+        yield from _in_parts(keys[: len(keys) // 2], size_bytes)
+        yield from _in_parts(keys[len(keys) // 2 :], size_bytes)
+    else:
+        yield keys
 
 
 def _one_of(listed: bytes, negated: bytes) -> bytes:

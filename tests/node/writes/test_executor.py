@@ -554,3 +554,17 @@ def test_a_command_whose_mark_was_not_committed_writes_nothing():
     cluster.run()
     assert harness.step() == []
     assert [(each.outcome, each.reason) for each in results] == [(Outcome.NOT_WRITTEN, Reason.RECOVERING)]
+
+
+def test_the_flush_of_a_database_does_not_repeat_the_deletes_of_one_in_flight():
+    harness, names = Harness(cluster := Cluster()), cluster[L].log.names
+    cluster.step(L, flag_request(cluster[L], 1, cluster.now + TIMEOUT_MS, names.flag))
+    cluster.run()
+    harness.fast("other"), harness.fast(name := names.databases[1].name_of(b"a"))
+    harness.submit(Flush(lambda result: None, 0, harness.now_ms + TIMEOUT_MS, names.databases[1], 1000))
+    cluster.step(L, Proposed(writes := harness.executor.take()[0]))
+    assert writes[-1].change.at(1, 1).contents() == {name: None}
+    harness.submit(Flush(lambda result: None, 0, harness.now_ms + TIMEOUT_MS, names.databases[1], 1000))
+    assert harness.executor.take() == ([], [])
+    cluster.run()
+    assert harness.step() == [[]]

@@ -105,6 +105,8 @@ class Executor:
         self._lanes: list[Lane] = []
         self._updates: list[Update] = []
         self._updates_deadline = 0.0
+        self._flush_version = 0
+        """That of the last flush, unless the core has refused a write of its step."""
         self._held: set[str] = set()
         """Keys of waiting commands (rule 4)."""
         # The rest is valid only while commands run.
@@ -545,8 +547,9 @@ class Executor:
         if not self.host.members_speak(FLUSH_PROTOCOL):
             self._reply(lane, [lane.commands.popleft()], Result(Outcome.NOT_WRITTEN, Reason.OLD_MEMBER))
             return
+        is_deleting = leadership.log.trusted < self._flush_version <= leadership.log.last
         # A stream of flushes would starve the commands that wait for them, and a take-over may yet find the mark.
-        if leadership.log.flushes or (flush.database is not None and not leadership.recovered):
+        if leadership.log.flushes or (flush.database is not None and (is_deleting or not leadership.recovered)):
             self.hold(lane)
             return
         unproposed = [batch.written_keys() for batch in (*self._closed, self._open) if batch is not None]
@@ -554,6 +557,7 @@ class Executor:
         self._step_keys = 0  # The next step finds the flush in the log.
         self._join(flush, State(self.replica, flush, now_ms), lane, [lane.commands.popleft()])
         self._close()
+        self._flush_version = leadership.log.last + len(self._closed)
 
     def must_wait(self, keys: Sequence[str], reads: bool, state: State, leadership: Leadership) -> bool:
         """Rules 2 and 4: whether a command on these keys cannot join the batch of `state` now."""
