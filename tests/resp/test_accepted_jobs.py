@@ -66,6 +66,14 @@ def test_the_largest_job_can_be_popped_recorded_and_put_back(start_leader, open_
             write("other", largest + b"x")
 
 
+def test_the_largest_job_that_a_script_fetches_by_its_id_can_be_put_back_with_a_traceback(start_leader, open_client):
+    client, job = open_client(start_leader(value_limit_bytes=100_000)), bytes(100_000)
+    enqueue = "redis.call('hset', 'jobs', 'id', ARGV[1]) return redis.call('rpush', 'ids', 'id')"
+    assert client.eval(enqueue, 0, job) == 1
+    assert client.eval("return redis.call('hmget', 'jobs', redis.call('lpop', 'ids'))", 0) == [job]
+    assert client.eval(enqueue, 0, job + bytes(3000)) == 1
+
+
 def test_jobs_are_finished_after_the_limits_were_lowered(host, start_leader, open_client, tmp_path):
     job, served = os.urandom(2 * MIB), lone_leader(host, data_dir=tmp_path, memory=False)
     record(open_client(served), job)

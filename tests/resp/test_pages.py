@@ -47,7 +47,7 @@ class Page:
         text = text.replace("--cluster-enabled yes", bus).replace("python tests", f"{sys.executable} {ROOT}/tests")
         self._blocks = iter(re.findall(r"```sh\n(.*?)```", text, re.DOTALL))
         self._environment = {**os.environ, "PATH": f"{path_of(VALKEY).parent}:{os.environ['PATH']}"}
-        self.folder = folder
+        self._folder = folder
         self._ran = []
 
     def run_next(self) -> str:
@@ -69,7 +69,7 @@ class Page:
     def _run(self, script):
         command = ["bash", "-euo", "pipefail", "-c", script]
         done = subprocess.run(
-            command, cwd=self.folder, env=self._environment, capture_output=True, text=True, timeout=60, check=False
+            command, cwd=self._folder, env=self._environment, capture_output=True, text=True, timeout=60, check=False
         )
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
@@ -166,5 +166,6 @@ def test_valkey_loads_a_backup(start_leader, connect, open_page, tmp_path):
     before = everything_of(served)
     page = open_page("redis.md", "Backups", served)
     page.run_next()
-    with external_server(VALKEY, tmp_path, dir=str(page.folder), dbfilename="backup.rdb", appendonly="no") as valkey:
+    (tmp_path / "backup.rdb").rename(tmp_path / "leader.rdb")
+    with external_server(VALKEY, tmp_path, dir=str(tmp_path)) as valkey:
         assert everything(valkey) == before

@@ -48,7 +48,7 @@ _LINE_CHARACTERS = 6 * VALUE_BYTES_MAX + MIB  # JSON escapes a control character
 _GZIP = b"\x1f\x8b"
 _BEGINNING = re.compile(r"\s*(\{|$)")
 _OTHER_FORMATS = {
-    b"REDIS": "an RDB file: docs/redis.md says how to load one",
+    b"REDIS": "an RDB file: start Redis or Valkey on it, and give its address as redis://HOST",
     b"SQLite format": "an SQLite database: give a file that `retinue backup` wrote",
     b"PK\x03\x04": "a zip archive: unpack it first",
     b"\x28\xb5\x2f\xfd": "compressed with zstd: decompress it first",

@@ -57,9 +57,13 @@ class StepLimits:
         self._derive()
 
     def note_taken(self, element: bytes) -> None:
-        """A client gets an element that it may have to record or put back, whatever the limits were at its push."""
+        """A client pops an element."""
         self.taken_count += 1
         self.taken_at_s = time.monotonic()
+        self.allow_return(element)
+
+    def allow_return(self, element: bytes) -> None:
+        """A client gets an element that it may have to record or put back, whatever the limits were at its push."""
         if (size_bytes := with_envelope(len(element))) > self.returnable_bytes:
             self.returnable_bytes = size_bytes
             self._derive()
