@@ -134,3 +134,13 @@ def test_long_keys_that_expire_together_are_deleted(start_leader, databases):
             writes.set(b"%d" % number + bytes(60_000), "v", pxat=1)
         writes.execute()
     wait_until(lambda: client.dbsize() == 0)
+
+
+def test_few_keys_that_exceed_an_entry_are_flushed(start_leader, databases):
+    served = start_leader(entry_limit_bytes=4 << 20)
+    zero, one = databases(served.resp.port, 0, 1)
+    for number in range(20):
+        zero.set(number, "v"), one.set(b"%d" % number + bytes(60_000), "v")
+    before = served.last_version
+    one.flushdb()
+    assert (zero.dbsize(), one.dbsize(), served.last_version > before + 1) == (20, 0, True)

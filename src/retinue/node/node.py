@@ -301,14 +301,16 @@ class Node:
             options["fingerprint"] = change.fingerprint()
         return await self.write((change,), condition=condition, solo_class=Renewal, **options)
 
-    def submit_flush(self, lane: Lane, finish: Finish, database: Database | None, *, is_rest: bool = False) -> None:
+    def submit_flush(
+        self, lane: Lane, finish: Finish, database: Database | None, rest: Iterator[str] | None = None
+    ) -> None:
         """Delete the keys of a database, or all, after the earlier commands of `lane`. Later ones must wait."""
 
         def finish_part(result: Result) -> None:
             del flush.finish  # Without the GC, this cycle would keep the entry in memory.
-            if result.outcome is Outcome.COMMITTED and flush.is_partial:
-                self.submit_flush(lane, finish, database, is_rest=True)
-            elif result.outcome is Outcome.NOT_WRITTEN and is_rest:
+            if result.outcome is Outcome.COMMITTED and flush.rest is not None:
+                self.submit_flush(lane, finish, database, flush.rest)
+            elif result.outcome is Outcome.NOT_WRITTEN and rest is not None:
                 finish(Result(Outcome.UNKNOWN, result.reason))
             else:
                 finish(result)
@@ -316,6 +318,7 @@ class Node:
         begun_ms = self.driver.now_ms
         deadline = begun_ms + self.settings.write_timeout_ms
         flush = Flush(finish_part, begun_ms, deadline, database, self.limits.entry_bytes)
+        flush.rest = rest
         self.submit(lane, flush)
 
     def explain_missing_flag(self, reason: Reason) -> str:

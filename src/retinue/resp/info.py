@@ -174,9 +174,9 @@ def _cpu(server: RespServer) -> Section:
 
 def _keyspace(server: RespServer) -> Section:
     return {
-        f"db{number}": f"keys={keys},expires={view.ttl_count()},avg_ttl=0"
-        for number, view in enumerate(server.views if _knows_keys(server) else ())
-        if (keys := view.count())
+        f"db{number}": f"keys={keys},expires={server.views[number].ttl_count()},avg_ttl=0"
+        for number in (server.view.numbers_in_use() if _knows_keys(server) else ())
+        if (keys := server.views[number].count())
     }
 
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from retinue.core.collection import HASH, TYPE_NAMES, Collection
 from retinue.core.entries import CollectionRow, Row
-from retinue.core.names import KEY_BYTES, MARK_START, TEXT_KEY_BYTES, Database
+from retinue.core.names import KEY_BYTES, MARK_START, PREFIX_LENGTH, TEXT_KEY_BYTES, Database
 from retinue.core.table import PLACE_BITS, SMALL_SCAN_KEYS, Table, TableReplaced, from_place, place_of
 from retinue.errors import NotServing
 from retinue.node.jobs import Pause
@@ -218,9 +218,17 @@ class View:
     def count(self) -> int:
         """How many keys there are. An expired value counts until it is deleted, as in Redis."""
         rows = self._rows
+        if len(self._replica.log.versions_of) > LONG_ITEMS:
+            self._node.announce_long_step()
         return rows.count_of(self.database) + sum(
             [(self._row(key) is not None) - (key in rows) for key in self._untrusted()]
         )
+
+    def numbers_in_use(self) -> list[int]:
+        """The databases that may have keys. `count` would pass over the untrusted keys once for each of the others."""
+        names, rows = self._node.names, self._rows
+        pending = set(map(names.number_of, {name[:PREFIX_LENGTH] for name in self._replica.log.versions_of}))
+        return [each.number for each in names.databases if each.number in pending or rows.count_of(each)]
 
     def ttl_count(self) -> int:
         """How many trusted keys have a TTL."""
@@ -247,7 +255,7 @@ class View:
         untrusted = dict.fromkeys(filter(self._exists, self._untrusted()))
         yield list(untrusted)
         after: str | None = None
-        while True:
+        while self._rows.count_of(self.database):
             while not self._rows.is_sorted:
                 yield from ([] for _ in self._rows.sort())
             page = list(islice(self._rows.keys_in(self.database.ranges(prefix), after), KEYS_PER_SLICE))

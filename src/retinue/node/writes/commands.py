@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Collection, Sequence
-from itertools import chain
+from collections.abc import Callable, Collection, Iterator, Sequence
+from itertools import accumulate, chain
 from typing import Protocol
 
 import msgspec
@@ -14,7 +14,7 @@ from retinue.core.entries import Change, CollectionRow, Content, Kind, encode_ba
 from retinue.core.events import Condition, Outcome, Reason, Result, Write
 from retinue.core.log import Log
 from retinue.core.names import Database
-from retinue.node.limits import ITEM_BYTES, LONG_ITEMS
+from retinue.node.limits import ITEM_BYTES, LONG_BYTES, LONG_ITEMS
 from retinue.node.writes.batch import Batch, Finish, State
 
 LARGE_BYTES = 16 << 10
@@ -26,6 +26,8 @@ LISTED_KEYS, LISTED_BYTES = 10_000, 1 << 20
 LONG_SEARCH_KEYS = 200_000
 """Passing over so many keys to find those of one database is a long step."""
 
+
+FLUSH_PART_BYTES = 512 << 10
 
 Writes = Sequence[tuple[str, Content]]
 """Keys with their new contents, in order; `None` deletes."""
@@ -168,12 +170,13 @@ class Renewal(SoloWrite):
 
 
 class Flush(SoloWrite):
-    """Deletes all keys, or as many of `database` as fit into `limit_bytes`.
+    """Deletes all keys, or those of `database`.
 
-    A flush entry replaces the whole table. A database that shares the table gets a batch of deletes instead.
+    A flush entry replaces the whole table. A database that shares the table gets a batch of deletes instead. If those
+    exceed `limit_bytes`, they cannot be atomic anyway, so they are made in small parts that keep nobody waiting.
     """
 
-    __slots__ = ("_limit_bytes", "database", "is_partial")
+    __slots__ = ("_limit_bytes", "database", "rest")
 
     def __init__(
         self, finish: Finish, since_ms: float, deadline: float, database: Database | None = None, limit_bytes: int = 0
@@ -181,12 +184,15 @@ class Flush(SoloWrite):
         super().__init__([Change(Kind.FLUSH, "")], finish, since_ms, deadline)
         self.keys = []
         self.database = database
-        self.is_partial = False
-        """Whether it leaves keys for another flush."""
+        self.rest: Iterator[str] | None = None
+        """The names that the previous part has left; after `prepare`, those for the next one."""
         self._limit_bytes = limit_bytes
 
     def prepare(self, log: Log, unproposed: Sequence[Collection[str]], announce_long_step: Callable[[], None]) -> None:
         """Make the entry, from all keys that may exist before it."""
+        if self.rest is not None:
+            self._delete_part(self.rest)
+            return
         rows, database, pending = log.rows, self.database, [*chain(log.versions_of, *unproposed)]
         if database is None or not (database.number or log.names.is_committed):
             self.list_keys(rows, pending)
@@ -195,17 +201,27 @@ class Flush(SoloWrite):
         count = rows.count_of(database) + len(own_pending)
         if 0 < count == len(rows) + rows.internal_count + len(pending):
             self.list_keys(rows, pending)
-            return
-        if count > LONG_ITEMS or (count and not rows.is_sorted and len(rows) > LONG_SEARCH_KEYS):
-            announce_long_step()
+        elif count * ITEM_BYTES > self._limit_bytes:
+            self._delete_part(chain(own_pending, chain.from_iterable(map(database.among, rows.key_pages()))))
+        else:
+            if count > LONG_ITEMS or (count and not rows.is_sorted and len(rows) > LONG_SEARCH_KEYS):
+                announce_long_step()
+            names = [*rows.keys_of(database), *own_pending]
+            if sum(map(len, names)) > LONG_BYTES:
+                announce_long_step()
+            if all(size_bytes <= self._limit_bytes for size_bytes in accumulate(map(_delete_bytes, names))):
+                self._set_change(encode_batch(dict.fromkeys(names)))
+            else:
+                self._delete_part(iter(names))
+
+    def _delete_part(self, names: Iterator[str]) -> None:
         deletes: dict[str, None] = {}
-        free_bytes = self._limit_bytes
-        for name in chain(rows.keys_of(database), own_pending):
-            free_bytes -= ITEM_BYTES + len(msgspec.json.encode(name))
-            if free_bytes < 0 and deletes:
-                self.is_partial = True
-                break
+        self.rest, size_bytes = None, 0
+        for name in names:
             deletes[name] = None
+            if (size_bytes := size_bytes + _delete_bytes(name)) > FLUSH_PART_BYTES:
+                self.rest = names
+                break
         self._set_change(encode_batch(deletes))
 
     def list_keys(self, *sources: Collection[str]) -> None:
@@ -213,6 +229,10 @@ class Flush(SoloWrite):
         keys = dict.fromkeys(chain(*sources)) if sum(map(len, sources)) <= LISTED_KEYS else None
         is_listed = keys is not None and sum(map(len, keys)) <= LISTED_BYTES
         self._set_change(Change(Kind.FLUSH, "", msgspec.json.encode(keys) if is_listed else b""))
+
+
+def _delete_bytes(name: str) -> int:
+    return ITEM_BYTES + len(msgspec.json.encode(name))
 
 
 def _unmet(condition: Condition, current: int) -> Reason | None:
