@@ -341,7 +341,7 @@ class Settings:
         default_text="`67108864`, or enough for three of the largest values; less with little memory",
     )
     step_limit_ms: float = _setting(
-        milliseconds(100, 600_000), "maximum CPU time of a command, transaction or script", 20_000.0, unit="ms"
+        milliseconds(100, 600_000), "maximum CPU time of a command, transaction or script", 30_000.0, unit="ms"
     )
     batch_limit: int = _setting(
         integer(1, 1_000_000),

@@ -166,6 +166,6 @@ def test_valkey_loads_a_backup(start_leader, connect, open_page, tmp_path):
     before = everything_of(served)
     page = open_page("redis.md", "Backups", served)
     page.run_next()
-    (tmp_path / "backup.rdb").rename(tmp_path / "leader.rdb")
+    (tmp_path / "backup.rdb").rename(tmp_path / "primary.rdb")
     with external_server(VALKEY, tmp_path, dir=str(tmp_path)) as valkey:
         assert everything(valkey) == before
