@@ -14,6 +14,7 @@ into it), and returns the result. The two clients only transport requests.
 | is of a cluster that was recovered from ours   | move the session there                                    |
 | is of the cluster before a recovery            | try the others; never move the session back               |
 | runs a release without TTLs over HTTP          | try the others; if none serves, raise the error           |
+| reports that the leader is in a long step      | try that node, and let the default timeout start again    |
 | is overloaded                                  | retry the same node after a backoff                       |
 | refuses for any other reason                   | raise the error                                           |
 
@@ -86,6 +87,9 @@ FIRST_TIMEOUT_S = 1.0
 
 AVOID_S = 5.0
 """How long a node that did not respond is skipped, unless another node names it as the leader."""
+
+DEFAULT_TIMEOUT_S, LONG_STEP_TIMEOUT_S = 10.0, 120.0
+"""While followers report a long step of the leader, the first grows up to the second. Any other timeout is kept."""
 
 MAX_DEADLINE_MS = 3_600_000.0
 
@@ -400,6 +404,7 @@ class Router:
         wait_s = min(FIRST_TIMEOUT_S, max_wait_s) if fail_fast else max_wait_s
         # Without retries each node gets the full timeout, because it is tried only once.
         end_s = now_s() + self.timeout_s * (1 if self._retry else len(self.named))
+        latest_s = end_s + (LONG_STEP_TIMEOUT_S - self.timeout_s if self.timeout_s == DEFAULT_TIMEOUT_S else 0)
         this_round, in_doubt, backoff_s = _Round(set()), False, MIN_BACKOFF_S
         while True:
             this_round.tried.add(address)
@@ -417,6 +422,8 @@ class Router:
                 self._record_success(address, at_leader=at_leader)
                 return response
             in_doubt |= error.outcome == UNKNOWN
+            if error.fields.get("leader_is_busy"):
+                end_s = max(end_s, min(now_s() + self.timeout_s, latest_s))
             if not self._may_continue(error, this_round, headers.get(CLUSTER_HEADER, "")):
                 raise _final(error, in_doubt)
             following, pause_s = self._next_node(error, this_round), 0.0

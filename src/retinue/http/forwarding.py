@@ -7,13 +7,16 @@ never retried, and never forwarded a second time. It is `not_written` only if no
 from __future__ import annotations
 
 import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import TYPE_CHECKING
 
 from starlette.responses import Response
 
 from retinue.client import exchange
 from retinue.client.exchange import NotSent, ResponseLost, parse_address
-from retinue.client.pool import Pool
+from retinue.client.pool import CONNECT_TIMEOUT_S, Pool
 from retinue.client.trust import Trust
 from retinue.errors import NoLeader, Overloaded, QuorumTimeout, Unreachable
 from retinue.http.requests import ENVELOPE_BYTES, ESCAPE_FACTOR
@@ -30,6 +33,12 @@ GRACE_S = 2.0
 
 RESPONSE_LIMIT_BYTES = 1 << 20
 
+SLOWEST_BYTES_PER_S = 256 << 10
+"""A large body adds the time that it takes at this rate."""
+
+POLL_S = 0.1
+LONGEST_S = 86_400.0
+
 _OF_ONE_HOP = frozenset(
     {"connection", "content-length", "keep-alive", "proxy-connection", "te", "trailer", "transfer-encoding", "upgrade"}
 )
@@ -37,6 +46,9 @@ _OF_ONE_HOP = frozenset(
 _NOT_IN_REQUEST = _OF_ONE_HOP | {"expect", "host", "origin", "proxy-authorization", "retinue-forward"}
 # This node adds its own.
 _NOT_IN_RESPONSE = _OF_ONE_HOP | {"cache-control", "date", "retinue-cluster", "x-content-type-options"}
+
+_Send = Callable[[float], Awaitable[exchange.Response]]
+"""Sends a request with this timeout."""
 
 
 class Forwarder:
@@ -111,7 +123,8 @@ class Forwarder:
         path, query = request.path_prefix + request.tail, request.scope["query_string"].decode("latin-1")
         target = f"{path}?{query}" if query else path
         try:
-            response = await self._pool_for(leader.url).request(request.method, target, body, headers, timeout_s)
+            send = partial(self._pool_for(leader.url).request, request.method, target, body, headers)
+            response = await self._outlasting_steps(send, timeout_s + len(body) // SLOWEST_BYTES_PER_S)
             if response.is_gateway_error:
                 raise ResponseLost(f"status {response.status} from a proxy")
         except NotSent as failure:
@@ -127,6 +140,32 @@ class Forwarder:
                 leader=leader.url,
             ) from None
         return response
+
+    async def _outlasting_steps(self, send: _Send, timeout_s: float) -> exchange.Response:
+        """Send with a timeout that waits during the leader's long steps, unless the caller has chosen a short one."""
+        if timeout_s <= CONNECT_TIMEOUT_S:  # Only the pool knows whether it has sent anything by then.
+            return await send(timeout_s)
+        deadline_ms = (time.monotonic() + timeout_s) * 1000
+        sending = asyncio.create_task(self._once_connected(send))
+        try:
+            await asyncio.wait([sending], timeout=timeout_s)
+            while not sending.done():
+                if self._node.cluster.is_due(deadline_ms):
+                    raise ResponseLost(f"no response within {timeout_s:g} s")
+                await asyncio.wait([sending], timeout=POLL_S)
+            return sending.result()
+        finally:
+            sending.cancel()
+
+    async def _once_connected(self, send: _Send) -> exchange.Response:
+        """Connect again while the leader is too busy for a TLS handshake."""
+        while True:
+            try:
+                return await send(LONGEST_S)
+            except NotSent:
+                if not self._node.cluster.leader_is_busy:
+                    raise
+            await asyncio.sleep(POLL_S)
 
     def _pool_for(self, url: str) -> Pool:
         """The connections to the leader. They are replaced when the leader changes, or the trusted CAs do."""
