@@ -101,7 +101,7 @@ def status(cluster, node):
 
 @contextmanager
 def undisturbed(cluster):
-    """Other clients work during the block. None gets an error, and no node misses its leader or loses a link."""
+    """Other clients work during the block. None gets an error, and there is no election or link timeout."""
     leader, follower, done = cluster.leader, cluster.followers[0], threading.Event()
     epoch, logged = status(cluster, leader)["epoch"], {node: len(node.log()) for node in cluster.nodes}
 
@@ -136,7 +136,7 @@ def wait_for_work(node, step):
     wait_until(lambda: step.done() or sum(process.cpu_times()[:2]) > before_s + 0.15, "the step runs", 100)
 
 
-@pytest.mark.long(unless=["ZADD"])
+@pytest.mark.long(unless=["SET"])
 @pytest.mark.parametrize("kind", STEPS)
 def test_a_step_and_its_catch_up_disturb_nobody(kind, tmp_path):
     prepare, step, measure, expected = STEPS[kind]
@@ -185,7 +185,7 @@ def test_a_step_is_all_or_nothing_if_a_node_is_killed(kind, victim, tmp_path):
         assert found <= allowed
 
 
-def test_a_step_outlasts_every_timeout_and_a_killed_leader_is_still_replaced(tmp_path):
+def test_a_step_outlasts_the_timeouts_of_peers_and_a_killed_leader_is_still_replaced(tmp_path):
     timeouts = {"step_limit_ms": 2500, "peer_timeout_ms": 1500}
     with three(tmp_path, **timeouts) as cluster, connect(leader := cluster.leader) as client:
         with undisturbed(cluster):
@@ -237,7 +237,7 @@ def test_a_take_over_brings_along_the_largest_entry(write_quorum, holder, tmp_pa
         lacks.hold_back()
         before = status(cluster, has)["last_version"]
         with ThreadPoolExecutor() as pool:
-            pool.submit(transaction, client, "abcd", b"v" * (16 * MIB - 1000))
+            pool.submit(transaction, client, "abcd", b"\xff" * (12 * MIB - 1000))  # 64 MiB as base64
             wait_until(lambda: status(cluster, has)["last_version"] > before, "a follower has the entry", 100)
             leader.kill()
         lacks.kill()

@@ -39,6 +39,7 @@ from retinue.client import arguments
 from retinue.client.arguments import Duration
 from retinue.client.exchange import (
     JSON,
+    UPLOAD_BYTES,
     Address,
     NotSent,
     Request,
@@ -84,6 +85,9 @@ MAX_BACKOFF_S = 1.0
 
 FIRST_TIMEOUT_S = 1.0
 """The request timeout of the first attempt; it doubles after each timeout. A node may hang while another one leads."""
+
+SLOWEST_BYTES_PER_S = 1 << 20
+"""A large body extends the default timeouts at this rate: a node that is busy with it must not get it again."""
 
 AVOID_S = 5.0
 """How long a node that did not respond is skipped, unless another node names it as the leader."""
@@ -400,11 +404,13 @@ class Router:
         """
         address, headers = self._first(at_leader=at_leader), headers or {}
         fail_fast = self._retry and len(self.named) > 1 and (at_leader or wait_s is None) and not is_slow
-        max_wait_s = wait_s or self._attempt_timeout_s()
-        wait_s = min(FIRST_TIMEOUT_S, max_wait_s) if fail_fast else max_wait_s
+        has_default = self.timeout_s == DEFAULT_TIMEOUT_S
+        body_s = len(body) / SLOWEST_BYTES_PER_S if body and len(body) > UPLOAD_BYTES else 0.0
+        max_wait_s = (wait_s or self._attempt_timeout_s()) + body_s * has_default
+        wait_s = min(FIRST_TIMEOUT_S + body_s, max_wait_s) if fail_fast else max_wait_s
         # Without retries each node gets the full timeout, because it is tried only once.
-        end_s = now_s() + self.timeout_s * (1 if self._retry else len(self.named))
-        latest_s = end_s + (LONG_STEP_TIMEOUT_S - self.timeout_s if self.timeout_s == DEFAULT_TIMEOUT_S else 0)
+        end_s = now_s() + (self.timeout_s + 2 * body_s * has_default) * (1 if self._retry else len(self.named))
+        latest_s = end_s + (LONG_STEP_TIMEOUT_S - DEFAULT_TIMEOUT_S) * has_default
         this_round, in_doubt, backoff_s = _Round(set()), False, MIN_BACKOFF_S
         while True:
             this_round.tried.add(address)
