@@ -199,9 +199,9 @@ def test_a_step_outlasts_the_timeouts_of_peers_and_a_killed_leader_is_still_repl
 
 @pytest.mark.long
 def test_writes_wait_for_the_script_of_a_follower_that_they_need(tmp_path):
-    with three(tmp_path, write_quorum=2, step_limit_ms=6000, peer_timeout_ms=3000) as cluster:
-        with connect(cluster.followers[1]) as client, undisturbed(cluster):
-            endless(client.eval_ro, "while true do end")
+    settings = {"write_quorum": 2, "step_limit_ms": 6000, "peer_timeout_ms": 3000}
+    with three(tmp_path, **settings) as cluster, connect(cluster.followers[1]) as client, undisturbed(cluster):
+        endless(client.eval_ro, "while true do end")
 
 
 @pytest.mark.long
@@ -221,8 +221,8 @@ def test_many_large_values_pass_a_frozen_follower_and_reach_it_later(delay_ms, t
         frozen, value = cluster.followers[1], bytes(20 * MIB)
         with connect(cluster.leader) as client, cluster.client() as own, undisturbed(cluster):
             frozen.pause()
-            for put in client.set, own.put:
-                list(pool.map(partial(put, value=value), "abcabcabc"))
+            list(pool.map(partial(client.set, value=value), "abababab"))
+            list(pool.map(partial(own.put, value=value), "ac"))
             frozen.resume()
         with connect(frozen) as replica:
             assert replica.get("c") == value

@@ -92,6 +92,16 @@ def test_a_step_ends_when_a_quorum_has_applied_it_and_a_frozen_follower_is_notic
     assert not cluster[F1].long_steps.leader_is_busy
 
 
+def test_a_leader_is_busy_too_while_a_write_needs_a_busy_follower():
+    cluster = three()
+    cluster.hold_appends(F1, F2)
+    cluster.propose(write(1))
+    for follower, is_needed in (F1, False), (F2, True):
+        announce(cluster, follower)
+        run_for(cluster, 100)
+        assert cluster[F1].long_steps.leader_is_busy == is_needed
+
+
 def test_a_leader_that_cannot_write_does_not_keep_its_place_by_announcing():
     cluster = three()
     cluster.hold(lambda sender, to, message: to == L)
@@ -150,12 +160,12 @@ def test_a_large_entry_makes_no_other_write_fail():
     assert cluster.leading().pending.large_bytes == 0
 
 
-def test_a_checkpoint_announces_a_large_row():
+def test_compaction_announces_a_large_row_and_the_drop_of_large_entries():
     cluster, calls = three(log_bytes=0), []
     cluster[L].before_long_step = lambda: calls.append(None)
     cluster.propose(*(write(number, value=bytes(LARGE_BYTES)) for number in range(3)))
     run_for(cluster, 200)
-    assert len(calls) == 1
+    assert len(calls) == 2
 
 
 def test_a_large_entry_is_found_in_a_range_without_reading_it():

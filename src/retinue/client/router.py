@@ -404,13 +404,7 @@ class Router:
         """
         address, headers = self._first(at_leader=at_leader), headers or {}
         fail_fast = self._retry and len(self.named) > 1 and (at_leader or wait_s is None) and not is_slow
-        has_default = self.timeout_s == DEFAULT_TIMEOUT_S
-        body_s = len(body) / SLOWEST_BYTES_PER_S if body and len(body) > UPLOAD_BYTES else 0.0
-        max_wait_s = (wait_s or self._attempt_timeout_s()) + body_s * has_default
-        wait_s = min(FIRST_TIMEOUT_S + body_s, max_wait_s) if fail_fast else max_wait_s
-        # Without retries each node gets the full timeout, because it is tried only once.
-        end_s = now_s() + (self.timeout_s + 2 * body_s * has_default) * (1 if self._retry else len(self.named))
-        latest_s = end_s + (LONG_STEP_TIMEOUT_S - DEFAULT_TIMEOUT_S) * has_default
+        wait_s, max_wait_s, end_s, latest_s = self._timeouts(body, wait_s, fail_fast=fail_fast)
         this_round, in_doubt, backoff_s = _Round(set()), False, MIN_BACKOFF_S
         while True:
             this_round.tried.add(address)
@@ -443,6 +437,17 @@ class Router:
             if following is None:
                 this_round, backoff_s = _Round(set()), min(2 * backoff_s, MAX_BACKOFF_S)
             address = following or self._first(at_leader=at_leader)
+
+    def _timeouts(self, body: bytes | None, wait_s: float | None, *, fail_fast: bool) -> tuple[float, ...]:
+        """The first and the longest timeout of an attempt; the end of all attempts, and its latest postponement."""
+        has_default = self.timeout_s == DEFAULT_TIMEOUT_S
+        body_s = len(body) / SLOWEST_BYTES_PER_S if body and len(body) > UPLOAD_BYTES else 0.0
+        max_wait_s = (wait_s or self._attempt_timeout_s()) + body_s * has_default
+        wait_s = min(FIRST_TIMEOUT_S + body_s, max_wait_s) if fail_fast else max_wait_s
+        # Without retries each node gets the full timeout, because it is tried only once.
+        end_s = now_s() + (self.timeout_s + 2 * body_s * has_default) * (1 if self._retry else len(self.named))
+        latest_s = end_s + (LONG_STEP_TIMEOUT_S - DEFAULT_TIMEOUT_S) * has_default
+        return wait_s, max_wait_s, end_s, latest_s
 
     def _may_continue(self, error: RetinueError, this_round: _Round, cluster: str) -> bool:
         """Record the error of a request for `cluster`, and return whether another attempt may follow."""

@@ -28,7 +28,7 @@ from operator import itemgetter
 from retinue.core.entries import Slice, cut_slices
 from retinue.core.events import DropLog, Save, SaveSlice
 from retinue.core.log import Log
-from retinue.core.sizes import announcing
+from retinue.core.sizes import LARGE_BYTES, announcing
 
 SNAPSHOT_LOG_FACTOR = 4
 """The log may grow to this multiple of its usual size while a follower receives a snapshot."""
@@ -82,7 +82,7 @@ class Compaction:
 
         `snapshot_version`: a follower is receiving a snapshot at this version, and will need the log after it. Nothing
         is saved while the disk is low, because a checkpoint takes space before it frees any. `announce` is called
-        before a large row.
+        before a large row is saved, or a large entry dropped.
         """
         log = self._log
         log.forget_requests(log.trusted - self._retention, self._retention)
@@ -92,7 +92,10 @@ class Compaction:
         self._seen_bytes = log.written_bytes
         self._peak_bytes = max(self._peak_bytes, log.rows.size_bytes)
         budget = max(self._slice_bytes, fresh_bytes)
-        return [*(() if disk_low else self._save(budget, announce)), *self._drop(2 * budget, snapshot_version)]
+        return [
+            *(() if disk_low else self._save(budget, announce)),
+            *self._drop(2 * budget, snapshot_version, announce),
+        ]
 
     def restart_at(self, version: int) -> None:
         """Go on with a fresh store, which has a checkpoint at `version` and only the log after it."""
@@ -162,7 +165,7 @@ class Compaction:
         """
         return self._log.written_bytes - self._begun_bytes > max(self._log_bytes, 2 * self._log.rows.size_bytes)
 
-    def _drop(self, budget: int, snapshot_version: int | None) -> Iterator[Save]:
+    def _drop(self, budget: int, snapshot_version: int | None, announce: Callable[[], None]) -> Iterator[Save]:
         """Truncate the log that neither a restart nor a follower needs, up to `budget` bytes."""
         log, shrink = self._log, self._is_shrinking
         too_large = math.ceil(self._interpolate(_BYTES, log.written_bytes - self._log_bytes))
@@ -177,6 +180,8 @@ class Compaction:
             self._is_shrinking = False
         # The end of shrinking is reported even with no log to drop: the old checkpoint may have held the space.
         if floor > log.floor or shrink != self._is_shrinking:
+            if self.largest_bytes(log.floor, floor) >= LARGE_BYTES:
+                announce()
             self._raise_floor(floor)
             yield DropLog(floor, shrink)
 

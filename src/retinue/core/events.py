@@ -454,7 +454,7 @@ class Send(msgspec.Struct, frozen=True):
 
 
 class Announce(msgspec.Struct, frozen=True):
-    """Send the end of a long step on all links."""
+    """Send the announcement of a long step, or its end, on all links."""
 
     message: LongStep
 

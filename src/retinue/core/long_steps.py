@@ -84,6 +84,13 @@ class LongSteps:
             return False
         return sum(each.trusted >= version for each in leadership.reconfiguration.followers) < leadership.quorum
 
+    def _writes_need_busy_follower(self) -> bool:
+        leadership = self.replica.leadership
+        if leadership is None or not leadership.pending.undecided:
+            return False
+        able = leadership.reach.able
+        return len(able) >= leadership.quorum > len(able - self._peers.keys())
+
     # --- the steps of peers ---
 
     def received(self, sender: str, step: LongStep) -> None:
@@ -131,7 +138,9 @@ class LongSteps:
     def tick(self) -> None:
         """End the steps that are over. Call this before `Election.tick`, and only while `is_active`."""
         replica, now = self.replica, self.replica.now
-        if self._until_ms:
+        if self._writes_need_busy_follower():  # Clients learn only of the leader's steps, from the other followers.
+            replica.out.append(Announce(self.announce(now)))
+        elif self._until_ms:
             self._end_if_done()
         if self.leader_is_busy:
             replica.election.reset_timer()

@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterable
 
 from retinue.core.entries import Entry
-from retinue.core.events import Event, Received, SendRange
+from retinue.core.events import Event, Received
 from retinue.core.messages import Ack, Append, Fetched, Heartbeat, Promise, Seal, Snapshot
 from retinue.core.replica import Replica
 from retinue.core.sizes import LARGE_BYTES, is_large
@@ -21,7 +21,9 @@ class Announcer:
         self.large_version = max((each.version for each in replica.log.above.values() if is_large(each)), default=0)
         """The last version of a large entry that may not be applied yet; 0 if there is none."""
         self._replica, self._peers, self._ticker = replica, peers, ticker
-        replica.before_long_step = peers.before_long_step = self.announce
+        self.has_compacted_large = False
+        """Compaction has met a large value, so a step of reclaiming space may be long."""
+        replica.before_long_step, peers.before_long_step = self._before_compaction, self.announce
         peers.on_entries = self.before_entries
 
     def announce(self) -> None:
@@ -29,6 +31,10 @@ class Announcer:
         if self._ticker.is_idle:
             self._ticker.wake()
         self._peers.announce(self._replica.long_steps.announce(time.monotonic() * 1000))
+
+    def _before_compaction(self) -> None:
+        self.has_compacted_large = True
+        self.announce()
 
     def before_entries(self, entries: Iterable[Entry]) -> None:
         """Announce a step if one of these entries, which are about to be sent or saved, is large."""
@@ -48,7 +54,7 @@ class Announcer:
                 case Seal() | Promise() | Fetched() | Snapshot():
                     self.announce()
 
-    def before_range(self, effect: SendRange) -> None:
+    def before_range(self, after: int, upto: int) -> None:
         """Announce a step if the store may have to read many bytes for one of these versions."""
-        if self._replica.compaction.largest_bytes(effect.after, effect.upto) >= LARGE_BYTES:
+        if self._replica.compaction.largest_bytes(after, upto) >= LARGE_BYTES:
             self.announce()

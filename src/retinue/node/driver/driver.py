@@ -31,6 +31,7 @@ from typing import cast, get_args
 import msgspec
 
 from retinue.core.containers import free_garbage, garbage
+from retinue.core.entries import Entry
 from retinue.core.events import (
     Announce,
     CloseLinks,
@@ -504,12 +505,18 @@ class Driver:
             del self.drawn[version]
         self._decided = leadership.pending.decided()
 
+    def read_range(self, after: int, upto: int, max_bytes: int) -> list[Entry]:
+        """Like `Store.read_range`. A large entry is announced, since the caller goes on to decode or send it."""
+        self._announcer.before_range(after, upto)
+        entries = self.store.read_range(after, upto, max_bytes)
+        self._announcer.before_entries(entries)
+        return entries
+
     def _send_range(self, effect: SendRange) -> None:
         if self.peers.is_backed_up(effect.to, is_response=effect.fetched):
             return  # Most likely these very entries wait there. If not, the range counts as lost and is repeated.
-        self._announcer.before_range(effect)
         try:
-            entries = self.store.read_range(effect.after, effect.upto, RANGE_LIMIT_BYTES)
+            entries = self.read_range(effect.after, effect.upto, RANGE_LIMIT_BYTES)
         except StorageError as error:
             self.fail(error)
             return
@@ -554,6 +561,8 @@ class Driver:
         if garbage and (self._freeing is None or self._freeing.done()):
             self._freeing = self.jobs.run(free_garbage())
         self.replica.compaction.store_is_behind = self.store.is_behind
+        if self._announcer.has_compacted_large and self.store.can_reclaim and not self._commits.busy:
+            self.announce_long_step()
         self._commits.reclaim(partial(self._committed, []))
         if self._commits.busy or self.is_loading:
             self.waiting.expire(self.due_ms - TIMEOUT_GRACE_S * 1000)
