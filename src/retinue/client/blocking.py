@@ -26,12 +26,10 @@ from retinue.client.exchange import (
 )
 from retinue.client.lease import LockStep, LockSteps, Pause, Read
 from retinue.client.locks import DEFAULT_TTL_S, Lock
-from retinue.client.router import KeyValue, Listing, WriteOptions, WriteReceipt
+from retinue.client.router import DEFAULT_TIMEOUT_S, KeyValue, Listing, WriteOptions, WriteReceipt
 from retinue.client.trust import Ca, Trust
 from retinue.client.wakeup import Wakeup
 from retinue.client.watching import ClientClosed, KeyChange, Watching
-
-DEFAULT_TIMEOUT_S = 10.0
 
 T = TypeVar("T")
 

@@ -381,7 +381,7 @@ class Node:
         entry = replica.log.above.get(version)
         if entry is None:
             with suppress(StoreDamaged):  # The node heals, and that part of the log is then compacted.
-                entry = next(iter(self.driver.store.read_range(version - 1, version, 1)), None)
+                entry = next(iter(self.driver.read_range(version - 1, version, 1)), None)
         request_ids = [] if entry is None else entry.request_ids()
         return {
             "version": version,

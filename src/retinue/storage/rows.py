@@ -18,7 +18,7 @@ import msgspec
 from zlib_ng.zlib_ng import crc32
 
 from retinue.core.collection import HASH, TYPE_NAMES
-from retinue.core.entries import Entry, Number, RichValue, Slice, content_of, make_row
+from retinue.core.entries import Entry, Number, RichValue, Row, Slice, content_of, make_row
 from retinue.core.names import INTERNAL_NAMES
 
 FORMAT = 4
@@ -133,6 +133,9 @@ StoredEntry = tuple[int, int, int, str, str | bytes, int, int, str, int]
 _pack_entry = struct.Struct("<qqqqqqq").pack
 _pack_slice = struct.Struct("<qqqq").pack
 
+_LONG_VALUE_BYTES = 1 << 20
+_NOT_ESCAPED = b"\t\n\r" + bytes(range(0x20, 0x100))  # with six characters
+
 _encode = msgspec.json.Encoder().encode
 _decode_state = msgspec.json.Decoder(
     tuple[dict[str, tuple[Number, str | RichValue]], dict[str, tuple[Number, Number]]]
@@ -205,8 +208,16 @@ def check_order(entries: Iterator[Entry], floor: int, trusted: int) -> Iterator[
 
 def encode_state(part: Slice) -> bytes:
     """Encode a slice as JSON. Accept epochs are omitted: they are irrelevant within the trusted prefix."""
-    rows = {key: (row.version, content_of(row.value, row.encoding, row.expires_ms)) for key, row in part.rows.items()}
+    rows = {key: (row.version, _content_in_slice(row)) for key, row in part.rows.items()}
     return _encode((rows, part.requests))
+
+
+def _content_in_slice(row: Row) -> str | RichValue:
+    """A long value with control characters becomes base64: as text it could be six times as long."""
+    value = row.value
+    if len(value) > _LONG_VALUE_BYTES and len(value.translate(None, _NOT_ESCAPED)) > len(value) // 16:
+        return RichValue("", value, row.encoding, row.expires_ms)
+    return content_of(value, row.encoding, row.expires_ms)
 
 
 def slice_checksum(state: bytes, *numbers: int) -> int:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from collections.abc import Callable
 from contextlib import closing
 
 from retinue.errors import StorageError
@@ -19,9 +20,9 @@ BYTES_PER_S = 4 << 20
 """The pause after each step keeps the scrub within these two."""
 
 
-async def scrub(store: Store, commits: GroupCommit) -> bool:
+async def scrub(store: Store, commits: GroupCommit, announce: Callable[[], None]) -> bool:
     """Make one pass, and return whether it was complete. Damage is left in `store.damage`."""
-    with closing(Scrub(store).steps()) as steps:
+    with closing(Scrub(store, announce).steps()) as steps:
         while True:
             async with commits.paused():
                 began_s = time.thread_time()
