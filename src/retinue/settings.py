@@ -471,8 +471,10 @@ class Settings:
         return frozenset(self.sources)
 
     def is_given(self, name: str) -> bool:
-        """Whether a setting with a fixed default was given, also as an argument of this class."""
-        return name in self.sources or getattr(self, name) != getattr(Settings, name)
+        """Whether a setting was given, also as an argument of this class."""
+        definition = self.__dataclass_fields__[name].metadata["setting"]
+        default = definition.default if definition.derive is None else definition.derive(self)
+        return name in self.sources or getattr(self, name) != default
 
     @property
     def name(self) -> str:

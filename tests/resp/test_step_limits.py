@@ -1,6 +1,7 @@
 """The three limits of a step: what passes by default, and how a step beyond one is refused."""
 
 import itertools
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
@@ -76,6 +77,15 @@ def test_an_entry_that_only_its_encoding_makes_too_large_is_refused_alone(start_
     assert (before, after, conn("DBSIZE")) == (b":1\r\n", b":2\r\n", b":1")
     assert b"raise entry_limit_bytes" in refusal
     assert connect(start_leader(entry_limit_bytes="3MiB"))(*mset) == b"+OK"
+
+
+@pytest.mark.long
+def test_many_clients_put_and_get_the_largest_value_over_http_at_once(start_leader):
+    served, headers = start_leader(), {"Content-Type": "text/plain"}
+    value = b"v" * served.node.limits.value_bytes
+    with ThreadPoolExecutor(8) as pool:
+        assert set(pool.map(lambda key: served("PUT", f"/kv/{key}", value, headers).status, range(8))) == {200}
+        assert all(pool.map(lambda key: value in served("GET", f"/kv/{key}").body, range(8)))
 
 
 def test_an_http_batch_beyond_the_entry_limit_is_refused(start_leader):

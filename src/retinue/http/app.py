@@ -58,7 +58,7 @@ class HttpApp:
         self.port = settings.port
         self.feed = LiveFeed(node)
         self.guard = Guard(settings, node.credentials)
-        self.limits = ConnectionLimits(settings)
+        self.limits = ConnectionLimits(settings, node.limits.http_bytes)
         self.forwarder = Forwarder(node) if settings.forward_writes else None
         self.held_bytes = 0
         """Memory that all requests buffer; limited by `max_pending_bytes`."""

@@ -53,11 +53,11 @@ _UPGRADE_HEADER = re.compile(rb"(?i)\r\nupgrade:")
 class ConnectionLimits:
     """Limits and state that all connections of a node share."""
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: Settings, unread_limit_bytes: int = 0) -> None:
         self.max_connections = settings.max_connections
         self.header_timeout_s = settings.header_timeout_s
         self.idle_timeout_s = settings.idle_timeout_s
-        self.unread_limit_bytes = settings.max_pending_bytes
+        self.unread_limit_bytes = unread_limit_bytes or settings.max_pending_bytes
         self.open: set[HttpConnection] = set()
         self.unread: dict[HttpConnection, None] = {}
         """Connections that are blocked until their client reads, oldest first."""

@@ -197,7 +197,7 @@ class NodeRequest:
     def hold(self, count: int) -> None:
         """Account for `count` more buffered bytes until the response. Raises `Overloaded` above the limit."""
         app = self.app
-        if app.held_bytes + count > self.settings.max_pending_bytes:
+        if app.held_bytes + count > self.node.limits.http_bytes:
             raise Overloaded("Request buffers are full (max_pending_bytes): retry shortly.")
         app.held_bytes += count
         self._held_bytes += count

@@ -94,6 +94,10 @@ class StepLimits:
         self.reply_bytes = max(self.step_bytes, MIN_REPLY_BYTES)
         self.result_elements = max(self.step_bytes // ITEM_BYTES, MIN_RESULT_ELEMENTS)
         """What a read of several collections may gather."""
+        self.http_bytes = max(
+            settings.max_pending_bytes, 0 if settings.is_given("max_pending_bytes") else self.step_bytes
+        )
+        """For all buffered bodies of HTTP, and for all unread responses."""
         self.cpu_s = min(settings.step_limit_ms / 1000, OLD_MEMBER_CPU_S if self.has_old_member else math.inf)
 
         # By default these two bound only the batches of HTTP.

@@ -21,7 +21,7 @@ The rules, each with a mutant in `simulator/executor_mutants.py` or `collection_
 11. A write that has no entry, because it changes nothing, waits for a confirmed leadership (`confirmations.py`).
 
 A flush counts as a write of every key. A command that exceeds an entry, or that `max_data_bytes` has no room for
-(`data_limit.py`), is refused alone. Blocking commands wait elsewhere (`waiters.py`).
+(`admission.py`), is refused alone. Blocking commands wait elsewhere (`waiters.py`).
 
 An idle connection has two fast paths, which need no lane. Unconditional puts join the open batch on arrival
 (`try_put`). A counter is updated when the batch leaves, if none of the rules concerns its key (`try_update`).
@@ -31,7 +31,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
-from functools import partial
+from functools import cache, partial
 from operator import itemgetter
 
 from retinue.core.entries import ROW_BYTES, Content, Row
@@ -42,18 +42,18 @@ from retinue.core.replica import Replica
 from retinue.core.sizes import LARGE_BYTES
 from retinue.core.table import KEY_OVERHEAD_BYTES
 from retinue.links.handshake import FLUSH_PROTOCOL, SHARED_IDS_PROTOCOL
-from retinue.node.limits import JSON_BYTES_PER_BYTE, LONG_BYTES, LONG_ITEMS, StepLimits
+from retinue.node.limits import LONG_ITEMS, StepLimits
 from retinue.node.refusals import missing_flag
 from retinue.node.requests import CoreResult, Requests
 from retinue.node.ttl import is_pinned
-from retinue.node.writes.batch import PIPELINE_BYTES, Batch, Finish, PatchContent, State, content_bytes, encoded_bytes
+from retinue.node.writes.admission import admit
+from retinue.node.writes.batch import PIPELINE_BYTES, Batch, Finish, PatchContent, State, content_bytes
 from retinue.node.writes.commands import Command, FailedCommand, Flush, Lane, SoloWrite, Update, Writes
 from retinue.node.writes.confirmations import Confirmations
 from retinue.node.writes.data_limit import DataLimit
 from retinue.node.writes.host import Host
 from retinue.node.writes.linger import Linger
 from retinue.node.writes.pop_receipts import PopReceipts
-from retinue.node.writes.reserve import admit_from_reserve
 from retinue.node.writes.waiters import Waiters
 from retinue.node.writes.watched_keys import WatchedKeys, Watchers
 from retinue.settings import Settings
@@ -70,6 +70,7 @@ LARGE_PENDING_BYTES = 32 << 20
 
 _OVERLOADED = Result(Outcome.NOT_WRITTEN, Reason.OVERLOADED)
 _UPDATE_BYTES = 2048  # More than a new counter with the longest key adds to the data.
+_default_settings = cache(Settings)
 _PUT_BYTES = itemgetter(2)
 _UNDELIVERED = "a result could not be delivered"
 
@@ -90,7 +91,8 @@ class Executor:
         self.on_tick: Callable[[], None] = lambda: None
         self.watchers = Watchers()
         self.data_limit = DataLimit(replica)
-        self.limits = StepLimits(Settings())
+        self.limits = StepLimits(_default_settings())
+        """Those of a large machine, until the node sets its own."""
         self.pop_receipts = self.pop_receipts_class(self)
         self.waiters = self.waiters_class(self)
         self._names = replica.log.names
@@ -421,7 +423,7 @@ class Executor:
             lane.needs_own_batch = size_bytes > PIPELINE_BYTES and len(writes) == 1 and bool(batch.contents)
             if lane.needs_own_batch or (no_flag and self.host.request_flag(missing_flag(no_flag, self._names))):
                 break
-            if reason := no_flag or self._admit(lane, command, writes, size_bytes):
+            if reason := no_flag or admit(self, lane, command, writes, size_bytes):
                 self.host.on_refused(1)
                 command = FailedCommand(command, reason)
             else:
@@ -435,22 +437,6 @@ class Executor:
                 lane.waiter_keys = keys if commands else ()  # Else each further push might defer another waiter.
                 break
         self._end_turn(lane, ran, state, leadership)
-
-    def _admit(self, lane: Lane, command: Command, writes: Writes, size_bytes: int) -> Reason | None:
-        """Announce the writes of a command if they are large. Returns the limit that refuses them, if any."""
-        if size_bytes > LONG_BYTES:
-            self.host.announce_long_step()
-        limit_bytes = self.limits.entry_bytes
-        may_exceed = JSON_BYTES_PER_BYTE * size_bytes > limit_bytes and command is not self.pop_receipts
-        is_too_large = may_exceed and encoded_bytes(writes) > limit_bytes
-        if not is_too_large and self.data_limit.admit(writes, size_bytes):
-            return None
-        if not is_too_large and command.reads and admit_from_reserve(self, lane, writes, size_bytes):
-            return None
-        for _, content in writes:
-            if isinstance(content, PatchContent):
-                content.patch.base.open()  # Undo a large patch now, while the step is announced.
-        return Reason.TOO_LARGE if is_too_large else Reason.DATA_LIMIT
 
     def _end_turn(self, lane: Lane, ran: Sequence[Command], state: State, leadership: Leadership) -> None:
         """Decide what a lane waits for: a later step, the entry of the commands that have run, or only their reply."""
