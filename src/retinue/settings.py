@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Any, Literal, get_args
 from urllib.parse import urlsplit
 
+from retinue.core.names import TEXT_KEY_BYTES
 from retinue.errors import SettingsError
 from retinue.parsing import (
     PERCENT,
@@ -62,7 +63,7 @@ MIB = 1 << 20
 VALUE_BYTES_MAX, ENTRY_BYTES_MAX = 64 * MIB, 200 * MIB
 ENTRY_BYTES_PER_VALUE_BYTE = 3
 """The entry of a blocking pop has a member of a sorted set twice, in base64: removed, and in its receipt."""
-KEY_LIMIT_BYTES = 1024
+KEY_LIMIT_BYTES = TEXT_KEY_BYTES
 TIMEOUT_MIN_MS, TIMEOUT_LIMIT_MS = 1.0, 60_000.0  # range of a request timeout
 PORT_MAX = 65535
 HTTP_PORT_MAX = PORT_MAX - PEER_PORT_OFFSET

@@ -18,6 +18,7 @@ from retinue.cluster.ports import free_ports
 from retinue.core.entries import Configuration, Entry, Kind
 from retinue.core.events import SaveEntries, SaveEpoch, SaveState
 from retinue.core.log import Log
+from retinue.core.names import Names
 from retinue.core.origin import base_version, restored_cluster_id, supersedes
 from retinue.errors import DataDirError, RetinueError
 from retinue.home import addresses, founding, process, recovering
@@ -162,6 +163,17 @@ def test_writes_above_the_trusted_prefix_are_kept_but_ghosts_are_not(tmp_path, c
     assert log.configuration == Configuration(0, metadata={"token/app": "kept"})
     assert supersedes(recovered.cluster_id, old)
     assert log.trusted == base_version(recovered.cluster_id) > base + 10**8
+
+
+@pytest.mark.parametrize(("version", "database"), [(1001, 0), (1002, 5)])
+def test_a_key_keeps_its_database_if_the_flag_was_in_a_hole(tmp_path, version, database) -> None:
+    name = Names("\x7fany-mark_0").databases[5].name_of(b"k")
+    home, old = stored_home(tmp_path, 1000, [Entry(version, 1, Kind.PUT, name, b"1")], {1: 1001})
+    recovering.recover(home, old)
+    with closing(Store(home.data_dir)) as store:
+        log, names = Log(store.load()), Names()
+    names.adopt(log.configuration.metadata)
+    assert list(map(names.number_of, log.rows)) == [database]
 
 
 def test_a_database_that_another_program_has_open_stays(tmp_path) -> None:

@@ -64,6 +64,7 @@ Reading order
 2. `entries`: stored types. `messages`: wire types. `events`: the inputs and outputs of the core.
 3. `log`: versions with holes, and the trusted prefix. `table` has the row of each key, `sorted_keys` their order.
    `collection`: the values that are not strings, and their patches; `containers` and `streams` hold their elements.
+   `names`: how the keys of all databases share the table.
 4. `follower`: how a node responds to a leader. `Follower._acknowledge` is where it acknowledges writes.
    `readiness` decides when it has caught up enough to be offered for reads.
 5. `leader`: the write path. `Leadership._count` is where the write quorum is counted. `progress` is the leader's state

@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 import uuid
 from contextlib import closing
+from itertools import count
 
 import msgspec
 
@@ -16,6 +17,7 @@ from retinue.backup.seeding import MAX_BASE_VERSION, seed, staged_store
 from retinue.backup.untrusted import taken_over
 from retinue.core.entries import Configuration, Image
 from retinue.core.log import Log
+from retinue.core.names import DATABASES_FLAG, likely_mark
 from retinue.core.origin import BASE_STEP, successor_id
 from retinue.errors import ClusterError, DiskFull
 from retinue.home import founding, process
@@ -40,13 +42,15 @@ def recover(home: Home, old_cluster_id: str) -> Recovered:
     with process.kept_stopped(home):
         with closing(Store(home.data_dir)) as store:
             image = store.stream()
-            log = _whole_log(image)
+            log, mark = _whole_log(image)
         if image.hard.cluster_id != old_cluster_id:
             raise ClusterError(f"The data in {home.path} has changed meanwhile: run this command again.")
         assert log.configuration is not None, "a node of a cluster has one"
         base = _base_version(log.last)
         cluster_id = successor_id(old_cluster_id, base, uuid.uuid4().hex)
         metadata = {key: text for key, text in log.configuration.metadata.items() if not key.startswith(tickets.PREFIX)}
+        if mark is not None:
+            metadata.setdefault(DATABASES_FLAG, mark)
         rows = ((key, msgspec.structs.replace(row, version=base, epoch=0)) for key, row in log.rows.live_items())
         requests = {request_id: (base, fingerprint) for request_id, (_, fingerprint) in log.requests.items()}
         directory = DataDirectory(home.data_dir)
@@ -63,13 +67,18 @@ def recover(home: Home, old_cluster_id: str) -> Recovered:
     return Recovered(len(log.rows), cluster_id)
 
 
-def _whole_log(image: Image) -> Log:
-    """Apply the entries above the trusted prefix too, as a take-over would: they may have been acknowledged."""
+def _whole_log(image: Image) -> tuple[Log, str | None]:
+    """Apply the entries above the trusted prefix too, as a take-over would: they may have been acknowledged.
+
+    Also returns the mark of the names behind the first hole, because the databases flag may have been in that hole.
+    """
     log = Log(image)
+    hole = next(version for version in count(log.trusted + 1) if version not in log.above)
+    mark = likely_mark(name for entry in log.above.values() if entry.version > hole for name in entry.contents())
     for entry in taken_over(image.hard, image.epochs, log.above.values(), log.requests):
         log.accept(entry)
         log.trust_next()
-    return log
+    return log, mark
 
 
 def _base_version(last: int) -> int:
