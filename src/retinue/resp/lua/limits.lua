@@ -11,14 +11,15 @@ local host_is_over, now_s, arm = S.host_is_over, S.host_now_s, S.host_arm
 local GROWTH = log(4) / 5
 local TRUSTED_STEP = 500
 local POLL_KIB, POLL_S = 8192, 0.001 -- a poll is due if this much may have been read, and this time has passed
+local LONG_KIB = S.LONG_BYTES / 1024 -- with a string this long, a poll announces the step
+local SLOW_KIB, ANNOUNCED_SLOW_KIB = 8192, 65536 -- with one this long, every instruction is followed by a check
 local SLACK_KIB = 512 -- garbage that is not worth a collection
 local COLLECTION_SHARE = 0.1 -- of the time, for collections that the memory cap does not need
 
 local aborted -- the cap that the script went past
 local read_kib, peak_kib = 0, 0
-local slow_kib -- with strings this long, every instruction is followed by a check
 local heap, live, collect_at, ceiling -- KiB
-local poll_at_s, collect_at_s
+local poll_at_s, collect_at_s = 0, 0
 local longest, step -- KiB of the longest string that may exist; instructions between two checks
 local confirmed -- `longest` without the growth since the last collection, which may be that of a table
 local trusted = false
@@ -30,7 +31,10 @@ local function abort(cap)
 end
 
 local function set_longest(kib)
-  longest, step, poll_at_s = kib, max(1, floor(log(slow_kib / kib) / GROWTH)), 0
+  local slow_kib = SLOW_KIB
+  if kib >= LONG_KIB then slow_kib, read_kib, poll_at_s = ANNOUNCED_SLOW_KIB, POLL_KIB, 0 end
+  slow_kib = min(slow_kib, S.memory_limit / 1024 / 16) -- it also bounds the garbage between two checks
+  longest, step = kib, max(1, floor(log(slow_kib / kib) / GROWTH))
 end
 
 local function set_hook() sethook(hook, "", trusted and TRUSTED_STEP or step) end
@@ -68,7 +72,7 @@ local function poll()
   local time_s = now_s()
   if time_s < poll_at_s then return end
   poll_at_s = time_s + POLL_S
-  if host_is_over(longest * 1024) then abort("time") end
+  if host_is_over(longest >= LONG_KIB) then abort("time") end
   if heap > live + SLACK_KIB and time_s > collect_at_s then collect_at = 0 end
 end
 
@@ -132,7 +136,6 @@ local resting -- KiB after the last collection between two scripts
 -- Called on the script's coroutine. No constant or argument of the script is longer than `bytes`.
 function S.begin(bytes)
   aborted, trusted, collect_at_s, ceiling = nil, false, 0, resting + S.memory_limit / 1024
-  slow_kib = min(S.memory_limit / 1024 / 16, POLL_KIB)
   set_longest(longest)
   arm()
   heap = gcinfo()

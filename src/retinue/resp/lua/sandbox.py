@@ -20,7 +20,7 @@ from typing import NoReturn
 from lupa import lua51
 
 from retinue.node.allocator import trim_step
-from retinue.node.limits import StepLimits
+from retinue.node.limits import LONG_BYTES, StepLimits
 from retinue.resp.collector import without_collections
 from retinue.resp.info import REDIS_VERSION
 from retinue.resp.lua.bytecode import without_tail_calls
@@ -39,7 +39,6 @@ READER_HEAP_BYTES, READER_HEAP_VALUES = 128 << 20, 6
 
 _CACHE_ENTRY_BYTES = 512
 _INPUT_BATCH = 64
-_SLOW_STRING_BYTES = 8 << 20  # One instruction on such a string can be a long step.
 _TRIM_BYTES = 32 << 20
 _LOG_LINE_BYTES = 1024
 _LOG_LINES_PER_RUN = 100
@@ -97,6 +96,7 @@ class Sandbox:
         self._limits = limits
         self._memory_limit = 0
         self._log_lines_left = 0
+        self._has_announced = False
         self._call: Call | None = None
         self._failure: BaseException | None = None
         shared = self._lua.table_from(
@@ -114,6 +114,7 @@ class Sandbox:
                 b"host_log": self._guarded(self._log),
                 b"host_seed": self._guarded(lambda: b"%d" % secrets.randbits(32)),
                 b"REDIS_VERSION": REDIS_VERSION.encode(),
+                b"LONG_BYTES": LONG_BYTES,
                 b"NESTING_LIMIT": NESTING_LIMIT,
             }
         )
@@ -160,7 +161,7 @@ class Sandbox:
             heap_bytes = min(heap_bytes, self._reader_heap_bytes)
         try:
             self._compile(sha, source)
-            self._call, self._log_lines_left = call, _LOG_LINES_PER_RUN
+            self._call, self._log_lines_left, self._has_announced = call, _LOG_LINES_PER_RUN, False
             self._memory_limit = self._lua.get_memory_used() + heap_bytes
             self._pass_inputs(keys, args)
             reply: bytes | None
@@ -239,8 +240,9 @@ class Sandbox:
     def _arm(self) -> None:
         self._lua.set_max_memory(self._memory_limit)
 
-    def _is_over(self, longest_string_bytes: float) -> bool:
-        if longest_string_bytes >= _SLOW_STRING_BYTES:
+    def _is_over(self, has_long_string: bool) -> bool:
+        if has_long_string and not self._has_announced:  # A few instructions on it can be a long step.
+            self._has_announced = True
             self._clock.announce()
         return self._clock.is_over()
 
