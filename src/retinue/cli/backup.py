@@ -7,7 +7,7 @@ import os
 import shlex
 import sys
 from collections.abc import Callable, Mapping
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
@@ -174,7 +174,8 @@ def _import(
     url = parse_url(parsed.file, {name: os.environ.pop(name, "") for name in PASSWORD_VARIABLES})
     if url.names_database:
         output.note("The URL names a database, but all databases are imported, each under its number.")
-    with key_progress() as stage, interruptible(), waiting_for(f"the keys of {url}"), connect(url) as connection:
+    reminders = nullcontext() if sys.stderr.isatty() else waiting_for(f"the keys of {url}")  # A terminal has the bar.
+    with key_progress() as stage, interruptible(), reminders, connect(url) as connection:
         source = RedisSource(connection, settings, nodes, stage, ignores_changes=parsed.ignore_changes)
         restored = restore(source, stage("copying"))
     for warning in source.warnings:
