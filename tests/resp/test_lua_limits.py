@@ -159,7 +159,7 @@ def test_many_arguments_and_elements(count: int) -> None:
         local all = cmsgpack.unpack(cmsgpack.pack(redis.call('lrange')))
         table.insert(all, 1, table.remove(all, 1))
         return table.concat(KEYS) == table.concat(all) and ARGV"""
-    assert evaluate(new_sandbox(), script, *words, keys=words, call=lambda *_: reply) == reply
+    assert evaluate(new_sandbox(), script, *words, keys=words, call=lambda *_: reply, clock=new_clock(600)) == reply
 
 
 @pytest.mark.parametrize("mib", [2, pytest.param(20, marks=pytest.mark.long)])
