@@ -31,11 +31,11 @@ WORKDIR /data
 VOLUME /data
 STOPSIGNAL SIGTERM
 # This runs every second in every container, so it imports only modules written in C. The engine records the output.
-# A node in a long step does not respond, so a silent one is unhealthy only after ten timeouts: over two minutes.
-HEALTHCHECK --interval=1s --timeout=15s --retries=10 --start-period=30s CMD ["python", "-I", "-S", "-c", "\
+# A node in a long step does not respond, so a silent one is unhealthy only after ten timeouts: over three minutes.
+HEALTHCHECK --interval=1s --timeout=20s --retries=10 --start-period=30s CMD ["python", "-I", "-S", "-c", "\
 import _socket, posix, sys\n\
 node = _socket.socket()\n\
-node.settimeout(14)\n\
+node.settimeout(19)\n\
 node.connect(('127.0.0.1', int(posix.environ[b'PORT'])))\n\
 node.sendall(b'GET /health HTTP/1.0\\r\\n\\r\\n')\n\
 response = b''.join(iter(lambda: node.recv(65536), b''))\n\

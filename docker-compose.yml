@@ -9,7 +9,7 @@ x-node: &node
   pull_policy: never # built locally by the leader service; a registry may have another image of this name
   healthcheck: # the command is defined in the image
     interval: 1s
-    timeout: 15s
+    timeout: 20s
     retries: 10
     start_period: 30s
   # A killed node stays down until it is started by hand, which fault experiments rely on.

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
+from itertools import cycle
 from typing import Any
 
 import msgspec
@@ -322,3 +324,23 @@ def test_bad_usage_is_refused_before_anything_is_sent(begin: Callable[[], object
     with pytest.raises(RetinueError) as refused:
         begin()
     assert refused.value.exit_code == errors.EXIT_USAGE
+
+
+@pytest.mark.parametrize(("timeout_s", "is_busy", "ends_s"), [(10, True, 180), (10, False, 10), (20, True, 20)])
+def test_only_the_default_timeout_waits_for_a_busy_leader(timeout_s, is_busy, ends_s, monkeypatch) -> None:
+    clock_s = 0.0
+    monkeypatch.setattr("retinue.client.router.now_s", lambda: clock_s)
+    steps = put(Router(f"{A},{B},{C}", has_token=False, timeout_s=timeout_s, retry=True))
+    report = respond(errors.NotLeader("Use the leader.", leader=A, leader_is_busy=is_busy))
+    request, failures = next(steps), cycle([SILENT, NotSent("The TLS handshake timed out")])
+    with suppress(errors.QuorumTimeout):
+        while True:
+            is_leader = request.address.url == A
+            clock_s += request.pause_s + request.timeout_s * is_leader
+            request = steps.throw(next(failures)) if is_leader else steps.send(report)
+    assert ends_s - 1 <= clock_s <= ends_s + timeout_s / 2
+
+
+def test_a_large_body_is_not_sent_again_after_a_second() -> None:
+    client = Router(f"{A},{B}", has_token=False, timeout_s=10, retry=True)
+    assert next(client.put("k", bytes(20 << 20))).timeout_s == 21

@@ -14,7 +14,7 @@ into it), and returns the result. The two clients only transport requests.
 | is of a cluster that was recovered from ours   | move the session there                                    |
 | is of the cluster before a recovery            | try the others; never move the session back               |
 | runs a release without TTLs over HTTP          | try the others; if none serves, raise the error           |
-| reports that the leader is in a long step      | try that node, and let the default timeout start again    |
+| reports that the leader is in a long step      | try that node, and extend the default timeout             |
 | is overloaded                                  | retry the same node after a backoff                       |
 | refuses for any other reason                   | raise the error                                           |
 
@@ -92,7 +92,7 @@ SLOWEST_BYTES_PER_S = 1 << 20
 AVOID_S = 5.0
 """How long a node that did not respond is skipped, unless another node names it as the leader."""
 
-DEFAULT_TIMEOUT_S, LONG_STEP_TIMEOUT_S = 10.0, 120.0
+DEFAULT_TIMEOUT_S, LONG_STEP_TIMEOUT_S = 10.0, 180.0
 """While followers report a long step of the leader, the first grows up to the second. Any other timeout is kept."""
 
 MAX_DEADLINE_MS = 3_600_000.0
@@ -422,8 +422,8 @@ class Router:
                 self._record_success(address, at_leader=at_leader)
                 return response
             in_doubt |= error.outcome == UNKNOWN
-            if error.fields.get("leader_is_busy"):
-                end_s = max(end_s, min(now_s() + self.timeout_s, latest_s))
+            if error.fields.get("leader_is_busy"):  # Two attempts at the leader may pass before the next report.
+                end_s = max(end_s, min(now_s() + 2 * self.timeout_s, latest_s))
             if not self._may_continue(error, this_round, headers.get(CLUSTER_HEADER, "")):
                 raise _final(error, in_doubt)
             following, pause_s = self._next_node(error, this_round), 0.0
