@@ -225,10 +225,11 @@ def test_bodies_are_refused_before_they_are_read(alone: Served) -> None:
         assert status_of(raw.recv(65_536)) == 413
 
 
-def test_bodies_without_a_length_are_refused_while_they_are_read(alone: Served) -> None:
+def test_bodies_without_a_length_are_refused_while_they_are_read(start_leader: StartLeader) -> None:
+    served = start_leader(value_limit_bytes="1MiB")
     chunk = b"10000\r\n" + b"a" * 65_536 + b"\r\n"
-    before = alone.last_version
-    with connected(alone) as raw:
+    before = served.last_version
+    with connected(served) as raw:
         raw.sendall(HEAD + b"Transfer-Encoding: chunked\r\n\r\n")
         for _ in range(32):
             raw.sendall(chunk)
@@ -236,13 +237,14 @@ def test_bodies_without_a_length_are_refused_while_they_are_read(alone: Served) 
         assert status_of(raw.recv(65_536)) == 413
         raw.sendall(GET + b"\r\n")
         assert status_of(raw.recv(65_536)) == 200
-    assert alone.last_version == before
+    assert served.last_version == before
 
 
 @pytest.mark.parametrize("ending", [b"Connection: close\r\n", b""], ids=["close", "keep open"])
-def test_a_client_that_sends_too_much_can_read_why(alone: Served, ending: bytes) -> None:
+def test_a_client_that_sends_too_much_can_read_why(start_leader: StartLeader, ending: bytes) -> None:
+    served = start_leader(value_limit_bytes="1MiB")
     size = 20_000_000
-    with connected(alone) as raw:
+    with connected(served) as raw:
         raw.sendall(HEAD + ending + b"Content-Length: %d\r\n\r\n" % size)
         for _ in range(20):
             raw.sendall(b"a" * (size // 20))
@@ -254,12 +256,13 @@ def test_a_client_that_sends_too_much_can_read_why(alone: Served, ending: bytes)
             assert status_of(raw.recv(65_536)) == 200
 
 
-def test_requests_after_connection_close_are_ignored(alone: Served) -> None:
-    before = alone.last_version
+def test_requests_after_connection_close_are_ignored(start_leader: StartLeader) -> None:
+    served = start_leader(value_limit_bytes="1MiB")
+    before = served.last_version
     body = b"a" * 2_000_000
     first = HEAD + b"Connection: close\r\nContent-Length: %d\r\n\r\n" % len(body)
-    alone.client.send_raw(first + body + HEAD + b"Content-Length: 1\r\n\r\na")
-    assert alone.last_version == before
+    served.client.send_raw(first + body + HEAD + b"Content-Length: 1\r\n\r\na")
+    assert served.last_version == before
 
 
 def test_an_endless_body_ends_with_the_connection(alone: Served) -> None:
@@ -270,20 +273,21 @@ def test_an_endless_body_ends_with_the_connection(alone: Served) -> None:
         pytest.fail("900 MB were taken")
 
 
-def test_expect_100_continue(alone: Served) -> None:
-    with connected(alone) as raw:
+def test_expect_100_continue(start_leader: StartLeader) -> None:
+    served = start_leader(value_limit_bytes="1MiB")
+    with connected(served) as raw:
         raw.sendall(HEAD + b"Content-Length: 3\r\nExpect: 100-continue\r\n\r\n")
         assert raw.recv(65_536) == b"HTTP/1.1 100 Continue\r\n\r\n"
         raw.sendall(b"abc")
         assert status_of(raw.recv(65_536)) == 200
-    with connected(alone) as raw:
+    with connected(served) as raw:
         raw.sendall(HEAD + b"Transfer-Encoding: chunked\r\nExpect: 100-continue\r\n\r\n")
         assert status_of(raw.recv(65_536)) == 100
         for _ in range(50):
             raw.sendall(b"10000\r\n" + b"a" * 65_536 + b"\r\n")
         raw.sendall(b"0\r\n\r\n")
         assert status_of(raw.recv(65_536)) == 413
-    refused = alone.client.send_raw(HEAD + b"Content-Length: 999999999\r\nExpect: 100-continue\r\n\r\n")
+    refused = served.client.send_raw(HEAD + b"Content-Length: 999999999\r\nExpect: 100-continue\r\n\r\n")
     assert status_of(refused) == 413
     assert b"connection: close" in refused
 

@@ -1,6 +1,7 @@
 """Whatever was pushed can be popped, recorded and put back: under any limits, and in a full store."""
 
 import os
+import uuid
 from contextlib import suppress
 
 import pytest
@@ -98,7 +99,7 @@ def test_a_new_worker_drains_a_full_store_while_others_keep_it_full(start_leader
     producer.lpush("queue", *[os.urandom(5000) for _ in range(30)])
     fill(write)
     assert served.node.memory.data_bytes <= MIB + (64 << 10 if filler == "hash" else 0)
-    assert worker.sadd("workers", "one")
+    assert worker.pipeline().sadd("workers", "one").zadd("heartbeats", {"one": 1}).execute() == [1, 1]
     assert worker.set("mutex", "one", nx=True, px=10_000)
     for number in range(30):
         job = worker.brpop("queue")[1]
@@ -109,6 +110,73 @@ def test_a_new_worker_drains_a_full_store_while_others_keep_it_full(start_leader
         worker.pipeline().set(f"result:{number}", bytes(3000), ex=100).publish("results", number).execute()
         assert acknowledge(worker.pipeline()).execute() == [1, 1]
     assert served.node.memory.data_bytes < 1.5 * MIB
+
+
+@pytest.mark.parametrize("is_scheduled", [False, True])
+def test_a_job_is_retried_on_another_connection_in_a_full_store(start_leader, open_client, is_scheduled):
+    served, reply_to = start_leader(max_data_bytes=MIB), uuid.uuid4()
+    producer, worker, child = [open_client(served) for _ in range(3)]
+    job, other = [f"{'x' * 10_000} id={uuid.uuid4()} reply_to={reply_to}" for _ in range(2)]
+    if is_scheduled:
+        assert (producer.zadd("later", {job: 1}), worker.zremrangebyscore("later", 0, 1)) == (1, 1)
+    else:
+        assert (producer.lpush("queue", job), worker.rpop("queue")) == (1, job.encode())
+    fill(lambda value: producer.lpush("another", value))
+    for enqueue in ("LPUSH", "queue"), ("ZADD", "later", 1):
+        with pytest.raises(redis.OutOfMemoryError):
+            open_client(served).execute_command(*enqueue, other)
+    assert child.lpush("queue", job + " retries=1") == 1
+
+
+def test_a_connection_pushes_back_as_much_as_it_took(start_leader, open_client):
+    served, job = start_leader(max_data_bytes=MIB), bytes(5000)
+    producer, worker = open_client(served), open_client(served)
+    assert (producer.lpush("queue", job), worker.rpop("queue")) == (1, job)
+    fill(lambda value: producer.lpush("another", value))
+    assert worker.lpush("queue", job) == 1
+    with pytest.raises(redis.OutOfMemoryError):
+        worker.lpush("queue", job)
+
+
+def test_the_reserve_is_bounded_and_outlasts_a_restart(host, start_leader, open_client, tmp_path):
+    def finish(value):
+        client.pipeline().rpop("queue").set(value[:8].hex(), value).execute()
+
+    settings = {"data_dir": tmp_path, "memory": False, "max_data_bytes": MIB}
+    client = open_client(served := lone_leader(host, **settings))
+    client.lpush("queue", *range(500))
+    for _ in range(8):
+        finish(os.urandom(200_000))
+    host.stop(served)
+    client = open_client(served := start_leader(**settings))
+    assert client.pipeline().hset("worker", "state", "idle").expire("worker", 60).execute() == [1, True]
+    fill(finish)
+    assert served.node.memory.data_bytes < 2.1 * MIB
+
+
+def test_rewriting_a_watched_field_does_not_lift_the_value_limit(start_leader, open_client):
+    client = open_client(start_leader(value_limit_bytes=2000))
+    client.hset("hash", "field", bytes(2000))
+    for _ in range(20):
+        with client.pipeline() as transaction, suppress(redis.ResponseError):
+            transaction.watch("hash")
+            value = transaction.hget("hash", "field")
+            transaction.multi()
+            transaction.hset("hash", "field", value + bytes(100)).execute()
+    assert client.hstrlen("hash", "field") == 2300
+
+
+def test_only_the_jobs_of_other_databases_come_back_after_a_flush(host, start_leader, connect, tmp_path):
+    settings = {"data_dir": tmp_path, "memory": False, "pop_receipt_ms": 60_000}
+    served = lone_leader(host, **settings)
+    for database in 1, 2:
+        conn = connect(served)
+        assert conn("SELECT", database) + conn("RPUSH", "queue", "job") + conn("BLPOP", "queue", 0)[:2] == b"+OK:1*2"
+    assert conn("FLUSHDB") == b"+OK"
+    host.stop(served)
+    conn = connect(start_leader(**settings))
+    wait_until(lambda: conn("SELECT", 1) + conn("LLEN", "queue") == b"+OK:1")
+    assert conn("SELECT", 2) + conn("LLEN", "queue") == b"+OK:0"
 
 
 def test_a_store_without_jobs_has_no_reserve(start_leader, open_client):

@@ -36,6 +36,7 @@ DATABASES_FLAG = "feature/databases"
 MARK_START = "\x7f"
 """Few keys begin with it, JSON does not escape it, and as ASCII it keeps a string at one byte a character."""
 
+MARK_BYTE = ord(MARK_START)
 MARK_LENGTH = 11
 PREFIX_LENGTH = MARK_LENGTH + 2
 

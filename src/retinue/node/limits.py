@@ -30,6 +30,9 @@ OLD_MEMBER_ENTRY_BYTES, OLD_MEMBER_CPU_S = 73 * MIB, 2.0
 WORKER_KEYS, WORKER_BYTES = 16, 16 << 10
 """What a worker's step needs beside its job."""
 
+JOB_S = 600.0
+"""A job that was taken counts as running for so long."""
+
 JSON_BYTES_PER_BYTE = 6
 """JSON escapes a control character with six."""
 
@@ -46,8 +49,7 @@ class StepLimits:
         self._settings = settings
         self.returnable_bytes = 0
         """The largest element that a client has taken, with room for an envelope. No limit refuses its return."""
-        self.taken_count, self.taken_at_s = 0, -math.inf
-        """How many elements clients have taken, and when the last."""
+        self._returnable_until_s = 0.0
         self.scale(1 << 40, has_old_member=False)
 
     def scale(self, memory_bytes: int, *, has_old_member: bool) -> None:
@@ -56,16 +58,27 @@ class StepLimits:
         self.has_old_member = has_old_member
         self._derive()
 
-    def note_taken(self, element: bytes) -> None:
-        """A client pops an element."""
-        self.taken_count += 1
-        self.taken_at_s = time.monotonic()
-        self.allow_return(element)
-
-    def allow_return(self, element: bytes) -> None:
-        """A client gets an element that it may have to record or put back, whatever the limits were at its push."""
-        if (size_bytes := with_envelope(len(element))) > self.returnable_bytes:
+    def allow_return(self, size_bytes: int) -> None:
+        """A client pops an element that it may have to record or put back, whatever the limits were at its push."""
+        size_bytes = with_envelope(size_bytes)
+        if (
+            size_bytes + WORKER_BYTES > min(self.value_bytes, self.batch_bytes)
+            or 2 * size_bytes > self.returnable_bytes
+        ):
+            self._returnable_until_s = time.monotonic() + JOB_S
+        if size_bytes > self.returnable_bytes:
             self.returnable_bytes = size_bytes
+            self._derive()
+
+    def allow_return_of_record(self, size_bytes: int) -> None:
+        """Like `allow_return`, for a value that stays in its hash. Rewriting it lifts no limit further."""
+        is_from_before = size_bytes > self.argument_bytes
+        self.allow_return(size_bytes if is_from_before else min(size_bytes, self.value_bytes))
+
+    def tick(self) -> None:
+        """Return to the settings once the jobs that needed more are done."""
+        if self.returnable_bytes and time.monotonic() > self._returnable_until_s:
+            self.returnable_bytes = 0
             self._derive()
 
     def _derive(self) -> None:
@@ -120,7 +133,8 @@ class StepLimits:
     def entry_error(self) -> str:
         """The text for a write that exceeds `entry_bytes`."""
         return (
-            f"this write takes more than {self.entry_bytes} bytes in the log. Nothing was written: split it, or "
+            f"this write takes more than {self.entry_bytes} bytes in the log. Nothing was written: write fewer keys or "
+            "elements at once, or "
             f"{self.remedy('entry_limit_bytes')}."
         )
 

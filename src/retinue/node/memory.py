@@ -136,6 +136,7 @@ class MemoryMonitor:
         return self._driver.members_speak(LONG_STEPS_PROTOCOL) is False
 
     def _tick(self) -> None:
+        self._step_limits.tick()
         # A new follower learns the members from the leader.
         if self._driver.members is not self._members or self._has_old_member != self._step_limits.has_old_member:
             self._set_limit()

@@ -154,6 +154,7 @@ class Node:
         self.wait_for_snapshot = self._reads.wait_for_snapshot
         self.memory = MemoryMonitor(self.driver)
         self.limits = self.executor.limits
+        self.note_taken = self.executor.reserve.note_taken
         self.give_back_recorded = self.executor.pop_receipts.give_back_recorded
         self.announce_long_step = self.driver.announce_long_step
         self.watches = Watches(self.driver)

@@ -78,6 +78,8 @@ class BlockedCommand(DeferredSlot):
         self._commit_reply, writes = draft.run(self._work)
         if not self._commit_reply:
             return None
+        if draft.taken and writes:
+            self.connection.node.note_taken(self.connection.lane, draft.taken)
         return Found(list(draft.used), writes, self._popped if writes else None)
 
     def _work(self, draft: Draft) -> bytes:

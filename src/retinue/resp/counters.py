@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from retinue.core.names import MARK_START
+from retinue.core.names import MARK_BYTE
 from retinue.node.writes.batch import State
 from retinue.node.writes.commands import Writes
 from retinue.resp.commands.arithmetic import incr
@@ -14,7 +14,6 @@ if TYPE_CHECKING:
     from retinue.resp.connection import RespConnection
 
 _ARITIES = {b"INCR": 2, b"incr": 2, b"INCRBY": 3, b"incrby": 3}
-_MARK_START = ord(MARK_START)
 _DIGITS = 18
 """The sum of two numbers of this length fits into 64 bits."""
 
@@ -57,7 +56,7 @@ def increment_of(connection: RespConnection, arguments: list[bytes]) -> Incremen
     """Build the command if this request from `lone_command` qualifies for the fast path."""
     if _ARITIES.get(arguments[0]) != len(arguments) or not arguments[1] or not arguments[1].isascii():
         return None
-    if arguments[1][0] == _MARK_START:
+    if arguments[1][0] == MARK_BYTE:
         return None
     if len(arguments) == 2:
         return Increment(connection, arguments, 1)

@@ -21,7 +21,7 @@ from retinue.core.events import Outcome, Result
 from retinue.node.limits import ITEM_BYTES, LONG_ITEMS, WORKER_KEYS
 from retinue.node.ttl import alive
 from retinue.node.writes.batch import State
-from retinue.node.writes.commands import Lane, Writes
+from retinue.node.writes.commands import Writes
 from retinue.resp.keys import View
 from retinue.resp.pubsub import EARLIER_WRITE_FAILED, Message, Outbox
 from retinue.resp.replies import OK, WRONG_TYPE, CommandError, StepTooLarge, error, refusal
@@ -75,6 +75,8 @@ class Draft(View):
         self.now_ns, self.now_ms = lambda: begun_ns, lambda: begun_ns // 1_000_000
         self.is_writable = state is not None
         self.changed_elements = 0
+        self.taken: list[bytes] = []
+        """The elements that were removed from lists and sorted sets, and may be jobs."""
         self.is_unfinished = False
         """See `Repeated`."""
         self._state = state
@@ -174,6 +176,11 @@ class Draft(View):
             self.used[key] = None
             self._key_bytes += len(key) + ITEM_BYTES
 
+    def take(self, elements: list[bytes]) -> None:
+        """Note elements that the client takes, and may record or put back."""
+        self.taken += elements
+        self.limits.allow_return(max(map(len, elements)))
+
     def reply(self, command: CommandSpec, arguments: list[bytes]) -> bytes:
         """Run a command and return its reply."""
         try:
@@ -224,6 +231,8 @@ class AtomicCommand(Slot):
         """Do the work, and add the keys that it turned out to use."""
         connection, draft = self.connection, Draft(self.connection, state)
         reply, writes = draft.run(self._work)
+        if draft.taken and writes:
+            connection.node.note_taken(connection.lane, draft.taken)
         self.keys = list(dict.fromkeys(self.keys) | draft.used)
         self.needs_confirmation = bool(self.keys) or draft.has_listed_keys  # `PUBLISH` depends on no key.
         outbox, self._is_unfinished = draft.outbox, draft.is_unfinished
@@ -249,11 +258,10 @@ class AtomicCommand(Slot):
 class RepeatedCommand(AtomicCommand):
     """A `Repeated` removal. Its replies are summed, and later commands must wait for it."""
 
-    __slots__ = ("_lane", "_replies")
+    __slots__ = ("_replies",)
 
-    def __init__(self, connection: RespConnection, repeated: Repeated, lane: Lane) -> None:
+    def __init__(self, connection: RespConnection, repeated: Repeated) -> None:
         super().__init__(connection, repeated)
-        self._lane = lane
         self._replies: list[bytes] = []
 
     def finish(self, result: Result) -> None:
@@ -266,6 +274,6 @@ class RepeatedCommand(AtomicCommand):
             self.fill(error(f"{reply[1:].split()[0].decode()} {PARTLY_REMOVED}") if self._replies else reply)
         elif self._is_unfinished:
             self._replies.append(reply)
-            self.connection.node.submit(self._lane, self, is_limited=False)
+            self.connection.node.submit(self.connection.lane, self, is_limited=False)
         else:
             self.resolve(result, sum_of([*self._replies, reply]))

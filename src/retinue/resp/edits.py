@@ -105,8 +105,8 @@ class Edits:
         self.draft.expect(len(span))
         pairs: list[tuple[Any, bytes]] = edit.open().order[span.start : span.stop]
         self.remove(raw_key, type_, span)
-        for _, element in pairs:
-            self.draft.limits.note_taken(element)
+        if pairs:
+            self.draft.take([element for _, element in pairs])
         return pairs if is_first else pairs[::-1]
 
     def keep(self) -> None:

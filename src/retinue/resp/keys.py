@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from retinue.core.collection import HASH, TYPE_NAMES, Collection
 from retinue.core.entries import CollectionRow, Row
-from retinue.core.names import KEY_BYTES, MARK_START, PREFIX_LENGTH, TEXT_KEY_BYTES, Database
+from retinue.core.names import KEY_BYTES, MARK_BYTE, PREFIX_LENGTH, TEXT_KEY_BYTES, Database
 from retinue.core.table import PLACE_BITS, SMALL_SCAN_KEYS, Table, TableReplaced, from_place, place_of
 from retinue.errors import NotServing
 from retinue.node.jobs import Pause
@@ -55,8 +55,6 @@ PATTERN_LIMIT_BYTES = TEXT_KEY_BYTES
 PASSED_KEYS = 20_000
 """One page of a scan passes at most so many keys, most of them of other databases."""
 
-_MARK_START = ord(MARK_START)
-
 
 class View:
     """One database: the committed state on the leader, the newest rows on a follower, without expired values.
@@ -92,7 +90,7 @@ class View:
 
     def name_to_write(self, raw_key: bytes) -> str:
         """The name of a key that may get a value. Raises `CommandError` if it is too long."""
-        if 0 < len(raw_key) <= TEXT_KEY_BYTES and raw_key.isascii() and raw_key[0] != _MARK_START:  # the fast path
+        if 0 < len(raw_key) <= TEXT_KEY_BYTES and raw_key.isascii() and raw_key[0] != MARK_BYTE:  # the fast path
             return self.database.prefix + raw_key.decode()
         if len(raw_key) > KEY_BYTES:
             raise CommandError(f"ERR a key has at most {KEY_BYTES} bytes, not {len(raw_key)}: use its digest instead")

@@ -8,7 +8,6 @@ from retinue.core.events import Reason
 from retinue.node.limits import JSON_BYTES_PER_BYTE, LONG_BYTES
 from retinue.node.writes.batch import PatchContent, encoded_bytes
 from retinue.node.writes.commands import Command, Lane, Writes
-from retinue.node.writes.reserve import admit_from_reserve
 
 if TYPE_CHECKING:
     from retinue.node.writes.executor import Executor
@@ -23,7 +22,7 @@ def admit(executor: Executor, lane: Lane, command: Command, writes: Writes, size
     is_too_large = may_exceed and encoded_bytes(writes) > limit_bytes
     if not is_too_large and executor.data_limit.admit(writes, size_bytes):
         return None
-    if not is_too_large and command.reads and admit_from_reserve(executor, lane, writes, size_bytes):
+    if not is_too_large and command.reads and executor.reserve.admit(lane, writes, size_bytes):
         return None
     for _, content in writes:
         if isinstance(content, PatchContent):

@@ -176,7 +176,7 @@ class Flush(SoloWrite):
     exceed `limit_bytes`, they cannot be atomic anyway, so they are made in small parts that keep nobody waiting.
     """
 
-    __slots__ = ("_limit_bytes", "database", "rest")
+    __slots__ = ("_limit_bytes", "database", "receipts", "rest")
 
     def __init__(
         self, finish: Finish, since_ms: float, deadline: float, database: Database | None = None, limit_bytes: int = 0
@@ -186,6 +186,8 @@ class Flush(SoloWrite):
         self.database = database
         self.rest: Iterator[str] | None = None
         """The names that the previous part has left; after `prepare`, those for the next one."""
+        self.receipts: list[bytes] | None = None
+        """The pop receipts that must go first, or a failover would bring their elements back."""
         self._limit_bytes = limit_bytes
 
     def prepare(self, log: Log, unproposed: Sequence[Collection[str]], announce_long_step: Callable[[], None]) -> None:
@@ -255,10 +257,10 @@ class Lane:
         "commands",
         "deadline",
         "is_active",
+        "job_bytes",
         "mark",
         "needs_own_batch",
         "reserve_bytes",
-        "reserve_jobs",
         "waiter_keys",
     )
 
@@ -272,8 +274,8 @@ class Lane:
         """The mark with which the names of the commands were made; empty if they cannot outlast it."""
         self.needs_own_batch = False
         """The first command writes too much to share an entry."""
-        self.reserve_bytes = self.reserve_jobs = 0
-        """What the connection has used of its share of the reserve (`reserve.py`)."""
+        self.reserve_bytes = self.job_bytes = 0
+        """What the connection has used of its share of the reserve (`reserve.py`), and what it may push back."""
         self.waiter_keys: Sequence[str] = ()
         """The keys of a deferred waiter that has stopped this lane. The first command waits as if it read them."""
 

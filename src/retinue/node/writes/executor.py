@@ -39,7 +39,7 @@ from retinue.core.events import Outcome, Reason, Reply, Result, Write
 from retinue.core.leader import Leadership
 from retinue.core.names import MARK_START
 from retinue.core.replica import Replica
-from retinue.core.sizes import LARGE_BYTES
+from retinue.core.sizes import LARGE_BYTES as LARGE_ENTRY_BYTES
 from retinue.core.table import KEY_OVERHEAD_BYTES
 from retinue.links.handshake import FLUSH_PROTOCOL, SHARED_IDS_PROTOCOL
 from retinue.node.limits import LONG_ITEMS, StepLimits
@@ -54,6 +54,7 @@ from retinue.node.writes.data_limit import DataLimit
 from retinue.node.writes.host import Host
 from retinue.node.writes.linger import Linger
 from retinue.node.writes.pop_receipts import PopReceipts
+from retinue.node.writes.reserve import Reserve
 from retinue.node.writes.waiters import Waiters
 from retinue.node.writes.watched_keys import WatchedKeys, Watchers
 from retinue.settings import Settings
@@ -93,6 +94,7 @@ class Executor:
         self.data_limit = DataLimit(replica)
         self.limits = StepLimits(_default_settings())
         """Those of a large machine, until the node sets its own."""
+        self.reserve = Reserve(self)
         self.pop_receipts = self.pop_receipts_class(self)
         self.waiters = self.waiters_class(self)
         self._names = replica.log.names
@@ -371,7 +373,7 @@ class Executor:
         if leadership.pending.large_bytes >= LARGE_PENDING_BYTES and leadership.able:
             return 0
         sizes = [first.size_bytes for lane in lanes if isinstance(first := lane.commands[0], SoloWrite)]
-        waiting_bytes = sum(filter(LARGE_BYTES.__gt__, sizes))
+        waiting_bytes = sum(filter(LARGE_ENTRY_BYTES.__gt__, sizes))
         takes_all = self.host.commits_are_slow or waiting_bytes > self.replica.limits.max_pending_bytes
         return STEP_BYTES + waiting_bytes if takes_all else STEP_BYTES
 
@@ -536,6 +538,11 @@ class Executor:
         is_deleting = leadership.log.trusted < self._flush_version <= leadership.log.last
         # A stream of flushes would starve the commands that wait for them, and a take-over may yet find the mark.
         if leadership.log.flushes or (flush.database is not None and (is_deleting or not leadership.recovered)):
+            self.hold(lane)
+            return
+        if flush.receipts is None:
+            flush.receipts = [] if flush.database is None or flush.rest else self.pop_receipts.drop_of(flush.database)
+        if self.pop_receipts.is_any_due(flush.receipts):
             self.hold(lane)
             return
         unproposed = [batch.written_keys() for batch in (*self._closed, self._open) if batch is not None]

@@ -24,8 +24,8 @@ import msgspec
 from retinue.core.collection import HASH, LIST, Collection, Patch
 from retinue.core.entries import CollectionRow, Content
 from retinue.core.events import Outcome, Result
-from retinue.core.names import POP_RECEIPTS_NAME
-from retinue.node.limits import WORKER_KEYS, with_envelope
+from retinue.core.names import POP_RECEIPTS_NAME, Database
+from retinue.node.limits import WORKER_BYTES, WORKER_KEYS, with_envelope
 from retinue.node.writes.batch import PIPELINE_BYTES, State, patch_content
 from retinue.node.writes.commands import Lane, Writes
 
@@ -118,12 +118,11 @@ class PopReceipts:
 
     def recorded_in(self, values: Sequence[bytes]) -> list[object]:
         """The clients whose last job is inside one of these values. A worker may record it on another connection."""
-        row = self._replica.read_committed(POP_RECEIPTS_NAME) if self._held and self._replica.serving else None
-        if not isinstance(row, CollectionRow) or not 0 < len(values) <= WORKER_KEYS:
+        if not (self._held and self._replica.serving and 0 < len(values) <= WORKER_KEYS):
             return []
-        stored, clients = row.collection.open().items, []
+        stored, clients, most_bytes = self._stored(), [], max(map(len, values)) + WORKER_BYTES
         for client, (receipt, _) in self._held.items():
-            if receipt in stored and (popped := _decode(stored[receipt])).type == LIST:
+            if 0 < len(stored.get(receipt, b"")) < most_bytes and (popped := _decode(stored[receipt])).type == LIST:
                 job = popped.elements[0]
                 if any(
                     MIN_JOB_BYTES <= len(job) <= len(each) <= with_envelope(len(job)) and job in each for each in values
@@ -138,8 +137,24 @@ class PopReceipts:
 
     def inherited(self) -> list[bytes]:
         """The receipts that earlier leaders have left."""
+        return list(self._stored())
+
+    def _stored(self) -> dict[bytes, bytes]:
         row = self._replica.read_committed(POP_RECEIPTS_NAME)
-        return list(row.collection.open().items) if isinstance(row, CollectionRow) else []
+        return row.collection.open().items if isinstance(row, CollectionRow) else {}
+
+    def drop_of(self, database: Database) -> list[bytes]:
+        """Drop the receipts of a database that is about to be flushed, and return them."""
+        self._follow_leadership()
+        receipts = [receipt for receipt, stored in self._stored().items() if database.among([_decode(stored).key])]
+        if receipts:
+            self._due |= dict.fromkeys(receipts, False)
+            self._submit()
+        return receipts
+
+    def is_any_due(self, receipts: list[bytes]) -> bool:
+        """Whether one of these receipts still waits for its removal."""
+        return not self._due.keys().isdisjoint(receipts)
 
     def tick(self) -> None:
         """Drop the receipts whose time is over, and retry."""

@@ -88,7 +88,7 @@ def hget(client: ClientState, arguments: list[bytes]) -> bytes:
     """HGET key field: the value of a field of a hash."""
     value = _fields(client, arguments[1]).get(arguments[2])
     if value is not None and client.transaction.buffered_bytes:  # A worker watches the record that it will put back.
-        client.limits.allow_return(value)
+        client.limits.allow_return_of_record(len(value))
     return bulk_or_null(client.protocol, value)
 
 
@@ -96,9 +96,9 @@ def hget(client: ClientState, arguments: list[bytes]) -> bytes:
 def hmget(client: ClientState, arguments: list[bytes]) -> Job:
     """HMGET key field [field ...]: the values of fields of a hash."""
     values = list(map(_fields(client, arguments[1]).get, arguments[2:]))
-    if isinstance(client.view, Draft) and client.limits.taken_at_s >= client.view.clock.begun_s:
+    if isinstance(client.view, Draft) and client.view.taken:
         # The step has popped ids, and fetches their jobs.
-        client.limits.allow_return(max(filter(None, values), key=len, default=b""))
+        client.limits.allow_return(max(map(len, filter(None, values)), default=0))
     return listing(client.view, array_head(len(values)), (bulk_or_null(client.protocol, value) for value in values))
 
 

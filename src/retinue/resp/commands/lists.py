@@ -63,7 +63,7 @@ def pop_one(edits: Edits, raw_key: bytes, *, is_left: bool) -> bytes | None:
     if not edit.count:
         return None
     element: bytes = edit.put(edit.open().order[0 if is_left else -1][0], None)
-    edits.draft.limits.note_taken(element)
+    edits.draft.take([element])
     return element
 
 
