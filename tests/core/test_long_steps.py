@@ -7,7 +7,7 @@ import pytest
 from retinue.core.collection import HASH, encode_patch
 from retinue.core.entries import RichValue, encode_batch, encode_single
 from retinue.core.events import FrameArriving, InboundLinkDown, Reason, SendRange, SessionRead, StrongRead, Tick
-from retinue.core.messages import Heartbeat, PreVote, Promise
+from retinue.core.messages import Heartbeat, LongStep, PreVote, Promise
 from retinue.core.replica import Limits
 from retinue.core.sizes import LARGE_BYTES, LARGE_CHANGES, is_large
 from tests.core.cluster import Cluster
@@ -118,6 +118,13 @@ def test_a_followers_step_ends_with_the_leaders_link_and_not_with_its_own():
     assert cluster[L].long_steps.is_busy(F1)
     cluster.stop(F1)
     assert not cluster[L].long_steps.is_busy(F1)
+
+
+def test_the_step_of_a_leader_that_cannot_write_ends_with_its_link():
+    cluster = three()
+    cluster[F1].long_steps.received(L, LongStep(1, 0, 10_000))
+    cluster.step(F1, InboundLinkDown(L))
+    assert not cluster[F1].long_steps.is_busy(L)
 
 
 def test_steps_without_end_do_not_hold_a_request_for_ever():

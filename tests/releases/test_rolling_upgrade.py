@@ -77,7 +77,7 @@ def test_a_cluster_is_upgraded_node_by_node_and_a_node_can_go_back(
         cluster.restart("leader")
         write_through(cluster, "follower1", "mixed-followers")
         if release == OLDEST:
-            assert [each["link"]["protocol"] for each in status(cluster, "follower1")["followers"]] == [9, 6]
+            assert [each["link"]["protocol"] for each in status(cluster, "follower1")["followers"]] == [10, 6]
             with connect(cluster.ports[1]) as client, pytest.raises(redis.ResponseError, match="upgrade all members"):
                 client.flushall()
             assert "upgrade it first" in remove("leader")

@@ -63,7 +63,7 @@ DIFFERENCES = {
     "collections": ["HSET k f v; HEXPIRE k 9 FIELDS 1 f", "XGROUP CREATE k g $ MKSTREAM", "SORT k"],
     "scores": ["ZINCRBY k 7.04166e20 a"],
     "`XADD`, `XTRIM`": ["XADD k 1 f v; XADD k 2 f v; XTRIM k MAXLEN ~ 1"],
-    "scripts": ["EVAL 'return redis.call([[scan]], 0)' 0", "EVAL 'return cmsgpack.pack(1)' 0"],
+    "scripts": ["EVAL 'return redis.call([[scan]], 0)' 0", "EVAL 'return struct.size([[b]])' 0"],
     "subscriptions": ["SUBSCRIBE news; GET k", "PUBLISH +switch-master forged"],
     "keyspace notifications": ["CONFIG SET notify-keyspace-events ''"],
     "`INCRBYFLOAT`, `HINCRBYFLOAT`": ["INCRBYFLOAT k 1e-20", "HINCRBYFLOAT k f 1e-20", "INCRBYFLOAT k 0x10"],

@@ -192,21 +192,14 @@ def test_django_redis_has_locks_ttls_and_patterns(cache) -> None:
 
 
 @only_django_redis
-def test_an_atomic_call_beyond_the_batch_limit_writes_nothing(cache, client: redis.Redis) -> None:
-    values = {f"page:{number}": number for number in range(1001)}
-    with pytest.raises(redis.ResponseError, match="batch_limit"):
-        cache.set_many(values)
-    assert client.dbsize() == 0
-    cache.set("page:0", values.pop("page:0"))
-    cache.set_many(values)
-    with pytest.raises(redis.ResponseError, match="batch_limit"):
-        cache.delete_pattern("page:*", itersize=1000)
-    assert client.dbsize() == 1001
+def test_an_atomic_call_takes_more_keys_than_an_http_batch(cache, client: redis.Redis) -> None:
+    cache.set_many({f"page:{number}": number for number in range(1001)})
+    assert (client.dbsize(), cache.delete_pattern("page:*", itersize=1000), client.dbsize()) == (1001, 1001, 0)
 
 
-def test_database_one_is_refused(cluster: Cluster) -> None:
+def test_database_sixteen_is_refused(cluster: Cluster) -> None:
     with (
-        redis.Redis.from_url(f"redis://127.0.0.1:{cluster.leader.resp.port}/1") as client,
+        redis.Redis.from_url(f"redis://127.0.0.1:{cluster.leader.resp.port}/16") as client,
         pytest.raises(redis.ResponseError, match="DB index is out of range"),
     ):
         client.ping()

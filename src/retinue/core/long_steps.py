@@ -75,8 +75,12 @@ class LongSteps:
         if self._version is None or now >= replica.election.ticked_ms + CALM_MS:
             self._version, self._busy_ms = replica.log.last, now
         if now >= self._until_ms or (now >= self._busy_ms + CALM_MS and not self._awaits_quorum(self._version)):
-            self._until_ms = 0.0
-            replica.out.append(Announce(self._message(0)))
+            replica.out.append(Announce(self.end()))
+
+    def end(self) -> LongStep:
+        """End this node's step, and return the message for all peers."""
+        self._until_ms = 0.0
+        return self._message(0)
 
     def _awaits_quorum(self, version: int) -> bool:
         leadership = self.replica.leadership
@@ -101,7 +105,7 @@ class LongSteps:
 
     def link_down(self, peer: str, *, is_inbound: bool) -> None:
         """End a peer's step with the link that matters: the one that the leader or candidate has opened."""
-        if peer in self._peers and is_inbound == (self._peers[peer].epoch > 0):
+        if peer in self._peers and is_inbound == (self._peers[peer].epoch > 0 or peer == self.replica.leader):
             del self._peers[peer]
 
     def is_busy(self, peer: str) -> bool:

@@ -112,6 +112,8 @@ class StepLimits:
         )
         """For all buffered bodies of HTTP, and for all unread responses."""
         self.cpu_s = min(settings.step_limit_ms / 1000, OLD_MEMBER_CPU_S if self.has_old_member else math.inf)
+        self.election_s = (settings.failover_ms / 1000 if self.has_old_member else 0) or math.inf
+        """How long a step may take without an election."""
 
         # By default these two bound only the batches of HTTP.
         self.batch_keys = settings.batch_limit if settings.is_given("batch_limit") else math.inf

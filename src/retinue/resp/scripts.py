@@ -49,7 +49,7 @@ class Scripts:
 
     def load(self, source: bytes, draft: Draft) -> bytes:
         """Add a script, and return its SHA-1. Raises `CommandError` if it does not compile, and `Aborted`."""
-        draft.clock.is_for_reader = draft.client.role < Role.WRITE
+        draft.clock.has_script, draft.clock.is_for_reader = True, draft.client.role < Role.WRITE
         sha = hashlib.sha1(source, usedforsecurity=False).hexdigest().encode()
         if sha not in self._sources:
             from retinue.resp.lua import ScriptAborted
@@ -72,7 +72,7 @@ class Scripts:
         self, script: bytes, keys: list[bytes], args: list[bytes], draft: Draft, *, is_sha: bool, is_read_only: bool
     ) -> bytes:
         """Run a script, given by its source or SHA-1, and return its reply. Raises `CommandError` and `Aborted`."""
-        draft.clock.is_for_reader = draft.client.role < Role.WRITE
+        draft.clock.has_script, draft.clock.is_for_reader = True, draft.client.role < Role.WRITE
         sha = script.lower() if is_sha else self.load(script, draft)
         if sha not in self._sources:
             raise CommandError(NO_SCRIPT)

@@ -19,11 +19,11 @@ READER_LIMIT_S = 0.6
 class StepClock:
     """Runs from its creation. `announce` makes the cluster wait for this node."""
 
-    __slots__ = ("_announce_at_s", "_cpu_begun_s", "_limits", "announce", "begun_s", "is_for_reader")
+    __slots__ = ("_announce_at_s", "_cpu_begun_s", "_limits", "announce", "begun_s", "has_script", "is_for_reader")
 
     def __init__(self, limits: StepLimits, announce: Callable[[], None]) -> None:
         self.announce = announce
-        self.is_for_reader = False
+        self.has_script = self.is_for_reader = False
         self.begun_s = time.monotonic()
         self._limits = limits
         self._announce_at_s = self.begun_s + LONG_S
@@ -35,8 +35,17 @@ class StepClock:
             self._announce_at_s = now_s + ANNOUNCE_EVERY_S
             self._cpu_begun_s = self._cpu_begun_s or time.thread_time()
             self.announce()
-        limit_s = min(self._limits.cpu_s, READER_LIMIT_S) if self.is_for_reader else self._limits.cpu_s
-        return now_s - self.begun_s > limit_s and time.thread_time() - self._cpu_begun_s > limit_s
+        if not self._cpu_begun_s or now_s - self.begun_s <= (limit_s := self._limit_s):
+            return False
+        return time.thread_time() - self._cpu_begun_s > limit_s
+
+    @property
+    def _limit_s(self) -> float:
+        if self.is_for_reader:
+            return min(self._limits.cpu_s, READER_LIMIT_S)
+        if self.has_script:
+            return min(self._limits.cpu_s, max(self._limits.election_s / 2, READER_LIMIT_S))
+        return self._limits.cpu_s
 
     @property
     def is_long(self) -> bool:
@@ -52,6 +61,6 @@ class StepClock:
                 "write token, which gets step_limit_ms."
             )
         return (
-            f"ERR this command, transaction or script took more than {self._limits.cpu_s:g} s of CPU time. Nothing was "
+            f"ERR this command, transaction or script took more than {self._limit_s:g} s of CPU time. Nothing was "
             f"written: split it, or {self._limits.remedy('step_limit_ms')}."
         )

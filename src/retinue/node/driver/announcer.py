@@ -11,30 +11,49 @@ from retinue.core.messages import Ack, Append, Fetched, Heartbeat, Promise, Seal
 from retinue.core.replica import Replica
 from retinue.core.sizes import LARGE_BYTES, is_large
 from retinue.links.peers import Peers
+from retinue.node.driver.commits import GroupCommit
 from retinue.node.driver.ticker import Ticker
 
 
 class Announcer:
     """The long steps of one driver."""
 
-    def __init__(self, replica: Replica, peers: Peers, ticker: Ticker) -> None:
+    def __init__(self, replica: Replica, peers: Peers, ticker: Ticker, commits: GroupCommit) -> None:
         self.large_version = max((each.version for each in replica.log.above.values() if is_large(each)), default=0)
         """The last version of a large entry that may not be applied yet; 0 if there is none."""
-        self._replica, self._peers, self._ticker = replica, peers, ticker
-        self.has_compacted_large = False
-        """Compaction has met a large value, so a step of reclaiming space may be long."""
+        self._replica, self._peers, self._ticker, self._commits = replica, peers, ticker, commits
+        self._has_announced = False
+        self._compacted_version = 0
+        """The trusted version when compaction last met a large value; 0 once the store has no trace of it."""
         replica.before_long_step, peers.before_long_step = self._before_compaction, self.announce
         peers.on_entries = self.before_entries
 
     def announce(self) -> None:
         """Announce a long step, or extend the one in progress."""
+        if self._commits.is_stuck(self._replica.limits.long_step_ms):
+            return
+        self._has_announced = True
         if self._ticker.is_idle:
             self._ticker.wake()
         self._peers.announce(self._replica.long_steps.announce(time.monotonic() * 1000))
 
+    def tick(self) -> None:
+        """End the step of a node whose disk is stuck. Its core is not stepped, and the others must replace it."""
+        if self._has_announced and self._commits.is_stuck(self._replica.limits.long_step_ms):
+            self._has_announced = False
+            self._peers.announce(self._replica.long_steps.end())
+
     def _before_compaction(self) -> None:
-        self.has_compacted_large = True
+        self._compacted_version = self._replica.log.trusted
         self.announce()
+
+    def before_reclaiming(self, *, has_work: bool) -> None:
+        """Announce a step if the store may be about to free or move a large value."""
+        if self._compacted_version and not self._commits.busy:
+            if has_work:
+                self.announce()
+            elif self._replica.log.covered > self._compacted_version:
+                self._compacted_version = 0
 
     def before_entries(self, entries: Iterable[Entry]) -> None:
         """Announce a step if one of these entries, which are about to be sent or saved, is large."""

@@ -58,7 +58,7 @@ class GroupCommit:
         self._on_failure = on_failure
         self._in_flight: asyncio.Future[None] | None = None
         self._executor = ThreadPoolExecutor(1, "commit")
-        self._average_ms = 0.0
+        self._average_ms = self._begun_s = 0.0
         self._stopped = False
         self._is_reclaiming = False
 
@@ -66,6 +66,11 @@ class GroupCommit:
     def is_slow(self) -> bool:
         """Whether recent commits took longer than `SLOW_MS`."""
         return self._average_ms > SLOW_MS
+
+    def is_stuck(self, limit_ms: float) -> bool:
+        """Whether the transaction in flight waits for space or a fresh store, or has taken longer than this."""
+        is_late = self._in_thread is not None and (time.monotonic() - self._begun_s) * 1000 > limit_ms
+        return self.disk_full or self.is_stalled or is_late
 
     def start(self) -> None:
         """Bind to the running event loop. Call this before `commit`."""
@@ -133,6 +138,7 @@ class GroupCommit:
 
     def _commit_in_thread(self, saves: Sequence[Save], then: Callable[[], None]) -> None:
         self._in_flight, self.busy = self._loop.create_future(), True
+        self._begun_s = time.monotonic()
         work = self._executor.submit(self._save, saves)
         ended = self._in_thread = asyncio.wrap_future(work, loop=self._loop)
         ended.add_done_callback(lambda done: self._on_done(done.result(), saves, then))

@@ -130,7 +130,6 @@ class Driver:
         self.jobs = Jobs()
         self.expiry = Expiry(self.executor, self.jobs.run)
         self.ticker = Ticker(self.replica, self.peers, self._on_tick, self._is_busy)
-        self._announcer = Announcer(self.replica, self.peers, self.ticker)
         self.is_loading = False  # The core is not stepped while a snapshot is loaded.
         self.started = False  # Set by the core's first step.
         self.drawn: dict[int, DrawnDelays] = {}  # The simulated delays of the versions in flight.
@@ -145,6 +144,7 @@ class Driver:
         self._inbox: list[Event] = []
         self._scheduled = self._has_blocked_reads = False
         self._commits = GroupCommit(store, self.fail, self.schedule)
+        self._announcer = Announcer(self.replica, self.peers, self.ticker, self._commits)
         self.healing: Healing = Healing(self, self._commits)
         self._disk_checked_s = 0.0
         self._stopped = False
@@ -542,6 +542,7 @@ class Driver:
         self.conflicts.poll()
         self.exclusion.poll()
         self.healing.poll()
+        self._announcer.tick()
         now_s = time.monotonic()
         if now_s >= self._disk_checked_s + DISK_CHECK_S:
             self._disk_checked_s = now_s
@@ -561,8 +562,7 @@ class Driver:
         if garbage and (self._freeing is None or self._freeing.done()):
             self._freeing = self.jobs.run(free_garbage())
         self.replica.compaction.store_is_behind = self.store.is_behind
-        if self._announcer.has_compacted_large and self.store.can_reclaim and not self._commits.busy:
-            self.announce_long_step()
+        self._announcer.before_reclaiming(has_work=self.store.can_reclaim)
         self._commits.reclaim(partial(self._committed, []))
         if self._commits.busy or self.is_loading:
             self.waiting.expire(self.due_ms - TIMEOUT_GRACE_S * 1000)
