@@ -341,6 +341,20 @@ def test_only_the_default_timeout_waits_for_a_busy_leader(timeout_s, is_busy, en
     assert ends_s - 1 <= clock_s <= ends_s + timeout_s / 2
 
 
+@pytest.mark.parametrize(("failure", "ends_s"), [(SILENT, 180), (DOWN, 10)])
+def test_after_such_a_report_silent_nodes_count_as_busy_and_dead_ones_do_not(failure, ends_s, monkeypatch) -> None:
+    clock_s = 0.0
+    monkeypatch.setattr("retinue.client.router.now_s", lambda: clock_s)
+    client = Router(f"{A},{B},{C}", has_token=False, timeout_s=10, retry=True)
+    play(put(client), [errors.NotLeader("Use the leader.", leader=B, leader_is_busy=True), dict(RECEIPT)])
+    request = next(steps := put(client))
+    with suppress(RetinueError):
+        while True:
+            clock_s += request.pause_s + request.timeout_s * (failure is SILENT)
+            request = steps.throw(failure)
+    assert ends_s - 1 <= clock_s <= ends_s + 5
+
+
 def test_a_large_body_is_not_sent_again_after_a_second() -> None:
     client = Router(f"{A},{B}", has_token=False, timeout_s=10, retry=True)
     assert next(client.put("k", bytes(20 << 20))).timeout_s == 21

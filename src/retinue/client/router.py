@@ -130,11 +130,32 @@ class _Round(msgspec.Struct):
     """An error returned by a node of another cluster, or of a release that lacks the operation."""
 
 
+class _End(msgspec.Struct):
+    """When an operation gives up. A long step postpones that, up to `latest_s`."""
+
+    at_s: float
+    latest_s: float
+    busy_s: float
+    """When the last attempt ended, if it met a long step; else infinite."""
+
+    def note(self, error: RetinueError, pause_s: float) -> None:
+        """After a follower's report of a step, a silent node counts as busy: the followers have to apply it too."""
+        ended_s = now_s()
+        was_silent = ended_s - pause_s - self.busy_s > FIRST_TIMEOUT_S / 2
+        if was_silent or error.fields.get("leader_is_busy"):
+            self.busy_s, self.at_s = ended_s, max(self.at_s, min(ended_s + DEFAULT_TIMEOUT_S, self.latest_s))
+        else:
+            self.busy_s = math.inf
+
+
 class Router:
     """The routing state of one client: its nodes, the last leader, the last node that it read from, and its session.
 
     `timeout_s` and `retry` are those of `Client`.
     """
+
+    _busy_until_s = -math.inf
+    """An operation that begins before then may meet the step that was reported to an earlier one."""
 
     def __init__(
         self,
@@ -156,7 +177,7 @@ class Router:
 
     def __getstate__(self) -> dict[str, object]:
         """A pickled copy keeps the session, but no readings of this machine's clock."""
-        return vars(self) | {"_avoided_until_s": {}}
+        return vars(self) | {"_avoided_until_s": {}, "_busy_until_s": -math.inf}
 
     @property
     def session(self) -> str:
@@ -404,7 +425,7 @@ class Router:
         """
         address, headers = self._first(at_leader=at_leader), headers or {}
         fail_fast = self._retry and len(self.named) > 1 and (at_leader or wait_s is None) and not is_slow
-        wait_s, max_wait_s, end_s, latest_s = self._timeouts(body, wait_s, fail_fast=fail_fast)
+        wait_s, max_wait_s, end = self._timeouts(body, wait_s, fail_fast=fail_fast)
         this_round, in_doubt, backoff_s = _Round(set()), False, MIN_BACKOFF_S
         while True:
             this_round.tried.add(address)
@@ -422,8 +443,9 @@ class Router:
                 self._record_success(address, at_leader=at_leader)
                 return response
             in_doubt |= error.outcome == UNKNOWN
-            if error.fields.get("leader_is_busy"):  # Two attempts at the leader may pass before the next report.
-                end_s = max(end_s, min(now_s() + 2 * self.timeout_s, latest_s))
+            end.note(error, pause_s)
+            if error.fields.get("leader_is_busy"):
+                self._busy_until_s = now_s() + DEFAULT_TIMEOUT_S
             if not self._may_continue(error, this_round, headers.get(CLUSTER_HEADER, "")):
                 raise _final(error, in_doubt)
             following, pause_s = self._next_node(error, this_round), 0.0
@@ -431,23 +453,24 @@ class Router:
                 if this_round.foreign and not this_round.leader_error:
                     raise _final(this_round.foreign, in_doubt)
                 pause_s = backoff_s * random.uniform(0.5, 1)  # noqa: S311 - jitter, no secret
-            if (following is None and (one_round or not self._retry)) or now_s() + pause_s >= end_s:
+            if (following is None and (one_round or not self._retry)) or now_s() + pause_s >= end.at_s:
                 # The leader's error is more informative than the followers' redirects.
                 raise _final(this_round.leader_error or this_round.unlisted_leader or _without_leader(error), in_doubt)
             if following is None:
                 this_round, backoff_s = _Round(set()), min(2 * backoff_s, MAX_BACKOFF_S)
             address = following or self._first(at_leader=at_leader)
 
-    def _timeouts(self, body: bytes | None, wait_s: float | None, *, fail_fast: bool) -> tuple[float, ...]:
-        """The first and the longest timeout of an attempt; the end of all attempts, and its latest postponement."""
+    def _timeouts(self, body: bytes | None, wait_s: float | None, *, fail_fast: bool) -> tuple[float, float, _End]:
+        """The first and the longest timeout of an attempt, and the end of all attempts."""
         has_default = self.timeout_s == DEFAULT_TIMEOUT_S
         body_s = len(body) / SLOWEST_BYTES_PER_S if body and len(body) > UPLOAD_BYTES else 0.0
         max_wait_s = (wait_s or self._attempt_timeout_s()) + body_s * has_default
         wait_s = min(FIRST_TIMEOUT_S + body_s, max_wait_s) if fail_fast else max_wait_s
+        begun_s = now_s()
         # Without retries each node gets the full timeout, because it is tried only once.
-        end_s = now_s() + (self.timeout_s + 2 * body_s * has_default) * (1 if self._retry else len(self.named))
+        end_s = begun_s + (self.timeout_s + 2 * body_s * has_default) * (1 if self._retry else len(self.named))
         latest_s = end_s + (LONG_STEP_TIMEOUT_S - DEFAULT_TIMEOUT_S) * has_default
-        return wait_s, max_wait_s, end_s, latest_s
+        return wait_s, max_wait_s, _End(end_s, latest_s, begun_s if begun_s < self._busy_until_s else math.inf)
 
     def _may_continue(self, error: RetinueError, this_round: _Round, cluster: str) -> bool:
         """Record the error of a request for `cluster`, and return whether another attempt may follow."""
