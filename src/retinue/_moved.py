@@ -277,6 +277,7 @@ NAMES: dict[str, str] = {
     "core.messages.StrongRead": "core.events.StrongRead",
     "core.messages.Tick": "core.events.Tick",
     "core.messages.Write": "core.events.Write",
+    "core.collection.POP_RECEIPTS_KEY": "core.names.POP_RECEIPTS_NAME",
     "core.messages.check_batch": "core.entries.check_batch",
     "core.messages.content_of": "core.entries.content_of",
     "core.messages.decode_batch": "core.entries.decode_batch",

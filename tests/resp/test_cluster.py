@@ -11,7 +11,7 @@ import pytest
 from retinue import LocalCluster, LocalNode
 from retinue.cluster.ports import free_ports
 from retinue.settings import Settings
-from tests.resp.serving import Raw
+from tests.resp.serving import Raw, encoded
 from tests.serving import Host
 from tests.waiting import wait_until
 
@@ -159,22 +159,20 @@ def test_a_promoted_node_continues_ttl_expiry(retinue_cluster: LocalCluster, con
     wait_until(lambda: leader("DBSIZE") == b":1")
 
 
-@pytest.mark.retinue(write_quorum=2, write_timeout_ms=1500, failover_ms=0, batch_limit=2, max_pending_writes=2)
-def test_a_delete_in_parts_never_says_that_nothing_was_written_if_a_part_may_be(retinue_cluster, connect) -> None:
-    leader, keys = connect(retinue_cluster.leader), [f"key{number}" for number in range(6)]
-
-    def fill() -> None:
-        assert [leader("SET", key, "v") for key in keys] == [b"+OK"] * 6
-
-    fill()
-    assert leader("DEL", *keys) == b"-BUSY this command runs in parts, and only some were written: send it again"
-    assert [leader("EXISTS", key) for key in keys] == [b":0"] * 4 + [b":1"] * 2
-    assert [leader("DEL", *keys[:4]), leader("DEL", *keys[4:])] == [b":0", b":2"], "split, as limits.md says"
-
-    fill()
-    for node in retinue_cluster.followers:
-        node.pause()
-    assert leader("DEL", *keys).startswith(b"-UNKNOWN "), "although the refusal of the last part came first"
+@pytest.mark.retinue(write_quorum=2, write_timeout_ms=1500, failover_ms=0, batch_limit_bytes=1000)
+def test_a_removal_in_several_steps_says_that_some_were_done_and_can_be_sent_again(retinue_cluster, connect) -> None:
+    leader, other = connect(retinue_cluster.leader), connect(retinue_cluster.leader)
+    for number in range(20):
+        assert leader("ZADD", "zset", number, f"{number:0600}") == b":1"
+    with retinue_cluster.client() as client:
+        client.request("PATCH", "/config", {"min_delay_ms": 500, "max_delay_ms": 500})
+        leader.send(encoded("ZREMRANGEBYSCORE", "zset", 0, 17))
+        wait_until(lambda: other("ZCARD", "zset") != b":20")
+        for node in retinue_cluster.followers:
+            node.pause()
+        assert leader.line().startswith(b"-UNKNOWN this removal exceeds one entry, and only some of it was done")
+        client.request("PATCH", "/config", {"min_delay_ms": 0, "max_delay_ms": 0})
     for node in retinue_cluster.followers:
         node.resume()
-    wait_until(lambda: leader("DBSIZE") == b":2")
+    wait_until(lambda: leader("ZREMRANGEBYSCORE", "zset", 0, 17).startswith(b":"))
+    assert leader("ZCARD", "zset") == b":2"

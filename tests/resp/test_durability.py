@@ -218,7 +218,8 @@ def test_a_long_read_sleeps_until_its_snapshot_is_durable(tmp_path: Path) -> Non
         pauses, seen = [], []
 
         def job():
-            for pause in View(store.node).read_many([b"k"], lambda rows: seen.append((rows[0].value, store.durable))):
+            view = View(store.node, store.node.names.databases[0])
+            for pause in view.read_many([b"k"], lambda rows: seen.append((rows[0].value, store.durable))):
                 pauses.append(pause)
                 store.gate.set()
                 yield pause
