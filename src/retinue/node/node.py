@@ -215,6 +215,10 @@ class Node:
         """Stop calling `listener`, if it was added."""
         self.driver.after_step.discard(listener)
 
+    def set_long_step_listener(self, listener: Callable[[], None]) -> None:
+        """Call `listener` now and then during a long step of this node or a peer, also from within the step."""
+        self.driver.announcer.on_long_step = listener
+
     def set_access_listener(self, listener: Callable[[], None]) -> None:
         """Call `listener` whenever a cluster-wide token or an operator token may have become invalid."""
         self.driver.on_access_change = listener

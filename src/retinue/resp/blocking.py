@@ -6,6 +6,8 @@
 from __future__ import annotations
 
 import asyncio
+import math
+import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
@@ -45,7 +47,7 @@ class Blocking(Atomic, frozen=True):
 class BlockedCommand(DeferredSlot):
     """A blocking command that has begun."""
 
-    __slots__ = ("_attempt", "_commit_reply", "_popped", "_timer", "_waiter")
+    __slots__ = ("_attempt", "_commit_reply", "_popped", "_timer", "_waiter", "ends_s")
 
     def __init__(self, connection: RespConnection, blocking: Blocking) -> None:
         super().__init__(connection)
@@ -54,6 +56,7 @@ class BlockedCommand(DeferredSlot):
         self._popped: Popped | None = None
         self._waiter: Waiter | None = None
         timeout_s = blocking.timeout_s
+        self.ends_s = time.monotonic() + (timeout_s or math.inf)
         self._timer = connection.server.loop.call_later(timeout_s, self.give_up) if timeout_s else None
 
     def begin(self, lane: Lane, blocking: Blocking) -> None:
@@ -115,6 +118,7 @@ class BlockedRead:
         self._raw_keys = [*map(connection.view.key_of, blocking.keys)]
         loop = connection.server.loop
         self._woken: asyncio.Future[None] = loop.create_future()
+        self.ends_s = time.monotonic() + (blocking.timeout_s or math.inf)
         self._timer = loop.call_later(blocking.timeout_s, self.give_up) if blocking.timeout_s else None
         connection.node.key_changes.add(self._keys, self._wake)
         connection.start_job(self._reply(read))

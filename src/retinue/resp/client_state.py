@@ -37,6 +37,7 @@ class ClientState(ABC):
         "limits",
         "local_address",
         "name",
+        "negotiated_protocol",
         "node",
         "protocol",
         "psync_replica",
@@ -78,7 +79,9 @@ class ClientState(ABC):
     last_command: str
     """The name of the last command, for `CLIENT LIST`."""
     protocol: int
-    """The RESP version, 2 or 3."""
+    """The RESP version of replies, 2 or 3. While a script runs, it is that of the script's calls."""
+    negotiated_protocol: int
+    """The RESP version that the client has chosen with `HELLO`."""
     role: Role
     """What the client may do. Change it only through `set_role`."""
     token: bytes
@@ -121,7 +124,7 @@ class ClientState(ABC):
 
     def reset(self) -> None:
         """Reset the client's state to that of a new connection."""
-        self.protocol = 2
+        self.protocol = self.negotiated_protocol = 2
         self.view = self.server.view
         self.token = b""
         self.name = ""

@@ -17,6 +17,7 @@ from retinue.errors import NotServing, SettingsError
 from retinue.node.admin.tokens import is_cluster_token
 from retinue.resp.commands import COMMANDS, find_for_script
 from retinue.resp.connection import RespConnection
+from retinue.resp.keepalives import Keepalives
 from retinue.resp.keys import View
 from retinue.resp.pubsub import PubSub
 from retinue.resp.replies import CommandError, error
@@ -84,6 +85,7 @@ class RespServer(Collector):
         self.pubsub = PubSub(self)
         self.sentinel_events = SentinelEvents(self)
         self.connections: dict[int, RespConnection] = {}
+        self._keepalives = Keepalives(self.connections)
         self.port = settings.resp_port
         self.commands_per_s = 0.0
         self.accepted = 0
@@ -137,6 +139,7 @@ class RespServer(Collector):
         self.node.add_step_listener(self.sentinel_events.poll)
         self.sentinel_events.poll()  # An idle core takes no step.
         self.node.set_access_listener(self._check_tokens)
+        self.node.set_long_step_listener(self._keepalives.send)
         self._sweep()
         return True
 

@@ -10,7 +10,7 @@ from retinue.node.limits import StepLimits
 LONG_S = 0.05
 """A step is announced after this time. Its CPU time counts from then on, so a short step reads only a cheap clock."""
 
-ANNOUNCE_EVERY_S = 1.0
+ANNOUNCE_EVERY_S = 0.6
 
 READER_LIMIT_S = 0.6
 """The CPU time for the scripts of a `read` token, which must not stall the writers."""

@@ -79,6 +79,11 @@ class TransactionState:
         return len(self._commands)
 
     @property
+    def has_only_scripts(self) -> bool:
+        """Whether each queued command is a script."""
+        return all(command.name in ("eval", "evalsha") for command, _ in self._commands)
+
+    @property
     def argument_count(self) -> int:
         """The number of arguments of all queued commands."""
         return sum([len(arguments) for _, arguments in self._commands])
@@ -114,17 +119,17 @@ class TransactionState:
 class ExecCommand(AtomicCommand):
     """The EXEC of a transaction that writes."""
 
-    __slots__ = ("_transaction",)
+    __slots__ = ("transaction",)
 
     def __init__(self, connection: RespConnection, transaction: TransactionState) -> None:
         super().__init__(connection, Atomic(transaction.keys(connection.view), transaction.run))
-        self._transaction = transaction
+        self.transaction = transaction
 
     def finish(self, result: Result) -> None:
         """Reply."""
-        self._transaction.unwatch()
+        self.transaction.unwatch()
         if result.outcome is Outcome.COMMITTED:
-            self._transaction.keep_database(self.connection)
+            self.transaction.keep_database(self.connection)
         else:
-            self._transaction.note_refusal()
+            self.transaction.note_refusal()
         super().finish(result)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from retinue.core.entries import Entry
 from retinue.core.events import Event, Received
@@ -21,6 +21,7 @@ class Announcer:
     def __init__(self, replica: Replica, peers: Peers, ticker: Ticker, commits: GroupCommit) -> None:
         self.large_version = max((each.version for each in replica.log.above.values() if is_large(each)), default=0)
         """The last version of a large entry that may not be applied yet; 0 if there is none."""
+        self.on_long_step: Callable[[], None] = lambda: None
         self._replica, self._peers, self._ticker, self._commits = replica, peers, ticker, commits
         self._has_announced = False
         self._compacted_version = 0
@@ -36,10 +37,15 @@ class Announcer:
         if self._ticker.is_idle:
             self._ticker.wake()
         self._peers.announce(self._replica.long_steps.announce(time.monotonic() * 1000))
+        self.on_long_step()
 
     def tick(self) -> None:
-        """End the step of a node whose disk is stuck. Its core is not stepped, and the others must replace it."""
-        if self._has_announced and self._commits.is_stuck(self._replica.limits.long_step_ms):
+        """Report a step in progress. End it if the disk is stuck: the others must replace this node."""
+        if not self._replica.long_steps.is_active:
+            return
+        if not self._commits.is_stuck(self._replica.limits.long_step_ms):
+            self.on_long_step()
+        elif self._has_announced:
             self._has_announced = False
             self._peers.announce(self._replica.long_steps.end())
 

@@ -144,7 +144,7 @@ class Driver:
         self._inbox: list[Event] = []
         self._scheduled = self._has_blocked_reads = False
         self._commits = GroupCommit(store, self.fail, self.schedule)
-        self._announcer = Announcer(self.replica, self.peers, self.ticker, self._commits)
+        self.announcer = Announcer(self.replica, self.peers, self.ticker, self._commits)
         self.healing: Healing = Healing(self, self._commits)
         self._disk_checked_s = 0.0
         self._stopped = False
@@ -328,8 +328,8 @@ class Driver:
         try:
             events, self._inbox = iter(self._inbox), []
             for event in chain(events, self._writes(others)) if self.executor.pending else events:
-                if self._announcer.large_version:
-                    self._announcer.before_event(event)
+                if self.announcer.large_version:
+                    self.announcer.before_event(event)
                 # Each event gets its own timestamp, so that earlier events do not count towards a write's latency.
                 now_ms = time.monotonic() * 1000
                 effects = self.replica.step(event, now_ms)
@@ -431,7 +431,7 @@ class Driver:
 
     def announce_long_step(self) -> None:
         """Make the cluster wait for this node, which is about to be busy."""
-        self._announcer.announce()
+        self.announcer.announce()
 
     def request_flag(self, flag: Mapping[str, str]) -> bool:
         """Begin to commit a flag. False if a member rules it out."""
@@ -485,7 +485,7 @@ class Driver:
         for entry in effect.message.entries:
             size_bytes += len(entry.value)
         if size_bytes >= SMALL_BYTES:
-            self._announcer.before_entries(effect.message.entries)
+            self.announcer.before_entries(effect.message.entries)
         for message in split_append(effect.message) if size_bytes >= LARGE_BYTES else (effect.message,):
             drawn = self.peers.replicate(effect.to, message, assigned_ms / 1000)
             if drawn is not None:
@@ -507,9 +507,9 @@ class Driver:
 
     def read_range(self, after: int, upto: int, max_bytes: int) -> list[Entry]:
         """Like `Store.read_range`. A large entry is announced, since the caller goes on to decode or send it."""
-        self._announcer.before_range(after, upto)
+        self.announcer.before_range(after, upto)
         entries = self.store.read_range(after, upto, max_bytes)
-        self._announcer.before_entries(entries)
+        self.announcer.before_entries(entries)
         return entries
 
     def _send_range(self, effect: SendRange) -> None:
@@ -542,7 +542,7 @@ class Driver:
         self.conflicts.poll()
         self.exclusion.poll()
         self.healing.poll()
-        self._announcer.tick()
+        self.announcer.tick()
         now_s = time.monotonic()
         if now_s >= self._disk_checked_s + DISK_CHECK_S:
             self._disk_checked_s = now_s
@@ -562,7 +562,7 @@ class Driver:
         if garbage and (self._freeing is None or self._freeing.done()):
             self._freeing = self.jobs.run(free_garbage())
         self.replica.compaction.store_is_behind = self.store.is_behind
-        self._announcer.before_reclaiming(has_work=self.store.can_reclaim)
+        self.announcer.before_reclaiming(has_work=self.store.can_reclaim)
         self._commits.reclaim(partial(self._committed, []))
         if self._commits.busy or self.is_loading:
             self.waiting.expire(self.due_ms - TIMEOUT_GRACE_S * 1000)

@@ -90,7 +90,8 @@ def hello(client: ClientState, arguments: list[bytes]) -> bytes:
             "<user> <pass> option can be used to authenticate the client and select the RESP protocol version at the "
             "same time"
         )
-    client.protocol, client.name = version, name
+    client.protocol = client.negotiated_protocol = version
+    client.name = name
     fields = {
         "server": text("redis"),
         "version": text(info.REDIS_VERSION),

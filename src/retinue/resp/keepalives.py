@@ -1,0 +1,69 @@
+"""Keepalives for the clients that wait behind a long step.
+
+By default, redis-py 8 gives up after five seconds of silence and sends its request again, which then runs twice. It
+skips a RESP3 push message, and its timeout starts anew. Other clients might take a push for the reply, so they get
+none.
+
+A client gets a keepalive only if a reply follows soon: redis-py recurses for each push before a reply, and an unread
+one hides from its pool that a connection is closed.
+"""
+
+from __future__ import annotations
+
+import re
+import select
+import time
+from typing import TYPE_CHECKING
+
+from retinue.resp.transactions import ExecCommand
+
+if TYPE_CHECKING:
+    from retinue.resp.connection import RespConnection
+
+INTERVAL_S = 0.5
+
+_KEEPALIVE = b">1\r\n$9\r\nkeepalive\r\n"
+
+_END_OF_MAINTENANCE = b">2\r\n$8\r\nMIGRATED\r\n:0\r\n"
+"""The asyncio client restarts its timeout only for a maintenance notification. That also undoes a timeout that was set
+after the pool was made, as RQ's workers do. So only transactions of scripts get it, which BullMQ sends and RQ does not.
+"""
+
+_LIBRARY = re.compile(r"redis-py\S* ([89]|\d\d+)\.")
+
+
+class Keepalives:
+    """Sends keepalives on the connections of one server."""
+
+    def __init__(self, connections: dict[int, RespConnection]) -> None:
+        self._connections = connections
+        self._due_s = 0.0
+
+    def send(self) -> None:
+        """Send a round of keepalives, if one is due. This may be called in the middle of a step."""
+        if (now_s := time.monotonic()) < self._due_s:
+            return
+        self._due_s = now_s + INTERVAL_S
+        for connection in list(self._connections.values()):
+            if _skips_pushes(connection) and _expects_reply(connection, now_s):
+                slot = connection.slots[0] if connection.slots else None
+                has_only_scripts = isinstance(slot, ExecCommand) and slot.transaction.has_only_scripts
+                connection.send_push(_END_OF_MAINTENANCE if has_only_scripts else _KEEPALIVE)
+
+
+def _skips_pushes(connection: RespConnection) -> bool:
+    library = f"{connection.library['LIB-NAME']} {connection.library['LIB-VER']}"
+    return connection.negotiated_protocol == 3 and connection.type_flag == "N" and _LIBRARY.match(library) is not None
+
+
+def _expects_reply(connection: RespConnection, now_s: float) -> bool:
+    """Whether the client would have its reply by now, but for the step."""
+    if connection.transport.is_closing() or connection.write_paused or connection.follower_wait is not None:
+        return False
+    if connection.blocked is not None:
+        return connection.blocked.ends_s <= now_s + INTERVAL_S
+    if connection.has_request:
+        return True
+    unread_input = select.poll()
+    unread_input.register(connection.transport.get_extra_info("socket"), select.POLLIN)
+    return bool(unread_input.poll(0))

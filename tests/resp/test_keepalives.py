@@ -1,0 +1,92 @@
+"""Clients with redis-py's default settings wait for a long step, and their requests run once."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from concurrent.futures import ThreadPoolExecutor
+from urllib.parse import urlsplit
+
+import pytest
+import redis
+import redis.asyncio
+
+from retinue import LocalCluster
+
+ENDLESS = "redis.call('PING') while true do end"
+
+
+@pytest.fixture(params=[True, pytest.param(False, marks=pytest.mark.long)], ids=["tls", "plain"])
+def url(request, tmp_path):
+    """A node whose steps may outlast the client's five seconds."""
+    with LocalCluster(1, directory=tmp_path, tls=request.param, resp=True, step_limit_ms=6000) as cluster:
+        yield cluster.redis_url
+
+
+def evaluate(url):
+    with redis.from_url(url) as client:
+        client.eval(ENDLESS, 0)
+
+
+def evaluate_read_only(url):
+    with redis.from_url(url) as client:
+        client.eval_ro(ENDLESS, 0)
+
+
+def evaluate_like_bullmq(url):
+    async def run():
+        async with redis.asyncio.from_url(url) as client:
+            await client.pipeline().eval("return 1", 0).eval(ENDLESS, 0).execute()
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize(
+    "step", [pytest.param(evaluate, marks=pytest.mark.long), evaluate_read_only, evaluate_like_bullmq]
+)
+def test_the_sender_and_other_clients_wait_for_a_long_step(url, step):
+    def count(operation):
+        calls = 0
+        while not running.done():
+            operation()
+            calls += 1
+        return calls
+
+    with (
+        redis.from_url(url) as other,
+        redis.from_url(url) as worker,
+        redis.from_url(url) as idle,
+        ThreadPoolExecutor(3) as pool,
+    ):
+        other.ping()
+        # RQ raises the timeout like this, and its worker exits if that is undone.
+        worker.connection_pool.connection_kwargs["socket_timeout"] = 5.5
+        worker.ping()
+        unused = idle.connection_pool.get_connection()
+        running = pool.submit(step, url)
+        increments = pool.submit(count, lambda: other.incr("counter"))
+        pops = pool.submit(count, lambda: worker.brpop("jobs", 0.2))
+        with pytest.raises(redis.ResponseError, match="step_limit_ms"):
+            running.result()
+        assert increments.result() == int(other.get("counter"))
+        assert pops.result() > 0
+        assert worker.connection_pool.get_connection().socket_timeout == 5.5
+        assert not unused.can_read()
+
+
+def test_only_a_client_that_skips_pushes_gets_them(tmp_path):
+    with LocalCluster(1, directory=tmp_path, resp=True, step_limit_ms=700) as cluster:
+        address = urlsplit(cluster.redis_url)
+
+        def gets_push(protocol, name, version):
+            with socket.create_connection((address.hostname, address.port)) as raw, raw.makefile("rb") as replies:
+                raw.sendall(
+                    f"HELLO {protocol}\r\nCLIENT SETINFO LIB-NAME {name}\r\nCLIENT SETINFO LIB-VER {version}\r\n"
+                    f'EVAL "{ENDLESS}" 0\r\nQUIT\r\n'.encode()
+                )
+                return b"keepalive" in replies.read()
+
+        assert gets_push(3, "redis-py(django-redis_v7)", "10.0.0")
+        assert not gets_push(3, "redis-py", "5.2.1")
+        assert not gets_push(2, "redis-py", "8.1.0")
+        assert not gets_push(3, "go-redis", "9.7.0")
