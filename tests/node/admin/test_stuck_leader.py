@@ -1,12 +1,16 @@
 """A leader whose disk is stuck does not keep its place by announcing long steps."""
 
+import pytest
+
+from retinue.core.events import Announce
 from tests.node.admin.test_requests import nodes, three  # noqa: F401
 from tests.waiting import wait_until
 
 # ruff: noqa: F811
 
 
-def test_a_leader_with_a_full_disk_ends_its_step_and_begins_no_other(host, three):
+@pytest.mark.parametrize("by_core", [False, True])
+def test_a_leader_with_a_full_disk_ends_its_step_and_begins_no_other(host, three, by_core):
     leader, follower = three.node(0), three.node(1)
 
     async def limit_pages(count):
@@ -15,14 +19,19 @@ def test_a_leader_with_a_full_disk_ends_its_step_and_begins_no_other(host, three
 
     async def write_and_announce():
         leader.try_put("key", "v" * 100_000, 100_000, lambda result: None)
-        leader.announce_long_step()
+        await announce()
         return leader.driver.disk_full
 
     async def announce():
-        leader.announce_long_step()
+        driver = leader.driver
+        if by_core and not driver.disk_full:  # As for a busy follower.
+            driver._perform_rare(Announce(leader.replica.long_steps.announce(driver.now_ms)))
+        else:
+            leader.announce_long_step()
 
     wait_until(lambda: host.run(announce()) or follower.cluster.leader_is_busy)
     host.run(limit_pages(1))
     wait_until(lambda: host.run(write_and_announce()))
     wait_until(lambda: host.run(announce()) or not follower.cluster.leader_is_busy)
+    assert leader.driver.now_ms <= leader.driver.due_ms
     host.run(limit_pages(1_000_000))

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 
 from retinue.core.entries import Entry
 from retinue.core.events import Event, Received
-from retinue.core.messages import Ack, Append, Fetched, Heartbeat, Promise, Seal, Snapshot
+from retinue.core.messages import Ack, Append, Fetched, Heartbeat, LongStep, Promise, Seal, Snapshot
 from retinue.core.replica import Replica
 from retinue.core.sizes import LARGE_BYTES, is_large
 from retinue.links.peers import Peers
@@ -29,25 +29,34 @@ class Announcer:
         replica.before_long_step, peers.before_long_step = self._before_compaction, self.announce
         peers.on_entries = self.before_entries
 
+    @property
+    def is_disk_stuck(self) -> bool:
+        """Whether the core cannot be stepped. That is no long step: the others must replace this node."""
+        return self._commits.is_stuck(self._replica.limits.long_step_ms)
+
     def announce(self) -> None:
         """Announce a long step, or extend the one in progress."""
-        if self._commits.is_stuck(self._replica.limits.long_step_ms):
+        if self.is_disk_stuck:
             return
-        self._has_announced = True
         if self._ticker.is_idle:
             self._ticker.wake()
-        self._peers.announce(self._replica.long_steps.announce(time.monotonic() * 1000))
+        self.send(self._replica.long_steps.announce(time.monotonic() * 1000))
         self.on_long_step()
 
+    def send(self, step: LongStep) -> None:
+        """Send the announcement of a step, or its end, to all peers."""
+        self._has_announced |= step.duration_ms > 0
+        self._peers.announce(step)
+
     def tick(self) -> None:
-        """Report a step in progress. End it if the disk is stuck: the others must replace this node."""
+        """Report a step in progress to `on_long_step`, or end it if the disk is stuck."""
         if not self._replica.long_steps.is_active:
             return
-        if not self._commits.is_stuck(self._replica.limits.long_step_ms):
+        if not self.is_disk_stuck:
             self.on_long_step()
         elif self._has_announced:
             self._has_announced = False
-            self._peers.announce(self._replica.long_steps.end())
+            self.send(self._replica.long_steps.end())
 
     def _before_compaction(self) -> None:
         self._compacted_version = self._replica.log.trusted

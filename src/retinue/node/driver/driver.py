@@ -293,7 +293,7 @@ class Driver:
     @property
     def due_ms(self) -> float:
         """The time up to which deadlines have passed. It is behind `now_ms` during a long step."""
-        return self.replica.long_steps.due_ms(self.now_ms)
+        return self.now_ms if self.announcer.is_disk_stuck else self.replica.long_steps.due_ms(self.now_ms)
 
     async def synced(self) -> None:
         """Wait until all that this node exposes as committed is durable. Raises `NotServing` while the disk is full.
@@ -471,7 +471,7 @@ class Driver:
         elif isinstance(effect, SendSnapshot):
             self.peers.send_snapshot(effect.to, effect.head, effect.state)
         elif isinstance(effect, Announce):
-            self.peers.announce(effect.message)
+            self.announcer.send(effect.message)
         elif isinstance(effect, OpenLinks):
             self.directory.sync()
             self.peers.open_links()
