@@ -12,6 +12,7 @@ from retinue.node.writes.batch import patch_content
 from retinue.node.writes.commands import Lane
 from retinue.node.writes.waiters import Found
 from retinue.simulator.cluster import SimulatedCluster
+from retinue.simulator.simulation import Simulation
 
 
 class Push:
@@ -62,3 +63,7 @@ def test_a_waiter_gets_what_another_leader_has_pushed_between_two_ticks():
     wait()
     assert take.has_ended
     assert first.replica.read_committed("jobs") is None
+
+
+def test_no_younger_pop_is_woken_while_a_transfer_holds_back_an_older_one():
+    assert not Simulation(19165).run().violations

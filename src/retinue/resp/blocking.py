@@ -41,7 +41,8 @@ class Blocking(Atomic, frozen=True):
     read: Callable[[], Job] | None = None
     """Of a command that only reads: an attempt outside the executor, whose reply is empty if there is nothing yet."""
     after_id: int = 0
-    """See `Waiter.after_id`."""
+    is_pop: bool = False
+    """See `Waiter` for these two."""
 
 
 class BlockedCommand(DeferredSlot):
@@ -63,7 +64,7 @@ class BlockedCommand(DeferredSlot):
         """Make the first attempt, after the earlier writes of the connection."""
         client = self.connection
         waiter = client.node.begin_waiting(lane, self, client.id, blocking.keys, blocking.type)
-        waiter.after_id = blocking.after_id
+        waiter.after_id, waiter.is_pop = blocking.after_id, blocking.is_pop
         self._waiter = waiter if client.blocked is self else None  # It may have been refused at once.
         if self.is_abandoned:
             self.give_up()

@@ -217,6 +217,7 @@ class _Client:
         pop = self._last_pop = _BlockingPop(self.ledger, self.workload.pops[executor], end)
         pop.others[pop] = 0
         pop.waiter = executor.waiters.begin(Lane(), pop, f"{self.name}/{self._connections}", keys, type_)
+        pop.waiter.is_pop = True
         give_up = partial(self._give_up, node, executor, pop)
         if self.time.chance(0.25):
             self.time.after(150 * random.random() ** 2, self._go_away, pop, give_up)

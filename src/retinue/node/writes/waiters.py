@@ -65,8 +65,8 @@ class Waiter:
         """If set, a stream has nothing for this waiter until it has a higher id."""
         self.attempt: _Attempt | None = None
         """Set while it is about to run, or has found something; else it waits."""
-        self.is_held_back = False
-        """Its last attempt would have popped, but the receipts were being drained."""
+        self.is_pop = False
+        """It would take elements out of the store, so no patch wakes it while the receipts are being drained."""
         self.has_given_up = self._has_ended = False
 
     def may_find(self, row: Row) -> bool:
@@ -109,7 +109,7 @@ class _Attempt:
         waiter, receipts = self._waiter, self._waiter.waiters.receipts
         found, self._receipt = None if waiter.command.is_abandoned else waiter.command.attempt(state), b""
         if found is None or (found.popped is not None and receipts.is_draining):
-            waiter.attempt, waiter.is_held_back = None, found is not None
+            waiter.attempt = None
             waiter.waiters.join(waiter)  # Now, so that no later push of this step is missed.
             return ()
         keys, writes = found.keys, found.writes
@@ -192,7 +192,7 @@ class Waiters(dict[str, dict[Waiter, None]]):
         while self.ready:
             key = next(iter(self.ready))
             for waiter in self[key]:
-                if waiter.attempt is not None or (is_draining and waiter.is_held_back):
+                if waiter.attempt is not None or (is_draining and waiter.is_pop):
                     continue
                 if (row := state.get(key)) is None:
                     break

@@ -44,15 +44,17 @@ def _blocking(
     type_: int,
     timeout_s: float,
     attempt: Attempt,
-    null: dict[int, bytes] = NO_LIST,
+    *,
+    is_move: bool = False,
 ) -> Blocking:
-    """`null` is the reply in a transaction or script that finds nothing."""
+    """In a transaction or script, the command replies with a null if it finds nothing."""
 
     def work(draft: Draft) -> bytes:
         taken = attempt(draft)
-        return null[draft.client.protocol] if taken is None else taken[0]
+        return (NULLS if is_move else NO_LIST)[draft.client.protocol] if taken is None else taken[0]
 
-    return Blocking(list(dict.fromkeys(map(client.view.name_of, raw_keys))), work, attempt, type_, timeout_s)
+    keys = list(dict.fromkeys(map(client.view.name_of, raw_keys)))
+    return Blocking(keys, work, attempt, type_, timeout_s, is_pop=not is_move and type_ != STREAM)
 
 
 def _keep(edits: Edits, popped: Popped, reply: bytes) -> Taken:
@@ -129,7 +131,7 @@ def blmove(client: ClientState, arguments: list[bytes]) -> Blocking:
         edits.keep()
         return None if element is None else (bulk(element), None)  # The element stays in the store.
 
-    return _blocking(client, arguments[1:2], LIST, _timeout_s(client, arguments[-1]), attempt, NULLS)
+    return _blocking(client, arguments[1:2], LIST, _timeout_s(client, arguments[-1]), attempt, is_move=True)
 
 
 @command("xread", -4, READ, NO_KEY, movable_keys=stream_keys, in_scripts=True, reads_keyspace=True)
