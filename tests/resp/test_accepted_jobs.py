@@ -166,6 +166,15 @@ def test_rewriting_a_watched_field_does_not_lift_the_value_limit(start_leader, o
     assert client.hstrlen("hash", "field") == 2300
 
 
+def test_a_job_that_grows_with_each_return_lifts_the_value_limit_only_so_far(start_leader, open_client):
+    client, size = open_client(start_leader(value_limit_bytes=10_000)), 10_000
+    with suppress(redis.ResponseError):
+        while size < 100_000:
+            client.pipeline().rpush("queue", bytes(size)).execute()
+            size = len(client.lpop("queue")) * 21 // 20
+    assert 20_000 < size < 23_000
+
+
 def test_only_the_jobs_of_other_databases_come_back_after_a_flush(host, start_leader, connect, tmp_path):
     settings = {"data_dir": tmp_path, "memory": False, "pop_receipt_ms": 60_000}
     served = lone_leader(host, **settings)

@@ -50,6 +50,8 @@ class StepLimits:
         self.returnable_bytes = 0
         """The largest element that a client has taken, with room for an envelope. No limit refuses its return."""
         self._returnable_until_s = 0.0
+        self._inherited_bytes = 0
+        """The largest of these elements that was pushed under higher limits."""
         self.scale(1 << 40, has_old_member=False)
 
     def scale(self, memory_bytes: int, *, has_old_member: bool) -> None:
@@ -60,7 +62,11 @@ class StepLimits:
 
     def allow_return(self, size_bytes: int) -> None:
         """A client pops an element that it may have to record or put back, whatever the limits were at its push."""
-        size_bytes = with_envelope(size_bytes)
+        if size_bytes > self.argument_bytes:
+            self._inherited_bytes = size_bytes
+        # A job that grows with each return must not lift the limits without end.
+        largest_bytes = max(self.value_bytes, self._inherited_bytes, KEY_LIMIT_BYTES)
+        size_bytes = with_envelope(min(size_bytes, 2 * largest_bytes))
         if (
             size_bytes + WORKER_BYTES > min(self.value_bytes, self.batch_bytes)
             or 2 * size_bytes > self.returnable_bytes
@@ -78,7 +84,7 @@ class StepLimits:
     def tick(self) -> None:
         """Return to the settings once the jobs that needed more are done."""
         if self.returnable_bytes and time.monotonic() > self._returnable_until_s:
-            self.returnable_bytes = 0
+            self.returnable_bytes = self._inherited_bytes = 0
             self._derive()
 
     def _derive(self) -> None:

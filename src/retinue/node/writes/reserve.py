@@ -8,10 +8,9 @@ leader continues where the last one stopped.
 from __future__ import annotations
 
 import math
-import re
 from collections import OrderedDict
 from collections.abc import Iterator, Sequence
-from itertools import islice
+from itertools import chain, islice
 from typing import TYPE_CHECKING, NamedTuple
 
 from retinue.core.collection import HASH, LIST, SET, STREAM, ZSET
@@ -19,12 +18,16 @@ from retinue.core.entries import CollectionRow, RichValue
 from retinue.node.limits import JOB_S, WORKER_KEYS, with_envelope
 from retinue.node.writes.batch import PatchContent
 from retinue.node.writes.commands import Lane, Writes
+from retinue.node.writes.job_messages import id_of, ids_in, is_retry
 
 if TYPE_CHECKING:
     from retinue.node.writes.executor import Executor
 
 FRACTION, SMALL_STORE_BYTES = 1 / 8, 64 << 20
 """The reserve is this fraction of the limit. A small store gets more, at most its limit again: results take room."""
+
+RETRY_GROWTH = 8
+"""A retry may carry a traceback, which is up to so many times as long as a small job."""
 
 START_BYTES = 64 << 10
 """What a connection may add from one job to the next, or before its first."""
@@ -33,14 +36,6 @@ NAME_BYTES = 1500
 """What a new collection with a name in it takes."""
 
 REMEMBERED_JOBS = 20_000
-
-_ID = re.compile(rb"-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")  # A UUID from its first hyphen, for speed.
-_SEARCHED_BYTES = 4096
-
-
-def _ends(data: bytes) -> bytes:
-    """Libraries put a job's id before or after its arguments."""
-    return data if len(data) <= 2 * _SEARCHED_BYTES else data[:_SEARCHED_BYTES] + data[-_SEARCHED_BYTES:]
 
 
 class _Effect(NamedTuple):
@@ -57,8 +52,8 @@ class Reserve:
 
     def __init__(self, executor: Executor) -> None:
         self._executor = executor
-        self._ids: OrderedDict[bytes, None] = OrderedDict()
-        """The first UUID in each recent job. Its result, its retry and its successors have it too."""
+        self._jobs: OrderedDict[bytes, int] = OrderedDict()
+        """By the id of each recent job, the size of a job that may take its place; 0 once one has."""
         self._taken_ms = -math.inf
 
     def note_taken(self, lane: Lane, jobs: Sequence[bytes]) -> None:
@@ -66,11 +61,11 @@ class Reserve:
         self._taken_ms, size_bytes = self._executor.host.now_ms, sum(map(with_envelope, map(len, jobs)))
         lane.job_bytes, lane.reserve_bytes = max(lane.job_bytes, size_bytes), -size_bytes
         for job in jobs[:REMEMBERED_JOBS]:
-            if found := _ID.search(_ends(job)):
-                self._ids[found[0]] = None
-                self._ids.move_to_end(found[0])
-        while len(self._ids) > REMEMBERED_JOBS:
-            self._ids.popitem(last=False)
+            if job_id := id_of(job):
+                self._jobs[job_id] = with_envelope(len(job))
+                self._jobs.move_to_end(job_id)
+        while len(self._jobs) > REMEMBERED_JOBS:
+            self._jobs.popitem(last=False)
 
     def admit(self, lane: Lane, writes: Writes, size_bytes: int) -> bool:
         """Charge the writes of a command that reads, which the limit has refused. False unless they are a worker's."""
@@ -85,18 +80,28 @@ class Reserve:
             return 0
         if executor.pop_receipts.recorded_in(_values(writes, HASH)):
             return rows.data_bytes + 2 * size_bytes
-        whole_bytes = max(int(max_bytes * FRACTION), min(max_bytes, SMALL_STORE_BYTES, limits.step_bytes))
+        small_bytes = min(SMALL_STORE_BYTES, limits.step_bytes)
+        whole_bytes = max(int(max_bytes * FRACTION), min(max_bytes, small_bytes))
+        # Each kind of write leaves room for the next, whose refusal would be worse: a lost job, then a stuck queue.
         for_jobs_bytes = whole_bytes + 2 * limits.returnable_bytes + START_BYTES
+        for_retries_bytes = for_jobs_bytes + max(whole_bytes // 2, min(RETRY_GROWTH * max_bytes, small_bytes // 2))
+        for_moves_bytes = for_retries_bytes + limits.returnable_bytes + START_BYTES
         if effect.has_removed:
-            return for_jobs_bytes
-        if not self._ids.keys().isdisjoint(_ids_in(writes)):
-            # Results leave the last room to retries, whose refusal would lose a job.
-            return whole_bytes + limits.returnable_bytes if effect.has_ttl else for_jobs_bytes
+            return for_jobs_bytes if effect.has_ttl or effect.grown - {LIST, SET, ZSET} else for_moves_bytes
+        parts = [*_parts_of(writes)]
+        job_ids = [job_id for part in parts for job_id in ids_in(part) if job_id in self._jobs]
+        if effect.grown & {LIST, ZSET}:
+            if self._replace_one_of(job_ids, max(map(len, parts))):
+                return for_moves_bytes
+            if any(map(is_retry, parts)):
+                return for_retries_bytes
+        if job_ids:
+            return whole_bytes + limits.returnable_bytes
         if LIST in effect.grown:
             if (pushed_bytes := sum(map(len, _values(writes, LIST))) + 1) > lane.job_bytes:
                 return 0
             lane.job_bytes -= pushed_bytes
-            return for_jobs_bytes
+            return for_retries_bytes
         # A starting worker registers its name in sets and sorted sets, and its state in keys with a TTL.
         is_name = effect.grown <= {SET, ZSET} and size_bytes <= NAME_BYTES * len(writes)
         may_be_worker = lane.job_bytes > 0 or effect.has_ttl or is_name
@@ -104,6 +109,14 @@ class Reserve:
             return 0
         lane.reserve_bytes += size_bytes
         return whole_bytes if may_be_worker else int(max_bytes * FRACTION / 2)
+
+    def _replace_one_of(self, job_ids: list[bytes], size_bytes: int) -> bool:
+        """Let a job of this size take the place of one that was taken. False if none has left such a place."""
+        for job_id in job_ids:
+            if size_bytes <= self._jobs[job_id]:
+                self._jobs[job_id] = 0
+                return True
+        return False
 
     def _effect_of(self, writes: Writes) -> _Effect:
         grown, has_removed, has_ttl = set(), False, False
@@ -127,9 +140,14 @@ def _values(writes: Writes, type_: int) -> list[bytes]:
     return [value for patch in patches for value in patch.changes.values() if value]
 
 
-def _ids_in(writes: Writes) -> Iterator[bytes]:
-    """The UUIDs in the first keys, and in their first elements."""
+def _parts_of(writes: Writes) -> Iterator[bytes]:
+    """The first keys, and their values or first elements."""
     for key, content in writes[:WORKER_KEYS]:
-        changes = islice(content.patch.changes.items(), WORKER_KEYS) if isinstance(content, PatchContent) else ()
-        for part in (key.encode(), *[each for change in changes for each in change if isinstance(each, bytes)]):
-            yield from _ID.findall(_ends(part))
+        parts: list[object] = [key]
+        if isinstance(content, PatchContent):
+            parts += chain.from_iterable(islice(content.patch.changes.items(), WORKER_KEYS))
+        else:
+            parts.append(content.value if isinstance(content, RichValue) else content)
+        for part in parts:
+            if isinstance(part, str | bytes):
+                yield part.encode() if isinstance(part, str) else part

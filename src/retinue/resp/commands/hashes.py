@@ -96,9 +96,9 @@ def hget(client: ClientState, arguments: list[bytes]) -> bytes:
 def hmget(client: ClientState, arguments: list[bytes]) -> Job:
     """HMGET key field [field ...]: the values of fields of a hash."""
     values = list(map(_fields(client, arguments[1]).get, arguments[2:]))
-    if isinstance(client.view, Draft) and client.view.taken:
+    if isinstance(client.view, Draft) and client.view.taken and (jobs := [*filter(None, values)]):
         # The step has popped ids, and fetches their jobs.
-        client.limits.allow_return(max(map(len, filter(None, values)), default=0))
+        client.view.take(jobs)
     return listing(client.view, array_head(len(values)), (bulk_or_null(client.protocol, value) for value in values))
 
 
