@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from urllib.parse import urlsplit
 
 import pytest
@@ -14,6 +14,7 @@ import redis.asyncio
 from retinue import LocalCluster
 
 ENDLESS = "redis.call('PING') while true do end"
+BRIEF = "for i = 1, 3000000 do end"
 
 
 @pytest.fixture(params=[True, pytest.param(False, marks=pytest.mark.long)], ids=["tls", "plain"])
@@ -52,13 +53,20 @@ def test_the_sender_and_other_clients_wait_for_a_long_step(url, step):
             calls += 1
         return calls
 
+    def subscribe():
+        with subscriber.pubsub() as channels:
+            channels.subscribe("results")
+            assert next(channels.listen())["type"] == "subscribe"
+
     with (
+        redis.from_url(url) as subscriber,
         redis.from_url(url) as other,
         redis.from_url(url) as worker,
         redis.from_url(url) as idle,
         ThreadPoolExecutor(3) as pool,
     ):
         other.ping()
+        subscriber.ping()
         # RQ raises the timeout like this, and its worker exits if that is undone.
         worker.connection_pool.connection_kwargs["socket_timeout"] = 5.5
         worker.ping()
@@ -66,6 +74,8 @@ def test_the_sender_and_other_clients_wait_for_a_long_step(url, step):
         running = pool.submit(step, url)
         increments = pool.submit(count, lambda: other.incr("counter"))
         pops = pool.submit(count, lambda: worker.brpop("jobs", 0.2))
+        wait([running], timeout=2)
+        subscribe()
         with pytest.raises(redis.ResponseError, match="step_limit_ms"):
             running.result()
         assert increments.result() == int(other.get("counter"))
@@ -75,17 +85,18 @@ def test_the_sender_and_other_clients_wait_for_a_long_step(url, step):
 
 
 def test_only_a_client_that_skips_pushes_gets_them(tmp_path):
-    with LocalCluster(1, directory=tmp_path, resp=True, step_limit_ms=700) as cluster:
+    with LocalCluster(1, directory=tmp_path, resp=True, step_limit_ms=1600) as cluster:
         address = urlsplit(cluster.redis_url)
 
-        def gets_push(protocol, name, version):
+        def gets_push(protocol, name, version, script=ENDLESS):
             with socket.create_connection((address.hostname, address.port)) as raw, raw.makefile("rb") as replies:
                 raw.sendall(
                     f"HELLO {protocol}\r\nCLIENT SETINFO LIB-NAME {name}\r\nCLIENT SETINFO LIB-VER {version}\r\n"
-                    f'EVAL "{ENDLESS}" 0\r\nQUIT\r\n'.encode()
+                    f'EVAL "{script}" 0\r\nQUIT\r\n'.encode()
                 )
-                return b"keepalive" in replies.read()
+                return b"invalidate" in replies.read()
 
+        assert not gets_push(3, "redis-py", "8.1.0", BRIEF)
         assert gets_push(3, "redis-py(django-redis_v7)", "10.0.0")
         assert not gets_push(3, "redis-py", "5.2.1")
         assert not gets_push(2, "redis-py", "8.1.0")

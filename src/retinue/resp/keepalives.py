@@ -22,7 +22,11 @@ if TYPE_CHECKING:
 
 INTERVAL_S = 0.5
 
-_KEEPALIVE = b">1\r\n$9\r\nkeepalive\r\n"
+FIRST_AFTER_S = 1.1
+"""A shorter wait needs no keepalive, and a client that has chosen a shorter timeout wants none."""
+
+_KEEPALIVE = b">2\r\n$10\r\ninvalidate\r\n*0\r\n"
+"""The invalidation of no key. A client whose first `SUBSCRIBE` waits would take any other push for a message."""
 
 _END_OF_MAINTENANCE = b">2\r\n$8\r\nMIGRATED\r\n:0\r\n"
 """The asyncio client restarts its timeout only for a maintenance notification. That also undoes a timeout that was set
@@ -38,14 +42,18 @@ class Keepalives:
     def __init__(self, connections: dict[int, RespConnection]) -> None:
         self._connections = connections
         self._due_s = 0.0
+        self._waiting_since_s: dict[int, float] = {}
+        """By id, the clients that expected a reply in the last round."""
 
     def send(self) -> None:
         """Send a round of keepalives, if one is due. This may be called in the middle of a step."""
         if (now_s := time.monotonic()) < self._due_s:
             return
         self._due_s = now_s + INTERVAL_S
-        for connection in list(self._connections.values()):
-            if _skips_pushes(connection) and _expects_reply(connection, now_s):
+        waiting = [each for each in self._connections.values() if _skips_pushes(each) and _expects_reply(each, now_s)]
+        self._waiting_since_s = {each.id: self._waiting_since_s.get(each.id, now_s) for each in waiting}
+        for connection in waiting:
+            if now_s >= self._waiting_since_s[connection.id] + FIRST_AFTER_S:
                 slot = connection.slots[0] if connection.slots else None
                 has_only_scripts = isinstance(slot, ExecCommand) and slot.transaction.has_only_scripts
                 connection.send_push(_END_OF_MAINTENANCE if has_only_scripts else _KEEPALIVE)
