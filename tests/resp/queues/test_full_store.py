@@ -1,4 +1,4 @@
-"""Retries and successors of jobs in a full store, as Celery and dramatiq send them."""
+"""Retries and successors of jobs in a full store, as the libraries send them."""
 
 import itertools
 import uuid
@@ -8,7 +8,9 @@ import dramatiq
 import kombu
 import pytest
 import redis
+import rq
 from dramatiq.brokers.redis import RedisBroker
+from dramatiq.results.backends import RedisBackend
 
 from tests.waiting import wait_until
 
@@ -31,7 +33,7 @@ def count_accepted(enqueue):
 @pytest.fixture
 def send(retinue_cluster):
     with celery.Celery(broker=retinue_cluster.redis_url, set_as_current=False) as app:
-        yield lambda **options: app.send_task("task", ["x" * 5000], retry=False, **options)
+        yield lambda size=5000, **options: app.send_task("task", ["x" * size], retry=False, **options)
 
 
 @pytest.mark.parametrize("new_id", [lambda: str(uuid.uuid4()), lambda: f"order-{uuid.uuid4().hex}"])
@@ -44,12 +46,45 @@ def test_neither_producers_nor_subtasks_take_the_room_of_a_celery_job(retinue_cl
     assert count_accepted(lambda _: send(task_id=new_id(), parent_id=parent)) >= accepted
     send(task_id=parent, retries=1)
     for each in others:
-        send(task_id=new_id(), parent_id=each)
+        send(20_000, task_id=new_id(), parent_id=each)
 
 
 def test_a_leader_takes_the_retry_of_a_job_that_it_has_not_handed_out(send):
     accepted = count_accepted(lambda _: send())
     assert accepted < count_accepted(lambda _: send(retries=1)) < 12 * accepted
+
+
+def test_a_worker_of_rq_starts_when_both_reserves_are_used_up(retinue_cluster, send):
+    with redis.from_url(retinue_cluster.redis_url) as client:
+        for size in 100_000, 5000, 0:
+            count_accepted(lambda _, size=size: send(size, retries=1))
+        worker = rq.Worker(["default"], connection=client)
+        worker.register_birth()
+        worker.clean_registries()
+        assert rq.Worker.count(connection=client) == 1
+
+
+def test_huey_records_a_failure_when_results_have_filled_the_reserve(retinue_cluster):
+    job_id = str(uuid.uuid4())
+    with redis.from_url(retinue_cluster.redis_url) as client:
+        assert (client.lpush("huey", job_id), client.rpop("huey")) == (1, job_id.encode())
+        count_accepted(lambda number: client.hset(f"results{number}", job_id, bytes(5000)))
+        pickled_error = b"\x80\x05\x8c\nhuey.utils\x94\x8c\x05Error\x94" + bytes(10_000)
+        assert client.hset("results", job_id, pickled_error) == 1
+
+
+def test_dramatiq_continues_its_pipelines_and_stores_their_results(retinue_cluster):
+    url = retinue_cluster.redis_url
+    broker, other_connection, backend = RedisBroker(url=url), RedisBroker(url=url), RedisBackend(url=url)
+    task = dramatiq.actor(abs, broker=broker)
+    for number in range(20):
+        dramatiq.pipeline([task.message(number), task.message()], broker=broker).run()
+    taken = list(itertools.islice(broker.consume("default", prefetch=20), 20))
+    count_accepted(lambda number: other_connection.enqueue(task.message(number)))
+    for job in taken:
+        backend.store_result(job, "x" * 5000, 60_000)
+        other_connection.enqueue(dramatiq.Message(**job.options["pipe_target"]))
+        assert backend.get_result(job) == "x" * 5000
 
 
 def test_dramatiq_loses_no_job_when_all_fail_at_once_and_grow_by_their_tracebacks(retinue_cluster):

@@ -18,7 +18,7 @@ from retinue.core.entries import CollectionRow, RichValue
 from retinue.node.limits import JOB_S, WORKER_KEYS, with_envelope
 from retinue.node.writes.batch import PatchContent
 from retinue.node.writes.commands import Lane, Writes
-from retinue.node.writes.job_messages import id_of, ids_in, is_retry
+from retinue.node.writes.job_libraries import chain_ids, ids_in, is_retry, is_worker_key, precedes_retry
 
 if TYPE_CHECKING:
     from retinue.node.writes.executor import Executor
@@ -54,6 +54,8 @@ class Reserve:
         self._executor = executor
         self._jobs: OrderedDict[bytes, int] = OrderedDict()
         """By the id of each recent job, the size of a job that may take its place; 0 once one has."""
+        self._successors: OrderedDict[bytes, int] = OrderedDict()
+        """The same by the ids that are nested in these jobs."""
         self._taken_ms = -math.inf
 
     def note_taken(self, lane: Lane, jobs: Sequence[bytes]) -> None:
@@ -61,11 +63,12 @@ class Reserve:
         self._taken_ms, size_bytes = self._executor.host.now_ms, sum(map(with_envelope, map(len, jobs)))
         lane.job_bytes, lane.reserve_bytes = max(lane.job_bytes, size_bytes), -size_bytes
         for job in jobs[:REMEMBERED_JOBS]:
-            if job_id := id_of(job):
-                self._jobs[job_id] = with_envelope(len(job))
-                self._jobs.move_to_end(job_id)
-        while len(self._jobs) > REMEMBERED_JOBS:
-            self._jobs.popitem(last=False)
+            for position, job_id in enumerate(chain_ids(job)):
+                places = self._successors if position else self._jobs
+                places[job_id] = with_envelope(len(job))
+                places.move_to_end(job_id)
+                if len(places) > REMEMBERED_JOBS:
+                    places.popitem(last=False)
 
     def admit(self, lane: Lane, writes: Writes, size_bytes: int) -> bool:
         """Charge the writes of a command that reads, which the limit has refused. False unless they are a worker's."""
@@ -76,7 +79,8 @@ class Reserve:
         """How far these writes may exceed the limit. They are charged to the share of their connection."""
         executor, effect = self._executor, self._effect_of(writes)
         limits, max_bytes, rows = executor.limits, executor.data_limit.max_bytes, executor.replica.log.rows
-        if not (rows.list_count or LIST in effect.grown or executor.host.now_ms < self._taken_ms + 1000 * JOB_S):
+        has_running_jobs = executor.host.now_ms < self._taken_ms + 1000 * JOB_S
+        if not (rows.list_count or LIST in effect.grown or has_running_jobs):
             return 0
         if executor.pop_receipts.recorded_in(_values(writes, HASH)):
             return rows.data_bytes + 2 * size_bytes
@@ -88,21 +92,24 @@ class Reserve:
         for_moves_bytes = for_retries_bytes + limits.returnable_bytes + START_BYTES
         if effect.has_removed:
             return for_jobs_bytes if effect.has_ttl or effect.grown - {LIST, SET, ZSET} else for_moves_bytes
+        if size_bytes <= START_BYTES and all(is_worker_key(key) for key, _ in writes):
+            return for_moves_bytes
         parts = [*_parts_of(writes)]
         job_ids = [job_id for part in parts for job_id in ids_in(part) if job_id in self._jobs]
         if effect.grown & {LIST, ZSET}:
-            if self._replace_one_of(job_ids, max(map(len, parts))):
-                return for_moves_bytes
-            if any(map(is_retry, parts)):
-                return for_retries_bytes
-        if job_ids:
+            job = max(parts, key=len)
+            if (place_bytes := self._claim_place(job_ids, job)) or is_retry(job):
+                return for_moves_bytes if len(job) <= place_bytes else for_retries_bytes
+        if any(map(precedes_retry, parts)):
+            return for_retries_bytes
+        if job_ids or (has_running_jobs and _is_unnamed_result(writes)):
             return whole_bytes + limits.returnable_bytes
         if LIST in effect.grown:
             if (pushed_bytes := sum(map(len, _values(writes, LIST))) + 1) > lane.job_bytes:
                 return 0
             lane.job_bytes -= pushed_bytes
             return for_retries_bytes
-        # A starting worker registers its name in sets and sorted sets, and its state in keys with a TTL.
+        # The worker of another library registers its name in sets and sorted sets, and its state in keys with a TTL.
         is_name = effect.grown <= {SET, ZSET} and size_bytes <= NAME_BYTES * len(writes)
         may_be_worker = lane.job_bytes > 0 or effect.has_ttl or is_name
         if lane.reserve_bytes + size_bytes > START_BYTES or (effect.grown & {ZSET, STREAM} and not may_be_worker):
@@ -110,13 +117,14 @@ class Reserve:
         lane.reserve_bytes += size_bytes
         return whole_bytes if may_be_worker else int(max_bytes * FRACTION / 2)
 
-    def _replace_one_of(self, job_ids: list[bytes], size_bytes: int) -> bool:
-        """Let a job of this size take the place of one that was taken. False if none has left such a place."""
+    def _claim_place(self, job_ids: list[bytes], job: bytes) -> int:
+        """Let `job` take the place of one that it names or was nested in. Returns the size of that place, or 0."""
         for job_id in job_ids:
-            if size_bytes <= self._jobs[job_id]:
+            if place_bytes := self._jobs[job_id]:
                 self._jobs[job_id] = 0
-                return True
-        return False
+                return place_bytes
+        ids = chain_ids(job)
+        return self._successors.pop(ids[0], 0) if ids else 0
 
     def _effect_of(self, writes: Writes) -> _Effect:
         grown, has_removed, has_ttl = set(), False, False
@@ -138,6 +146,14 @@ def _values(writes: Writes, type_: int) -> list[bytes]:
     """What the writes put into hashes, or into lists."""
     patches = [each.patch for _, each in writes if isinstance(each, PatchContent) and each.encoding == type_]
     return [value for patch in patches for value in patch.changes.values() if value]
+
+
+def _is_unnamed_result(writes: Writes) -> bool:
+    """Whether this is a list of one element with a TTL, like dramatiq's result. Its key is a digest of the id."""
+    content = writes[0][1]
+    if len(writes) > 1 or not isinstance(content, PatchContent):
+        return False
+    return content.encoding == LIST and content.expires_ms > 0 and content.patch.collection.count == 1
 
 
 def _parts_of(writes: Writes) -> Iterator[bytes]:

@@ -1,0 +1,54 @@
+"""What the reserve reads in the writes of job libraries: the ids of jobs, the marks of retries, and workers' keys."""
+
+from __future__ import annotations
+
+import re
+
+_SEARCHED_BYTES = 32 << 10
+_CHAIN_IDS = 8
+
+_UUID = re.compile(rb"-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")  # From its first hyphen, for speed.
+_FIRST_HYPHEN = 8
+
+# The fields of Celery and dramatiq. Their messages have several UUIDs, and applications may choose other ids.
+_OWN_ID = re.compile(rb'"(?:correlation|message)_id": ?"([^"]{1,255})"')
+_ANY_ID = re.compile(rb'"(?:correlation|message|task|parent)_id": ?"([^"]{1,255})"')
+_RETRY = re.compile(rb'"retries": ?[1-9]\d*, ?"(?:timelimit|traceback)"')
+
+_HUEY_ERROR = re.compile(rb"huey\.utils.{1,7}Error", re.DOTALL)  # The name of a class in a pickle.
+
+_WORKER_KEY = re.compile(r"rq:(worker|scheduler|clean_)|:first_seen:|_kombu\.binding\.|unacked_mutex|:__heartbeats__")
+
+
+def _ends(data: bytes) -> bytes:
+    """Libraries put a job's id before or after its arguments."""
+    return data if len(data) <= 2 * _SEARCHED_BYTES else data[:_SEARCHED_BYTES] + data[-_SEARCHED_BYTES:]
+
+
+def chain_ids(job: bytes) -> list[bytes]:
+    """The id of a job, then what may be the ids of its successors: dramatiq and huey nest those in the job."""
+    ends = _ends(job)
+    if stated := _OWN_ID.findall(ends)[-_CHAIN_IDS:]:
+        return [each[_FIRST_HYPHEN:] if _UUID.fullmatch(each, _FIRST_HYPHEN) else each for each in reversed(stated)]
+    return _UUID.findall(ends)[:_CHAIN_IDS]
+
+
+def ids_in(data: bytes) -> list[bytes]:
+    """Everything in a key or a value that may be the id of a job."""
+    ends = _ends(data)
+    return _ANY_ID.findall(ends) + _UUID.findall(ends)
+
+
+def is_retry(job: bytes) -> bool:
+    """Whether a job states that it has run before."""
+    return _RETRY.search(job) is not None
+
+
+def precedes_retry(value: bytes) -> bool:
+    """Whether this is huey's record of a failure. If that is refused, huey does not retry the job."""
+    return _HUEY_ERROR.search(value, 0, _SEARCHED_BYTES) is not None
+
+
+def is_worker_key(key: str) -> bool:
+    """Whether RQ, Celery or dramatiq keeps a worker's registration or lock in this key."""
+    return _WORKER_KEY.search(key) is not None
