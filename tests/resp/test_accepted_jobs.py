@@ -128,6 +128,22 @@ def test_a_job_is_retried_on_another_connection_in_a_full_store(start_leader, op
     assert child.lpush("queue", job + " retries=1") == 1
 
 
+@pytest.mark.parametrize("key", ["user:first_seen:{}", "rq:scheduler:jobs:{}", "inbox:{}"])
+def test_a_producer_that_resembles_a_worker_gets_only_its_share(start_leader, open_client, key):
+    served, user = start_leader(max_data_bytes=MIB), str(uuid.uuid4())
+    producer, worker = open_client(served), open_client(served)
+    assert (producer.lpush("queue", user), worker.rpop("queue")) == (1, user.encode())
+
+    def write(value):
+        name = key.format(uuid.uuid4().hex)
+        producer.pipeline().rpush(name, value).expire(name, 60).execute()
+
+    fill(write)
+    with pytest.raises(redis.OutOfMemoryError):
+        producer.lpush("queue", user + "x" * 2 * MIB)
+    assert served.node.memory.data_bytes < 1.2 * MIB
+
+
 def test_a_connection_pushes_back_as_much_as_it_took(start_leader, open_client):
     served, job = start_leader(max_data_bytes=MIB), bytes(5000)
     producer, worker = open_client(served), open_client(served)

@@ -74,7 +74,7 @@ def test_huey_records_a_failure_when_results_have_filled_the_reserve(retinue_clu
 
 
 def test_dramatiq_continues_its_pipelines_and_stores_their_results(retinue_cluster):
-    url = retinue_cluster.redis_url
+    url = retinue_cluster.redis_url.removesuffix("/0") + "/3"
     broker, other_connection, backend = RedisBroker(url=url), RedisBroker(url=url), RedisBackend(url=url)
     task = dramatiq.actor(abs, broker=broker)
     for number in range(20):

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import re
+from itertools import islice
+
+from retinue.core.names import MARK_START
 
 _SEARCHED_BYTES = 32 << 10
 _CHAIN_IDS = 8
@@ -17,7 +20,12 @@ _RETRY = re.compile(rb'"retries": ?[1-9]\d*, ?"(?:timelimit|traceback)"')
 
 _HUEY_ERROR = re.compile(rb"huey\.utils.{1,7}Error", re.DOTALL)  # The name of a class in a pickle.
 
-_WORKER_KEY = re.compile(r"rq:(worker|scheduler|clean_)|:first_seen:|_kombu\.binding\.|unacked_mutex|:__heartbeats__")
+# A key may have the prefix of its database, or one that the application has chosen.
+_WORKER_KEY = re.compile(
+    r"rq:(workers?\b|scheduler-lock:|scheduler:[0-9a-f]{32}|clean_|queue:.*:intermediate:first_seen:)"
+    r"|_kombu\.binding\.|unacked_mutex$|:__heartbeats__$"
+)
+_DIGEST_KEY = re.compile(rf"({MARK_START}[^:]*:)?[0-9a-f]{{32}}")
 
 
 def _ends(data: bytes) -> bytes:
@@ -30,7 +38,7 @@ def chain_ids(job: bytes) -> list[bytes]:
     ends = _ends(job)
     if stated := _OWN_ID.findall(ends)[-_CHAIN_IDS:]:
         return [each[_FIRST_HYPHEN:] if _UUID.fullmatch(each, _FIRST_HYPHEN) else each for each in reversed(stated)]
-    return _UUID.findall(ends)[:_CHAIN_IDS]
+    return [found[0] for found in islice(_UUID.finditer(ends), _CHAIN_IDS)]
 
 
 def ids_in(data: bytes) -> list[bytes]:
@@ -52,3 +60,8 @@ def precedes_retry(value: bytes) -> bool:
 def is_worker_key(key: str) -> bool:
     """Whether RQ, Celery or dramatiq keeps a worker's registration or lock in this key."""
     return _WORKER_KEY.search(key) is not None
+
+
+def is_digest_key(key: str) -> bool:
+    """Whether dramatiq may keep a result in this key, which is a digest of the job's id."""
+    return _DIGEST_KEY.fullmatch(key) is not None

@@ -18,7 +18,7 @@ from retinue.core.entries import CollectionRow, RichValue
 from retinue.node.limits import JOB_S, WORKER_KEYS, with_envelope
 from retinue.node.writes.batch import PatchContent
 from retinue.node.writes.commands import Lane, Writes
-from retinue.node.writes.job_libraries import chain_ids, ids_in, is_retry, is_worker_key, precedes_retry
+from retinue.node.writes.job_libraries import chain_ids, ids_in, is_digest_key, is_retry, is_worker_key, precedes_retry
 
 if TYPE_CHECKING:
     from retinue.node.writes.executor import Executor
@@ -93,16 +93,17 @@ class Reserve:
         if effect.has_removed:
             return for_jobs_bytes if effect.has_ttl or effect.grown - {LIST, SET, ZSET} else for_moves_bytes
         if size_bytes <= START_BYTES and all(is_worker_key(key) for key, _ in writes):
-            return for_moves_bytes
+            return for_retries_bytes + START_BYTES // 2
         parts = [*_parts_of(writes)]
         job_ids = [job_id for part in parts for job_id in ids_in(part) if job_id in self._jobs]
+        job, place_bytes = max(parts, key=len), 0
         if effect.grown & {LIST, ZSET}:
-            job = max(parts, key=len)
-            if (place_bytes := self._claim_place(job_ids, job)) or is_retry(job):
+            place_bytes = self._claim_place(job_ids, job)
+            if (place_bytes and len(job) <= place_bytes + START_BYTES) or is_retry(job):
                 return for_moves_bytes if len(job) <= place_bytes else for_retries_bytes
         if any(map(precedes_retry, parts)):
             return for_retries_bytes
-        if job_ids or (has_running_jobs and _is_unnamed_result(writes)):
+        if job_ids or place_bytes or (has_running_jobs and _is_unnamed_result(writes)):
             return whole_bytes + limits.returnable_bytes
         if LIST in effect.grown:
             if (pushed_bytes := sum(map(len, _values(writes, LIST))) + 1) > lane.job_bytes:
@@ -149,9 +150,9 @@ def _values(writes: Writes, type_: int) -> list[bytes]:
 
 
 def _is_unnamed_result(writes: Writes) -> bool:
-    """Whether this is a list of one element with a TTL, like dramatiq's result. Its key is a digest of the id."""
-    content = writes[0][1]
-    if len(writes) > 1 or not isinstance(content, PatchContent):
+    """Whether this is a list of one element with a TTL, like dramatiq's result."""
+    key, content = writes[0]
+    if len(writes) > 1 or not isinstance(content, PatchContent) or not is_digest_key(key):
         return False
     return content.encoding == LIST and content.expires_ms > 0 and content.patch.collection.count == 1
 
