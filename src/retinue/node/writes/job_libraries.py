@@ -5,8 +5,6 @@ from __future__ import annotations
 import re
 from itertools import islice
 
-from retinue.core.names import MARK_START
-
 _SEARCHED_BYTES = 32 << 10
 _CHAIN_IDS = 8
 
@@ -25,7 +23,7 @@ _WORKER_KEY = re.compile(
     r"rq:(workers?\b|scheduler-lock:|scheduler:[0-9a-f]{32}|clean_|queue:.*:intermediate:first_seen:)"
     r"|_kombu\.binding\.|unacked_mutex$|:__heartbeats__$"
 )
-_DIGEST_KEY = re.compile(rf"({MARK_START}[^:]*:)?[0-9a-f]{{32}}")
+_DIGEST_KEY = re.compile(rb"[0-9a-f]{32}")
 
 
 def _ends(data: bytes) -> bytes:
@@ -62,6 +60,6 @@ def is_worker_key(key: str) -> bool:
     return _WORKER_KEY.search(key) is not None
 
 
-def is_digest_key(key: str) -> bool:
+def is_digest_key(key: bytes) -> bool:
     """Whether dramatiq may keep a result in this key, which is a digest of the job's id."""
     return _DIGEST_KEY.fullmatch(key) is not None

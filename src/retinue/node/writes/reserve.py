@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from retinue.core.collection import HASH, LIST, SET, STREAM, ZSET
 from retinue.core.entries import CollectionRow, RichValue
+from retinue.core.names import Names
 from retinue.node.limits import JOB_S, WORKER_KEYS, with_envelope
 from retinue.node.writes.batch import PatchContent
 from retinue.node.writes.commands import Lane, Writes
@@ -103,7 +104,7 @@ class Reserve:
                 return for_moves_bytes if len(job) <= place_bytes else for_retries_bytes
         if any(map(precedes_retry, parts)):
             return for_retries_bytes
-        if job_ids or place_bytes or (has_running_jobs and _is_unnamed_result(writes)):
+        if job_ids or place_bytes or (has_running_jobs and _is_unnamed_result(writes, executor.replica.log.names)):
             return whole_bytes + limits.returnable_bytes
         if LIST in effect.grown:
             if (pushed_bytes := sum(map(len, _values(writes, LIST))) + 1) > lane.job_bytes:
@@ -149,10 +150,10 @@ def _values(writes: Writes, type_: int) -> list[bytes]:
     return [value for patch in patches for value in patch.changes.values() if value]
 
 
-def _is_unnamed_result(writes: Writes) -> bool:
+def _is_unnamed_result(writes: Writes, names: Names) -> bool:
     """Whether this is a list of one element with a TTL, like dramatiq's result."""
-    key, content = writes[0]
-    if len(writes) > 1 or not isinstance(content, PatchContent) or not is_digest_key(key):
+    name, content = writes[0]
+    if len(writes) > 1 or not isinstance(content, PatchContent) or not is_digest_key(names.key_of(name)):
         return False
     return content.encoding == LIST and content.expires_ms > 0 and content.patch.collection.count == 1
 
