@@ -50,7 +50,7 @@ def is_retry(job: bytes) -> bool:
     return _RETRY.search(job) is not None
 
 
-def precedes_retry(value: bytes) -> bool:
+def is_huey_error(value: bytes) -> bool:
     """Whether this is huey's record of a failure. If that is refused, huey does not retry the job."""
     return _HUEY_ERROR.search(value, 0, _SEARCHED_BYTES) is not None
 

@@ -19,7 +19,7 @@ from retinue.core.names import Names
 from retinue.node.limits import JOB_S, WORKER_KEYS, with_envelope
 from retinue.node.writes.batch import PatchContent
 from retinue.node.writes.commands import Lane, Writes
-from retinue.node.writes.job_libraries import chain_ids, ids_in, is_digest_key, is_retry, is_worker_key, precedes_retry
+from retinue.node.writes.job_libraries import chain_ids, ids_in, is_digest_key, is_huey_error, is_retry, is_worker_key
 
 if TYPE_CHECKING:
     from retinue.node.writes.executor import Executor
@@ -102,9 +102,9 @@ class Reserve:
             place_bytes = self._claim_place(job_ids, job)
             if (place_bytes and len(job) <= place_bytes + START_BYTES) or is_retry(job):
                 return for_moves_bytes if len(job) <= place_bytes else for_retries_bytes
-        if any(map(precedes_retry, parts)):
+        if any(map(is_huey_error, parts)):
             return for_retries_bytes
-        if job_ids or place_bytes or (has_running_jobs and _is_unnamed_result(writes, executor.replica.log.names)):
+        if job_ids or place_bytes or (has_running_jobs and _is_dramatiq_result(writes, executor.replica.log.names)):
             return whole_bytes + limits.returnable_bytes
         if LIST in effect.grown:
             if (pushed_bytes := sum(map(len, _values(writes, LIST))) + 1) > lane.job_bytes:
@@ -150,7 +150,7 @@ def _values(writes: Writes, type_: int) -> list[bytes]:
     return [value for patch in patches for value in patch.changes.values() if value]
 
 
-def _is_unnamed_result(writes: Writes, names: Names) -> bool:
+def _is_dramatiq_result(writes: Writes, names: Names) -> bool:
     """Whether this is a list of one element with a TTL, like dramatiq's result."""
     name, content = writes[0]
     if len(writes) > 1 or not isinstance(content, PatchContent) or not is_digest_key(names.key_of(name)):
