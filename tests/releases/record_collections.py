@@ -11,6 +11,7 @@ import os
 import signal
 import sys
 import tempfile
+from collections.abc import Callable
 from pathlib import Path
 
 import redis
@@ -19,7 +20,11 @@ from tests.releases.record import HERE, Release, pack, remove_boot_ids, stored_s
 from tests.releases.workload import YEAR_2100_MS, connect, consecutive_ports, request
 from tests.waiting import wait_until
 
+Workload = Callable[[Release, int, Path], object]
+"""Writes to the node with this port and cluster folder, and returns the content of `expected.json`."""
+
 READS = {
+    "string": ("GET",),
     "hash": ("HGETALL",),
     "set": ("SMEMBERS",),
     "zset": ("ZRANGE", 0, -1, "WITHSCORES"),
@@ -59,24 +64,34 @@ def observe(client: redis.Redis) -> dict[str, str]:
         elements = client.execute_command(command, key, *arguments)
         if type_ in ("hash", "set"):
             elements = sorted(zip(elements[::2], elements[1::2], strict=True) if type_ == "hash" else elements)
-        found[key.decode()] = repr((type_, client.pexpiretime(key), elements))
+        found[key.decode("latin-1")] = repr((type_, client.pexpiretime(key), elements))
     return found
 
 
-def record(release: Release) -> Path:
+def force_checkpoint(port: int, folder: Path) -> None:
+    """Write until all earlier entries have left the log."""
+    written = request(port, "GET", "/status").json_object["last_version"]
+    with connect(port) as client:
+        wait_until(lambda: client.set("pad", "x" * 5000) and stored_state(folder / "leader")["floor"] >= written)
+        client.delete("pad")
+
+
+def write_collections(_release: Release, port: int, folder: Path) -> dict[str, str]:
+    with connect(port) as client:
+        for number in range(100):
+            add(client, "old", number)
+        force_checkpoint(port, folder)
+        change(client)
+        return observe(client)
+
+
+def record(release: Release, write: Workload) -> Path:
     folder, port = release.scratch / "cluster", consecutive_ports(1)
     release.environment["DATA_DIR"] = str(folder)
     settings = {"RETINUE_LOG_RETENTION": "60", "RETINUE_MIN_FREE_BYTES": "0"}
     started = release.retinue("start --json", PORT=str(port), FOLLOWER_COUNT="0", WRITE_QUORUM="0", **settings)
     try:
-        with connect(port) as client:
-            for number in range(100):
-                add(client, "old", number)
-            added = request(port, "GET", "/status").json_object["last_version"]
-            wait_until(lambda: client.set("pad", "x" * 5000) and stored_state(folder / "leader")["floor"] >= added)
-            client.delete("pad")
-            change(client)
-            expected = observe(client)
+        expected = write(release, port, folder)
         os.kill(json.loads(started)["nodes"][0]["pid"], signal.SIGKILL)
     finally:
         release.retinue("stop")
@@ -85,11 +100,11 @@ def record(release: Release) -> Path:
     return folder
 
 
-def main(commit: str) -> None:
+def main(commit: str, name: str, write: Workload) -> None:
     (HERE / commit).mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory() as scratch:
-        pack(record(Release(commit, Path(scratch))), HERE / commit / "collections.tar.xz")
+        pack(record(Release(commit, Path(scratch)), write), HERE / commit / f"{name}.tar.xz")
 
 
 if __name__ == "__main__":
-    main(sys.argv[1])
+    main(sys.argv[1], "collections", write_collections)
